@@ -123,6 +123,7 @@ def test_spring_refuses_stale_entities_and_survives_a_broken_connection(
         assert "save them first" in post("mistakes/before")
         assert "load the entity again" in post("mistakes/inside")
     assert "may be stale" in post("mistakes/merge")
+    assert "Hibernate up to version" in post("linkage")
     post("accounts/7/increment")
     assert store.balance() == 101
     assert post("retries/false") == "RecoverableDataAccessException"

@@ -1,9 +1,9 @@
 // What differs between pg, mysql2 and better-sqlite3. This file imports none of them, so their types are `any`.
 'use strict';
 
-const { InvalidArgumentError } = require('./errors.js');
 const { IN_FAILED_TRANSACTION, unsafe } = require('./sql-errors.js');
 const SQL = require('./sql-statements.js');
+const { requireSupported } = require('./sql-versions.js');
 
 /**
  * @typedef {object} Driver
@@ -26,7 +26,7 @@ async function borrow(source) {
     const connection = await source.client.acquireConnection();
     return [connection, () => source.client.releaseConnection(connection)];
   }
-  if (!source?.query) throw unknownDriver();
+  requireSupported(source, source?.query);
   const db = withPromises(source);
   if (!db.getConnection && db.totalCount === undefined) return [db, () => {}];
   const connection = await (db.getConnection ? db.getConnection() : db.connect());
@@ -51,15 +51,8 @@ function isSqlite(connection) {
 function driverOf(connection) {
   if (isSqlite(connection)) return sqlite(connection);
   if (connection.escapeLiteral) return postgresql(connection);
-  if (connection.unprepare) return mysql(withPromises(connection));
-  throw unknownDriver();
-}
-
-function unknownDriver() {
-  return new InvalidArgumentError(
-    'a fence needs pg, mysql2 or better-sqlite3, which are also the drivers that Knex and Drizzle must use; or postgres.js, ' +
-      'Kysely, Sequelize, a client of Prisma, or a DataSource of TypeORM; or an Adapter',
-  );
+  requireSupported(connection, connection.unprepare);
+  return mysql(withPromises(connection));
 }
 
 /**

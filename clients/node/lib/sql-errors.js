@@ -40,9 +40,6 @@ const MESSAGES = {
   noTransaction: "the adapter runs its statements outside a transaction; its method 'transaction' must begin one, and 'run' must use it",
   notAwaited: "the adapter's method 'transaction' must call its first argument, and wait for the result",
   oldPostgresJs: 'postgres.js before 3.4.2 can continue a broken transaction on a new connection, without a fence; use 3.4.12 or newer',
-  noGuard:
-    'the fence cannot guard the statements of this client, so a failed block could commit; use pg or postgres.js ' +
-    'in place of Bun.SQL, and Sequelize 5 or 6, and pass the client without a wrapper or extension that replaces its transactions',
   otherTransaction:
     "a query in the fenced block belongs to another transaction, as with Prisma's extension for row-level security; pass " +
     'the client without that extension, and run all statements, including the one that sets the tenant, on the argument of the callback',

@@ -5,6 +5,7 @@ const { InvalidArgumentError } = require('./errors.js');
 const { cancelOn } = require('./sql-cancel.js');
 const { hasCode, unsafe } = require('./sql-errors.js');
 const { postgresJs } = require('./sql-postgres-js.js');
+const { requireInternals } = require('./sql-versions.js');
 
 /** @import { Gate } from './sql-gate.js' */
 /**
@@ -59,6 +60,7 @@ const isQuery = (statement) => /^(SELECT|SHOW)|RETURNING/.test(statement);
 
 /** @type {(db: any, gate: Gate) => Adapter} */
 function prisma(db, gate) {
+  requireInternals('Prisma', db._activeProvider && db._createItxClient);
   let hasGuard = false;
   const $allOperations = (/** @type {any} */ { query, args, __internalParams }) => {
     hasGuard = true;
@@ -75,7 +77,7 @@ function prisma(db, gate) {
     async run(tx, statement, values) {
       const result = await runInPrisma(tx, statement, values);
       // An extension that replaces `$transaction` can begin it on another client. The fence's first statement shows that.
-      if (!hasGuard) throw unsafe('noGuard');
+      requireInternals('Prisma', hasGuard);
       return result;
     },
   };
@@ -131,6 +133,7 @@ const typeorm = (db, gate) => ({
   transaction(body, { isolationLevel }) {
     const work = async (/** @type {any} */ manager) => {
       const runner = manager.queryRunner;
+      requireInternals('TypeORM', runner?.transactionDepth !== undefined);
       for (const key of ['query', 'stream', 'startTransaction', 'commitTransaction', 'rollbackTransaction']) {
         const method = runner[key].bind(runner);
         runner[key] = async (/** @type {unknown[]} */ ...all) => {
@@ -168,7 +171,7 @@ function guardSequelize(transaction, gate) {
 /** @type {(transaction: any, gate: Gate) => void} */
 function guardSavepoints({ savepoints }, gate) {
   // Sequelize 7 keeps the state of a transaction private.
-  if (!savepoints) throw unsafe('noGuard');
+  requireInternals('Sequelize', savepoints);
   savepoints.push = (/** @type {unknown} */ inner) => Array.prototype.push.call(savepoints, guardSequelize(inner, gate));
 }
 
@@ -214,6 +217,7 @@ const sequelize = (db, gate) => ({
 
 /** @type {(db: any, gate: Gate) => Adapter} */
 function kysely(db, gate) {
+  requireInternals('Kysely', db.getExecutor?.().withConnectionProvider);
   // The application's plugins could rename the columns of the fence.
   const plain = db.withoutPlugins();
   // The placeholder and the quotes of a compiled statement show the dialect.
@@ -238,7 +242,7 @@ function kysely(db, gate) {
       };
       const work = async (/** @type {unknown} */ tx) => {
         // A wrapper can begin the transaction with another executor.
-        if (!hasGuard) throw unsafe('noGuard');
+        requireInternals('Kysely', hasGuard);
         // Kysely omits the rollback after some of its errors, even if they belong to another transaction.
         return await body(tx).catch(() => Promise.reject(new Error('the block has failed')));
       };

@@ -6,7 +6,7 @@
 
 const { readFile } = require('node:fs/promises');
 const { cancelWhile } = require('./sql-cancel.js');
-const { unsafe } = require('./sql-errors.js');
+const { requireInternals } = require('./sql-versions.js');
 
 /** @import { Gate } from './sql-gate.js' */
 
@@ -177,7 +177,7 @@ function endCopyOnFailure(stream, gate) {
 function guarded(tx, gate, sent) {
   const { handler } = tx.unsafe('');
   // The guard replaces this function. Bun.SQL has the same methods as postgres.js, but its queries start without it.
-  if (typeof handler !== 'function') throw unsafe('noGuard');
+  requireInternals('postgres.js', typeof handler === 'function');
   /** @param {any} query */
   const send = (query) => sendIfAdmitted(query, handler, gate, sent);
   /**

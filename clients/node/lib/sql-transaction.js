@@ -7,7 +7,7 @@ const { borrow, driverOf, isSqlite } = require('./sql-drivers.js');
 const { UnsafeTransactionError, unsafe } = require('./sql-errors.js');
 const { Gate } = require('./sql-gate.js');
 const { adapterOfOrm } = require('./sql-orms.js');
-const { InvalidArgumentError } = require('./errors.js');
+const { requireInternals } = require('./sql-versions.js');
 const { openCalls } = require('./transactions.js');
 
 /** @import { Adapter, FenceOptions } from '../sql.js' */
@@ -170,7 +170,7 @@ function transactionOf(db, connection, { dialect, run }) {
     }
     if (db.$client) {
       // Drizzle has no option for the connection of a transaction.
-      if (!db.session?.client) throw new InvalidArgumentError('this version of Drizzle needs an Adapter');
+      requireInternals('Drizzle', db.session?.client);
       const session = Object.create(db.session, { client: { value: connection } });
       return await session.transaction(body, isolationLevel && { isolationLevel });
     }

@@ -63,6 +63,34 @@ test('an error names a wrong argument, or a version of postgres.js that is too o
   }
 });
 
+test('an error names the highest supported version of a library whose internals have changed', async () => {
+  const [lock, fails] = [fakeLock('new'), () => assert.fail('the callback runs')];
+  /** @type {(body: Function) => unknown} */
+  const transaction = (body) => body({});
+  /** @type {[string, object][]} */
+  const clients = [
+    // A client of Prisma 8 has none of the methods of version 7.
+    ['Prisma up to version 7', { orm: {}, sql: {}, transaction, connect: nothing }],
+    ['Prisma up to version 7', { $queryRawUnsafe: nothing, $connect: nothing }],
+    ['Kysely up to version 0.28', { selectFrom: nothing }],
+    ['TypeORM up to version 1', { createQueryRunner: nothing, options: { type: 'postgres' }, transaction }],
+    ['Sequelize up to version 6', {
+      getQueryInterface: nothing, getDialect: () => 'postgres', Sequelize: {},
+      transaction: (/** @type {unknown} */ _, /** @type {Function} */ body) => body({}),
+    }],
+    ['postgres.js up to version 4', {
+      unsafe: nothing, reserve: nothing,
+      begin: async (/** @type {unknown} */ _, /** @type {Function} */ body) => body({ unsafe: () => ({}) }),
+    }],
+    ['Drizzle up to version 0.45', { $client: pool }],
+    ['Knex up to version 3', { client: {}, transaction }],
+    ['pg up to version 8, mysql2 up to version 3', { query: nothing }],
+  ];
+  for (const [supported, db] of clients) {
+    await assert.rejects(fenced(db, lock, fails), (error) => String(error).includes(supported), supported);
+  }
+});
+
 test('the sample of the guide changes the row', async () => {
   await createTable(pool);
   await locks.request('orders/42', (lock) =>

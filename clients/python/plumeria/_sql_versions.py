@@ -1,12 +1,14 @@
-"""Rejects database libraries that are older than those the fence is tested with.
+"""Rejects versions of database libraries that the fence cannot work with.
 
 The fence relies on how each library begins, ends and cancels a transaction. With an
 older version, a write could commit outside the fenced transaction without any error.
+A newer version is accepted as long as it has the internals that the fence uses.
 """
 
 from __future__ import annotations
 
 import functools
+import pkgutil
 import re
 import sys
 
@@ -25,10 +27,35 @@ _OLDEST = {
     "sqlalchemy": ("SQLAlchemy", "__version__", "1.4.46"),
     "tortoise": ("Tortoise", "__version__", "0.25"),
 }
+# By package: the highest supported version, and the internals that the fence uses.
+_HIGHEST = {
+    "asyncpg": (
+        "0.32",
+        "asyncpg:Connection._protocol",
+        "asyncpg:Connection._transport",
+        "asyncpg.protocol:Protocol._is_cancelling",
+        "asyncpg.protocol:Protocol._wait_for_cancellation",
+    ),
+    "django": (
+        "5.2",
+        "django.db:connection.in_atomic_block",
+        "django.db:connection.needs_rollback",
+    ),
+    "psycopg": ("3.3", "psycopg:AsyncConnection.wait"),
+    "sqlalchemy": ("2.1", "sqlalchemy.orm.session:_sessions.valuerefs"),
+    "tortoise": (
+        "1.1",
+        "tortoise.backends.base.client:TransactionalDBClient._in_transaction",
+        "tortoise.backends.base.client:TransactionalDBClient.acquire_connection",
+        "tortoise.backends.base.client:TransactionalDBClient.savepoint",
+        "tortoise.backends.base.client:TransactionalDBClient.savepoint_rollback",
+        "tortoise.backends.base.client:TransactionalDBClient.release_savepoint",
+    ),
+}
 
 
 def check_version(connection: object) -> None:
-    """Raises if the connection belongs to a library that is too old."""
+    """Raises if the connection belongs to an unusable version of its library."""
     for package in _OLDEST.keys() & packages_of(connection):
         _check_package(package)
 
@@ -43,6 +70,23 @@ def _check_package(package: str) -> None:
             f"{library} {'.'.join(map(str, installed))} is too old for a reliable "
             f"fence; upgrade it to version {minimum} or later"
         )
+    if package not in _HIGHEST:
+        return
+    highest, *internals = _HIGHEST[package]
+    is_newer = not installed or installed[:2] > _numbers(highest)
+    if is_newer and not all(map(_exists, internals)):
+        raise UnsafeTransaction(
+            f"the installed version of {library} has changed internals that the fence "
+            f"relies on; use {library} up to version {highest}, or pass an Adapter"
+        )
+
+
+def _exists(name: str) -> bool:
+    try:
+        pkgutil.resolve_name(name)
+    except (ImportError, AttributeError):
+        return False
+    return True
 
 
 def _numbers(version: object) -> list[int]:

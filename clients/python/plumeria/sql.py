@@ -89,8 +89,8 @@ class fenced:
         LockLost: A lock is invalid. This is a `StaleToken` if the database rejected it.
         TokenRegressed: The database rejected a lock that is still valid.
         UnsafeTransaction: A transaction is already open, the block ended its
-            transaction, the database library is too old, or the fence cannot protect
-            the transaction for another reason.
+            transaction, the database library's version is unsupported, or the fence
+            cannot protect the transaction for another reason.
         TypeError: The connection type is not recognised.
     """
 

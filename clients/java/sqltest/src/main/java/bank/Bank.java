@@ -148,6 +148,18 @@ class Bank {
         }
     }
 
+    /** Fails as the JVM does if Hibernate has removed a method. */
+    @PostMapping("/linkage")
+    String linkage() throws InterruptedException {
+        try (var guard = client.acquire("accounts/7")) {
+            return fenced.call(guard, () -> {
+                throw new NoSuchMethodError("org.hibernate.engine.spi.SessionImplementor.getPersistenceContext()");
+            });
+        } catch (LinkageError e) {
+            return e.toString();
+        }
+    }
+
     /** Merges an entity from before the lock, or changes it before a fenced transaction or in it. */
     @PostMapping("/mistakes/{when}")
     String mistake(@PathVariable String when) throws InterruptedException {

@@ -4,6 +4,7 @@ import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.Objects;
 import java.util.function.Supplier;
+import java.util.regex.Pattern;
 import javax.sql.DataSource;
 import org.example.plumeria.Fence;
 import org.example.plumeria.Hold;
@@ -29,6 +30,10 @@ import org.springframework.util.ClassUtils;
 public final class FencedTransactions {
     private static final String ENCLOSED =
             "a transaction is already open, so the lock could be released before its commit; the fenced transaction must be the outermost one: remove @Transactional from the method that takes the lock, and from its callers; after a commit, call it from an @Async @TransactionalEventListener";
+    private static final String UNSUPPORTED_HIBERNATE =
+            "the installed version of Hibernate lacks a class or method that the fenced transaction needs; use Hibernate up to version 7.4";
+    /** The fence uses Hibernate's internals, so a newer version can fail to link. */
+    private static final Pattern HIBERNATE_CLASS = Pattern.compile("org[./]hibernate[./]");
 
     private final PlatformTransactionManager manager;
     private final TransactionDefinition definition;
@@ -88,6 +93,17 @@ public final class FencedTransactions {
      * @throws org.example.plumeria.FenceException if the work ends the transaction, or the fence rejects a valid lock
      */
     public <T extends @Nullable Object> T call(Hold hold, Supplier<T> work) {
+        try {
+            return callInNewTransaction(hold, work);
+        } catch (LinkageError e) {
+            if (jpa != null && HIBERNATE_CLASS.matcher(e.toString()).find()) {
+                throw new LinkageError(UNSUPPORTED_HIBERNATE, e);
+            }
+            throw e;
+        }
+    }
+
+    private <T extends @Nullable Object> T callInNewTransaction(Hold hold, Supplier<T> work) {
         if (TestSavepoint.isAllowed(dataSource)) {
             return Fence.whenConfirmed(hold, () -> attemptInTest(hold, work));
         }
