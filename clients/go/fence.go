@@ -90,14 +90,15 @@ const lockSlot = -1
 // claims returns what the holder presents. The order of the names keeps two sets from deadlocking.
 func (h *hold) claims() ([]fenceRow, error) {
 	if h == nil {
-		return nil, invalid("the guard does not come from a client; in a test, use plumeriatest.FakeGuard")
+		return nil, invalid("the guard was not acquired from a client; in a test, use plumeriatest.FakeGuard")
 	}
 	// The token comes first, so that a valid hold has read it before the release (C3).
 	token := int64(h.Token())
 	if err := h.check(); err != nil {
 		return nil, err
 	} else if token == 0 {
-		return nil, &Error{Name: h.name, Kind: ErrLost, Reason: "the token 0 belongs to no grant"}
+		return nil, &Error{Name: h.name, Kind: ErrLost,
+			Reason: "the token 0 belongs to no grant; run the fenced transaction before you release the lock"}
 	}
 	if h.permit != nil {
 		return []fenceRow{{h.name, int(h.permit.slot), token, token}}, nil
@@ -194,12 +195,12 @@ func (h *hold) refusal(name string, numbers *FenceError) error {
 	} else if h.session.isFake {
 		return &Error{Name: name, Kind: ErrTokenRegressed, inner: numbers, Reason: fmt.Sprintf(
 			"the fence has token %d from an earlier use, and this fake lock has token %d; "+
-				"use plumeriatest.AnyToken, or choose a greater one", numbers.Greatest, numbers.Token)}
+				"use plumeriatest.AnyToken, or choose a higher one", numbers.Greatest, numbers.Token)}
 	}
 	return &Error{Name: name, Kind: ErrTokenRegressed, inner: numbers, Reason: fmt.Sprintf(
-		`the fence has token %d, but this lock is valid and has token %d. If the lock cluster lost its data, its `+
-			`tokens started again: replace it with "lock-server restore --token-floor N", where N is the greatest `+
-			`value of plumeria_fences.seen. Other causes: two clusters use this table, or an operator has just run `+
+		`the fence has token %d, but this lock is valid and has token %d. If the cluster has lost its data, restore `+
+			`it with "lock-server restore --token-floor N", where N is the highest value of plumeria_fences.seen. `+
+			`Otherwise, check whether two clusters share this table, or someone has just run `+
 			`"lockctl force-release --now"`, numbers.Greatest, numbers.Token)}
 }
 
@@ -248,7 +249,7 @@ func (d Dialect) raise(ctx context.Context, tx Transaction, claim fenceRow) (sto
 	case MySQL:
 		stored, err = raiseMySQLRow(ctx, tx, claim)
 	default:
-		err = invalid("%d is not a value of Dialect", d)
+		err = invalid("the dialect must be PostgreSQL, MySQL or SQLite, not %d", d)
 	}
 	return stored, err
 }
@@ -257,7 +258,7 @@ func (d Dialect) raise(ctx context.Context, tx Transaction, claim fenceRow) (sto
 // reads the latest row, so the two then disagree about the number of uses.
 func raiseMySQLRow(ctx context.Context, tx Transaction, claim fenceRow) (stored fenceRow, err error) {
 	oldSnapshot := &Error{Name: claim.name, Kind: ErrUnsafeTransaction,
-		Reason: "the transaction's snapshot lacks the writes of this lock's last holder; " +
+		Reason: "the transaction's snapshot is missing the previous holder's writes; " +
 			"acquire all locks before calling Fenced, or acquire them as one set"}
 	var uses int64
 	var isInnoDB bool

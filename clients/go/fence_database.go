@@ -158,9 +158,9 @@ func (d Database[Tx]) CreateTable(ctx context.Context) error {
 // CreateTableIn creates an additional fence table in PostgreSQL, for a tenant with its own schema and data.
 func (d Database[Tx]) CreateTableIn(ctx context.Context, schema string) error {
 	if d.Dialect != PostgreSQL {
-		return invalid("only PostgreSQL has schemas; call CreateTable")
+		return invalid("CreateTableIn requires PostgreSQL; call CreateTable instead")
 	} else if strings.ContainsAny(schema, `"'\$`) {
-		return invalid("the name of a schema must not contain a quote, a backslash or $")
+		return invalid("the schema name must not contain quotes, backslashes or $, but is %q", schema)
 	}
 	// IF NOT EXISTS alone needs the privilege CREATE, and fails in a race of two workers.
 	const create = "DO $$ BEGIN IF to_regclass('{schema}.plumeria_fences') IS NOT NULL THEN RETURN; END IF; " +
@@ -217,7 +217,8 @@ func (d Database[Tx]) transact(ctx context.Context, name string, body func(conte
 	case errors.Is(err, tx.ErrDone) || err == errMarkGone:
 		// A further statement shows whether the adapter's timeout has ended the transaction, and not the program.
 		if _, cause := tx.Exec(ctx, "SELECT 1"); cause == context.DeadlineExceeded {
-			return &Error{Name: name, Kind: cause, Reason: "the timeout of the transaction has passed", inner: err}
+			return &Error{Name: name, Kind: cause, inner: err,
+				Reason: "the transaction timed out; increase its timeout, or move slow work out of it"}
 		}
 		return unsafe(transactionEnded, err)
 	case sqlState(err) == inFailedTransaction:
@@ -244,7 +245,7 @@ func (d Dialect) checkMark(ctx context.Context, tx Transaction, mark string) err
 	return err
 }
 
-var errMarkGone = errors.New("the mark of the transaction is gone")
+var errMarkGone = errors.New("the fenced transaction is no longer open")
 
 const (
 	inFailedTransaction = "25P02"
@@ -255,7 +256,7 @@ const (
 		"run it with plumeria.SQL(db, dialect, nil).Fenced(ctx, guard, work) instead of Begin, Fence and Commit"
 	transactionEnded = "the fenced transaction ended inside its block, so the statements after that point had no " +
 		"fence and may have been committed; remove the commit, rollback or (in MySQL) DDL statement from the block, " +
-		"and let database errors leave it"
+		"and let database errors propagate"
 	transactionAborted = "a statement failed inside the fenced transaction, so nothing was committed; " +
-		"let the error leave the block, or put the statement into a savepoint"
+		"let the error propagate, or wrap the statement in a savepoint"
 )

@@ -59,7 +59,7 @@ const fenced = async (db, held, work, options = {}) => {
       if (hasBegun) throw error;
       if (error instanceof Error && (hasCode(error, NO_TABLE) || error.message.includes('no such table'))) {
         // The error keeps its class and code, because programs may test those.
-        const [before, remedy] = [error.message, '; create the table plumeria_fences once, with createTable or in a migration'];
+        const [before, remedy] = [error.message, '; create the plumeria_fences table with createTable, or in a migration'];
         Reflect.set(error, 'stack', error.stack?.replace(before, () => before + remedy));
         Reflect.set(error, 'message', before + remedy);
       }
@@ -147,8 +147,8 @@ const createTable = async (db, options = {}) => {
   const { schema } = options;
   await transact(db, {}, function* ({ dialect, run }) {
     if (schema !== undefined) {
-      if (dialect !== 'postgresql') throw new InvalidArgumentError('only PostgreSQL has schemas');
-      if (/["'\\$]/.test(schema)) throw new InvalidArgumentError('the name of a schema must not contain a quote, a backslash or $');
+      if (dialect !== 'postgresql') throw new InvalidArgumentError(`the schema option requires PostgreSQL, not ${dialect}`);
+      if (/["'\\$]/.test(schema)) throw new InvalidArgumentError(`the schema name must not contain quotes, backslashes or $, but is ${JSON.stringify(schema)}`);
       yield run(CREATE_IF_ABSENT.replaceAll('{schema}', `"${schema}"`));
     } else if (dialect !== 'mysql' || Number((yield run(SQL.mysql.find))[0].found) === 0) {
       yield run(SQL[dialect].create);
@@ -159,7 +159,7 @@ const createTable = async (db, options = {}) => {
 /** @type {typeof import('./sql.js').drizzleTable} */
 const drizzleTable = (/** @type {any} */ core) => {
   const table = core?.pgTable ?? core?.mysqlTable ?? core?.sqliteTable;
-  if (!table) throw new InvalidArgumentError('pass the module drizzle-orm/pg-core, mysql-core or sqlite-core');
+  if (!table) throw new InvalidArgumentError('the argument of drizzleTable must be the drizzle-orm/pg-core, mysql-core or sqlite-core module');
   /** @param {string} name */
   const counter = (name) => (core.sqliteTable ? core.customType({ dataType: () => 'BIGINT' })(name) : core.bigint(name, { mode: 'number' })).notNull();
   const columns = {
@@ -183,7 +183,7 @@ function claimsOf(given) {
   const all = typeof given?.values === 'function' ? [...given.values()] : [given];
   // In a copy of a lock, `validFor` is missing or constant.
   const isLive = (/** @type {any} */ held) => held && (held.check || Object.getOwnPropertyDescriptor(held, 'validFor')?.get);
-  const rule = 'the lock, set or permit that the client gave you (no copy)';
+  const rule = 'the original lock, lock set or permit (copies do not work)';
   check('the second argument of fenced(db, lock, callback)', given, [rule, () => all.length > 0 && all.every(isLive)]);
   const claims = all.map((held) => {
     const { name, slot = LOCK_SLOT, token, mode } = held;
@@ -202,7 +202,7 @@ function checkLock({ held, name, token }) {
   if (Reflect.has(held, CHECK_STEP)) confirm = Reflect.get(held, CHECK_STEP).call(held);
   else if ('check' in held) held.check();
   else if (held.validFor === 0) throw new LockLostError(`'${name}': the lock of this revoke hook is lost`);
-  if (token === 0) throw new LockLostError(`'${name}': the token 0 belongs to no grant`);
+  if (token === 0) throw new LockLostError(`'${name}': the token 0 belongs to no grant; run the fenced transaction before you release the lock`);
   return confirm;
 }
 
@@ -279,7 +279,7 @@ function* batchesOf([first, ...others]) {
 /** @param {any} result */
 function rowsOf(result) {
   const rows = result?.[Symbol.iterator] && [...result];
-  if (!rows || Array.isArray(rows[0])) throw new InvalidArgumentError("the adapter's method 'run' must return an array with an object for each row");
+  if (!rows || Array.isArray(rows[0])) throw new InvalidArgumentError("the adapter's 'run' method must return an array with an object for each row");
   return rows;
 }
 
@@ -306,13 +306,14 @@ function refuse(claim, greatest) {
   if (PASSES_EACH_FENCE in claim.held) {
     throw new TokenRegressedError(
       `'${claim.name}': the fence has token ${greatest} from an earlier use, and this fake lock has token ${claim.token}; ` +
-        'leave out its token, or choose a greater one',
+        'leave out its token, or choose a higher one',
     );
   }
   throw new TokenRegressedError(
-    `'${claim.name}': the fence has token ${greatest}, but this lock is valid and has token ${claim.token}. If the lock ` +
-      "cluster lost its data, replace it with 'lock-server restore --token-floor N', where N is the greatest value of " +
-      "plumeria_fences.seen. Other causes: two clusters use this table, or an operator has just run 'lockctl force-release --now'",
+    `'${claim.name}': the fence has token ${greatest}, but this lock is valid and has token ${claim.token}. If the cluster ` +
+      "has lost its data, restore it with 'lock-server restore --token-floor N', where N is the highest value of " +
+      'plumeria_fences.seen. Otherwise, check whether two clusters share this table, or someone has just run ' +
+      "'lockctl force-release --now'",
   );
 }
 

@@ -151,7 +151,7 @@ def test_wrong_calls_name_the_right_one(store: Sql) -> None:
     async def mix_up() -> None:
         async with asyncpg.create_pool(store.url, min_size=1) as pool:
             for wrong in (db, pool, orm.Session(engine(store))):
-                with pytest.raises(TypeError, match="one asynchronous connection"):
+                with pytest.raises(TypeError, match="a single asynchronous connection"):
                     async with fenced(wrong, Paused(33)):
                         pass
             async with pool.acquire() as connection:
@@ -179,7 +179,7 @@ def test_sqlalchemy_is_refused_before_an_unsafe_block_runs(store: Sql) -> None:
     unsafe = {
         "AUTOCOMMIT": orm.Session(engine(store, isolation_level="AUTOCOMMIT")),
         "outermost": orm.Session(connection),
-        "outermost|changed objects": changed,
+        "outermost|modified objects": changed,
     }
     for message, session in unsafe.items():
         with (
@@ -362,7 +362,7 @@ def test_an_adapter_works_and_a_wrong_one_fails_before_its_block(store: Sql) -> 
     for message, wrong in {
         "outside a transaction": Adapter("postgresql", contextlib.nullcontext, run),
         "list of rows": Adapter("postgresql", db.transaction, lambda *_: None),
-        "does not suit": Adapter("postgresql", db.commit, run),
+        "must return a context manager": Adapter("postgresql", db.commit, run),
     }.items():
         with pytest.raises(Exception, match=message), fenced(wrong, Paused(34)):
             pytest.fail("the block has run")

@@ -30,7 +30,7 @@ func New(db *gorm.DB, options *sql.TxOptions) plumeria.Database[*gorm.DB] {
 			return nil, plumeria.Transaction{}, plumeria.ErrUnsafeTransaction
 		} else if !isPool || dialect == 0 {
 			return nil, plumeria.Transaction{}, &plumeria.Error{Kind: plumeria.ErrInvalid, Reason: fmt.Sprintf(
-				"a fence needs a *sql.DB for postgres, mysql or sqlite, not a %T for %s", connections, db.Name())}
+				"db must use a *sql.DB for postgres, mysql or sqlite, not a %T for %s", connections, db.Name())}
 		}
 		tx, adapted, err := beginWithin(ctx, db.DefaultTransactionTimeout, plumeria.SQL(pool, dialect, options))
 		if err != nil {

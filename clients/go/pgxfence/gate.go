@@ -92,7 +92,8 @@ func (t *gatedTx) Commit(ctx context.Context) error {
 	if t.isSavepoint {
 		return read(t.gate, func() error { return t.Tx.Commit(ctx) })
 	}
-	return &plumeria.Error{Kind: plumeria.ErrUnsafeTransaction, Reason: "Fenced commits by itself; remove the commit from the block"}
+	return &plumeria.Error{Kind: plumeria.ErrUnsafeTransaction,
+		Reason: "Fenced commits the transaction itself; remove the commit from the block"}
 }
 
 func (t *gatedTx) Rollback(ctx context.Context) error {

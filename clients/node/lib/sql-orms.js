@@ -52,7 +52,7 @@ function isTransactionOfOrm(db) {
 /** @param {string} name */
 function dialectOf(name) {
   if (Object.hasOwn(DIALECTS, name)) return DIALECTS[name];
-  throw new InvalidArgumentError(`with this ORM, a fence needs PostgreSQL, MySQL or MariaDB, not ${name}`);
+  throw new InvalidArgumentError(`with this ORM, the database must be PostgreSQL, MySQL or MariaDB, not ${name}`);
 }
 
 /** @param {string} statement */

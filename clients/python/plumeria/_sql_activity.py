@@ -15,7 +15,7 @@ _FIRST, _INTERVAL = 100, 101
 _UNUSED = (
     "the fenced block has used no table in its transaction, so the fence has protected "
     "nothing; run its statements on the connection that you pass to fenced(). With "
-    "`async with` or an Adapter, use the tx of `fenced(db, held) as tx` instead"
+    "`async with` or an Adapter, use the tx from `fenced(db, held) as tx` instead"
 )
 
 _numbers = itertools.count(1)

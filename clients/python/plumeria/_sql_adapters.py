@@ -113,8 +113,9 @@ class Adapted(Database):
         manager = self.adapter._transaction()
         if not hasattr(manager, "__enter__"):
             raise TypeError(
-                f"the adapter's `transaction` returns {manager!r}, which does not suit "
-                "`with`; an asynchronous one needs `async with fenced(db, held)`"
+                "the adapter's `transaction` must return a context manager, not "
+                f"{manager!r}; if it is asynchronous, use `async with fenced(db, "
+                "held)`"
             )
         with manager as self.handle:
             yield
@@ -149,7 +150,7 @@ class AsyncAdapted(AsyncDatabase):
     async def run(self, statement: str, values: Mapping[str, object]) -> Result:
         started = self.adapter._start(self.handle, statement, values)
         if not inspect.isawaitable(started):
-            raise TypeError("the `run` of an asynchronous adapter must be awaitable")
+            raise TypeError("an asynchronous adapter's `run` must return an awaitable")
         return _result(statement, await started)
 
     @contextlib.asynccontextmanager

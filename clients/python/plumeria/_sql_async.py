@@ -176,8 +176,8 @@ def async_driver(connection: object) -> AsyncDatabase:
     if "psycopg" in packages and is_async and hasattr(connection, "transaction"):
         return _Psycopg(connection)
     raise TypeError(
-        "pass one asynchronous connection of psycopg, asyncpg, Tortoise or SQLAlchemy, "
-        f"an AsyncSession or an Adapter, not {type(connection).__name__}"
+        "pass a single asynchronous connection from psycopg, asyncpg, Tortoise or "
+        f"SQLAlchemy, or an AsyncSession or Adapter, not {type(connection).__name__}"
     )
 
 

@@ -18,8 +18,8 @@ from plumeria._sql_cleanup import free_psycopg
 from plumeria._sql_fence import Dialect, Passage, Result, Steps, T, UnsafeTransaction
 
 END_IT_FIRST = (
-    "call commit() or rollback() first, also after a read; if it is a fenced block, "
-    "pass all locks to that block instead"
+    "call commit() or rollback() first, even after a read; inside another fenced "
+    "block, pass all the locks to that block instead"
 )
 # Values of libpq's PQtransactionStatus: active, in a transaction, and in a failed one.
 OPEN_IN_LIBPQ = (1, 2, 3)
@@ -231,7 +231,9 @@ def packages_of(connection: object) -> list[str]:
 
 def dialect_of(name: str) -> Dialect:
     if name not in DIALECTS:
-        raise TypeError(f"fences need postgresql, mysql or sqlite, not {name!r}")
+        raise TypeError(
+            f"the dialect must be postgresql, mysql or sqlite, not {name!r}"
+        )
     return DIALECTS[name]
 
 
@@ -248,5 +250,6 @@ def refuse_pipeline(connection: object) -> None:
     """A pipeline delays results, and looks like a transaction even with autocommit."""
     if getattr(getattr(connection, "pgconn", None), "pipeline_status", 0):
         raise UnsafeTransaction(
-            "the connection is in pipeline mode; call db.pipeline() after the fence"
+            "the connection is in pipeline mode; call db.pipeline() inside the fenced "
+            "block"
         )

@@ -83,21 +83,21 @@ ENCLOSED = (
 ENDED = (
     "the fenced transaction ended inside its block, so the statements after that point "
     "had no fence and may have been committed; remove the commit, rollback or (in "
-    "MySQL) DDL statement from the block, and let database errors leave it"
+    "MySQL) DDL statement from the block, and let database errors propagate"
 )
 ABORTED = (
     "a statement failed inside the fenced transaction, so nothing was committed; let "
-    "the error leave the block, or put the statement into a savepoint"
+    "the error propagate, or wrap the statement in a savepoint"
 )
 _OLD_SNAPSHOT = (
-    "this transaction has read before the fence, and its snapshot lacks a later "
-    "transaction under the lock; roll back, and begin a new one with fenced()"
+    "this transaction read data before the fence, so its snapshot is missing changes "
+    "made under the lock; roll back, and begin a new transaction with fenced()"
 )
-_CREATE_IT = "create it once, with plumeria.sql.create_table() or in a migration"
+_CREATE_IT = "create it with plumeria.sql.create_table() or in a migration"
 _WRONG_TABLE = (
-    "the table plumeria_fences must keep names of 255 bytes apart byte by byte, have "
-    "the primary key (name, slot), and in MySQL use InnoDB; "
-    "plumeria.sql.create_table() has the right definition"
+    "the plumeria_fences table must store names of up to 255 bytes, compare them byte "
+    "by byte, have the primary key (name, slot), and use InnoDB in MySQL; match the "
+    "definition in plumeria.sql.create_table()"
 )
 
 
@@ -136,8 +136,8 @@ def claims_of(locks: Iterable[Held | Revocation]) -> list[Claim]:
 def _claim(held: Held | Revocation) -> Claim:
     if not hasattr(held, "token"):
         raise TypeError(
-            "a fence needs the `held` of `with client.lock(...) as held`, or "
-            f"`*held.values()` for a set, not {type(held).__name__}"
+            "held must be the value from `with client.lock(...) as held`, or "
+            f"`*held.values()` for a lock set, not {type(held).__name__}"
         )
     # The token comes first: a token that is read after the release may be shared.
     token, slot = held.token, getattr(held, "slot", _NO_SLOT)
@@ -146,7 +146,11 @@ def _claim(held: Held | Revocation) -> Claim:
         with contextlib.suppress(Suspended):
             _check(held)
     if token == 0:
-        raise _lost(held, "has token 0, because the program read its token too late")
+        raise _lost(
+            held,
+            "has token 0 because the program read its token too late; call fenced() "
+            "before you release the lock",
+        )
     return Claim(held, held.name, slot, token, slot == _NO_SLOT and held.shared)
 
 
@@ -298,23 +302,26 @@ def _judge(claim: Claim, seen: int, written: int) -> None:
     # A lock that is valid after the refusal was valid at the refusal. The program
     # gets this answer, so the use of a suspended lock then ends as lost.
     is_valid = held.valid_for > 0 if isinstance(held, Revocation) else held.valid
-    start = f'the fence of "{name}" has token {greatest}'
+    start = f'lock "{name}": the fence has token {greatest}'
     error: StaleToken | TokenRegressed
     if is_valid and hasattr(held, "_passes_each_fence"):
         error = TokenRegressed(
             f"{start} from an earlier use, and this fake lock has token {token}; leave "
-            "out its token, or choose a greater one"
+            "out its token, or choose a higher one"
         )
     elif is_valid:
         error = TokenRegressed(
-            f"{start}, but this lock is valid and has token {token}. If the lock "
-            "cluster lost its data, its tokens started again: replace it with "
-            '"lock-server restore --token-floor N", where N is the greatest value of '
-            "plumeria_fences.seen. Other causes: two clusters use this table, or an "
-            'operator has just run "lockctl force-release --now"'
+            f"{start}, but this lock is valid and has token {token}. If the cluster "
+            'has lost its data, restore it with "lock-server restore --token-floor N", '
+            "where N is the highest value of plumeria_fences.seen. Otherwise, check "
+            "whether two clusters share this table, or someone has just run "
+            '"lockctl force-release --now"'
         )
     else:
-        error = StaleToken(f"{start}, so the lock with token {token} has passed on")
+        error = StaleToken(
+            f"{start}, so the lock has passed on to a later holder (this holder has "
+            f"token {token})"
+        )
     error.name, error.token, error.greatest = name, token, greatest
     raise error
 
@@ -356,10 +363,12 @@ def create(dialect: Dialect, schema: str | None) -> Steps[None]:
     """Creates the table, unless the connection already reaches one."""
     if schema is not None:
         if dialect != "postgresql":
-            raise InvalidArgument("schema= is only for PostgreSQL")
+            raise InvalidArgument(f"schema= requires PostgreSQL, not {dialect}")
         # Drivers would read other characters, such as % and :, as placeholders.
         if not re.fullmatch(r"[\w-]+", schema):
-            raise InvalidArgument(f"schema= takes letters, digits, _ and -: {schema!r}")
+            raise InvalidArgument(
+                f"schema= must contain only letters, digits, _ and -, not {schema!r}"
+            )
         yield _IF_ABSENT.format(schema=f'"{schema}"'), {}
     elif dialect == "postgresql":
         yield sql.POSTGRESQL_CREATE, {}

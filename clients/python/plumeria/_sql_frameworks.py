@@ -26,19 +26,19 @@ _ENCLOSED_IN_DJANGO = ENCLOSED + (
 )
 _MARKED_FOR_ROLLBACK = (
     "a failed statement or set_rollback() has marked the fenced transaction for "
-    "rollback; let an error leave the block, or use a savepoint with a nested atomic()"
+    "rollback; let the error propagate, or wrap the statement in a nested atomic()"
 )
 _AUTOCOMMIT = (
-    "the connection commits each statement at once, so a fence would protect nothing; "
-    "use an engine whose isolation_level is not AUTOCOMMIT"
+    "the connection commits each statement immediately, so a fence would protect "
+    "nothing; use an engine whose isolation_level is not AUTOCOMMIT"
 )
 _CHANGED_OBJECTS = (
-    "the session has changed objects that it read before the fence; read and change "
-    "them after the fence"
+    "the session has modified objects that were loaded before the fence; load and "
+    "modify them inside the fenced block"
 )
 _SEVERAL_BINDS = (
-    "the session has several binds, and one call reaches only one database; for each, "
-    "give fenced() a session with only that bind"
+    "the session has several binds, but a fence covers only one database; call "
+    "fenced() for each database, with a session bound only to that one"
 )
 
 # Transactions of SQLAlchemy that a test has declared, and that have no fenced block.

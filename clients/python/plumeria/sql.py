@@ -277,7 +277,7 @@ def _open(connection: Any, dialect: Dialect | None) -> Database:
             "`await create_table_async(db)`"
         )
     if not hasattr(connection, "commit"):
-        raise TypeError(f"pass the transaction's connection, not {kind}")
+        raise TypeError(f"pass a database connection or session, not {kind}")
     if "django" in packages:
         return Django(connection)
     if "sqlalchemy" in packages and (

@@ -15,8 +15,8 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Most warnings that the process remembers.
 const WARNINGS_MAX: usize = 1000;
 const UNUSED: &str = "the fenced block has used no table in its transaction, so the fence has protected nothing; run \
-    its statements on the argument of the closure, and not on the pool or another connection. If that is intended, add \
-    .allow(plumeria::Warning::NoTable) to the request of the lock";
+    its statements on the closure's argument, not on the pool or another connection. If this is intended, add \
+    .allow(plumeria::Warning::NoTable) to the lock request";
 
 /// Which blocks of a use are examined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

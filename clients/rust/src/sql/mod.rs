@@ -91,7 +91,7 @@ async fn transact<A: Adapter, C, T, E: From<Error> + From<A::Error>>(
     held.confirm_step().await?;
     // A guard can report the token 0 if its token is first read after its release.
     if claims.iter().any(|claim| claim.token == 0) {
-        return Err(Error::new(ErrorKind::Lost, "the token 0 belongs to no grant").into());
+        return Err(Error::new(ErrorKind::Lost, TOKEN_ZERO).into());
     }
 
     // A nested call on the same pool could wait forever for the row that its caller has locked.
@@ -254,9 +254,9 @@ fn refusal(held: &impl Claims, Claim { name, token, .. }: &Claim, greatest: i64)
         return loss.with_message(message);
     }
     let message = format!(
-        "'{name}': the fence has token {greatest}, but this lock is valid and has token {token}. If the lock cluster \
-         lost its data, replace it with 'lock-server restore --token-floor N', where N is the greatest value of \
-         plumeria_fences.seen. Other causes: two clusters use this table, or an operator has just run \
+        "'{name}': the fence has token {greatest}, but this lock is valid and has token {token}. If the cluster has \
+         lost its data, restore it with 'lock-server restore --token-floor N', where N is the highest value of \
+         plumeria_fences.seen. Otherwise, check whether two clusters share this table, or someone has just run \
          'lockctl force-release --now'"
     );
     Error::new(ErrorKind::Other, message)
@@ -281,15 +281,16 @@ const CARDINALITY_VIOLATION: &str = "21000";
 const UNDEFINED_TABLE: &str = "42P01";
 const IN_FAILED_TRANSACTION: &str = "25P02";
 
+const TOKEN_ZERO: &str = "the token 0 belongs to no grant; run the fenced transaction before you release the lock";
 const ENCLOSED: &str =
     "a transaction is already open, and the fenced transaction must be the outermost one; use the open one instead";
 const ENDED: &str = "the fenced transaction ended inside its block, so the statements after that point had no fence \
     and may have been committed; remove the commit or rollback from the block";
 const ABORTED: &str = "a statement failed inside the fenced transaction, so nothing was committed; let the error \
-    leave the block, or put the statement into a savepoint";
+    propagate, or wrap the statement in a savepoint";
 const WRONG_TABLE: &str =
-    "the table plumeria_fences must keep names apart byte by byte; create_table has the right definition";
-const NO_TABLE: &str = "create the table plumeria_fences once, with create_table or in a migration";
-const NO_ROW: &str = "the adapter's method `value` must return the text that its statement selects";
+    "the plumeria_fences table must compare names byte by byte; match the definition in create_table";
+const NO_TABLE: &str = "the plumeria_fences table does not exist; create it with create_table, or in a migration";
+const NO_ROW: &str = "the adapter's `value` method must return the text that its statement selects";
 const NO_TRANSACTION: &str =
     "the adapter runs its statements outside a transaction; `begin` must begin one, and `value` must use it";

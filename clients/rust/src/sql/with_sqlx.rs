@@ -76,8 +76,8 @@ pub async fn create_table(pool: &PgPool) -> Result<(), sqlx::Error> {
 /// A database error occurs, or the name contains a quote, a backslash or `$`.
 pub async fn create_table_in(pool: &PgPool, schema: &str) -> Result<(), sqlx::Error> {
     if schema.contains(['"', '\'', '\\', '$']) {
-        let message = "the name of a schema must not contain a quote, a backslash or $";
-        return Err(sqlx::Error::InvalidArgument(message.to_owned()));
+        let message = format!("the schema name must not contain quotes, backslashes or $, but is {schema:?}");
+        return Err(sqlx::Error::InvalidArgument(message));
     }
     // IF NOT EXISTS alone needs the privilege CREATE, and fails in a race of two workers.
     let create = format!(

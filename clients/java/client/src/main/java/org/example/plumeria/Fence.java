@@ -37,9 +37,9 @@ public final class Fence {
     private static final String UNFENCED =
             "Fence.enter only adds a second lock to a fenced transaction, and this connection is not in one; run the transaction with Fence.run(connection, guard, work) or Spring's FencedTransactions instead of enter and commit";
     static final String ENDED =
-            "the fenced transaction ended inside its block, so the statements after that point had no fence and may have been committed; remove the commit, rollback or (in MySQL) DDL statement from the block, and let database errors leave it";
+            "the fenced transaction ended inside its block, so the statements after that point had no fence and may have been committed; remove the commit, rollback or (in MySQL) DDL statement from the block, and let database errors propagate";
     private static final String ABORTED =
-            "a statement failed inside the fenced transaction, so nothing was committed; let the error leave the block, or put the statement into a savepoint";
+            "a statement failed inside the fenced transaction, so nothing was committed; let the error propagate, or wrap the statement in a savepoint";
 
     /** The marks of all transactions whose work is running. Only those of PostgreSQL identify a transaction. */
     private static final Queue<String> OPEN_MARKS = new ConcurrentLinkedQueue<>();
@@ -325,9 +325,10 @@ public final class Fence {
     public static void createTable(Connection connection, String schema) throws SQLException {
         FenceConnection db = new FenceConnection(connection);
         if (db.dialect != Dialect.POSTGRESQL) {
-            throw new IllegalArgumentException("only PostgreSQL has schemas");
+            throw new IllegalArgumentException("a schema requires PostgreSQL; call createTable(connection) instead");
         } else if (!schema.matches("[^\"'\\\\$]*")) {
-            throw new IllegalArgumentException("the name of a schema must not contain a quote, a backslash or $");
+            throw new IllegalArgumentException(
+                    "the schema name must not contain quotes, backslashes or $, but is '" + schema + "'");
         }
         // IF NOT EXISTS alone needs the privilege CREATE, and fails in a race of two workers.
         String create = "DO $$ BEGIN IF to_regclass('{schema}.plumeria_fences') IS NOT NULL THEN RETURN; END IF; "
@@ -372,7 +373,7 @@ public final class Fence {
         if (connection.getAutoCommit()) {
             throw new FenceException(
                     hold.name(),
-                    "the connection commits each statement at once, so a fence would protect nothing; call setAutoCommit(false)");
+                    "the connection commits each statement immediately, so a fence would protect nothing; call setAutoCommit(false)");
         }
         return new FenceConnection(connection);
     }

@@ -68,7 +68,7 @@ final class FenceAttempts {
         } catch (SQLException e) {
             HAS_CONFLICT.set(hasCode(e, CONFLICTS) && e.getErrorCode() != LOCK_WAIT_TIMEOUT && !isInTransaction());
             if (hasCode(e, NO_TABLE) || e.toString().contains("no such table")) {
-                String remedy = "; create the table once, with Fence.createTable or in a migration";
+                String remedy = "; create the table with Fence.createTable, or in a migration";
                 throw new SQLSyntaxErrorException(e.getMessage() + remedy, e.getSQLState(), e.getErrorCode(), e);
             }
             throw e;
@@ -94,6 +94,6 @@ final class FenceAttempts {
     static UnavailableException suspended(String name) {
         return new UnavailableException(
                 name,
-                "the lock is suspended, and a wait inside a transaction would block the next holder; call confirm() outside the transaction");
+                "the lock is suspended, and waiting inside a transaction would block the next holder; call confirm() outside the transaction");
     }
 }

@@ -10,7 +10,6 @@ import java.util.Arrays;
 import java.util.Collections;
 import java.util.Comparator;
 import java.util.List;
-import org.example.plumeria.FenceConnection.Dialect;
 
 /** Presents the tokens of holders to their rows of the table {@code plumeria_fences}. */
 final class FenceRows {
@@ -29,9 +28,9 @@ final class FenceRows {
     private static final int WRITTEN_COLUMN = 3;
 
     private static final String OLD_SNAPSHOT =
-            "the transaction's snapshot lacks the writes of this lock's last holder; acquire all locks before the fenced transaction begins, or acquire them as one set";
+            "the transaction's snapshot is missing the previous holder's writes; acquire all locks before the fenced transaction begins, or acquire them as one set";
     private static final String WRONG_TABLE =
-            "the table plumeria_fences must keep names apart byte by byte, have the primary key (name, slot), and in MySQL use InnoDB; Fence.createTable has the right definition";
+            "the plumeria_fences table must compare names byte by byte, have the primary key (name, slot), and use InnoDB in MySQL; match the definition in Fence.createTable";
 
     /** What one holder presents for one name. */
     private record Claim(Hold hold, String name, int slot, long token, boolean isReader) {
@@ -90,7 +89,9 @@ final class FenceRows {
         List<List<Claim>> batches = new ArrayList<>();
         int start = 0;
         for (int end = 1; end <= claims.size(); end++) {
-            if (end == claims.size() || end - start == BATCH_MAX || claims.get(end).sharesRow(claims.get(end - 1))) {
+            if (end == claims.size()
+                    || end - start == BATCH_MAX
+                    || claims.get(end).sharesRow(claims.get(end - 1))) {
                 batches.add(claims.subList(start, end));
                 start = end;
             }
@@ -100,7 +101,8 @@ final class FenceRows {
 
     private static String raiseInPostgresql(FenceConnection db, List<Claim> batch) throws SQLException {
         String placeholders = String.join(", ", Collections.nCopies(batch.size(), ONE_ROW));
-        Object[] values = batch.stream().flatMap(claim -> claim.values().stream()).toArray();
+        Object[] values =
+                batch.stream().flatMap(claim -> claim.values().stream()).toArray();
         try (PreparedStatement query = db.prepare(FenceSql.POSTGRESQL_RAISE.replace(ONE_ROW, placeholders), values);
                 ResultSet rows = query.executeQuery()) {
             for (Claim claim : batch) {
@@ -158,7 +160,10 @@ final class FenceRows {
         return hold.state.clerk.get(() -> {
             check(hold);
             if (token == 0) {
-                throw new LockLostException(hold.name(), Loss.RELEASED, "; the token 0 belongs to no grant");
+                throw new LockLostException(
+                        hold.name(),
+                        Loss.RELEASED,
+                        "; the token 0 belongs to no grant; run the fenced transaction before you release the lock");
             } else if (hold instanceof Permit permit) {
                 return List.of(new Claim(hold, hold.name(), permit.slot(), token, false));
             }
@@ -191,7 +196,8 @@ final class FenceRows {
         // A lock that is valid after the refusal was valid at the refusal.
         HoldState state = claim.hold().state;
         if (!state.isValid()) {
-            String detail = "; the fence has token " + greatest + " for '" + claim.name() + "', and this lock had token " + claim.token();
+            String detail = "; the fence has token " + greatest + " for '" + claim.name()
+                    + "', and this lock had token " + claim.token();
             state.checkNotLost(detail);
             throw LockLostException.inOutage(
                     state.name, "a later holder has passed the fence during its suspension" + detail);
@@ -202,11 +208,11 @@ final class FenceRows {
             throw new FenceException(
                     claim.name(),
                     "the fence has token " + greatest + " from an earlier use, and this fake lock has token "
-                            + claim.token() + "; leave out its token, or choose a greater one");
+                            + claim.token() + "; leave out its token, or choose a higher one");
         }
         throw new FenceException(
                 claim.name(),
                 "the fence has token " + greatest + ", but this lock is valid and has token " + claim.token()
-                        + ". If the lock cluster lost its data, its tokens started again: replace it with 'lock-server restore --token-floor N', where N is the greatest value of plumeria_fences.seen. Other causes: two clusters use this table, or an operator has just run 'lockctl force-release --now'");
+                        + ". If the cluster has lost its data, restore it with 'lock-server restore --token-floor N', where N is the highest value of plumeria_fences.seen. Otherwise, check whether two clusters share this table, or someone has just run 'lockctl force-release --now'");
     }
 }

@@ -59,7 +59,7 @@ public final class FencedTransactions {
         if (definition.isReadOnly()
                 || definition.getPropagationBehavior() != TransactionDefinition.PROPAGATION_REQUIRED) {
             throw new IllegalArgumentException(
-                    "a fenced transaction must be writable and have the default propagation");
+                    "the transaction definition must be writable and use the default propagation (REQUIRED)");
         }
         this.manager = manager;
         this.definition = new DefaultTransactionDefinition(definition);
@@ -72,7 +72,7 @@ public final class FencedTransactions {
             dataSource = Objects.requireNonNull(jdbc.getDataSource());
         } else {
             throw new IllegalArgumentException(
-                    "a fence needs a DataSourceTransactionManager, or a JpaTransactionManager with Hibernate and a DataSource, not "
+                    "the transaction manager must be a DataSourceTransactionManager, or a JpaTransactionManager with Hibernate and a DataSource, not "
                             + manager);
         }
     }
