@@ -22,7 +22,7 @@ use crate::options::usage;
 use crate::options::variables;
 use crate::output::failure::{Failure, exit};
 use crate::output::messages;
-use crate::output::{allows_colour, output_result, say_failure};
+use crate::output::{allows_colour, output_result, say_failure, say_unknown_outcome_as_json};
 use crate::process::on_main_thread;
 use crate::run::launch;
 use crate::run::watchdog;
@@ -32,6 +32,7 @@ use crate::{acquire, run};
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     let done = match Arguments::try_parse_from(&arguments) {
+        Ok(arguments) if arguments.common.json => dispatch(arguments).or_else(say_unknown_outcome_as_json),
         Ok(arguments) => dispatch(arguments),
         // After a second name, `-h` may belong to a command, as in `lockctl run job df -h`.
         Err(error) if is_help(error.kind()) && several_names::second_name(&arguments).is_some() => {

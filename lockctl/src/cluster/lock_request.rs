@@ -20,6 +20,7 @@ use lock_client::{
     PermitSize, PublishError, QueryError, TRANSFER_MAX, Ticket,
 };
 
+use crate::cluster::change::Change;
 use crate::cluster::first_free::try_any;
 use crate::cluster::held_locks::HeldLocks;
 use crate::cluster::nesting;
@@ -395,7 +396,9 @@ async fn acquire_in(
 fn claimed(ticket: &Ticket, result: Result<LockGuard, ClaimError>) -> Result<LockGuard, NotAcquired> {
     result.map_err(|error| {
         let status = match error {
-            ClaimError::Acquire(AcquireError::Timeout { .. }) => exit::UNAVAILABLE,
+            ClaimError::Acquire(AcquireError::Timeout { .. }) => {
+                return NotAcquired::Failed(Change::of_lock("claim", ticket.name()).unanswered(error));
+            }
             ClaimError::Acquire(error) => return error.into(),
             ClaimError::Spent => exit::LOST,
             _ => exit::USAGE,

@@ -1,6 +1,7 @@
 //! Sessions with the cluster, requests for locks, and the state of the members.
 
 pub(crate) mod bootstrap;
+pub(crate) mod change;
 pub(crate) mod differences;
 pub(crate) mod expiry;
 mod first_free;

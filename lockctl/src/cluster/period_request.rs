@@ -195,7 +195,7 @@ fn not_begun(once: &RunRequest, error: OnceError) -> NotAcquired {
     let is_unanswered = matches!(error, OnceError::NotHeld | OnceError::Query(NoPrimary { .. } | Closed));
     let is_in_doubt = once.retry == Retry::Never && is_unanswered;
     let doubt = if is_in_doubt { ", but the period may count as done (see 'lockctl marks')" } else { "" };
-    let Failure { exit, line } = error.into();
+    let Failure { exit, line, .. } = error.into();
     let failure = Failure::new(exit, format!("the command was not started{doubt}: {line}"));
     // In doubt, another attempt could find the mark of this one, and report a normal skip.
     if is_unanswered && !is_in_doubt { NotAcquired::Unanswered(failure) } else { NotAcquired::Failed(failure) }
@@ -213,7 +213,7 @@ pub(crate) async fn end(held: &HeldLocks, outcome: RunOutcome) -> Result<(), Fai
 
 /// Handles the failure of [`end`]. Fails only if the mark of a successful run depends on the report.
 pub(crate) fn unreported(once: &RunRequest, outcome: RunOutcome, failure: Failure) -> Result<(), Failure> {
-    let Failure { exit, line } = failure;
+    let Failure { exit, line, .. } = failure;
     if once.retry == Retry::AfterFailure && outcome == RunOutcome::Succeeded {
         let line = format!("the command succeeded, but its mark may be missing, so it can run again: {line}");
         return Err(Failure::new(exit, line));

@@ -8,13 +8,14 @@ use std::time::{Duration, Instant};
 use lock_client::LockName;
 use serde_json::json;
 
-use crate::cluster::session::{ask, operator};
+use crate::cluster::change::Change;
+use crate::cluster::session::operator;
 use crate::commands::marks::{MarkJson, describe};
 use crate::options::arguments::Common;
 use crate::options::operating::DeleteMark;
 use crate::options::usage::wildcard_hint_for;
 use crate::output::failure::{Failure, exit};
-use crate::output::text::{count, quoted};
+use crate::output::text::{count, quoted, shell_argument};
 use crate::output::{layout, print, print_json, say};
 
 /// Time between two reports of a long deletion.
@@ -31,7 +32,9 @@ pub(crate) async fn delete(options: &DeleteMark, common: &Common) -> Result<u8, 
 }
 
 async fn delete_one(name: &LockName, common: &Common) -> Result<(), Failure> {
-    let Some(mark) = ask(common, async |client| client.delete_mark(name.as_str()).await).await? else {
+    let client = operator(common).await?;
+    let change = deletion(&format!("the mark of {}", quoted(name.as_str())), name.as_str());
+    let Some(mark) = change.make(client.delete_mark(name.as_str())).await? else {
         let line = format!("{} has no mark; 'lockctl marks' lists all marks", quoted(name.as_str()));
         return Err(Failure::new(exit::NOT_HELD, line));
     };
@@ -45,9 +48,10 @@ async fn delete_one(name: &LockName, common: &Common) -> Result<(), Failure> {
 /// Deletes the marks with this prefix, one batch per request, and prints their number. Fails if there is none.
 async fn delete_all(prefix: &str, common: &Common) -> Result<(), Failure> {
     let client = operator(common).await?;
+    let change = deletion(&format!("marks with the prefix {}", quoted(prefix)), prefix);
     let (mut deleted, mut after, mut reported) = (0, None, Instant::now());
     loop {
-        let step = client.delete_marks(prefix, after).await;
+        let step = change.make(client.delete_marks(prefix, after)).await;
         // An error does not undo the earlier batches, so the operator gets their count first.
         if deleted > 0 && (step.is_err() || reported.elapsed() >= PROGRESS_INTERVAL) {
             say(&format!("deleted {} so far", count(deleted, "mark")));
@@ -65,11 +69,15 @@ async fn delete_all(prefix: &str, common: &Common) -> Result<(), Failure> {
         // For a leading wildcard, the hint would suggest the empty prefix, which this command refuses.
         let hint = if prefix.starts_with(['*', '?']) { None } else { wildcard_hint_for("mark", prefix) };
         let line = hint.unwrap_or_else(|| format!("no mark starts with {}", quoted(prefix)));
-        return Err(Failure::new(exit::NOT_HELD, line));
+        return Err(change.not_found(&line));
     }
     if common.json {
         print_json(&json!({ "prefix": prefix, "deleted": deleted }))
     } else {
         print(&format!("deleted {} with the prefix {}\n", count(deleted, "mark"), quoted(prefix)))
     }
+}
+
+fn deletion(marks: &str, prefix: &str) -> Change {
+    Change::new(format!("the deletion of {marks}"), format!("lockctl marks {}", shell_argument(prefix)))
 }

@@ -3,13 +3,16 @@
 //! Two kinds of sessions have no process. A *reservation* holds a lock or permit for a named holder, and its id is
 //! that of its session. A *parked* lock has a session of its own between its transfer and its claim.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::future::ready;
 
 use futures::{StreamExt, stream};
 use lock_client::reservation::Reservation;
 use lock_client::{Evicted, Operator, OwnedSession, QueryError, SessionId};
 use serde::Serialize;
 
+use crate::cluster::change::Change;
 use crate::cluster::session::operator;
 use crate::options::arguments::Common;
 use crate::options::operating::EndSession;
@@ -32,6 +35,9 @@ struct Report {
     /// Sessions of parked locks, which were skipped.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     parked: Vec<SessionId>,
+    /// Sessions whose request got no answer, and may still take effect.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unknown: Vec<SessionId>,
 }
 
 #[derive(Serialize)]
@@ -64,9 +70,14 @@ pub(crate) async fn end(options: &EndSession, common: &Common) -> Result<u8, Fai
     let reservations =
         if options.identity.is_none() { client.reservations("").await.unwrap_or_default() } else { vec![] };
 
-    let requests = report.end_all(&client, sessions, options.now).await;
+    let what = match sessions.first() {
+        Some(only) if sessions.len() == 1 => format!("the request to end session {only}"),
+        _ => format!("the request to end {}", count(sessions.len() as u64, "session")),
+    };
+    let change = Change::new(what, "lockctl sessions --all");
+    let requests = report.end_all(&client, &change, sessions, options.now).await;
     // A failure before any session has ended prints only the error, and no empty report.
-    let printed = if requests.is_err() && report.ended.is_empty() {
+    let printed = if requests.is_err() && report.ended.is_empty() && report.unknown.is_empty() {
         Ok(())
     } else if common.json {
         print_json(&report)
@@ -78,7 +89,7 @@ pub(crate) async fn end(options: &EndSession, common: &Common) -> Result<u8, Fai
     // An error of the output comes last, because a closed pipe has the exit status 0 and would hide the others.
     requests?;
     report.check_skipped()?;
-    report.check_found(options)?;
+    report.check_found(options, &change)?;
     printed?;
     Ok(exit::OK)
 }
@@ -113,21 +124,37 @@ async fn parking_sessions(client: &Operator) -> Result<Vec<SessionId>, Failure> 
 }
 
 impl Report {
-    /// Ends the sessions, and records the answers up to the first error. With `now`, their locks and permits are freed
-    /// without waiting for the end of the lease.
-    async fn end_all(&mut self, client: &Operator, sessions: BTreeSet<SessionId>, now: bool) -> Result<(), QueryError> {
-        let end = |session| async move { (session, client.end_session(session, now).await) };
-        let mut answers = stream::iter(sessions).map(end).buffered(REQUESTS_MAX);
+    /// Ends the sessions, and records the answers. After an error it sends no further request, but waits for those
+    /// under way. With `now`, their locks and permits are freed without waiting for the end of the lease.
+    async fn end_all(
+        &mut self,
+        client: &Operator,
+        change: &Change,
+        sessions: BTreeSet<SessionId>,
+        now: bool,
+    ) -> Result<(), Failure> {
+        let has_failed = Cell::new(false);
+        let end = |session| async move { (session, change.make(client.end_session(session, now)).await) };
+        let sessions = stream::iter(sessions).take_while(|_| ready(!has_failed.get()));
+        let mut answers = sessions.map(end).buffered(REQUESTS_MAX);
+        let mut result = Ok(());
         while let Some((session, answer)) = answers.next().await {
-            match answer? {
-                Evicted::NotFound => self.not_found.push(session),
-                Evicted::Ended => self.ended.push(Ended { session, withheld_ms: None }),
-                Evicted::Ending { lease_left_ms } => {
-                    self.ended.push(Ended { session, withheld_ms: Some(lease_left_ms) })
+            match answer {
+                Ok(Evicted::NotFound) => self.not_found.push(session),
+                Ok(Evicted::Ended) => self.ended.push(Ended { session, withheld_ms: None }),
+                Ok(Evicted::Ending { lease_left_ms }) => {
+                    self.ended.push(Ended { session, withheld_ms: Some(lease_left_ms) });
                 }
+                // A definite failure of another request must not hide this one.
+                Err(unknown) if unknown.check.is_some() => {
+                    self.unknown.push(session);
+                    result = Err(unknown);
+                }
+                Err(failure) => result = result.and(Err(failure)),
             }
+            has_failed.set(result.is_err());
         }
-        Ok(())
+        result
     }
 
     /// Tells the operator on standard error what follows from the ended sessions. `reservations` were read before.
@@ -167,7 +194,7 @@ impl Report {
     }
 
     /// Fails if the identity had no live session, or if a typed session was not live.
-    fn check_found(&self, options: &EndSession) -> Result<(), Failure> {
+    fn check_found(&self, options: &EndSession, change: &Change) -> Result<(), Failure> {
         let line = if let Some(identity) = &options.identity {
             // A session in `not_found` was live in the listing, and has ended since.
             if !self.ended.is_empty() || !self.not_found.is_empty() {
@@ -179,7 +206,7 @@ impl Report {
             let others = if others.is_empty() { "is".to_owned() } else { format!("and {} more are", others.len()) };
             format!("session {first} {others} not live; 'lockctl sessions --all' lists the sessions")
         };
-        Err(Failure::new(exit::NOT_HELD, line))
+        Err(change.not_found(&line))
     }
 
     /// Returns a line for each ended session, or one line for all if there are more than [`LINES_MAX`].

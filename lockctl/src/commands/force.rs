@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use futures::TryFutureExt;
 use lock_client::reservation::Reservation;
 use lock_client::{FencingToken, ForceRelease, ForcedGrant, LockName, Operator, QueryError};
 use serde::Serialize;
 
+use crate::cluster::change::Change;
 use crate::cluster::session::operator;
 use crate::options::arguments::{self, Common};
 use crate::output::failure::{Failure, exit, seconds};
@@ -29,11 +31,12 @@ pub(crate) async fn release(options: &arguments::ForceRelease, common: &Common) 
     // The release can end a reservation, so they are read first. They only serve notes, so an error is ignored.
     let reservations = client.reservations_of(name).await.unwrap_or_default();
 
+    let change = Change::of_lock("forced release", name);
     let ended = if *without_recovery {
         // This frees a lock that a dead session retains until its recovery or lock delay has ended.
-        client.force_kept(name.as_str(), token).await?
+        change.make(client.force_kept(name.as_str(), token)).await?
     } else {
-        force(&client, ForceRelease { name: name.clone(), token, now }).await.map_err(failure)?
+        change.make(force(&client, ForceRelease { name: name.clone(), token, now }).map_err(failure)).await?
     };
 
     // An error of the output is returned last, so that it hides neither a failure nor a warning.
@@ -46,7 +49,7 @@ pub(crate) async fn release(options: &arguments::ForceRelease, common: &Common) 
         let who = if *without_recovery { "no dead session retains" } else { "no session holds" };
         let (name, argument) = (quoted(name.as_str()), shell_argument(name.as_str()));
         let line = format!("{who} {name} with token {token}; 'lockctl inspect {argument}' shows the holder");
-        return Err(Failure::new(exit::NOT_HELD, line));
+        return Err(change.not_found(&line));
     }
     say_consequences(options, &ended, &reservations);
     printed.map(|()| exit::OK)

@@ -12,6 +12,7 @@ use std::time::Instant;
 use futures::future::join_all;
 use lock_client::{Operator, Refusal, input};
 
+use crate::cluster::change::Change;
 use crate::cluster::observer::gather;
 use crate::cluster::status::Cluster;
 use crate::cluster::unreachable::by_reason;
@@ -67,7 +68,7 @@ async fn create_cluster(
 ) -> Result<(), Failure> {
     // The cluster counts as older than this call, unless members answer without one.
     let mut existed_before = true;
-    let mut has_announced_creation = false;
+    let (mut has_requested_creation, mut has_announced_creation) = (false, false);
     loop {
         let cluster = gather(common).await;
         let exists = cluster.status.view.is_some();
@@ -82,6 +83,7 @@ async fn create_cluster(
         // code is only compared, and one member is enough for that.
         if exists || cluster.silent_addresses().is_empty() {
             let is_accepted = show_code(code.map_or("", |code| code.text), &cluster, common).await?;
+            has_requested_creation |= !exists;
             // Only a member with the same code proves that this is the cluster of the file.
             if is_accepted && exists {
                 break;
@@ -96,7 +98,8 @@ async fn create_cluster(
         }
 
         if let Err(mut failure) = pause_unless_timed_out(&cluster, options, begun, common).await {
-            if has_announced_creation {
+            if has_requested_creation {
+                failure = Change::new("the creation of the cluster", "lockctl status").unknown(&failure);
                 failure.line += "; check that the endpoints list every member";
             }
             if let Some(code) = code {

@@ -6,8 +6,9 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use lock_client::{Endpoint, MemberChange, Operator, QueryError, Refusal, Role, change_members};
+use lock_client::{Endpoint, MemberChange, Operator, QueryError, Refusal, Role, change_members, readable};
 
+use crate::cluster::change::Change;
 use crate::cluster::observer::{gather, reason};
 use crate::cluster::status::Cluster;
 use crate::cluster::unreachable::no_cluster;
@@ -92,13 +93,16 @@ async fn make(change: &MemberChange, action: &MembersAction, common: &Common) ->
             };
 
             match &refusal {
+                // This rejection says nothing about the earlier request.
+                Refusal::Invalid(why) | Refusal::Denied(why) if is_promoting => {
+                    return Err(described(change).unanswered(why));
+                }
                 Refusal::Invalid(why) => return Err(Failure::usage(why)),
                 Refusal::Denied(why) => return Err(Failure::new(exit::DENIED, why)),
                 // The primary may have made the change. Only a promotion is safe to repeat.
                 Refusal::Unknown if matches!(change, MemberChange::Promote { .. }) => is_promoting = true,
                 Refusal::Unknown => {
-                    let line = "it is not known whether the change was made: 'lockctl members' shows it";
-                    return Err(Failure::new(exit::UNAVAILABLE, line));
+                    return Err(described(change).unanswered("the primary changed, or did not decide in time"));
                 }
                 Refusal::NotPrimary { hint: Some(primary) } => {
                     // A member that has just stopped being the primary may name itself. It is not asked again at once.
@@ -116,14 +120,24 @@ async fn make(change: &MemberChange, action: &MembersAction, common: &Common) ->
         }
 
         if is_promoting && begun.elapsed() > PROMOTION_TIMEOUT.max(common.connect_timeout()) {
-            let line = "the promotion has not finished, but it may still happen: 'lockctl members' shows the primary";
-            return Err(Failure::new(exit::UNAVAILABLE, line));
+            let cause = format!("no primary confirmed it within {}", readable(begun.elapsed()));
+            return Err(described(change).unanswered(cause));
         }
         if !is_promoting && begun.elapsed() > common.connect_timeout() {
             return Err(no_cluster(NOT_TAKEN, begun.elapsed(), &tried, common).await);
         }
         tokio::time::sleep(PAUSE).await;
     }
+}
+
+fn described(change: &MemberChange) -> Change {
+    let (kind, member) = match change {
+        MemberChange::Add { member, .. } => ("addition", member),
+        MemberChange::Remove { member } => ("removal", member),
+        MemberChange::Replace { member, .. } => ("replacement", member),
+        MemberChange::Promote { member } => ("promotion", member),
+    };
+    Change::new(format!("the {kind} of member {member}"), "lockctl members")
 }
 
 async fn send(

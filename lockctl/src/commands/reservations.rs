@@ -8,6 +8,7 @@ use std::time::Duration;
 use lock_client::reservation::{Reservation, ReservationAnswer, ReservationCall, Reserved, Take, TakeOver, Term};
 use lock_client::{LOCK_SET_MAX, LockSetError, Operator, QueryError};
 
+use crate::cluster::change::Change;
 use crate::cluster::lock_request::LockRequest;
 use crate::cluster::session::{ask, operator};
 use crate::cluster::users::User;
@@ -48,10 +49,14 @@ pub(crate) fn reserve(options: &Reserve, common: &Common) -> Result<u8, Failure>
         ..Take::new(names.clone(), &options.holder, options.term.unwrap_or(Term::Forever))
     };
     take.check().map_err(Failure::usage)?;
+    let change = match &names[..] {
+        [name] => Change::of_lock("reservation", name),
+        _ => Change::new("the reservation", "lockctl reservations"),
+    };
     signals::block()?;
     with_signals(async |signals: &mut Signals| {
         let reserved = reservation_request::reserve(&take, &request, common, async || signals.interruption().await);
-        let Reserved { reservation, replaced, .. } = *reserved.await?;
+        let Reserved { reservation, replaced, .. } = *change.make(reserved).await?;
         if let Some(old) = &replaced {
             say(&format!("this reservation has ended, and does not return: {}", sentence(old)));
         }
@@ -78,9 +83,10 @@ pub(crate) async fn unreserve(options: &Unreserve, common: &Common) -> Result<u8
 
     // It frees by id, so that a delayed call cannot end a later reservation (L41).
     let own = found(&client, ReservationCall::Find { name: name.clone(), holder: holder.clone() }).await?;
+    let change = Change::of_lock("release of the reservation", name);
     let mut freed = Vec::new();
     for reservation in &own {
-        freed.extend(found(&client, ReservationCall::Free { id: reservation.id }).await?);
+        freed.extend(change.make(found(&client, ReservationCall::Free { id: reservation.id })).await?);
     }
     if own.is_empty() {
         report_no_reservation(&client, options, common).await?;

@@ -1,7 +1,9 @@
 //! `lockctl upgrade`: switches a cluster from counter tokens to clock tokens.
 
+use futures::TryFutureExt;
 use lock_client::{Operator, Refusal, Tls};
 
+use crate::cluster::change::Change;
 use crate::cluster::level::Level;
 use crate::cluster::observer::gather;
 use crate::cluster::session::operator;
@@ -23,14 +25,18 @@ pub(crate) async fn run(is_confirmed: bool, common: &Common) -> Result<u8, Failu
     operator(common).await?;
     let cluster = gather(common).await;
     cluster.check_direct()?;
-    let answer = upgrade(&cluster, common.tls.as_ref()).await;
-    let level = Level::from(answer.map_err(|refusal| match refusal {
-        Refusal::Invalid(why) => Failure::usage(why),
-        Refusal::Denied(why) => Failure::new(exit::DENIED, why),
-        _ => Failure::new(exit::UNAVAILABLE, "the primary has not confirmed the upgrade: repeat the command"),
-    })?);
+    let change = Change::new("the switch to clock tokens", "lockctl status");
+    let level = Level::from(change.make(upgrade(&cluster, common.tls.as_ref()).map_err(failure)).await?);
     if common.json { print_json(&level) } else { print(&layout(false).wrap(&level.to_string())) }?;
     Ok(exit::OK)
+}
+
+fn failure(refusal: Refusal) -> Failure {
+    match refusal {
+        Refusal::Invalid(why) => Failure::usage(why),
+        Refusal::Denied(why) => Failure::new(exit::DENIED, why),
+        _ => Failure::new(exit::UNAVAILABLE, "a member did not answer or was not ready; it is safe to try again"),
+    }
 }
 
 /// Asks the primary for the upgrade, unless the members differ in their setting `tokens`. Returns the new level.

@@ -93,8 +93,8 @@ take over a reservation of another certificate.
 Exit status:
   0   the holder has the reservation
   2   invalid command line, environment variable or configuration file
-  69  the cluster is unreachable, or has hit a quota or limit. The reservation
-      may exist anyway, so repeat the command or run 'lockctl unreserve'
+  69  the cluster is unreachable, or has hit a quota or limit. If the outcome is
+      unknown, repeat the command or run 'lockctl unreserve'
   75  timed out waiting for the lock
   76  another call by this holder reserved and released the lock during the wait
   77  denied by the cluster's access rules

@@ -40,11 +40,16 @@ pub mod exit {
     pub const SIGNAL: u8 = 128;
 }
 
+/// Ends the message of a request that the cluster has not served.
+pub(crate) const SEE_STATUS: &str = "; check the cluster with 'lockctl status'";
+
 /// An exit status and the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Failure {
     pub(crate) exit: u8,
     pub(crate) line: String,
+    /// Set if the outcome of a change is unknown: the command that shows it.
+    pub(crate) check: Option<String>,
 }
 
 impl Failure {
@@ -58,6 +63,7 @@ impl Failure {
             } else {
                 line
             },
+            check: None,
         }
     }
 
@@ -71,7 +77,7 @@ impl Failure {
 
     /// An end without a message.
     pub(crate) fn quiet(exit: u8) -> Self {
-        Failure { exit, line: String::new() }
+        Failure { exit, line: String::new(), check: None }
     }
 
     /// A signal ended the wait for a lock.
@@ -105,7 +111,7 @@ impl From<QueryError> for Failure {
             QueryError::Refused(why) if RefusalClass::of(&why) == RefusalClass::OtherWeight => Failure::usage(why),
             QueryError::Denied(_) => Failure::new(exit::DENIED, error),
             QueryError::NoPrimary { .. } | QueryError::Refused(_) | QueryError::Closed => {
-                Failure::new(exit::UNAVAILABLE, format!("{error}; 'lockctl status' shows what the cluster waits for"))
+                Failure::new(exit::UNAVAILABLE, format!("{error}{SEE_STATUS}"))
             }
         }
     }

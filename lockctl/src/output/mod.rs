@@ -55,6 +55,16 @@ pub(crate) fn say_failure(failure: Failure) -> u8 {
     failure.exit
 }
 
+/// Reports an unknown outcome in words and as JSON, and returns its exit status. Passes other failures on.
+///
+/// The JSON goes to stderr, because a script such as `reserve --json | jq -r .name` would take it for a result.
+pub(crate) fn say_unknown_outcome_as_json(failure: Failure) -> Result<u8, Failure> {
+    let Some(check) = &failure.check else { return Err(failure) };
+    say(&failure.line);
+    messages::write(format!("{}\n", serde_json::json!({ "outcome_unknown": true, "check": check })));
+    Ok(failure.exit)
+}
+
 /// Text on standard output.
 ///
 /// # Errors

@@ -11,6 +11,7 @@ use daemon::files::NewFile;
 use lock_client::{AcquireError, ClaimError, LockName, Ticket, TicketError, TransferError, input, secret};
 use serde_json::json;
 
+use crate::cluster::change::Change;
 use crate::cluster::held_locks::HeldLocks;
 use crate::cluster::session::{close, connect};
 use crate::options::arguments::Common;
@@ -86,8 +87,8 @@ pub(crate) fn cancel(options: &CancelTicket, common: &Common) -> Result<u8, Fail
             }
             Ok(()) => print(&format!("freed {}\n", quoted(name)))?,
             Err(ClaimError::Spent) => print("the ticket was already used or has expired\n")?,
-            Err(ClaimError::Acquire(error @ AcquireError::Timeout { .. })) => {
-                return Err(Failure::new(exit::UNAVAILABLE, error.to_string()));
+            Err(ClaimError::Acquire(error @ (AcquireError::Timeout { .. } | AcquireError::SessionLost))) => {
+                return Err(Change::of_lock("release", ticket.name()).unanswered(error));
             }
             Err(ClaimError::Acquire(error)) => return Err(error.into()),
             Err(error) => return Err(Failure::usage(error)),
@@ -104,8 +105,9 @@ pub(super) async fn transfer(options: &TicketOptions, names: &[LockName], held: 
     let (ticket, result) = match held.transfer(within).await {
         Ok(ticket) => (ticket, Ok(())),
         Err(TransferError::Unknown(ticket)) => {
-            let line = format!("the cluster did not confirm the transfer: the ticket in {} may work", path.display());
-            (ticket, Err(Failure::new(exit::UNAVAILABLE, line)))
+            let mut unknown = Change::of_lock("transfer", ticket.name()).unanswered("no primary answered in time");
+            unknown.line += &format!("; if the lock is parked, the ticket in {} claims it", path.display());
+            (ticket, Err(unknown))
         }
         Err(error @ TransferError::NotHeld) => return Err(failed(exit::LOST, error.to_string())),
         Err(error) => return Err(failed(exit::UNAVAILABLE, error.to_string())),

@@ -33,5 +33,6 @@ mod snapshot;
 mod terminal;
 mod tls;
 mod transfer;
+mod unknown_outcomes;
 mod watch;
 mod why;

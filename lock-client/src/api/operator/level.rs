@@ -3,7 +3,7 @@
 use lock_protocol::{AuxiliaryAnswer, AuxiliaryCall, Level, Refusal};
 use wire::{DialError, Endpoint, Tls};
 
-use super::Operator;
+use super::{Operator, delivery};
 use crate::shell::connection::calls::QUERY_TIMEOUT;
 use crate::shell::connection::dial::{SLOW_DIAL_TIMEOUT, context, dial_service};
 
@@ -67,7 +67,10 @@ pub(super) async fn ask(
         DialError::Outdated { .. } => Refusal::Invalid(error.to_string()),
         _ => Refusal::Unknown,
     })?;
-    match tokio::time::timeout(QUERY_TIMEOUT, connected.server.service.auxiliary(context(), call)).await {
+    let is_change = matches!(call, AuxiliaryCall::Upgrade);
+    let answer = connected.server.service.auxiliary(context(), call);
+    let answer = async { if is_change { delivery::attempt(answer).await } else { answer.await } };
+    match tokio::time::timeout(QUERY_TIMEOUT, answer).await {
         Ok(Ok(answer)) => answer,
         Ok(Err(_)) | Err(_) => Err(Refusal::Unknown),
     }

@@ -62,7 +62,7 @@ impl Operator {
     /// # Errors
     /// See [`QueryError`].
     pub async fn force_permit(&self, force: ForceRelease) -> Result<Vec<ForcedGrant>, QueryError> {
-        self.call(|service| {
+        self.change(|service| {
             let force = force.clone();
             async move { service.force_permit(context(), force).await }
         })

@@ -128,7 +128,7 @@ impl Operator {
     /// See [`QueryError`].
     pub async fn force_release(&self, force: ForceRelease) -> Result<Vec<ForcedGrant>, QueryError> {
         let ask = async |service: Service| service.force_release(context(), force.clone()).await;
-        self.call(ask).await
+        self.change(ask).await
     }
 
     /// Frees a retained lock without waiting for recovery or the lock delay, so the dead session's
@@ -140,7 +140,7 @@ impl Operator {
     pub async fn force_kept(&self, name: impl AsRef<str>, token: FencingToken) -> Result<Vec<ForcedGrant>, QueryError> {
         let name = LockName::new(name)?;
         let ask = async |service: Service| service.force_kept(context(), name.clone(), token).await;
-        self.call(ask).await
+        self.change(ask).await
     }
 
     /// Sends a query to the primary.

@@ -68,7 +68,7 @@ impl Operator {
         let Some(Job { run: mark, .. }) = self.job(name.as_str()).await? else { return Ok(None) };
         // The answer has no mark if the request was repeated, or if a later run has replaced the
         // mark. This mark is gone in both cases.
-        self.call(|service| {
+        self.change(|service| {
             let (name, token) = (name.clone(), mark.token);
             async move { service.delete_mark(context(), name, token).await }
         })
@@ -83,7 +83,7 @@ impl Operator {
     /// # Errors
     /// See [`QueryError`].
     pub async fn delete_marks(&self, prefix: &str, after: Option<LockName>) -> Result<DeletedMarks, QueryError> {
-        self.call(|service| {
+        self.change(|service| {
             let (prefix, after) = (prefix.to_owned(), after.clone());
             async move { service.delete_marks(context(), prefix, after).await }
         })

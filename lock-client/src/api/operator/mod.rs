@@ -1,6 +1,7 @@
 //! The functions for operators, with or without a session.
 
 mod bootstrap;
+mod delivery;
 mod level;
 mod listings;
 mod locks;
@@ -60,6 +61,11 @@ impl Operator {
     /// Asks the primary. The call must be safe to repeat.
     pub(super) async fn call<R, Fut: Answer<R>>(&self, ask: impl Fn(Service) -> Fut) -> Result<R, QueryError> {
         self.call_within(CallKind::Query, QUERY_TIMEOUT, ask).await
+    }
+
+    /// Like [`Operator::call`], for a call that changes something. [`Operator::track`] reports its delivery.
+    async fn change<R, Fut: Answer<R>>(&self, ask: impl Fn(Service) -> Fut) -> Result<R, QueryError> {
+        self.call(move |service| delivery::attempt(ask(service))).await
     }
 
     /// Like [`Operator::call`], for a call outside of the tarpc service.

@@ -10,6 +10,8 @@ use super::listings::collect;
 use super::{Operator, another_answer};
 use crate::api::client::LockClient;
 use crate::error::QueryError;
+use crate::shell::connection::dial::context;
+use crate::shell::connection::line::Service;
 
 /// Time after which a waiting take checks whether another call of its holder has got the reservation, or whether its
 /// take-over can proceed.
@@ -24,7 +26,11 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
 impl Operator {
     /// Makes the call, and repeats it after a failover. After [`QueryError::NoPrimary`], it may have taken effect.
     pub async fn reservation_call(&self, call: ReservationCall) -> Result<ReservationAnswer, QueryError> {
-        match self.call_auxiliary(AuxiliaryCall::Reservation(call)).await? {
+        let is_change = !matches!(call, ReservationCall::Find { .. });
+        let call = &AuxiliaryCall::Reservation(call);
+        let ask = |service: Service| async move { service.auxiliary(context(), call.clone()).await };
+        let answer = if is_change { self.change(ask).await } else { self.call(ask).await };
+        match answer? {
             AuxiliaryAnswer::Reservation(answer) => Ok(answer),
             _ => Err(another_answer()),
         }

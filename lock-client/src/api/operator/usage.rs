@@ -50,6 +50,6 @@ impl Operator {
     /// # Errors
     /// See [`QueryError`].
     pub async fn end_session(&self, session: SessionId, now: bool) -> Result<Evicted, QueryError> {
-        self.call(|service| async move { service.end_session(context(), session, now).await }).await
+        self.change(|service| async move { service.end_session(context(), session, now).await }).await
     }
 }

@@ -1,0 +1,88 @@
+//! Tells a change that has failed from one whose outcome is unknown.
+//!
+//! An error alone cannot: a timeout can come before or after the request was sent, and a rejection can answer the
+//! repetition of a request whose first answer was lost. So each attempt of a change is recorded here. The record is
+//! local to the task, so it also covers a caller that gives up and drops the call.
+
+use std::cell::Cell;
+
+use lock_protocol::Refusal;
+use tarpc::client::RpcError;
+
+use super::Operator;
+
+tokio::task_local! {
+    static DELIVERY: Cell<Delivery>;
+}
+
+/// What has become of the changes that a caller has requested.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Delivery {
+    /// The last change may have reached a member and has no definite answer, so it may still take effect.
+    pub is_in_doubt: bool,
+    /// A change was executed after an attempt without an answer, so it may have found its work already done.
+    pub was_repeated: bool,
+}
+
+impl Operator {
+    /// Runs `calls`, and reports the delivery of the changes among them. They must come one after the other.
+    #[doc(hidden)]
+    pub async fn track<T>(calls: impl Future<Output = T>) -> (T, Delivery) {
+        DELIVERY.scope(Cell::default(), async { (calls.await, DELIVERY.with(Cell::get)) }).await
+    }
+}
+
+/// Makes one attempt of a change, and records it if the caller is inside [`Operator::track`].
+pub(super) async fn attempt<R>(
+    call: impl Future<Output = Result<Result<R, Refusal>, RpcError>>,
+) -> Result<Result<R, Refusal>, RpcError> {
+    let Ok(before) = DELIVERY.try_with(Cell::get) else { return call.await };
+    let record = |delivery| DELIVERY.with(|cell| cell.set(delivery));
+
+    record(Delivery { is_in_doubt: true, ..before });
+    let answer = call.await;
+    match &answer {
+        Ok(Ok(_)) => record(Delivery { is_in_doubt: false, was_repeated: before.was_repeated || before.is_in_doubt }),
+        Ok(Err(Refusal::Unknown)) | Err(_) => {}
+        // This attempt was not executed, which says nothing about an earlier one.
+        Ok(Err(_)) => record(before),
+    }
+    answer
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use futures::FutureExt;
+
+    use super::*;
+
+    fn delivery_after(answers: &[Result<(), Refusal>]) -> (bool, bool) {
+        let calls = async {
+            for answer in answers {
+                drop(attempt(ready(Ok(answer.clone()))).await);
+            }
+        };
+        let ((), delivery) = Operator::track(calls).now_or_never().expect("nothing waits");
+        (delivery.is_in_doubt, delivery.was_repeated)
+    }
+
+    #[test]
+    fn only_an_executed_repetition_settles_an_attempt_without_an_answer() {
+        let (lost, denied) = (Err(Refusal::Unknown), Err(Refusal::Denied(String::new())));
+        assert_eq!(delivery_after(&[]), (false, false));
+        assert_eq!(delivery_after(&[Err(Refusal::ViewChanging), denied.clone()]), (false, false));
+        assert_eq!(delivery_after(&[Err(Refusal::ViewChanging), Ok(())]), (false, false));
+        assert_eq!(delivery_after(&[lost.clone(), Err(Refusal::ViewChanging), denied]), (true, false));
+        assert_eq!(delivery_after(&[lost, Ok(())]), (false, true));
+    }
+
+    #[test]
+    fn a_dropped_attempt_stays_in_doubt() {
+        let calls = async { attempt::<()>(pending()).now_or_never().is_none() };
+        let (was_dropped, delivery) = Operator::track(calls).now_or_never().expect("nothing waits");
+        assert!(was_dropped && delivery.is_in_doubt);
+    }
+}

@@ -1,0 +1,71 @@
+//! Requests that change the cluster.
+//!
+//! **A change has failed only if it was rejected or never sent.** If it may have reached a member and got no definite
+//! answer, its outcome is unknown, because the cluster can still commit it after `lockctl` has exited.
+
+use std::cell::Cell;
+
+use lock_client::{LockName, Operator};
+
+use crate::output::failure::{Failure, SEE_STATUS, exit};
+use crate::output::text::{quoted, shell_argument};
+
+/// A change, as its messages describe it.
+pub(crate) struct Change {
+    /// For example "the removal of member 3".
+    what: String,
+    /// The command that shows whether the change has taken effect.
+    check: String,
+    was_repeated: Cell<bool>,
+}
+
+impl Change {
+    pub(crate) fn new(what: impl Into<String>, check: impl Into<String>) -> Self {
+        Change { what: what.into(), check: check.into(), was_repeated: Cell::new(false) }
+    }
+
+    /// A change that `lockctl inspect` shows. `kind` is a noun, such as "transfer".
+    pub(crate) fn of_lock(kind: &str, name: &LockName) -> Self {
+        let name = name.as_str();
+        Change::new(format!("the {kind} of {}", quoted(name)), format!("lockctl inspect {}", shell_argument(name)))
+    }
+
+    /// Runs the operator's calls that make the change. If they fail while it is in doubt, the outcome is unknown.
+    pub(crate) async fn make<T, E: Into<Failure>>(
+        &self,
+        calls: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, Failure> {
+        let (result, delivery) = Operator::track(calls).await;
+        if delivery.was_repeated {
+            self.was_repeated.set(true);
+        }
+        result.map_err(|error| if delivery.is_in_doubt { self.unknown(&error.into()) } else { error.into() })
+    }
+
+    /// Reports that the change was sent, and that `cause` has ended the wait for its answer.
+    pub(crate) fn unknown(&self, cause: &Failure) -> Failure {
+        let Change { what, check, .. } = self;
+        let line = format!(
+            "the outcome is unknown: {what} was not confirmed, but may still take effect; run '{check}' to find out \
+             (cause: {})",
+            cause.line.trim_end_matches(SEE_STATUS)
+        );
+        // Every other exit code of `lockctl` would claim a definite outcome.
+        let status = if cause.exit > exit::SIGNAL { cause.exit } else { exit::UNAVAILABLE };
+        Failure { check: Some(check.clone()), ..Failure::new(status, line) }
+    }
+
+    /// Like [`Change::unknown`], for a cause that is only a text.
+    pub(crate) fn unanswered(&self, cause: impl std::fmt::Display) -> Failure {
+        self.unknown(&Failure::new(exit::UNAVAILABLE, cause))
+    }
+
+    /// Reports that the cluster has found nothing to change.
+    pub(crate) fn not_found(&self, line: &str) -> Failure {
+        if self.was_repeated.get() {
+            let note = "the request was sent again after a lost answer, so its first attempt may have taken effect";
+            return Failure::new(exit::NOT_HELD, format!("{line}; {note}"));
+        }
+        Failure::new(exit::NOT_HELD, line)
+    }
+}
