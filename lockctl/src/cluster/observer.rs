@@ -16,6 +16,7 @@ use lock_client::{
 use tokio::time::{timeout, timeout_at};
 
 use crate::cluster::status::{Cluster, Report, is_hidden, newest_view, report_of};
+use crate::cluster::unreachable::is_outdated;
 use crate::cluster::{differences, expiry};
 use crate::options::arguments::Common;
 use crate::output::failure::seconds;
@@ -53,6 +54,11 @@ pub(crate) async fn gather(common: &Common) -> Cluster {
         if matches!(answer, Ok(Ok(_))) {
             cluster.on_committed();
         }
+    }
+    if let Some(primary) = cluster.silent_primary()
+        && is_outdated(primary, common).await
+    {
+        cluster.on_outdated_primary();
     }
     cluster
 }

@@ -44,6 +44,12 @@ pub(crate) async fn lacks_certificate(common: &Common) -> bool {
     common.tls.is_none() && fault_of_endpoints(common).await == Some(ConnectionFault::CertificateMissing)
 }
 
+/// Whether a member runs at this address that is too old for this client.
+pub(crate) async fn is_outdated(address: &str, common: &Common) -> bool {
+    let checked = tokio::time::timeout(CHECK_TIMEOUT, check_connection(address, common.tls.as_ref())).await;
+    matches!(checked, Ok(Err(ConnectionFault::Outdated(_))))
+}
+
 /// The first fault at the configured addresses that waiting would not cure.
 pub(crate) async fn fault_of_endpoints(common: &Common) -> Option<ConnectionFault> {
     let addresses: Vec<_> = common.endpoints.iter().map(|endpoint| (endpoint.to_string(), String::new())).collect();

@@ -77,6 +77,8 @@ pub(crate) struct Cluster {
     reports: Vec<Report>,
     pub(crate) status: ClusterStatus,
     has_committed: bool,
+    /// Whether the primary is running, but too old to talk to this program.
+    is_primary_outdated: bool,
     /// Timeout for further requests to these members. `gather` sets it.
     pub(crate) timeout: Duration,
     /// Warnings about versions, access rules and certificates. Only the commands that show warnings ask for them.
@@ -137,6 +139,12 @@ fn is_in_view(status: &MemberStatus, view_id: u64) -> bool {
     status.view.as_ref().is_some_and(|own| own.id == view_id)
 }
 
+/// Whether the member serves, and reaches its primary. A backup keeps serving for a while after it has lost contact.
+fn hears_from_primary(status: &MemberStatus) -> bool {
+    let Some(view) = &status.view else { return false };
+    status.serving && view.members.iter().any(|member| member.id == view.primary && member.role != Role::Unreachable)
+}
+
 /// Whether the process has a view that lists its store.
 fn is_listed(status: &MemberStatus) -> bool {
     status.view.is_some() && !matches!(status.role, Role::Unlisted | Role::Leaving)
@@ -157,7 +165,14 @@ pub(crate) fn report_of<'a>(
 impl Cluster {
     pub(crate) fn new(reports: Vec<Report>) -> Self {
         let status = merge(&reports);
-        Cluster { reports, status, has_committed: false, timeout: Duration::ZERO, setup_warnings: Vec::new() }
+        Cluster {
+            reports,
+            status,
+            has_committed: false,
+            is_primary_outdated: false,
+            timeout: Duration::ZERO,
+            setup_warnings: Vec::new(),
+        }
     }
 
     /// Notes that the primary has committed a read for this program. This proves that the primary
@@ -167,6 +182,23 @@ impl Cluster {
         if let (Some(view), Some(reported)) = (&mut self.status.view, newest_view(&self.reports)) {
             view.in_sync.clone_from(&reported.in_sync);
         }
+    }
+
+    /// Notes that the primary is too old to talk to this program. A member of this program's version is then cut off
+    /// from it too, and may have missed any number of commits, although its own view still lists it as in sync.
+    pub(crate) fn on_outdated_primary(&mut self) {
+        self.is_primary_outdated = true;
+        let Some(view) = &self.status.view else { return };
+        let mut in_sync = view.in_sync.clone();
+        in_sync.retain(|id| self.report_of(*id).is_some_and(hears_from_primary));
+        self.status.view = Some(View { in_sync, ..*view });
+    }
+
+    /// The address that the newest view lists for its primary, if that has not answered.
+    pub(crate) fn silent_primary(&self) -> Option<&str> {
+        let view = self.status.view.as_ref()?;
+        let primary = self.status.members.iter().find(|member| member.id == Some(view.primary))?;
+        (primary.role == Role::Unreachable).then_some(primary.address.as_str())
     }
 
     /// Whether any member answered.
@@ -286,7 +318,13 @@ impl Cluster {
         let answered_ids = answered.filter_map(|member| member.id).collect();
         let answering = voters.intersection(&answered_ids).count();
 
-        if answering < majority {
+        if self.is_primary_outdated {
+            format!(
+                "not serving: the primary of view {}, member {}, is too old for this lockctl, but may still be serving \
+                 older clients",
+                view.id, view.primary
+            )
+        } else if answering < majority {
             let verb = if answering == 1 { "answers" } else { "answer" };
             format!("not serving: {answering} of {all} members {verb}, {majority} are needed")
         } else if self.primary().is_none() {
@@ -337,7 +375,8 @@ impl Cluster {
     /// A line for each backup that is in contact with the primary although this program is not.
     fn unreached_primary(&self) -> Vec<String> {
         let Some(view) = &self.status.view else { return Vec::new() };
-        if self.primary().is_some() {
+        // No other address would help with an outdated primary.
+        if self.primary().is_some() || self.is_primary_outdated {
             return Vec::new();
         }
         let line = |status: &MemberStatus| {
@@ -346,7 +385,10 @@ impl Cluster {
                 status.id
             )
         };
-        statuses(&self.reports).filter(|status| status.serving && is_in_view(status, view.id)).map(line).collect()
+        statuses(&self.reports)
+            .filter(|status| hears_from_primary(status) && is_in_view(status, view.id))
+            .map(line)
+            .collect()
     }
 
     /// Says that only one member was asked. It notices the end of another one after 10 s.

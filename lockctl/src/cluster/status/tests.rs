@@ -159,6 +159,22 @@ fn a_backup_that_hears_from_a_primary_which_this_host_does_not_reach_is_reported
 }
 
 #[test]
+fn behind_an_outdated_primary_only_a_member_that_reaches_it_is_in_sync() {
+    for (primary_role, in_sync) in [(Role::Unreachable, vec![]), (Role::Primary, vec![2])] {
+        let mut own_view = view(4, 1);
+        own_view.members[0].role = primary_role;
+        let (address, backup) = report(2, Role::Backup, Some(own_view));
+        let backup = (address, backup.map(|status| MemberStatus { serving: true, ..status }));
+        let mut cluster = Cluster::new(vec![silent(1), backup, silent(3)]);
+        assert_eq!(cluster.silent_primary(), Some("h:1"));
+        cluster.on_outdated_primary();
+        let lines = cluster.verdict().lines.join("\n");
+        assert!(lines.contains("member 1, is too old") && !lines.contains("--endpoints"), "{lines}");
+        assert_eq!(cluster.status.view.expect("a view").in_sync, in_sync);
+    }
+}
+
+#[test]
 fn a_cluster_without_a_view_says_what_its_members_wait_for() {
     let verdict = Cluster::new(vec![report(2, Role::Syncing, None)]).verdict();
     assert_eq!(verdict.lines, ["not serving: the cluster has no view yet", "member 2: the primary"]);
