@@ -7,6 +7,7 @@ use nix::unistd::{User, getuid};
 
 use crate::cluster::unreachable::{by_reason, lacks_certificate, no_cluster};
 use crate::options::arguments::Common;
+use crate::options::values::NAME_MAX_BYTES;
 use crate::output::failure::Failure;
 
 /// Longest wait for the end of a session that holds no valid lock. After that it ends with its lease.
@@ -109,15 +110,16 @@ pub(crate) async fn close_within(client: &LockClient, limit: Duration) -> bool {
     matches!(closed, Ok(Ok(())))
 }
 
-/// The name from the command line, or "USER@HOST/lockctl".
+/// The name from the command line, or "USER@HOST/lockctl". A name that `lockctl` has composed is cut to fit.
 pub(crate) fn client_name(common: &Common) -> String {
-    common.client_name.clone().unwrap_or_else(|| {
+    let name = common.client_name.clone().unwrap_or_else(|| {
         let user = user(|name| std::env::var(name).ok());
         let user = user.or_else(|| Some(User::from_uid(getuid()).ok()??.name));
         let user = user.unwrap_or_else(|| format!("uid-{}", getuid()));
         let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
         format!("{user}@{host}/lockctl")
-    })
+    });
+    name[..name.floor_char_boundary(NAME_MAX_BYTES)].to_owned()
 }
 
 /// The user's name in the environment. cron sets only the second variable.

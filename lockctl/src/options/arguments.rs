@@ -15,7 +15,9 @@ use crate::options::locking::{Acquire, CancelTicket, Run};
 use crate::options::operating::{self, DeleteMark, EndSession, Marks};
 use crate::options::reservations::{self, Reserve, Unreserve};
 use crate::options::serve::{self, Serve};
-use crate::options::values::{bench_prefix, duration, endpoint, interval, lock_name, member_address, process};
+use crate::options::values::{
+    bench_prefix, duration, endpoint, interval, lock_name, member_address, process, short_text,
+};
 
 /// The hidden subcommand that becomes the command.
 pub(crate) const EXEC: &str = "__exec";
@@ -49,8 +51,8 @@ pub(crate) struct Common {
     /// Print JSON. 'run' prints one JSON object to stderr when it finishes
     #[arg(long, global = true)]
     pub(crate) json: bool,
-    /// Holder name shown to other clients [default: USER@HOST/lockctl]
-    #[arg(long = "name", global = true, value_name = "TEXT")]
+    /// Holder name shown to other clients, up to 255 bytes [default: USER@HOST/lockctl]
+    #[arg(long = "name", global = true, value_name = "TEXT", value_parser = short_text)]
     pub(crate) client_name: Option<String>,
     /// Timeout for finding an active primary [default: 5s, or longer with --wait, --outage-grace or a ticket]
     #[arg(long = "connect-timeout", global = true, value_name = "TIME", value_parser = duration)]
@@ -139,7 +141,7 @@ pub(crate) enum Action {
     #[command(after_help = reservations::RESERVATIONS)]
     Reservations {
         /// List only names with this prefix
-        #[arg(default_value = "", hide_default_value = true)]
+        #[arg(default_value = "", hide_default_value = true, value_parser = short_text)]
         prefix: String,
     },
     /// List locks that have holders or waiters
@@ -163,14 +165,14 @@ pub(crate) enum Action {
     #[command(after_help = help::DEADLOCKS)]
     Deadlocks {
         /// Consider only names with this prefix
-        #[arg(default_value = "", hide_default_value = true)]
+        #[arg(default_value = "", hide_default_value = true, value_parser = short_text)]
         prefix: String,
     },
     /// List semaphores that have holders or waiters
     #[command(after_help = help::SEMAPHORES)]
     Semaphores {
         /// List only names with this prefix
-        #[arg(default_value = "", hide_default_value = true)]
+        #[arg(default_value = "", hide_default_value = true, value_parser = short_text)]
         prefix: String,
     },
     /// List scheduled jobs and their latest outcomes
@@ -278,7 +280,7 @@ impl Action {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Locks {
     /// List only names with this prefix
-    #[arg(default_value = "", hide_default_value = true)]
+    #[arg(default_value = "", hide_default_value = true, value_parser = short_text)]
     pub(crate) prefix: String,
     /// Also show the holder's host, process, session and fencing token
     #[arg(long)]
@@ -294,7 +296,7 @@ pub(crate) struct Why {
     #[arg(value_parser = lock_name)]
     pub(crate) name: Option<LockName>,
     /// Consider only names with this prefix. Use this if access rules hide the others
-    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true, value_parser = short_text)]
     pub(crate) prefix: String,
 }
 
@@ -302,7 +304,7 @@ pub(crate) struct Why {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct WatchLocks {
     /// Watch only names with this prefix
-    #[arg(default_value = "", hide_default_value = true)]
+    #[arg(default_value = "", hide_default_value = true, value_parser = short_text)]
     pub(crate) prefix: String,
     /// Match the whole name instead of a prefix
     #[arg(long, requires = "prefix")]

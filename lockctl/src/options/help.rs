@@ -25,7 +25,10 @@ Exit status:
   69  the cluster is unreachable, has no quorum, or has hit a quota or limit
   71  a local operation failed
   77  denied by the cluster's access rules
-For more exit codes, see the help for run, acquire, release and reserve.";
+For more exit codes, see the help for run, acquire, release and reserve.
+
+Exit code 69 does not prove that a change has failed. If the message says that
+the outcome is unknown, the change may still take effect.";
 
 pub(crate) const ACQUIRE: &str = "\
 Use 'acquire' when the work cannot be wrapped in a single command. Unlike

@@ -3,6 +3,8 @@
 use clap::Args;
 use lock_client::history::RECORDS_MAX;
 
+use crate::options::values::short_text;
+
 const HELP: &str = "\
 Members record long holds and waits (1 s or more by default), lost locks, forced
 releases and job runs. The list includes every record that overlaps the time
@@ -25,7 +27,7 @@ Examples:
 #[command(after_help = HELP)]
 pub(crate) struct Options {
     /// List only names with this prefix
-    #[arg(default_value = "", hide_default_value = true)]
+    #[arg(default_value = "", hide_default_value = true, value_parser = short_text)]
     pub(crate) prefix: String,
     /// Treat PREFIX as the whole name
     #[arg(long, requires = "prefix")]

@@ -3,13 +3,13 @@
 use clap::Args;
 use lock_client::LockName;
 
-use crate::options::values::lock_name;
+use crate::options::values::{lock_name, short_text};
 
 /// `lockctl marks`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Marks {
     /// List only names with this prefix
-    #[arg(default_value = "", hide_default_value = true)]
+    #[arg(default_value = "", hide_default_value = true, value_parser = short_text)]
     pub(crate) prefix: String,
     /// Also show the run's process, session, fencing token and duration
     #[arg(long)]
@@ -145,6 +145,6 @@ Examples:
 /// Refuses the empty text, which is what a script passes if its variable is not set.
 fn selector(everything: &'static str) -> impl Fn(&str) -> Result<String, String> + Clone {
     move |text| {
-        if text.is_empty() { Err(format!("it is empty, which would select {everything}")) } else { Ok(text.to_owned()) }
+        if text.is_empty() { Err(format!("it is empty, which would select {everything}")) } else { short_text(text) }
     }
 }

@@ -8,6 +8,8 @@ use clap::error::{ContextKind, ErrorKind};
 use crate::options::arguments::Arguments;
 use crate::output::text::{quoted, shell_argument};
 
+/// Longest invalid value that a message repeats.
+const SHOWN_VALUE_MAX_BYTES: usize = 200;
 /// Commands whose positional argument is a lock name.
 const TAKE_A_NAME: [&str; 7] = ["acquire", "release", "inspect", "force-release", "locks", "why", "delete-mark"];
 /// Commands of other tools, with what to write instead. The parser would suggest similar spellings.
@@ -296,7 +298,13 @@ pub(crate) fn wildcard_hint_for(kind: &str, prefix: &str) -> Option<String> {
 
 /// The parser's message without usage and help, on one line.
 fn parser_message(error: &clap::Error) -> String {
-    let rendered = error.render().to_string();
+    let mut rendered = error.render().to_string();
+    // A long value would bury the cause. It is not cut, because the beginning of a secret may not be recognised as one.
+    if let Some(value) = error.get(ContextKind::InvalidValue).map(ToString::to_string)
+        && value.len() > SHOWN_VALUE_MAX_BYTES
+    {
+        rendered = rendered.replacen(&format!(" '{value}'"), "", 1);
+    }
     let without_usage = rendered.split("\n\nUsage:").next().unwrap_or(&rendered);
     let message = without_usage.split("\n\nFor more").next().unwrap_or(without_usage);
     let lines = message.trim_start_matches("error: ").replace("\n\n", "; ");

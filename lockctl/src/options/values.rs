@@ -17,6 +17,8 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 const PERIOD_MIN: Duration = Duration::from_secs(1);
 /// Longest duration. A longer one is reduced to it, because it could overflow the clock.
 const DURATION_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
+/// Longest name of a lock, a client or an identity, and so the longest prefix.
+pub(crate) const NAME_MAX_BYTES: usize = 255;
 
 pub(crate) fn endpoint(text: &str) -> Result<Endpoint, String> {
     text.trim().parse().map_err(|error: lock_client::EndpointError| error.to_string())
@@ -57,6 +59,14 @@ pub(crate) fn is_local(address: &str) -> bool {
 
 pub(crate) fn lock_name(text: &str) -> Result<LockName, String> {
     LockName::new(text).map_err(|error| error.to_string())
+}
+
+/// A prefix, or the name of a client or an identity. Unlike the name of a lock, it can be any short text.
+pub(crate) fn short_text(text: &str) -> Result<String, String> {
+    if text.len() > NAME_MAX_BYTES {
+        return Err(format!("it must be at most {NAME_MAX_BYTES} bytes long, not {}", text.len()));
+    }
+    Ok(text.to_owned())
 }
 
 pub(crate) fn lock_value(text: &str) -> Result<LockValue, String> {

@@ -51,6 +51,29 @@ fn an_error_in_the_command_line_is_one_line_and_exit_2() {
 }
 
 #[test]
+fn an_oversized_value_is_rejected_before_the_cluster_is_asked_and_not_repeated() {
+    let lines = [
+        "locks",
+        "semaphores",
+        "reservations",
+        "marks",
+        "deadlocks",
+        "history",
+        "watch",
+        "why --prefix",
+        "delete-mark --prefix",
+        "end-session --identity",
+        "status --name",
+    ];
+    for (line, bytes) in lines.into_iter().flat_map(|line| [(line, 256), (line, 100_000)]) {
+        let long = "x".repeat(bytes);
+        let (exit, _, stderr) = output(NO_SERVER, &line.split(' ').chain([long.as_str()]).collect::<Vec<_>>());
+        let expected = format!("at most 255 bytes long, not {bytes}");
+        assert!(exit == 2 && stderr.contains(&expected) && stderr.len() < 200, "{line}: {stderr}");
+    }
+}
+
+#[test]
 fn an_error_repeats_a_mistyped_path_but_no_secret() {
     let with_files = |arguments: &[&str]| {
         let mut command = lockctl(NO_SERVER, arguments);

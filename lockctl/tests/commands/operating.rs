@@ -101,6 +101,15 @@ fn ending_all_sessions_of_a_host_frees_its_parked_locks_only_with_the_flag() {
 }
 
 #[test]
+fn the_longest_prefix_and_client_name_are_accepted() {
+    let (server, _client) = Server::serving();
+    let longest = "x".repeat(255);
+    server.text(&["locks", &longest]);
+    // The name of its session has the holder in front of the client's name.
+    server.text(&["reserve", "a", "--as", "ann", "--for", "1h", "--name", &longest]);
+}
+
+#[test]
 fn a_missing_empty_or_double_selection_is_refused_before_the_cluster_is_asked() {
     for (line, expected) in [
         ("delete-mark --prefix ", "would select all marks"),
