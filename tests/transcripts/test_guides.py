@@ -145,8 +145,8 @@ def test_an_outage_pauses_a_job_with_a_grace_and_ends_a_job_without_one(terminal
     assert plain.wait(TIMEOUT) == 76
     terminal.await_output("grace", "paused")
     terminal.cluster.start()
-    terminal.await_output("grace", "continued")
-    assert_block("outages", "paused the command", terminal.output("grace").partition("started\n")[2])
+    terminal.await_output("grace", "resumed")
+    assert_block("outages", "the command is paused", terminal.output("grace").partition("started\n")[2])
     # The page's third line appears only if enough of the lease is left when the command has ended.
     shown = block("outages", "SIGTERM").splitlines()[:2]
     printed = terminal.output("plain").partition("started\n")[2].splitlines()[:2]

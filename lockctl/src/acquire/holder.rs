@@ -64,7 +64,7 @@ pub(crate) fn is_this_process() -> bool {
 /// Acquires the lock and holds it.
 pub(crate) fn hold(options: &Acquire, common: &Common) -> Result<u8, Failure> {
     if std::env::var(HOLDS_FOR) != Ok(options.pid.to_string()) {
-        return Err(Failure::usage(format!("{HOLDS_FOR} is only for lockctl itself: unset it")));
+        return Err(Failure::usage(format!("{HOLDS_FOR} is reserved for lockctl's own use; unset it")));
     }
     signals::block()?;
     let endpoints = common.endpoints.iter().map(absolute).collect::<std::io::Result<_>>().map_err(cannot)?;
@@ -76,7 +76,7 @@ pub(crate) fn hold(options: &Acquire, common: &Common) -> Result<u8, Failure> {
 }
 
 fn cannot(error: std::io::Error) -> Failure {
-    Failure::system(format!("the lock cannot be held in the background: {error}"))
+    Failure::system(format!("cannot set up the background process that holds the lock: {error}"))
 }
 
 /// The endpoint as seen from another directory.
@@ -176,8 +176,8 @@ async fn hold_until_released(options: &Acquire, common: &Common) -> Result<u8, F
 fn acquired_already(owner: Pid, name: &LockName) -> Failure {
     let argument = shell_argument(name.as_str());
     Failure::usage(format!(
-        "process {owner} has acquired '{name}' already, or is waiting for it; run 'lockctl release --pid {owner} \
-         {argument}' first; subshells share $$, so use 'lockctl run' to make them take turns"
+        "process {owner} already holds '{name}', or is waiting for it; run 'lockctl release --pid {owner} {argument}' \
+         first; subshells share $$, so use 'lockctl run' to make them take turns"
     ))
 }
 

@@ -31,7 +31,7 @@ use crate::process::signals::Children;
 /// process stays and holds the lock.
 pub(crate) async fn acquire(options: &Acquire, common: &Common) -> Result<u8, Failure> {
     owner::check(options.pid)?;
-    let cannot = |error| Failure::system(format!("the background process cannot hold the lock: {error}"));
+    let cannot = |error| Failure::system(format!("cannot start the background process that holds the lock: {error}"));
 
     // If the caller ignores SIGCHLD, the kernel would otherwise discard the exit status of the background process.
     let _children = Children::listen().map_err(cannot)?;
@@ -96,9 +96,9 @@ fn again(variable: &str, value: &str) -> Command {
 
 /// Releases the lock that was acquired for `owner`. Fails if there is no such lock, or if it was already lost.
 pub(crate) async fn release(name: &LockName, owner: Pid, common: &Common) -> Result<u8, Failure> {
-    let released = release_socket::release(owner, name)
-        .await
-        .map_err(|error| Failure::system(format!("the process that holds '{name}' does not answer: {error}")))?;
+    let released = release_socket::release(owner, name).await.map_err(|error| {
+        Failure::system(format!("cannot reach the background process that holds '{name}': {error}"))
+    })?;
     let Some(released) = released else {
         let argument = shell_argument(name.as_str());
         return Err(Failure::new(
@@ -114,7 +114,8 @@ pub(crate) async fn release(name: &LockName, owner: Pid, common: &Common) -> Res
         Released::Confirmed => printed.map(|()| exit::OK),
         Released::Unconfirmed => {
             say(&format!(
-                "the cluster did not confirm the release: '{name}' is free when the cluster answers again, or when its lease ends"
+                "the cluster did not confirm the release: '{name}' will be freed once the cluster is available, or \
+                 when its lease expires"
             ));
             Ok(exit::OK)
         }

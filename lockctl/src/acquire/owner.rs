@@ -25,9 +25,11 @@ pub(crate) struct WatchedOwner(watch::Receiver<bool>);
 impl WatchedOwner {
     /// Watches the owner from now on. Fails if there is no such process.
     pub(crate) fn open(owner: Pid) -> Result<Self, Failure> {
-        let cannot = |error| Failure::system(format!("process {owner} cannot be watched: {error}"));
+        let cannot = |error| Failure::system(format!("cannot watch process {owner}: {error}"));
         let Some(process) = WatchedProcess::open(owner).map_err(cannot)? else {
-            return Err(Failure::usage(format!("there is no process {owner}")));
+            return Err(Failure::usage(format!(
+                "there is no process {owner}; pass a running process to --pid, such as $$"
+            )));
         };
         let (sender, ended) = watch::channel(false);
         let wait = move || {

@@ -23,8 +23,8 @@ pub(crate) fn line(members: &[u64]) -> Option<String> {
     let noun = if ids.len() == 1 { "member" } else { "members" };
     (!ids.is_empty()).then(|| {
         format!(
-            "{noun} {} can create an empty cluster after a loss: turn off auto-init (on versions older than 0.2.0, \
-             set no-bootstrap)",
+            "{noun} {} could create an empty cluster if all data were lost: turn off auto-init (on versions older than \
+             0.2.0, set no-bootstrap)",
             ids.join(", ")
         )
     })

@@ -29,7 +29,9 @@ pub(super) async fn warnings(cluster: &Cluster, tls: Option<&Tls>) -> Vec<String
     let can_lead = |id: &u64| cluster.status.members.iter().any(|it| it.id == Some(*id) && it.role != Role::Witness);
     let preferred: BTreeSet<u64> = members.iter().flat_map(|member| member.preferred.clone()).flatten().collect();
     let unfit = preferred.into_iter().filter(|id| cluster.status.view.is_some() && !can_lead(id));
-    let unfit = unfit.map(|id| format!("preferred-primaries names member {id}, which is no replica of this cluster"));
+    let unfit = unfit.map(|id| {
+        format!("preferred-primaries names member {id}, which is not a replica in this cluster; correct that setting")
+    });
     compare(&members).into_iter().chain(unfit).collect()
 }
 
@@ -77,7 +79,7 @@ fn differ(members: &[Setup], what: &str, remedy: &str, value: fn(&Setup) -> Opti
 }
 
 fn rules_differ(members: &[Setup]) -> Option<String> {
-    let remedy = "install the same file on all members, and name it in their setting access-rules";
+    let remedy = "install the same file on all members, and set access-rules to its path";
     differ(members, "access rules", remedy, |it| Some(it.level.as_ref()?.rules_fingerprint.clone()))
 }
 
@@ -102,7 +104,7 @@ fn compare(members: &[Setup]) -> Vec<String> {
         differ(
             members,
             "forward-listen settings",
-            "set it on all members, or one address fails with those that have it",
+            "set it on all members, or the single address stops working when those members are down",
             |it| Some(if it.forwards? { "set" } else { "not set" }.into()),
         ),
     ];
@@ -113,7 +115,7 @@ fn compare(members: &[Setup]) -> Vec<String> {
         let Some(level) = level else { continue };
         for (what, is_rejected) in [("access rules", level.has_rejected_rules), ("TLS files", level.has_rejected_tls)] {
             if is_rejected {
-                warnings.push(format!("the {what} of member {id} are wrong: its log names the mistake"));
+                warnings.push(format!("member {id} rejected its {what}; see its log for the reason"));
             }
         }
     }
@@ -155,8 +157,9 @@ mod tests {
             [
                 "the members' versions differ (0.1.9 on member 3; 0.2.0 on member 1, member 2): finish the upgrade",
                 "the members' access rules differ (aa on member 1; none on member 2): install the same file on all members, \
-                 and name it in their setting access-rules",
-                "the members' CA certificates differ (bb on member 1; cc on member 2): install the same file on all members",
+                 and set access-rules to its path",
+                "the members' CA certificates differ (bb on member 1; cc on member 2): install the same file on all \
+                 members",
             ]
         );
     }

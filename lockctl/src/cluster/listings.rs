@@ -18,5 +18,8 @@ pub(crate) async fn first_permits(client: &Operator, prefix: &str) -> Result<(Ve
 }
 
 fn wrong_answer() -> QueryError {
-    QueryError::Refused("the server sent an answer of the wrong kind".to_owned())
+    QueryError::Refused(
+        "the cluster sent an unexpected response; check that lockctl and the members run compatible versions"
+            .to_owned(),
+    )
 }

@@ -32,7 +32,7 @@ impl<'a> LockPages<'a> {
         if has_more && last <= self.after {
             return Err(Failure::new(
                 exit::UNAVAILABLE,
-                "the server sent the same locks twice: the list is incomplete",
+                "the list is incomplete, because the cluster sent the same page twice; try again",
             ));
         }
         self.after = last;

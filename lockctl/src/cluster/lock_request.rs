@@ -80,10 +80,14 @@ impl<'a> LockRequest<'a> {
     pub(crate) fn new(names: &'a [LockName], how: &'a LockOptions) -> Result<Self, Failure> {
         let permit = how.permit().map_err(Failure::usage)?;
         if permit.is_some() && names.len() > 1 {
-            return Err(Failure::usage("--limit takes one name: a permit is not acquired together with others"));
+            return Err(Failure::usage(
+                "--limit takes one name, because a permit cannot be acquired together with other locks",
+            ));
         }
         if how.holder.is_some() && names.len() > 1 {
-            return Err(Failure::usage("--as takes one lock: for several, put one run inside the other"));
+            return Err(Failure::usage(
+                "--as takes one lock; to borrow several, nest one 'lockctl run' inside another",
+            ));
         }
         Ok(LockRequest {
             names,
@@ -325,7 +329,7 @@ pub(super) async fn acquire_locks(
     }
     // The claim has spent the ticket, so another attempt cannot succeed.
     if request.must_claim {
-        let failure = Failure::new(exit::LOST, "the lock was claimed, but lost before the command began");
+        let failure = Failure::new(exit::LOST, "the lock was claimed, but lost before the command started");
         return Err(NotAcquired::Failed(failure));
     }
     Err(NotAcquired::Again)

@@ -88,11 +88,11 @@ fn conflict(name: &LockName, request: &LockRequest<'_>, runs: &[OuterRun]) -> Op
         let (limit, weight) = (size.limit(), size.weight());
         return (!size.fits(used)).then(|| {
             format!(
-                "this call can never get a permit of {name}: it needs {weight} of {limit}, and the runs around it \
-                 hold {used}"
+                "this call can never get a permit of {name}: it needs {weight} of {limit}, and the enclosing runs hold \
+                 {used}"
             )
         });
     }
     let pid = holders.find(|run| run.weight.is_none() && [run.mode, request.mode].contains(&Mode::Exclusive))?.pid;
-    Some(format!("this call can never get the lock {name}: the 'lockctl run' around it (pid {pid}) holds it"))
+    Some(format!("this call can never get the lock {name}: the enclosing 'lockctl run' (pid {pid}) holds it"))
 }

@@ -11,7 +11,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use lock_client::{
     Activity, MemberStatus, QueryError, RetainedLocks, Role, Tls, ViewSummary, member_activity, member_kept,
-    member_status,
+    member_status, readable,
 };
 use tokio::time::{timeout, timeout_at};
 
@@ -19,7 +19,6 @@ use crate::cluster::status::{Cluster, Report, is_hidden, newest_view, report_of}
 use crate::cluster::unreachable::is_outdated;
 use crate::cluster::{differences, expiry};
 use crate::options::arguments::Common;
-use crate::output::failure::seconds;
 
 /// A member counts as unreachable if it takes this many times as long as the slowest answer so far.
 const SLOWER_MAX: u32 = 3;
@@ -118,7 +117,7 @@ impl Rounds<'_> {
             let answer = answer.map_err(|error| reason(&address, &error));
             self.reports.push((address, answer));
         }
-        let reason = format!("no answer within {}", seconds(self.current_timeout()));
+        let reason = format!("no answer within {}", readable(self.current_timeout()));
         self.reports.extend(silent.into_iter().map(|address| (address, Err(reason.clone()))));
         self.reports[first..].sort_by(|(one, _), (other, _)| one.cmp(other));
     }

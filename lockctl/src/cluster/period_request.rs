@@ -152,7 +152,7 @@ async fn begin_in(
         if held_for >= BEGIN_MAX || retried_for >= BEGIN_MAX {
             return Ok(Err(skip));
         }
-        tracing::debug!("the holder of the lock has begun no run yet");
+        tracing::debug!("the lock's holder has not started a run yet");
         tokio::time::sleep(BEGIN_POLL).await;
         // The first attempt has used up the time that the user allows for a wait.
         request.limit = WaitLimit::Try;
@@ -218,7 +218,7 @@ pub(crate) fn unreported(once: &RunRequest, outcome: RunOutcome, failure: Failur
         let line = format!("the command succeeded, but its mark may be missing, so it can run again: {line}");
         return Err(Failure::new(exit, line));
     }
-    say(&format!("the outcome may not be recorded, so 'lockctl marks' can show this run as lost: {line}"));
+    say(&format!("the outcome may not have been recorded, so 'lockctl marks' may show this run as lost: {line}"));
     Ok(())
 }
 

@@ -27,7 +27,7 @@ pub(crate) async fn reserve(
             ReservationAnswer::LimitReached(limit) => Failure::new(exit::UNAVAILABLE, limit),
             ReservationAnswer::Gone => Failure::new(
                 exit::LOST,
-                "another call of this holder has got and freed the reservation during the wait",
+                "another request by this holder made and released the reservation while this one was waiting",
             ),
             _ => {
                 // An operator has taken the grant. The client may still have it cached.

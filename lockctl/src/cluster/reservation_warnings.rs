@@ -13,7 +13,10 @@ pub(super) fn of_wildcard(reservation: &Reservation) -> Option<String> {
     if !name.contains('?') {
         return None;
     }
-    Some(format!("names have no wildcards, so this blocks only the name {}; reserve each name by itself", quoted(name)))
+    Some(format!(
+        "names have no wildcards, so this blocks only the name {}; reserve each name separately",
+        quoted(name)
+    ))
 }
 
 /// A warning if the reservation has a lock, and a client uses the semaphore with the same name, or the other way round.

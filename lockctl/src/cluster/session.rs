@@ -15,7 +15,7 @@ pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Shortest search that follows an earlier one. It is long enough to get an answer from each member.
 const SEARCH_MIN: Duration = Duration::from_millis(500);
 /// Begins the message of a search that has found no primary.
-const NO_SESSION: &str = "no primary opened a session";
+const NO_SESSION: &str = "could not connect to the cluster";
 
 /// Opens a session. `limit` is the longest search for a primary.
 pub(crate) async fn connect(common: &Common, lease: Duration, limit: Duration) -> Result<LockClient, Failure> {

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use lock_client::{ConnectionFault, check_connection};
+use lock_client::{ConnectionFault, check_connection, readable};
 use wire::balancer::{NO_OWN_PORT, may_be_own_port};
 
 use crate::options::arguments::Common;
-use crate::output::failure::{Failure, exit, seconds};
+use crate::output::failure::{Failure, exit};
 
 /// Timeout of the connections that look for a lasting fault. They delay the message.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -25,17 +25,19 @@ pub(crate) async fn no_cluster(what: &str, waited: Duration, tried: &[(String, S
         // These answers already say what to do.
         Some(ConnectionFault::Outdated(_)) => return Failure::new(exit::UNAVAILABLE, by_reason(tried).join("; ")),
         Some(ConnectionFault::Tls(problem)) if problem.starts_with(wire::HANDSHAKE_ENDED) => {
-            "check that the members run with TLS, and that a load balancer in front of them has a healthy one and is \
+            "check that the members use TLS, and that any load balancer in front of them has a healthy member and is \
              not full"
         }
-        Some(ConnectionFault::Tls(problem)) if !problem.contains("certificate") => "check what runs at that address",
+        Some(ConnectionFault::Tls(problem)) if !problem.contains("certificate") => {
+            "check that a Plumeria member is listening at that address"
+        }
         Some(_) => "check LOCK_TLS_CERT, LOCK_TLS_CA and LOCK_TLS_CLUSTER, or LOCK_CREDENTIALS",
         None if may_be_own_port(tried.iter().map(|(_, answer)| &**answer)) => NO_OWN_PORT,
-        None => "check that the cluster runs at --endpoints or LOCK_ENDPOINTS",
+        None => "check that the cluster is running, and that --endpoints or LOCK_ENDPOINTS lists its addresses",
     };
     Failure::new(
         exit::UNAVAILABLE,
-        format!("{what} within {} ({}); {remedy}", seconds(waited), by_reason(tried).join("; ")),
+        format!("{what} within {} ({}); {remedy}", readable(waited), by_reason(tried).join("; ")),
     )
 }
 

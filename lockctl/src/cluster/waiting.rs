@@ -8,16 +8,17 @@ use std::time::{Duration, Instant};
 use lock_client::reservation::Reservation;
 use lock_client::{
     LockClient, LockName, PermitEntry, PermitSize, QueryError, SessionId, TRY_WAIT, WatchedHolder, WatchedLock,
+    readable,
 };
 use rustix::termios::isatty;
 
 use crate::cluster::listings::{first_permits, lock_with_values};
 use crate::cluster::lock_pages::WAITERS_MAX;
 use crate::cluster::lock_request::LockRequest;
-use crate::output::failure::{Failure, exit, seconds};
+use crate::output::failure::{Failure, SEE_STATUS, exit};
 use crate::output::messages;
 use crate::output::reservation::describe;
-use crate::output::text::{age, cut, one_line, process, with_value};
+use crate::output::text::{cut, one_line, process, readable_ms, with_value};
 use crate::output::{columns, say};
 
 /// Time until the first report of a wait, and between two reports at a terminal.
@@ -98,7 +99,7 @@ impl<'a> Waiting<'a> {
                 // The limit counts from the first request, and `began` from this call. A request that is repeated after
                 // the limit, for example after an outage, still gets `QUEUE_MAX`.
                 if time_past_limit > QUEUE_MAX && began.elapsed() > QUEUE_MAX {
-                    return self.unanswered("the cluster does not accept the request");
+                    return self.unanswered("the cluster has not accepted the request");
                 }
             }
 
@@ -115,18 +116,16 @@ impl<'a> Waiting<'a> {
     }
 
     fn not_acquired(&self, who: &str) -> Failure {
-        let waited = seconds(self.elapsed());
+        let waited = readable(self.elapsed());
         Failure::new(exit::NOT_HAD, format!("{} not acquired within {waited}: {who}", self.subject("was", "were")))
     }
 
     /// The failure if the cluster has not said whether the locks are in use.
     pub(crate) fn unanswered(&self, why: &str) -> Failure {
-        let (subject, waited) = (self.subject("is", "are"), seconds(self.elapsed()));
+        let (subject, waited) = (self.subject("is", "are"), readable(self.elapsed()));
         Failure::new(
             exit::UNAVAILABLE,
-            format!(
-                "no answer within {waited} whether {subject} in use: {why}; 'lockctl status' shows the cluster's state"
-            ),
+            format!("could not find out within {waited} whether {subject} in use: {why}{SEE_STATUS}"),
         )
     }
 
@@ -172,11 +171,11 @@ impl<'a> Waiting<'a> {
 
     /// Reports that the request waits for a primary. `cause` can be empty.
     pub(crate) fn show_outage(&mut self, cause: &str) {
-        self.show(&format!("the cluster does not answer{}{cause}", if cause.is_empty() { "" } else { ": " }));
+        self.show(&format!("the cluster is not responding{}{cause}", if cause.is_empty() { "" } else { ": " }));
     }
 
     fn show(&mut self, state: &str) {
-        let line = format!("waiting for {} ({}): {state}", self.wanted(), seconds(self.elapsed()));
+        let line = format!("waiting for {} ({}): {state}", self.wanted(), readable(self.elapsed()));
         let line = one_line(&line);
         if self.at_terminal {
             let line = cut(&format!("lockctl: {line}"), columns(stderr()) - 1);
@@ -259,7 +258,7 @@ fn permit_usage(holders: &[&PermitEntry], limit: u32, may_have_more: bool, reser
 
 /// Describes one holder: a process, a reservation, or a process that has borrowed the lock from a reservation.
 fn holding(session: SessionId, process: &str, since_ms: u64, reserved: &[Reservation]) -> String {
-    let held = format!("held by {process} for {}", age(since_ms));
+    let held = format!("held by {process} for {}", readable_ms(since_ms));
     match reserved.iter().find(|it| it.id == session || it.borrower == Some(session)) {
         Some(reservation) if reservation.id == session => describe(reservation),
         Some(reservation) => format!("{held}, {}", describe(reservation)),
@@ -279,8 +278,8 @@ fn held_by(mut holders: impl Iterator<Item = String>) -> Option<String> {
 fn blocked_by(holders: Option<String>, waiters_before: usize) -> Option<String> {
     let waiters = match waiters_before {
         0 => None,
-        1 => Some("1 client waits before this one".to_owned()),
-        _ => Some(format!("{waiters_before} clients wait before this one")),
+        1 => Some("1 client is ahead in the queue".to_owned()),
+        _ => Some(format!("{waiters_before} clients are ahead in the queue")),
     };
     let parts: Vec<String> = holders.into_iter().chain(waiters).collect();
     (!parts.is_empty()).then(|| parts.join("; "))
@@ -304,7 +303,7 @@ mod tests {
         let Queued { is_queued: true, blocked_by: Some(who) } = queued(&held.into(), own, &[]) else {
             panic!("in the queue")
         };
-        assert!(who.ends_with("for 3.2 s and 1 more; 2 clients wait before this one"), "{who}");
+        assert!(who.ends_with("for 3.2 s and 1 more; 2 clients are ahead in the queue"), "{who}");
     }
 
     #[test]
@@ -315,7 +314,7 @@ mod tests {
             queued_permit(&name, size, &(permits.to_vec(), has_more), SessionId(own), &[])
         };
         let permits = [first, permit("a", 4, None), permit("a", 7, None), permit("ab", 9, Some(0))];
-        let who = "2 of 3 in use, held by encoder (host gpu1, pid 42) for 1m 1s; 1 client waits before this one";
+        let who = "2 of 3 in use, held by encoder (host gpu1, pid 42) for 1 min 1 s; 1 client is ahead in the queue";
         assert_eq!(of(&permits, true, 7), Queued { is_queued: true, blocked_by: Some(who.to_owned()) });
         assert_eq!(of(&permits, true, 3), Queued::default(), "it was just granted");
         assert!(!of(&permits, true, 9).is_queued);

@@ -3,7 +3,7 @@
 use lock_client::{Operator, QueryError, RetainedLocks, SessionId};
 
 use crate::output::table::Layout;
-use crate::output::text::{age, count, one_line};
+use crate::output::text::{count, one_line, readable_ms};
 
 /// Most lines that are shown. If there are more dead sessions, they usually have one common cause.
 const LINES_MAX: usize = 20;
@@ -48,13 +48,13 @@ fn line(dead: &RetainedLocks) -> String {
 
 fn reason(dead: &RetainedLocks) -> String {
     let Some(recovery) = &dead.recovery else {
-        return format!("its lock delay ends in {}", age(dead.delay_left_ms));
+        return format!("its lock delay expires in {}", readable_ms(dead.delay_left_ms));
     };
     match &recovery.by {
         Some(by) => {
-            format!("session {} of group '{}' recovers it with token {}", by.session, recovery.group, by.token)
+            format!("session {} of group '{}' is recovering it with token {}", by.session, recovery.group, by.token)
         }
-        None => format!("no session of recovery group '{}' is there to recover it", recovery.group),
+        None => format!("no client in recovery group '{}' is connected to recover it", recovery.group),
     }
 }
 
@@ -78,14 +78,14 @@ mod tests {
 
     #[test]
     fn each_dead_session_has_a_line_with_the_reason_why_its_locks_are_not_free() {
-        let line = "dead session 3 (indexer-7 [31m on db1, pid 42) retains 12 locks: its lock delay ends in 1.5 s\n";
+        let line = "dead session 3 (indexer-7 [31m on db1, pid 42) retains 12 locks: its lock delay expires in 1.5 s\n";
         assert_eq!(text(&[dead(1_500)], Layout::default()), line);
         let group = GroupName::new("volume-7").expect("a name");
         let by = Recoverer { session: SessionId(5), token: RecoveryToken(77), patience_ms: 1 };
         let recovering =
             |by| reason(&RetainedLocks { recovery: Some(PendingRecovery { group: group.clone(), by }), ..dead(0) });
-        assert_eq!(recovering(Some(by)), "session 5 of group 'volume-7' recovers it with token 77");
-        assert_eq!(recovering(None), "no session of recovery group 'volume-7' is there to recover it");
+        assert_eq!(recovering(Some(by)), "session 5 of group 'volume-7' is recovering it with token 77");
+        assert_eq!(recovering(None), "no client in recovery group 'volume-7' is connected to recover it");
         assert!(text(&[RetainedLocks { locks: 1, ..dead(0) }], Layout::default()).contains("retains 1 lock:"));
         assert_eq!(among(vec![dead(1)], |session| session == SessionId(4)), []);
     }

@@ -8,11 +8,11 @@ use crate::commands::parties::{PartyJson, ResourceJson, wait, who};
 use crate::options::arguments::Common;
 use crate::output::failure::{Failure, exit};
 use crate::output::table::Layout;
-use crate::output::text::age;
+use crate::output::text::readable_ms;
 use crate::output::{layout, print, print_json};
 
-const ADVICE: &str = "A cycle is a deadlock only if none of its programs releases a lock while it waits. To end a \
-                      deadlock, stop one of its processes.";
+const ADVICE: &str = "A cycle is a deadlock only if none of its clients releases a lock while waiting. To break a \
+    deadlock, stop one of its processes.";
 
 /// A cycle in JSON output. The keys are promised to programs.
 #[derive(Serialize)]
@@ -67,7 +67,7 @@ fn text(cycles: &[Deadlock], layout: Layout) -> String {
     for (cycle, number) in cycles.iter().zip(1..) {
         text += &format!("possible deadlock {number} of {}:\n", cycles.len());
         for (link, inner) in links(cycle) {
-            let (blocker, since) = (who(&link.blocker), age(link.blocker.since_ms));
+            let (blocker, since) = (who(&link.blocker), readable_ms(link.blocker.since_ms));
             text += &layout.wrap_indented(2, &wait(&link.waiter, &link.resource));
             text += &layout.wrap_indented(
                 6,
@@ -107,10 +107,10 @@ mod tests {
             text.lines().take(5).collect::<Vec<_>>(),
             [
                 "possible deadlock 1 of 1:",
-                "  job-1 (host db1, pid 101, session 1) has waited 1.0 s for lock a",
-                "      held by job-2 (host db1, pid 102, session 2) for 2.0 s",
-                "  job-2 (host db1, pid 102, session 2) has waited 2.0 s for lock 'b c'",
-                "      behind job-1 (host db1, pid 101, session 1), which has waited 1.0 s",
+                "  job-1 (host db1, pid 101, session 1) has waited 1 s for lock a",
+                "      held by job-2 (host db1, pid 102, session 2) for 2 s",
+                "  job-2 (host db1, pid 102, session 2) has waited 2 s for lock 'b c'",
+                "      behind job-1 (host db1, pid 101, session 1), which has waited 1 s",
             ]
         );
     }

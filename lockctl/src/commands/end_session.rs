@@ -19,7 +19,7 @@ use crate::options::operating::EndSession;
 use crate::output::failure::{Failure, exit};
 use crate::output::reservation::sentence;
 use crate::output::table::Layout;
-use crate::output::text::{age, count, quoted};
+use crate::output::text::{count, quoted, readable_ms};
 use crate::output::{layout, print, print_json, say};
 
 /// Most requests under way. They can share one flush of the log.
@@ -160,12 +160,13 @@ impl Report {
     /// Tells the operator on standard error what follows from the ended sessions. `reservations` were read before.
     fn say_consequences(&self, options: &EndSession, mut reservations: Vec<Reservation>) {
         if options.now && !self.ended.is_empty() {
-            say("an old holder may still use its locks until its lease ends: only fencing tokens protect the data");
+            say("an old holder may keep using its locks until its lease expires, so only fencing tokens protect the \
+                data");
         }
 
         reservations.retain(|reservation| self.ended.iter().any(|ended| ended.session == reservation.id));
         for reservation in &reservations {
-            say(&format!("that was the reservation of {}", sentence(reservation)));
+            say(&format!("that session was a reservation: {}", sentence(reservation)));
         }
 
         // A reservation has no process that could open a new session.
@@ -173,8 +174,8 @@ impl Report {
         if has_ended_clients {
             let identity = options.identity.as_deref().map_or_else(|| "their identity".to_owned(), quoted);
             say(&format!(
-                "clients that still run open new sessions, and wait again: stop their processes, or set \
-                 'quota = {{ sessions = 0 }}' in the access rule of {identity} on all members, and then end the \
+                "clients that are still running will open new sessions and queue again; to prevent that, stop them or \
+                 set 'quota = {{ sessions = 0 }}' in the access rule for {identity} on all members, then end the \
                  sessions again"
             ));
         }
@@ -200,7 +201,10 @@ impl Report {
             if !self.ended.is_empty() || !self.not_found.is_empty() {
                 return Ok(());
             }
-            format!("{} has no live session; 'lockctl usage' lists the identities, which need TLS", quoted(identity))
+            format!(
+                "{} has no live session; 'lockctl usage' lists the identities (only clients that use TLS have one)",
+                quoted(identity)
+            )
         } else {
             let [first, others @ ..] = &self.not_found[..] else { return Ok(()) };
             let others = if others.is_empty() { "is".to_owned() } else { format!("and {} more are", others.len()) };
@@ -212,8 +216,8 @@ impl Report {
     /// Returns a line for each ended session, or one line for all if there are more than [`LINES_MAX`].
     fn text(&self, layout: Layout) -> String {
         let line = |what: String, withheld_ms: Option<u64>| {
-            let taken =
-                withheld_ms.map(|ms| format!("; locks and permits stay taken until the lease ends in {}", age(ms)));
+            let taken = withheld_ms
+                .map(|ms| format!("; locks and permits stay held until the lease expires in {}", readable_ms(ms)));
             layout.wrap(&format!("ended {what}{}", taken.unwrap_or_default()))
         };
         if self.ended.len() > LINES_MAX {

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use futures::TryFutureExt;
 use lock_client::reservation::Reservation;
-use lock_client::{FencingToken, ForceRelease, ForcedGrant, LockName, Operator, QueryError};
+use lock_client::{FencingToken, ForceRelease, ForcedGrant, LockName, Operator, QueryError, readable};
 use serde::Serialize;
 
 use crate::cluster::change::Change;
 use crate::cluster::session::operator;
 use crate::options::arguments::{self, Common};
-use crate::output::failure::{Failure, exit, seconds};
+use crate::output::failure::{Failure, exit};
 use crate::output::table::Layout;
 use crate::output::text::{lock_name, quoted, shell_argument};
 use crate::output::{layout, print, print_json, say};
@@ -63,19 +63,26 @@ fn say_consequences(options: &arguments::ForceRelease, ended: &[ForcedGrant], re
     // Several grants end together only for a shared lock. A reservation never holds its lock shared.
     let first = ended[0];
     if let Some(lender) = reservations.iter().find(|reservation| reservation.borrower == Some(first.session)) {
-        say(&format!("the lock returns to its reservation; 'lockctl end-session {}' ends that", lender.id));
+        say(&format!(
+            "the lock returns to its reservation; to end the reservation too, run 'lockctl end-session {}'",
+            lender.id
+        ));
     }
 
     let was_reservation = reservations.iter().any(|reservation| reservation.id == first.session);
     if was_reservation {
         // The HTTP service promises the holder of a reservation that it may work for a time, `valid_ms`. `withheld_ms`
         // is set if the lock stays blocked until that promise ends.
-        let wait = if first.withheld_ms.is_some() { "; --now skips the wait for its valid_ms" } else { "" };
-        say(&format!("the holder of the reservation learns of this only at its next call{wait}"));
+        let wait = if first.withheld_ms.is_some() {
+            "; use --now to free the lock before its guaranteed validity expires"
+        } else {
+            ""
+        };
+        say(&format!("the reservation's holder will not find out until its next call{wait}"));
     } else if options.without_recovery {
         say("work that the dead session had not finished under this lock may be lost");
     } else if ended.iter().any(|grant| may_overlap_next_holder(grant, options.token)) {
-        say("the old holder may still use the lock until its lease ends: only fencing tokens protect the data");
+        say("the old holder may keep using the lock until its lease expires, so only fencing tokens protect the data");
     }
 }
 
@@ -111,7 +118,7 @@ fn text(name: &LockName, ended: &[ForcedGrant], layout: Layout) -> String {
     let line = |ended: &ForcedGrant| {
         let free = match ended.withheld_ms {
             Some(ms) => {
-                format!("free when that session confirms, in {} at the latest", seconds(Duration::from_millis(ms)))
+                format!("free when that session confirms, in {} at the latest", readable(Duration::from_millis(ms)))
             }
             None => "free immediately".to_owned(),
         };

@@ -20,7 +20,7 @@ use crate::options::usage::wildcard_hint_for;
 use crate::output::failure::{Failure, exit};
 use crate::output::reservation::sentence;
 use crate::output::table::{Align, BAD, Layout, Table, WARNING};
-use crate::output::text::{age, client_on_host, lock_name, one_line, process, quoted};
+use crate::output::text::{age, client_on_host, lock_name, one_line, process, quoted, readable_ms};
 use crate::output::{layout, print, print_json, say};
 
 /// Number of columns of the table if all are shown.
@@ -43,7 +43,7 @@ pub(crate) async fn show(options: &Options, common: &Common) -> Result<u8, Failu
     };
 
     for line in &history.unanswered {
-        say(&one_line(&format!("records can be missing from {line}")));
+        say(&one_line(&format!("records may be missing from {line}")));
     }
     if history.records.is_empty()
         && let Some(hint) = wildcard_hint_for("lock", &options.prefix)
@@ -111,14 +111,17 @@ impl Report<'_> {
         let History { since_ms, until_ms, threshold_ms, more, ref records, ref gaps, ref outages, .. } = *self.history;
         let mut text = layout.wrap(&format!("history {}", self.span(since_ms, until_ms)));
         if records.is_empty() {
-            text += &layout.wrap(&format!("no records; holds and waits below {} leave none", age(threshold_ms)));
+            text += &layout.wrap(&format!(
+                "no records; holds and waits shorter than {} are not recorded",
+                readable_ms(threshold_ms)
+            ));
         } else {
             text += &self.table().render(layout);
         }
         if more {
             let which = if self.options.longest_waits { "longest" } else { "latest" };
             text += &layout.wrap(&format!(
-                "these are only the {which} {}; narrow the span or the prefix, or raise --limit",
+                "showing only the {which} {}; narrow the time range or the prefix, or raise --limit",
                 records.len()
             ));
         }
@@ -133,8 +136,9 @@ impl Report<'_> {
 
     fn outage(&self, outage: &Outage) -> String {
         let bound = if outage.start_estimated { "at most " } else { "" };
-        let (length, span) = (age(outage.duration_ms()), self.span(outage.start_ms, outage.end_ms));
-        let lease = outage.shortest_lease_ms.map(|ms| format!(" (shortest lease: {})", age(ms))).unwrap_or_default();
+        let (length, span) = (readable_ms(outage.duration_ms()), self.span(outage.start_ms, outage.end_ms));
+        let lease =
+            outage.shortest_lease_ms.map(|ms| format!(" (shortest lease: {})", readable_ms(ms))).unwrap_or_default();
         format!("outage of {bound}{length} {span}{lease}: {}", outage.impact)
     }
 

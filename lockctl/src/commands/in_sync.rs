@@ -3,7 +3,7 @@
 use std::sync::Once;
 use std::time::{Duration, Instant};
 
-use lock_client::{ConnectionFault, Role};
+use lock_client::{ConnectionFault, Role, readable};
 
 use crate::cluster::differences::rules_warnings;
 use crate::cluster::observer::gather;
@@ -11,7 +11,7 @@ use crate::cluster::status::Cluster;
 use crate::cluster::unreachable::{fault_of_endpoints, no_cluster};
 use crate::options::arguments::Common;
 use crate::options::deployment::Wait;
-use crate::output::failure::{Failure, exit, seconds};
+use crate::output::failure::{Failure, exit};
 use crate::output::text::one_line;
 use crate::output::{print, print_json, say};
 
@@ -102,10 +102,13 @@ pub(super) async fn check_time(
         return Err(no_cluster("no member answered", begun.elapsed(), &cluster.silent_addresses(), common).await);
     }
     if is_over {
-        return Err(Failure::new(exit::UNAVAILABLE, format!("after {}: {}", seconds(timeout), missing.join("; "))));
+        return Err(Failure::new(
+            exit::UNAVAILABLE,
+            format!("timed out after {}: {}", readable(timeout), missing.join("; ")),
+        ));
     }
     if begun.elapsed() >= QUIET {
-        SAID.call_once(|| say(&format!("waiting for at most {}: {}", seconds(timeout), missing.join("; "))));
+        SAID.call_once(|| say(&format!("waiting for at most {}: {}", readable(timeout), missing.join("; "))));
     }
     Ok(())
 }
@@ -127,10 +130,10 @@ fn why_not_in_sync(cluster: &Cluster, id: u64, needed_op: u64) -> Option<String>
         if cluster.status.reported_by.is_some() && is_in_sync_by_cluster {
             return None;
         }
-        return Some("it does not answer".into());
+        return Some("it is not responding".into());
     };
     if !status.serving {
-        return Some(status.waits_for.as_deref().map_or("it does not serve".into(), one_line));
+        return Some(status.waits_for.as_deref().map_or("it is not serving".into(), one_line));
     }
 
     // The member must have entered the view, and agree that it is in sync. `in_sync` has only ids, so it can mean the
@@ -138,11 +141,11 @@ fn why_not_in_sync(cluster: &Cluster, id: u64, needed_op: u64) -> Option<String>
     let is_in_sync_by_own_view = status.view.as_ref().is_some_and(|own| own.id == view.id && own.in_sync.contains(&id));
     let has_counting_role = matches!(status.role, Role::Primary | Role::Backup | Role::Witness);
     if !is_in_sync_by_cluster || !is_in_sync_by_own_view || !has_counting_role {
-        return Some("it does not count for commits yet".into());
+        return Some("it does not count towards commits yet".into());
     }
 
     if status.commit_op < needed_op {
-        return Some(format!("it has op {} of {needed_op}", status.commit_op));
+        return Some(format!("it is still catching up (operation {} of {needed_op})", status.commit_op));
     }
     None
 }
@@ -180,9 +183,9 @@ mod tests {
         };
         let backup = status(2, Role::Backup);
         assert_eq!(why(Ok(backup.clone())), "");
-        assert_eq!(why(Err("refused".into())), "it does not answer");
-        assert_eq!(why(Ok(MemberStatus { serving: false, ..backup.clone() })), "it does not serve");
-        assert_eq!(why(Ok(status(2, Role::Unlisted))), "it does not count for commits yet");
-        assert_eq!(why(Ok(MemberStatus { commit_op: 3, ..backup })), "it has op 3 of 9");
+        assert_eq!(why(Err("refused".into())), "it is not responding");
+        assert_eq!(why(Ok(MemberStatus { serving: false, ..backup.clone() })), "it is not serving");
+        assert_eq!(why(Ok(status(2, Role::Unlisted))), "it does not count towards commits yet");
+        assert_eq!(why(Ok(MemberStatus { commit_op: 3, ..backup })), "it is still catching up (operation 3 of 9)");
     }
 }

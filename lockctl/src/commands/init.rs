@@ -110,7 +110,7 @@ async fn create_cluster(
     }
 
     if existed_before {
-        say("the cluster exists already");
+        say("the cluster already exists");
     }
     Ok(())
 }
@@ -123,7 +123,7 @@ async fn find_existing_cluster(file: &Path, options: &Init, begun: Instant, comm
         let cluster = gather(common).await;
         if cluster.status.view.is_some() {
             say(&format!(
-                "the cluster exists already, and {file} was not found; if the file is elsewhere, repeat this command \
+                "the cluster already exists, and {file} was not found; if the file is elsewhere, repeat this command \
                  with its path"
             ));
             return Ok(());
@@ -159,7 +159,7 @@ fn read_code(file: &Path) -> Result<Option<String>, Failure> {
     match input::read_text(file, FILE_MAX_BYTES) {
         // Members would take it for a request without a code.
         Ok(text) if text.is_empty() => {
-            Err(Failure::usage(format!("{} is empty; name the file with the bootstrap code", file.display())))
+            Err(Failure::usage(format!("{} is empty; pass the file that contains the bootstrap code", file.display())))
         }
         Ok(text) => Ok(Some(text)),
         Err(problem) => Err(Failure::usage(format!("{}: {problem}", file.display()))),

@@ -26,7 +26,7 @@ use crate::options::usage::wildcard_hint;
 use crate::output::failure::{Failure, exit};
 use crate::output::reservation::{ReservationJson, sentence};
 use crate::output::table::{Align, Layout, Table};
-use crate::output::text::{age, client_on_host, lock_name, process, quoted};
+use crate::output::text::{age, client_on_host, lock_name, process, quoted, readable_ms};
 use crate::output::{json, layout, print, print_json, say};
 
 /// `lockctl locks`. It prints each page as it comes, so a list of any length takes little memory.
@@ -122,7 +122,7 @@ async fn watch(options: &Locks, common: &Common) -> Result<u8, Failure> {
         for entry in &page {
             locks.row(entry);
         }
-        let more = if has_more { "and more; a prefix shows fewer locks\n" } else { "" };
+        let more = if has_more { "and more; pass a prefix to narrow the list\n" } else { "" };
         let layout = layout(options.wide);
         let hint = if page.is_empty() { wildcard_hint(&options.prefix) } else { None };
         Ok(locks.table.render(layout) + more + &layout.wrap(&hint.unwrap_or_default()))
@@ -206,7 +206,10 @@ impl Named {
     pub(super) async fn read(name: &LockName, client: &Operator) -> Result<Self, Failure> {
         let lock = lock_with_values(client, name).await?;
         let QueryAnswer::Forced(forced) = client.query(Query::Forced { name: name.clone() }).await? else {
-            return Err(Failure::new(exit::UNAVAILABLE, "the server sent an answer of the wrong kind"));
+            return Err(Failure::new(
+                exit::UNAVAILABLE,
+                "the cluster sent an unexpected response; check that lockctl and the members run compatible versions",
+            ));
         };
         let is_holder = |session: SessionId| lock.holders.iter().any(|held| held.holder.session == session);
         let dead = dead_sessions::among(dead_sessions::all(client).await?, is_holder);
@@ -291,7 +294,7 @@ struct Inspected<'a> {
 /// blocked until then.
 fn blocked(forced: &[ForcedGrant], layout: Layout) -> String {
     let line = |forced: &ForcedGrant| {
-        let left = age(forced.withheld_ms.unwrap_or(0));
+        let left = readable_ms(forced.withheld_ms.unwrap_or(0));
         layout.wrap(&format!(
             "blocked: session {} lost it by force-release and has not confirmed; free in {left} at the latest",
             forced.session

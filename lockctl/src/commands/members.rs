@@ -21,7 +21,7 @@ use crate::output::{ignore_closed_pipe, print, print_json};
 const PAUSE: Duration = Duration::from_millis(100);
 /// Longest wait for the result of a promotion that has begun. It needs several flushes on each member.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(30);
-const NOT_TAKEN: &str = "no primary took the change";
+const NOT_TAKEN: &str = "no primary accepted the change";
 
 /// Checks the action, and asks the primary to make its changes, one at a time. Prints the resulting view, and what the
 /// operator must do next.
@@ -170,7 +170,7 @@ fn check_address(id: u64, address: &Endpoint, cluster: &Cluster) -> Result<(), F
         && let Some(remote) = others.iter().find(|other| !is_local(&other.address))
     {
         return Err(Failure::usage(format!(
-            "{address} is reachable only on its own host, and member {} is at {}: name an address that all members \
+            "{address} is reachable only on its own host, and member {} is at {}: use an address that all members can \
              reach",
             remote.id.unwrap_or_default(),
             remote.address
@@ -203,9 +203,7 @@ fn check_removal(ids: &[u64], cluster: &Cluster) -> Result<(), Failure> {
             return Err(Failure::usage(format!("the cluster has no member {id}")));
         }
         if let Some(reason) = why_not_removable(*id, earlier, cluster) {
-            return Err(Failure::usage(format!(
-                "nothing was changed, because at the removal of member {id}, {reason}"
-            )));
+            return Err(Failure::usage(format!("nothing was changed, because after removing member {id}, {reason}")));
         }
     }
     Ok(())
@@ -268,13 +266,16 @@ fn changes_of(action: &MembersAction) -> Vec<MemberChange> {
 fn report(change: &MemberChange, view_before: Option<u64>, view: u64) -> String {
     match change {
         MemberChange::Promote { member } => format!("member {member} is the primary of view {view}\n"),
-        MemberChange::Remove { member } => format!("view {view} is without member {member}; its process stops\n"),
+        MemberChange::Remove { member } => {
+            format!("view {view} no longer lists member {member}; its process will exit\n")
+        }
         MemberChange::Replace { member, address } if view_before == Some(view) => format!(
             "view {view} lists member {member}\nnothing changed, because it is already running or expected at \
              {address}; 'lockctl members' shows whether it is in sync\n"
         ),
         MemberChange::Add { member, .. } | MemberChange::Replace { member, .. } => format!(
-            "view {view} lists member {member}\nstart it with an empty directory; 'lockctl members' shows when it is in sync\n"
+            "view {view} lists member {member}\nstart it with an empty directory; 'lockctl members' shows when it is \
+             in sync\n"
         ),
     }
 }

@@ -5,7 +5,7 @@ use lock_client::{LockName, LockValue, Mode, ParkedLock, Party, Resource, Sessio
 use serde::Serialize;
 
 use crate::output::reservation::ReservationJson;
-use crate::output::text::{age, lock_name, one_line};
+use crate::output::text::{lock_name, one_line, readable_ms};
 
 /// A lock or semaphore in JSON output. The keys are promised to programs.
 #[derive(Debug, Serialize)]
@@ -126,12 +126,12 @@ pub(super) fn share(party: &Party) -> String {
 
 /// "web (...) has waited 1.5 s for lock a".
 pub(super) fn wait(waiter: &Party, wanted: &Resource) -> String {
-    format!("{} has waited {} for {}", who(waiter), age(waiter.since_ms), resource(wanted))
+    format!("{} has waited {} for {}", who(waiter), readable_ms(waiter.since_ms), resource(wanted))
 }
 
-/// "released in 9m 58s unless its ticket is claimed".
+/// "released in 9 min 58 s unless its ticket is claimed".
 pub(super) fn deadline(parked: &ParkedLock) -> String {
-    format!("released in {} unless its ticket is claimed", age(parked.left_ms))
+    format!("released in {} unless its ticket is claimed", readable_ms(parked.left_ms))
 }
 
 /// Waits for tests.

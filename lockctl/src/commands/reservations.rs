@@ -58,7 +58,7 @@ pub(crate) fn reserve(options: &Reserve, common: &Common) -> Result<u8, Failure>
         let reserved = reservation_request::reserve(&take, &request, common, async || signals.interruption().await);
         let Reserved { reservation, replaced, .. } = *change.make(reserved).await?;
         if let Some(old) = &replaced {
-            say(&format!("this reservation has ended, and does not return: {}", sentence(old)));
+            say(&format!("replaced this reservation, which will not be restored: {}", sentence(old)));
         }
         if options.note.as_ref().is_some_and(|note| *note != reservation.note) {
             say("the holder already had this reservation, so it keeps its first note");
@@ -97,12 +97,12 @@ pub(crate) async fn unreserve(options: &Unreserve, common: &Common) -> Result<u8
         Ok(takes) => takes,
         Err(QueryError::Denied(_)) => {
             if own.is_empty() {
-                say("the access rules do not let this client see whether a request of this holder still waits");
+                say("the access rules do not let this client see whether this holder still has a waiting request");
             }
             Vec::new()
         }
         Err(error) => {
-            say("the holder has no reservation now, but a request of it may still wait: repeat this command");
+            say("the holder has no reservation now, but may still have a waiting request; run this command again");
             return Err(error.into());
         }
     };
@@ -119,7 +119,7 @@ fn print_ended(ended: &[Reservation], common: &Common) -> Result<(), Failure> {
     for reservation in ended {
         let mut line = format!("{}: the reservation has ended", subject(reservation));
         if let Some(session) = reservation.borrower {
-            line += &format!("; session {session} keeps the lock until its run ends");
+            line += &format!("; session {session} keeps the lock until its command exits");
         }
         text += &layout(false).wrap(&line);
     }
@@ -130,7 +130,10 @@ fn print_ended(ended: &[Reservation], common: &Common) -> Result<(), Failure> {
 async fn found(client: &Operator, call: ReservationCall) -> Result<Vec<Reservation>, Failure> {
     match client.reservation_call(call).await? {
         ReservationAnswer::Found(reservations) => Ok(reservations),
-        _ => Err(Failure::new(exit::UNAVAILABLE, "the server sent an answer of the wrong kind")),
+        _ => Err(Failure::new(
+            exit::UNAVAILABLE,
+            "the cluster sent an unexpected response; check that lockctl and the members run compatible versions",
+        )),
     }
 }
 

@@ -11,7 +11,7 @@ use crate::options::arguments::Common;
 use crate::options::usage::wildcard_hint_for;
 use crate::output::failure::{Failure, exit};
 use crate::output::table::{Align, Layout, Table};
-use crate::output::text::{age, client_on_host, lock_name};
+use crate::output::text::{age, client_on_host, lock_name, readable_ms};
 use crate::output::{layout, print, print_json, say};
 
 /// A semaphore in JSON output. The keys are promised to programs.
@@ -132,7 +132,7 @@ pub(super) fn details(entry: &SemaphoreEntry, layout: Layout) -> String {
     let mut text = layout.wrap(&title) + &table.render(layout);
     for holder in &entry.holders {
         let Some(blocked_ms) = holder.blocked_ms else { continue };
-        let (session, left) = (holder.session, age(blocked_ms));
+        let (session, left) = (holder.session, readable_ms(blocked_ms));
         text += &layout.wrap(&format!(
             "blocked: session {session} lost its permit by force-release and has not confirmed; free in {left} at the \
              latest"

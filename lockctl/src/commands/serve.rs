@@ -35,7 +35,7 @@ pub(crate) async fn run(options: Serve, mut common: Common) -> Result<u8, Failur
     let [Ok(mut terminate), Ok(mut interrupt), Ok(mut hangup)] =
         [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::hangup()].map(signal)
     else {
-        return Err(Failure::system("signals cannot be handled"));
+        return Err(Failure::system("cannot listen for signals"));
     };
 
     let url = server.url();
@@ -87,7 +87,7 @@ fn end_with_parent(parent: Pid) -> Result<(), Failure> {
     let requested = signal_at_end_of_parent(Signal::TERM);
     // A parent that has ended before the request causes no signal.
     if requested.is_err() || getppid() != Some(parent) {
-        return Err(Failure::system("the program that started the service has ended"));
+        return Err(Failure::system("the process that started the service has exited"));
     }
     Ok(())
 }

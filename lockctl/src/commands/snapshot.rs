@@ -20,7 +20,7 @@ use crate::cluster::unreachable::no_cluster;
 use crate::options::arguments::{Common, Save};
 use crate::output::failure::{Failure, exit};
 use crate::output::messages;
-use crate::output::text::{age, utc};
+use crate::output::text::{readable_ms, utc};
 use crate::output::{json, print, say};
 
 /// Pause between two searches for the primary.
@@ -60,8 +60,8 @@ pub(crate) async fn save(save: &Save, common: &Common) -> Result<u8, Failure> {
         && let Some(age) = age_if_outdated(&header)
     {
         say(&format!(
-            "the saved state is {age}, because member {} does not follow a primary; with the durability nvm or \
-             full-ss, its data directory may have a newer one, which 'lock-server restore --old-data-dir' reads",
+            "the saved state is {age}, because member {} is not following a primary; in nvm or full-ss mode, its data \
+             directory may have a newer one, which 'lock-server restore --old-data-dir' reads",
             header.member
         ));
     }
@@ -78,7 +78,7 @@ fn age_if_outdated(header: &BackupHeader) -> Option<String> {
     let Some(state_ms) = state_ms(header) else { return Some("of unknown age".into()) };
     let since = SystemTime::UNIX_EPOCH.elapsed().ok()?.checked_sub(Duration::from_millis(state_ms))?;
     let age_ms = u64::try_from(since.as_millis()).ok()?;
-    (age_ms > AGE_MAX_MS).then(|| format!("{} old", age(age_ms)))
+    (age_ms > AGE_MAX_MS).then(|| format!("{} old", readable_ms(age_ms)))
 }
 
 fn state_ms(header: &BackupHeader) -> Option<u64> {
@@ -109,7 +109,7 @@ fn open(save: &Save) -> Result<Destination, Failure> {
     let file = &save.file;
     if is_dash(file) || file == Path::new("/dev/stdout") {
         if stdout().is_terminal() {
-            return Err(Failure::usage("a backup is binary data: redirect standard output, or name a file"));
+            return Err(Failure::usage("a backup is binary data: redirect standard output, or pass a file name"));
         }
         return Ok(Destination::StandardOutput);
     }
@@ -122,7 +122,7 @@ fn open(save: &Save) -> Result<Destination, Failure> {
         Err(error) => return Err(cannot_write(file, &error)),
     };
     if existing.is_dir() {
-        return Err(Failure::usage(format!("{} is a directory: name a file", file.display())));
+        return Err(Failure::usage(format!("{} is a directory; pass a file name", file.display())));
     }
     // A block device is protected like a file, because its content would be lost.
     let stores_data = existing.is_file() || existing.is_block_device();
@@ -238,7 +238,7 @@ async fn unless_interrupted<R>(work: impl Future<Output = Result<R, Failure>>) -
         _ = hangup.recv() => kinds[2],
     };
     let number = u8::try_from(kind.as_raw_value()).unwrap_or_default();
-    Err(Failure::new(exit::SIGNAL + number, format!("ended by signal {number}: no backup was saved")))
+    Err(Failure::new(exit::SIGNAL + number, format!("interrupted by signal {number}; no backup was saved")))
 }
 
 /// The address at which the primary answers.

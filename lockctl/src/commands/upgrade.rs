@@ -16,8 +16,8 @@ use crate::output::{layout, print, print_json};
 pub(crate) async fn run(is_confirmed: bool, common: &Common) -> Result<u8, Failure> {
     if !is_confirmed {
         return Err(Failure::usage(
-            "the switch to clock tokens cannot be undone, and fencing tokens get 16 digits unless the members have \
-             the setting tokens = counter; confirm it with --yes",
+            "the switch to clock tokens cannot be undone, and fencing tokens get 16 digits unless the members are \
+             configured with tokens = counter; confirm it with --yes",
         ));
     }
     // `gather` asks each member only once. Connecting first waits for an election to end, and gives the usual
@@ -61,7 +61,8 @@ async fn upgrade(cluster: &Cluster, tls: Option<&Tls>) -> Result<lock_client::Le
     if !clock.is_empty() && !counter.is_empty() {
         let (clock, counter) = (clock.join(", "), counter.join(", "));
         return Err(Refusal::Invalid(format!(
-            "the setting tokens differs (clock on {clock}; counter on {counter}): give all members the same value"
+            "the members' 'tokens' settings differ (clock on {clock}; counter on {counter}): give all members the same \
+             value"
         )));
     }
     Operator::upgrade_at(&primary, tls).await

@@ -123,8 +123,8 @@ pub(crate) fn event_text(event: &WatchEvent) -> String {
             };
             line(*op, event, name.as_str(), &details)
         }
-        WatchEvent::Silent => "silent: the cluster does not answer, so the locks may have changed\n".to_owned(),
-        WatchEvent::Resumed => "resumed: the cluster answers again\n".to_owned(),
+        WatchEvent::Silent => "silent: the cluster is not responding, so the locks may have changed\n".to_owned(),
+        WatchEvent::Resumed => "resumed: the cluster is responding again\n".to_owned(),
         _ => String::new(),
     }
 }

@@ -16,7 +16,7 @@ use crate::options::operating::{self, DeleteMark, EndSession, Marks};
 use crate::options::reservations::{self, Reserve, Unreserve};
 use crate::options::serve::{self, Serve};
 use crate::options::values::{
-    bench_prefix, duration, endpoint, interval, lock_name, member_address, process, short_text,
+    bench_prefix, duration, endpoint, interval, lock_name, member_address, member_id, number, process, short_text,
 };
 
 /// The hidden subcommand that becomes the command.
@@ -358,6 +358,7 @@ pub(crate) enum MembersAction {
     /// Add a member, which counts towards the majority once it has caught up
     Add {
         /// An unused member id
+        #[arg(value_parser = member_id)]
         id: u64,
         /// HOST:PORT at which the other members can reach it
         #[arg(value_parser = member_address)]
@@ -369,7 +370,7 @@ pub(crate) enum MembersAction {
     /// Remove members permanently. Their processes exit, and you can then delete their directories
     Remove {
         /// Member ids
-        #[arg(required = true, value_name = "ID")]
+        #[arg(required = true, value_name = "ID", value_parser = member_id)]
         ids: Vec<u64>,
         /// Confirm that these members can never start with their old data again. Required while a restored cluster
         /// is waiting for them
@@ -379,6 +380,7 @@ pub(crate) enum MembersAction {
     /// Replace a member that has lost its data directory. It starts over with an empty one
     Replace {
         /// Member id
+        #[arg(value_parser = member_id)]
         id: u64,
         /// HOST:PORT at which the other members can reach the new process
         #[arg(value_parser = member_address)]
@@ -391,6 +393,7 @@ pub(crate) enum MembersAction {
     /// Make an in-sync member the primary. Clients see a pause of a few milliseconds
     Promote {
         /// Member id
+        #[arg(value_parser = member_id)]
         id: u64,
     },
 }
@@ -427,13 +430,13 @@ pub(crate) struct Bench {
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = duration)]
     pub(crate) duration: Duration,
     /// Number of concurrent sessions in multi-session measurements
-    #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=256))]
+    #[arg(long, value_name = "N", default_value_t = 8, value_parser = number(1..=256_u16))]
     pub(crate) clients: u16,
     /// Number of locks that each session acquires concurrently
-    #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=1024))]
+    #[arg(long, value_name = "N", default_value_t = 64, value_parser = number(1..=1024_u16))]
     pub(crate) in_flight: u16,
     /// Number of tasks per session in the workloads
-    #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=1024))]
+    #[arg(long, value_name = "N", default_value_t = 16, value_parser = number(1..=1024_u16))]
     pub(crate) tasks: u16,
     /// Prefix for the benchmark's lock names
     #[arg(long, value_name = "TEXT", default_value = "bench", value_parser = bench_prefix)]

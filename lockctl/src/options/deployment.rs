@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use crate::options::arguments::MembersAction;
-use crate::options::values::duration;
+use crate::options::values::{duration, member_id};
 
 /// `lockctl init`.
 #[derive(Clone, Debug, Args)]
@@ -63,6 +63,7 @@ pub(crate) enum MembersCommand {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Wait {
     /// Member id [default: all members]
+    #[arg(value_parser = member_id)]
     pub(crate) id: Option<u64>,
     /// How long to wait for the member to be in sync
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration)]

@@ -60,7 +60,7 @@ impl Settings {
     /// or if the value is wrong.
     fn set(&mut self, key: &str, value: &DeValue<'_>, directory: &Path) -> Result<(), String> {
         let text = |value: &DeValue<'_>| {
-            value.as_str().map(str::to_owned).ok_or_else(|| format!("write the value of {key} as a text in quotes"))
+            value.as_str().map(str::to_owned).ok_or_else(|| format!("the value of {key} must be a string in quotes"))
         };
         let path = || path(&text(value)?, directory);
 
@@ -98,7 +98,7 @@ fn parse(text: &str, directory: &Path) -> Result<Settings, (usize, String)> {
         let line = text.lines().nth(number - 1).unwrap_or_default();
         match find_character(line.split('#').next().unwrap_or_default(), |character| TYPOGRAPHIC.contains(character)) {
             Some(found) => (number, format!("the line has {found}; TOML needs ASCII quotes, dashes and spaces")),
-            None => (number, format!("{}; a line has the form key = \"text\"", error.message())),
+            None => (number, "invalid TOML; write each setting once, as key = \"text\"".to_owned()),
         }
     })?;
     let mut settings = Settings::default();
@@ -159,7 +159,7 @@ mod tests {
             ("tls-crt = \"a\"", "unknown key 'tls-crt'; the keys are endpoints"),
             ("[lockctl]", "without a [section]"),
             ("tls-key = /etc/key.pem", "key = \"text\""),
-            ("tls-key = 7", "as a text in quotes"),
+            ("tls-key = 7", "must be a string in quotes"),
             ("tls-key = \u{201c}a\u{201d}", "(U+201C)"),
             ("tls-key = \"$HOME/key\"", "variables are not replaced"),
             ("tls-key = \"\"", "it is empty"),

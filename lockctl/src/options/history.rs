@@ -3,7 +3,7 @@
 use clap::Args;
 use lock_client::history::RECORDS_MAX;
 
-use crate::options::values::short_text;
+use crate::options::values::{number, short_text};
 
 const HELP: &str = "\
 Members record long holds and waits (1 s or more by default), lost locks, forced
@@ -42,7 +42,7 @@ pub(crate) struct Options {
     #[arg(long)]
     pub(crate) longest_waits: bool,
     /// Maximum number of records, from 1 to 1000
-    #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=RECORDS_MAX as i64))]
+    #[arg(long, value_name = "N", default_value_t = 200, value_parser = number(1..=RECORDS_MAX as u32))]
     pub(crate) limit: u32,
     /// Also show the process, session, fencing token, value and any other blockers
     #[arg(long)]

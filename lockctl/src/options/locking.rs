@@ -10,7 +10,8 @@ use lock_client::{LockName, LockValue, PermitSize};
 use rustix::process::Pid;
 
 use crate::options::values::{
-    duration, holder, lease, lock_name, lock_value, max_hold, offset, outage_grace, period, process, units, within,
+    duration, holder, lease, lock_name, lock_value, max_hold, offset, outage_grace, period, process, units, wait,
+    within,
 };
 
 /// Mode, wait and lease of `run` and `acquire`.
@@ -21,7 +22,7 @@ pub(crate) struct LockOptions {
     #[arg(long)]
     pub(crate) shared: bool,
     /// Wait at most this long, such as 500ms, 30s or 5m, then exit with code 75 [default: no limit]
-    #[arg(long, visible_alias = "timeout", value_name = "TIME", value_parser = duration)]
+    #[arg(long, visible_alias = "timeout", value_name = "TIME", value_parser = wait)]
     pub(crate) wait: Option<Duration>,
     /// Exit with code 75 instead of waiting if the lock is busy
     #[arg(long = "try", conflicts_with = "wait")]
@@ -216,7 +217,7 @@ impl Run {
             return Ok(());
         }
         let Some(end) = self.command.iter().position(|word| word == "--").filter(|end| *end > 0) else {
-            return Err("the name of the lock is missing: lockctl run NAME -- COMMAND".to_owned());
+            return Err("the lock name is missing: lockctl run NAME -- COMMAND".to_owned());
         };
         let names = self.command.drain(..=end).take(end);
         self.names = names.map(|name| lock_name(&name.to_string_lossy())).collect::<Result<_, _>>()?;
@@ -233,7 +234,7 @@ impl Run {
         let is_dash = |character| matches!(character, '\u{2010}'..='\u{2015}' | '\u{2212}');
         let name = self.names.iter().map(LockName::as_str).find(|name| name.starts_with(is_dash))?;
         let dash = find_character(name, is_dash)?;
-        Some(format!("'{name}' is the name of a lock and not an option, because it has {dash} instead of '-'"))
+        Some(format!("'{name}' is treated as a lock name, not an option, because it starts with {dash} instead of '-'"))
     }
 }
 
@@ -261,7 +262,8 @@ mod tests {
 
     #[test]
     fn an_option_with_a_typographic_dash_causes_a_warning() {
-        for (word, warning) in [("\u{2013}-try", Some("has '\u{2013}' (U+2013)")), ("a\u{2013}b", None), ("a-b", None)]
+        for (word, warning) in
+            [("\u{2013}-try", Some("starts with '\u{2013}' (U+2013)")), ("a\u{2013}b", None), ("a-b", None)]
         {
             let Action::Run(run) = parsed(&["lockctl", "run", "a", word, "--", "true"]).action else { panic!("run") };
             let found = run.warning();
@@ -279,7 +281,7 @@ mod tests {
         let expected = (vec!["-x".to_owned(), "b".to_owned()], vec!["cmd".into(), "--".into(), "y".into()]);
         assert_eq!(run(&["--", "-x", "b", "--", "cmd", "--", "y"]), Ok(expected));
         for line in [&["--", "./job.sh"][..], &["--", "--", "job"]] {
-            assert!(run(line).expect_err("no name").contains("name of the lock is missing"));
+            assert!(run(line).expect_err("no name").contains("lock name is missing"));
         }
         assert!(run(&["--", "-x", "--"]).expect_err("no command").contains("command is missing"));
     }

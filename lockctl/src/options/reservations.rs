@@ -7,7 +7,7 @@ use lock_client::LockName;
 use lock_client::reservation::Term;
 
 use crate::options::locking::one_name;
-use crate::options::values::{duration, holder, lock_name, term, units};
+use crate::options::values::{holder, lock_name, term, units, wait};
 
 /// `lockctl reserve`.
 #[derive(Debug, Args)]
@@ -29,7 +29,7 @@ pub(crate) struct Reserve {
     #[arg(long, value_name = "TEXT")]
     pub(crate) note: Option<String>,
     /// Wait at most this long, then exit with code 75 [default: no limit]
-    #[arg(long, value_name = "TIME", value_parser = duration)]
+    #[arg(long, value_name = "TIME", value_parser = wait)]
     pub(crate) wait: Option<Duration>,
     /// Exit with code 75 instead of waiting if the lock is busy
     #[arg(long = "try", conflicts_with = "wait")]

@@ -17,7 +17,7 @@ const OTHER_NAMES: [(&str, &str); 8] = [
     ("transfer", "'lockctl run --transfer FILE --within TIME NAME -- COMMAND'"),
     ("claim", "'lockctl run --claim FILE NAME -- COMMAND'"),
     ("lock", "'lockctl run NAME -- COMMAND', or 'lockctl acquire --pid $$ NAME' in a script"),
-    ("unlock", "'lockctl release --pid $$ NAME', or 'lockctl force-release' for the lock of another program"),
+    ("unlock", "'lockctl release --pid $$ NAME', or 'lockctl force-release' for another process's lock"),
     ("version", "'lockctl --version'"),
     ("list", "'lockctl locks'"),
     ("ls", "'lockctl locks'"),
@@ -29,9 +29,9 @@ const FLOCK_OPTIONS: [(&[&str], &str); 7] = [
     (&["-w"], "write --wait with a unit, such as --wait 30s"),
     (&["-c", "--command"], "write: -- sh -c 'LINE'"),
     (&["-s"], "write --shared"),
-    (&["-F", "--no-fork"], "write nothing, because lockctl forwards signals to the command"),
-    (&["-x", "-e", "--exclusive"], "write nothing, because a lock is exclusive by default"),
-    (&["-E", "--conflict-exit-code"], "test for the status 75"),
+    (&["-F", "--no-fork"], "leave it out, because lockctl forwards signals to the command"),
+    (&["-x", "-e", "--exclusive"], "leave it out, because a lock is exclusive by default"),
+    (&["-E", "--conflict-exit-code"], "test for exit code 75"),
 ];
 
 /// Returns one line for an error that the parser found in `arguments`. It has the cause, and advice for common
@@ -159,6 +159,14 @@ impl<'a> CommandLine<'a> {
             return format!("unexpected argument '{argument}'");
         }
 
+        // The manual says "grace period" for `--outage-grace`, but the parser would suggest only `--grace`.
+        if self.command == "run" && self.has_separator && argument.contains("grace") {
+            return format!(
+                "unknown option '{argument}'; use '--outage-grace' to survive a cluster outage, or '--grace' for the \
+                 time between SIGTERM and SIGKILL"
+            );
+        }
+
         // Without `--`, the option probably belongs to the user's command, so a suggestion would mislead.
         if !self.is_run_without_separator()
             && let Some(similar) = self.error.get(ContextKind::SuggestedArg)
@@ -206,9 +214,7 @@ impl<'a> CommandLine<'a> {
 
         let wrong_argument = self.error.get(ContextKind::InvalidArg)?.to_string();
         let remedy = match self.command {
-            "force-release" if wrong_argument.contains("--token") => {
-                "'lockctl inspect NAME' shows the token of the holder"
-            }
+            "force-release" if wrong_argument.contains("--token") => "'lockctl inspect NAME' shows the holder's token",
             "acquire" if lacks_argument && wrong_argument.contains("--pid") => {
                 "to hold the lock until this shell exits, write 'lockctl acquire --pid $$ NAME || exit'; to hold it \
                  for one command, write 'lockctl run NAME -- COMMAND'"
@@ -237,8 +243,8 @@ fn remedy_for_unknown_word(command: &str, word: &str) -> Option<String> {
                 Some("for a command, write: lockctl run NAME -- COMMAND; for several locks, add --all".to_owned())
             }
             "release" => Some(
-                "'release' takes one name and no token; for the lock of another program, write: \
-                 lockctl force-release NAME --token TOKEN"
+                "'release' takes one name and no token; for another process's lock, write: lockctl force-release NAME \
+                 --token TOKEN"
                     .to_owned(),
             ),
             _ => None,
@@ -293,7 +299,7 @@ pub(crate) fn wildcard_hint(prefix: &str) -> Option<String> {
 pub(crate) fn wildcard_hint_for(kind: &str, prefix: &str) -> Option<String> {
     let (start, _) = prefix.split_once(['*', '?'])?;
     let remedy = if start.is_empty() { "leave it out".to_owned() } else { format!("write {}", shell_argument(start)) };
-    Some(format!("no {kind} starts with {}: the text is a prefix without wildcards; {remedy}", quoted(prefix)))
+    Some(format!("no {kind} starts with {}: prefixes do not support wildcards; {remedy}", quoted(prefix)))
 }
 
 /// The parser's message without usage and help, on one line.
@@ -328,12 +334,18 @@ mod tests {
                 "unknown option '-y'; for a lock of that name write: lockctl run -- -y -- COMMAND",
             ),
             (&["run", "--shard", "a", "--", "true"], "unknown option '--shard'; did you mean '--shared'?"),
+            (&["run", "--grace-period", "1m", "a", "--", "true"], "use '--outage-grace' to survive a cluster outage"),
+            (&["run", "--wait", "forever", "a", "--", "true"], "to wait without a limit, leave the option out"),
+            (&["run", "--once-per", "1H", "a", "--", "true"], "h, d or w, in lower case; write 15m, 1h"),
+            (&["reserve", "a", "--as", "b", "--for", "2y"], "between 1 s and 366 days; for a reservation that never"),
+            (&["members", "promote", "two"], "it must be a member's number"),
+            (&["history", "--limit", "0"], "it must be a whole number from 1 to 1000"),
             (&["run", "--xyz", "a", "--", "true"], "unknown option '--xyz'; see 'lockctl run --help'"),
             (&["run", "--once-per", "1d", "--offset", "-1h", "a", "--", "true"], "add the period to it: 23h"),
-            (&["acquire", "--timeout", "-1s", "a"], "a time cannot be negative"),
+            (&["acquire", "--timeout", "-1s", "a"], "a duration cannot be negative"),
             (&["run", "--value", "-x", "a", "--", "true"], "needs '=': --value='-x'"),
             (&["run", "--try", "-1h", "--", "true"], "for a lock of that name"),
-            (&["run", "--max-hold", "0s", "a", "--", "true"], "leave the option out"),
+            (&["run", "--max-hold", "0s", "a", "--", "true"], "greater than 0; for no limit, leave the option out"),
             (&["run", "--schedule", "@daily", "--once-per", "1d", "a", "--", "true"], "cannot be used with"),
             (&["run", "--schedule", "@daily", "--offset", "1h", "a", "--", "true"], "cannot be used with"),
             (&["run", "--time-zone", "UTC", "--once-per", "1d", "a", "--", "true"], "cannot be used with"),
@@ -348,7 +360,7 @@ mod tests {
             (&["acquire", "a", "--", "./job"], "lockctl run NAME -- COMMAND"),
             (&["acquire", "--outage-grace", "1m", "a"], "only 'run' has the option --outage-grace"),
             (&["release", "a", "17"], "takes one name and no token"),
-            (&["force-release", "a"], "'lockctl inspect NAME' shows the token"),
+            (&["force-release", "a"], "'lockctl inspect NAME' shows the holder's token"),
             (&["run", "a", "-c", "echo a"], "sh -c 'LINE'"),
             (&["run", "a", "./job", "-s"], "unknown option '-s'; write '--' before"),
             (&["a", "--", "true"], "no command 'a'; write 'lockctl run"),

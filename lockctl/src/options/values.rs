@@ -1,11 +1,16 @@
 //! Values of options: what is accepted, and what a refusal says.
 
 use core::net::IpAddr;
+use std::fmt::Display;
+use std::ops::RangeInclusive;
+use std::str::FromStr;
 use std::time::Duration;
 
-use lock_client::reservation::{Term, check_holder};
+use humantime::DurationError;
+use lock_client::reservation::{TERM_MAX, TERM_MIN, Term, check_holder};
 use lock_client::{
     Endpoint, LEASE_MAX, LEASE_MIN, LockName, LockValue, OUTAGE_GRACE_MAX, OUTAGE_GRACE_MIN, PERIOD_MAX, TRANSFER_MAX,
+    readable,
 };
 use rustix::process::Pid;
 
@@ -19,6 +24,7 @@ const PERIOD_MIN: Duration = Duration::from_secs(1);
 const DURATION_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
 /// Longest name of a lock, a client or an identity, and so the longest prefix.
 pub(crate) const NAME_MAX_BYTES: usize = 255;
+const WRONG_UNIT: &str = "the unit must be ms, s, m (minutes), h, d or w, in lower case";
 
 pub(crate) fn endpoint(text: &str) -> Result<Endpoint, String> {
     text.trim().parse().map_err(|error: lock_client::EndpointError| error.to_string())
@@ -35,9 +41,11 @@ pub(crate) fn member_address(text: &str) -> Result<Endpoint, String> {
     let address = endpoint(text)?;
     match &address {
         Endpoint::Unix(path) if path.is_relative() => Err("the path of the socket must start with '/'".to_owned()),
-        Endpoint::Tcp(text) if text.ends_with(":0") => Err("port 0 cannot be reached: name the port".to_owned()),
+        Endpoint::Tcp(text) if text.ends_with(":0") => {
+            Err("port 0 cannot be reached; use the member's actual port".to_owned())
+        }
         Endpoint::Tcp(text) if ["0.0.0.0", "[::]", "*"].contains(&host(text)) => {
-            Err(format!("{} stands for all addresses of a host: name one that all members reach", host(text)))
+            Err(format!("{} stands for all addresses of a host; use one that all members can reach", host(text)))
         }
         _ => Ok(address),
     }
@@ -80,7 +88,7 @@ pub(crate) fn process(text: &str) -> Result<Pid, String> {
 pub(crate) fn bench_prefix(text: &str) -> Result<LockName, String> {
     match text.len() {
         0..=128 => lock_name(text),
-        _ => Err("at most 128 bytes, because the names of its locks start with it".to_owned()),
+        _ => Err("it must be at most 128 bytes long, to leave room for the rest of each lock name".to_owned()),
     }
 }
 
@@ -88,11 +96,20 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     Ok(exact_duration(text)?.min(DURATION_MAX))
 }
 
+/// The limit of a wait, for which the user may try a word such as "forever".
+pub(crate) fn wait(text: &str) -> Result<Duration, String> {
+    if text.contains(|character: char| character.is_ascii_digit()) {
+        return duration(text);
+    }
+    duration(text).map_err(|problem| format!("{problem}; to wait without a limit, leave the option out"))
+}
+
 pub(crate) fn term(text: &str) -> Result<Term, String> {
     if text.trim().eq_ignore_ascii_case("forever") {
         return Ok(Term::Forever);
     }
-    exact_duration(text).and_then(Term::new).map_err(|error| format!("{error}; for no end, write --forever"))
+    let term = duration_in(text, TERM_MIN..=TERM_MAX).and_then(Term::new);
+    term.map_err(|problem| format!("{problem}; for a reservation that never expires, use --forever"))
 }
 
 pub(crate) fn holder(text: &str) -> Result<String, String> {
@@ -100,35 +117,48 @@ pub(crate) fn holder(text: &str) -> Result<String, String> {
 }
 
 fn exact_duration(text: &str) -> Result<Duration, String> {
-    const EXAMPLES: &str = "write 500ms, 30s, 5m or 2h";
-    if text.trim().starts_with('-') {
-        return Err(format!("a time cannot be negative; {EXAMPLES}"));
+    parse_duration(text, "500ms, 30s, 5m or 2h")
+}
+
+fn parse_duration(text: &str, examples: &str) -> Result<Duration, String> {
+    let problem = match humantime::parse_duration(text.trim()) {
+        _ if text.trim().starts_with('-') => "a duration cannot be negative",
+        // `M` means months to the parser.
+        Ok(_) if text.contains('M') => WRONG_UNIT,
+        Ok(duration) => return Ok(duration),
+        Err(DurationError::UnknownUnit { unit, .. }) if unit.is_empty() => "the unit is missing",
+        Err(DurationError::UnknownUnit { .. }) => WRONG_UNIT,
+        Err(DurationError::NumberOverflow) => "the number is out of range",
+        Err(_) => "expected a number and a unit",
+    };
+    Err(format!("{problem}; write {examples}, for example"))
+}
+
+fn duration_in(text: &str, range: RangeInclusive<Duration>) -> Result<Duration, String> {
+    check_range(exact_duration(text)?, range)
+}
+
+fn check_range(duration: Duration, range: RangeInclusive<Duration>) -> Result<Duration, String> {
+    if !range.contains(&duration) {
+        return Err(format!("it must be between {} and {}", readable(*range.start()), readable(*range.end())));
     }
-    // `M` means months to the parser.
-    if text.contains('M') {
-        return Err(format!("unknown time unit \"M\"; {EXAMPLES}"));
-    }
-    humantime::parse_duration(text.trim()).map_err(|error| format!("{error}; {EXAMPLES}"))
+    Ok(duration)
 }
 
 pub(crate) fn within(text: &str) -> Result<Duration, String> {
-    let within = duration(text)?;
-    if !(Duration::from_millis(1)..=TRANSFER_MAX).contains(&within) {
-        return Err(format!("a lock can be parked for 1ms to {}", humantime::format_duration(TRANSFER_MAX)));
-    }
-    Ok(within)
+    duration_in(text, Duration::from_millis(1)..=TRANSFER_MAX)
 }
 
 pub(crate) fn offset(text: &str) -> Result<Duration, String> {
     if text.trim().starts_with('-') {
-        return Err("an offset cannot be negative; add the period to it: 23h begins a day 1h earlier".to_owned());
+        return Err("an offset cannot be negative; add the period to it: 23h starts a 1d period 1h earlier".to_owned());
     }
     duration(text)
 }
 
 pub(crate) fn max_hold(text: &str) -> Result<Duration, String> {
     match duration(text)? {
-        Duration::ZERO => Err("the command needs some time; leave the option out for no limit".to_owned()),
+        Duration::ZERO => Err("it must be greater than 0; for no limit, leave the option out".to_owned()),
         max_hold => Ok(max_hold),
     }
 }
@@ -136,48 +166,53 @@ pub(crate) fn max_hold(text: &str) -> Result<Duration, String> {
 pub(crate) fn outage_grace(text: &str) -> Result<Duration, String> {
     let grace = duration(text)?;
     if !grace.is_zero() && !(OUTAGE_GRACE_MIN..=OUTAGE_GRACE_MAX).contains(&grace) {
-        return Err("an outage grace is 0, or at least 1s and at most 24h".to_owned());
+        return Err("the grace period must be 0, or at least 1s and at most 24h".to_owned());
     }
     Ok(grace)
 }
 
 /// The length of a period. All periods are equally long, so months and years are refused.
 pub(crate) fn period(text: &str) -> Result<Duration, String> {
-    const EXAMPLES: &str = "write 15m, 1h, 1d or 7d";
+    const EXAMPLES: &str = "15m, 1h, 1d or 7d";
     let mut units = text.split(|character: char| !character.is_alphabetic());
     if units.any(|unit| unit == "M" || unit.starts_with("mo") || unit.starts_with('y')) {
-        return Err(format!("months and years differ in length; {EXAMPLES}"));
+        return Err(format!(
+            "months and years differ in length, so use --schedule for them; otherwise write {EXAMPLES}"
+        ));
     }
 
-    let length = humantime::parse_duration(text.trim()).map_err(|error| format!("{error}; {EXAMPLES}"))?;
-    if !(PERIOD_MIN..=PERIOD_MAX).contains(&length) {
-        return Err("a period has 1s to 366d".to_owned());
+    check_range(parse_duration(text, EXAMPLES)?, PERIOD_MIN..=PERIOD_MAX)
+}
+
+/// A whole number in this range.
+pub(crate) fn number<N>(range: RangeInclusive<N>) -> impl Fn(&str) -> Result<N, String> + Clone
+where
+    N: FromStr + PartialOrd + Display + Clone,
+{
+    move |text| {
+        let number = text.trim().parse().ok().filter(|number| range.contains(number));
+        number.ok_or_else(|| format!("it must be a whole number from {} to {}", range.start(), range.end()))
     }
-    Ok(length)
 }
 
 /// A limit or a weight.
 pub(crate) fn units(text: &str) -> Result<u32, String> {
-    let units = text.trim().parse().ok().filter(|units| *units > 0);
-    units.ok_or_else(|| format!("write a whole number from 1 to {}", u32::MAX))
+    number(1..=u32::MAX)(text)
+}
+
+pub(crate) fn member_id(text: &str) -> Result<u64, String> {
+    text.trim().parse().map_err(|_| "it must be a member's number, as shown by 'lockctl members'".to_owned())
 }
 
 pub(crate) fn interval(text: &str) -> Result<Duration, String> {
     match duration(text)? {
-        interval if interval < INTERVAL_MIN => {
-            Err(format!("an interval has at least {}", humantime::format_duration(INTERVAL_MIN)))
-        }
+        interval if interval < INTERVAL_MIN => Err(format!("it must be at least {}", readable(INTERVAL_MIN))),
         interval => Ok(interval),
     }
 }
 
 pub(crate) fn lease(text: &str) -> Result<Duration, String> {
-    let lease = duration(text)?;
-    if (LEASE_MIN..=LEASE_MAX).contains(&lease) {
-        return Ok(lease);
-    }
-    let (min, max) = (humantime::format_duration(LEASE_MIN), humantime::format_duration(LEASE_MAX));
-    Err(format!("the lease must be between {min} and {max}"))
+    duration_in(text, LEASE_MIN..=LEASE_MAX)
 }
 
 #[cfg(test)]

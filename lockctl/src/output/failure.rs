@@ -1,7 +1,6 @@
 //! Failures: one line for people and an exit status for scripts.
 
 use std::fmt;
-use std::time::Duration;
 
 use lock_client::cores::RefusalClass;
 use lock_client::{AcquireError, CloseError, ConnectError, OnceError, PermitError, PublishError, QueryError, secret};
@@ -80,10 +79,15 @@ impl Failure {
         Failure { exit, line: String::new(), check: None }
     }
 
+    /// The JSON key `outcome`, which only an unknown outcome has.
+    pub(crate) fn outcome(&self) -> Option<&'static str> {
+        self.check.as_ref().map(|_| "unknown")
+    }
+
     /// A signal ended the wait for a lock.
     pub(crate) fn signal(number: i32) -> Self {
         let exit = u8::try_from(number).ok().and_then(|number| number.checked_add(exit::SIGNAL)).unwrap_or(u8::MAX);
-        Failure::new(exit, format!("ended by signal {number} before the lock was acquired"))
+        Failure::new(exit, format!("interrupted by signal {number} before the lock was acquired"))
     }
 }
 
@@ -91,7 +95,9 @@ impl From<ConnectError> for Failure {
     fn from(error: ConnectError) -> Self {
         match error {
             ConnectError::Endpoint(error) => Failure::usage(error),
-            ConnectError::NoEndpoint => Failure::usage("no endpoint: use --endpoints HOST:PORT,HOST:PORT"),
+            ConnectError::NoEndpoint => Failure::usage(
+                "no member address is configured; set --endpoints or LOCK_ENDPOINTS to HOST:PORT,HOST:PORT",
+            ),
             ConnectError::NoPrimary { .. } => Failure::new(exit::UNAVAILABLE, error),
             // Programs match this enum exhaustively, so a denial has no variant of its own.
             ConnectError::Refused(tried) if RefusalClass::of(&tried.answer) == RefusalClass::Denied => {
@@ -171,13 +177,10 @@ impl From<CloseError> for Failure {
     }
 }
 
-/// "0.3 s", "12.0 s".
-pub(crate) fn seconds(duration: Duration) -> String {
-    format!("{:.1} s", duration.as_secs_f64())
-}
-
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]

@@ -61,7 +61,7 @@ pub(crate) fn say_failure(failure: Failure) -> u8 {
 pub(crate) fn say_unknown_outcome_as_json(failure: Failure) -> Result<u8, Failure> {
     let Some(check) = &failure.check else { return Err(failure) };
     say(&failure.line);
-    messages::write(format!("{}\n", serde_json::json!({ "outcome_unknown": true, "check": check })));
+    messages::write(format!("{}\n", serde_json::json!({ "outcome": failure.outcome(), "check": check })));
     Ok(failure.exit)
 }
 

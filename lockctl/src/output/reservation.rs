@@ -4,7 +4,7 @@ use lock_client::reservation::Reservation;
 use lock_client::{FencingToken, LockName, SessionId};
 use serde::Serialize;
 
-use crate::output::text::{age, lock_name, quoted};
+use crate::output::text::{lock_name, quoted, readable_ms};
 
 /// The keys are promised to programs.
 #[derive(Debug, Serialize)]
@@ -46,21 +46,21 @@ pub(crate) fn subject(reservation: &Reservation) -> String {
     format!("{}{}", reservation.permit.map_or("", |_| "a permit of "), lock_name(reservation.name.as_str()))
 }
 
-/// "2d 23h left", or "no end".
+/// "2 days 23 h left", or "never expires".
 fn remaining(reservation: &Reservation) -> String {
-    reservation.left_ms.map_or_else(|| "no end".to_owned(), |ms| format!("{} left", age(ms)))
+    reservation.left_ms.map_or_else(|| "never expires".to_owned(), |ms| format!("{} left", readable_ms(ms)))
 }
 
-/// "reserved by alice 5m 3s ago, 2d 23h left, note 'release test'".
+/// "reserved by alice 5 min 3 s ago, 2 days 23 h left, note 'release test'".
 pub(crate) fn describe(reservation: &Reservation) -> String {
     let Reservation { holder, identity, note, borrower, since_ms, promised_ms, is_forced, .. } = reservation;
     let parts = [
-        Some(format!("reserved by {} {} ago", lock_name(holder), age(*since_ms))),
+        Some(format!("reserved by {} {} ago", lock_name(holder), readable_ms(*since_ms))),
         Some(remaining(reservation)),
         (!note.is_empty()).then(|| format!("note {}", quoted(note))),
         (!identity.is_empty()).then(|| format!("identity {}", lock_name(identity))),
         borrower.map(|session| format!("borrowed by session {session}")),
-        (*promised_ms > 0).then(|| format!("an operator without --now waits {} for its valid_ms", age(*promised_ms))),
+        (*promised_ms > 0).then(|| format!("guaranteed for another {}", readable_ms(*promised_ms))),
         is_forced.then(|| "ended by an operator".to_owned()),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join(", ")

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::time::{Duration, UNIX_EPOCH};
 
-use lock_client::LockValue;
+use lock_client::{LockValue, readable};
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 /// Stands for the end of a text that does not fit.
@@ -155,7 +155,12 @@ pub(crate) fn utc(milliseconds: u64) -> String {
     humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs((milliseconds / 1000).min(LAST_S))).to_string()
 }
 
-/// "340 ms", "12.4 s", "7m 5s", "3h 20m", "2d 4h".
+/// A duration in a sentence, such as "2 min 30 s".
+pub(crate) fn readable_ms(milliseconds: u64) -> String {
+    readable(Duration::from_millis(milliseconds))
+}
+
+/// A duration in a table: "340 ms", "12.4 s", "7m 5s", "3h 20m", "2d 4h".
 pub(crate) fn age(milliseconds: u64) -> String {
     let seconds = milliseconds / 1000;
     match seconds {

@@ -55,13 +55,13 @@ pub(crate) fn blocked() -> SigSet {
 /// Blocks the signals. Call this before any thread starts: a signal acts if one thread does not
 /// block it.
 pub(crate) fn block() -> Result<(), Failure> {
-    blocked().thread_set_mask().map_err(|error| Failure::system(format!("signals cannot be blocked: {error}")))
+    blocked().thread_set_mask().map_err(|error| Failure::system(format!("cannot block signals: {error}")))
 }
 
 /// Unblocks all signals for the program that this process executes next.
 pub(crate) fn unblock() -> Result<(), Failure> {
     let unblocked = SigSet::empty().thread_set_mask();
-    unblocked.map_err(|error| Failure::system(format!("signals cannot be unblocked: {error}")))
+    unblocked.map_err(|error| Failure::system(format!("cannot unblock signals: {error}")))
 }
 
 /// Ensures that SIGTTIN and SIGTTOU stop the programs that this process starts, if they use the
@@ -167,7 +167,8 @@ fn suspend() {
 /// Does the work. If Ctrl-C has ended it, this process then dies by SIGINT (P6).
 pub(crate) fn with_signals(work: impl AsyncFnOnce(&mut Signals) -> Result<u8, Failure>) -> Result<u8, Failure> {
     on_main_thread(async {
-        let mut signals = Signals::listen().map_err(|error| Failure::system(format!("no signals: {error}")))?;
+        let mut signals =
+            Signals::listen().map_err(|error| Failure::system(format!("cannot listen for signals: {error}")))?;
         let done = work(&mut signals).await;
         // A Ctrl-C that still waits in the channel counts, too.
         while signals.next().now_or_never().is_some() {}

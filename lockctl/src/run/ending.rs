@@ -31,7 +31,8 @@ impl Ending {
         if !self.is_interrupted && !self.is_reported {
             self.is_reported = true;
             say(
-                "the command has ended, but the cluster does not answer: waiting to report that; a signal ends this wait",
+                "the command has exited, but the cluster is not responding; waiting to report the result (press Ctrl-C \
+                to stop waiting)",
             );
         }
         while !self.is_interrupted {
@@ -42,6 +43,6 @@ impl Ending {
                 }
             }
         }
-        Err(Failure::new(exit::UNAVAILABLE, "a signal ended the wait for the cluster"))
+        Err(Failure::new(exit::UNAVAILABLE, "a signal interrupted the wait for the cluster"))
     }
 }

@@ -55,11 +55,11 @@ pub(crate) fn terminal_listener(group: Pid) -> Command {
 /// Becomes the command. Returns only if that fails.
 pub(crate) fn become_command(options: &Exec) -> Failure {
     if let Err(error) = kill_command_with_parent() {
-        return Failure::system(format!("the kernel refuses to end the command together with lockctl: {error}"));
+        return Failure::system(format!("cannot arrange for the command to be killed if lockctl dies: {error}"));
     }
     // The kernel does not kill this process if `lockctl` had already ended before the call above.
     let has_parent = || getppid() == Pid::from_raw(options.parent);
-    let parent_has_ended = || Failure::system("lockctl ended before the command began");
+    let parent_has_ended = || Failure::system("lockctl exited before the command started");
     if !has_parent() {
         return parent_has_ended();
     }

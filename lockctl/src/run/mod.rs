@@ -173,12 +173,12 @@ async fn run_locked(
             ended = Ok(outcome_after(&failure));
         }
     }
-    let mut outcome_unknown = false;
+    let mut outcome = None;
     if ended == Ok(Outcome::Exited(exit::OK)) {
         let transferred = transfer(options, &mut held, signals, &mut ending).await;
         if let Err(failure) = transferred {
-            say(&format!("the command has succeeded, but {}", failure.line));
-            outcome_unknown = failure.check.is_some();
+            say(&format!("the command succeeded, but {}", failure.line));
+            outcome = failure.outcome();
             ended = Ok(outcome_after(&failure));
         }
     }
@@ -203,19 +203,7 @@ async fn run_locked(
     if common.json {
         let once = period.map(|period| OnceReport::new(period, None));
         let signalled = reports.sent;
-        report(&Report {
-            names,
-            tokens,
-            exit,
-            lost,
-            outcome_unknown,
-            left_running,
-            signalled,
-            waited_ms,
-            held_ms,
-            slot,
-            once,
-        });
+        report(&Report { names, tokens, exit, lost, outcome, left_running, signalled, waited_ms, held_ms, slot, once });
     }
     Ok(exit)
 }
@@ -276,10 +264,10 @@ fn outcome_to_record(ended: &Result<Outcome, Failure>, is_held_too_long: bool) -
 
 /// Reports a failure that came before the run had its locks. Returns the exit status.
 fn report_failure(options: &Run, failure: Failure, waited: Duration, common: &Common) -> u8 {
-    let outcome_unknown = failure.check.is_some();
+    let outcome = failure.outcome();
     let exit = say_failure(failure);
     if common.json {
-        report(&Report { outcome_unknown, ..Report::without_locks(&options.names, exit, waited) });
+        report(&Report { outcome, ..Report::without_locks(&options.names, exit, waited) });
     }
     exit
 }
@@ -321,9 +309,9 @@ struct Report<'a> {
     tokens: Vec<u64>,
     exit: u8,
     lost: bool,
-    /// The transfer or claim was not confirmed, but may still take effect.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    outcome_unknown: bool,
+    /// "unknown" if the transfer or claim was not confirmed, but may still take effect.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    outcome: Option<&'static str>,
     /// The first process has succeeded, but `lockctl` had to end others.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     left_running: bool,
@@ -344,7 +332,7 @@ impl<'a> Report<'a> {
             tokens: Vec::new(),
             exit,
             lost: false,
-            outcome_unknown: false,
+            outcome: None,
             left_running: false,
             signalled: Vec::new(),
             waited_ms: ms(waited),

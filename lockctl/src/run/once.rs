@@ -8,7 +8,7 @@ use lock_client::{Holder, LockName, Mark, Period, PeriodError, Retry, RunRequest
 use crate::cluster::period_request::Skip;
 use crate::options::locking::Run;
 use crate::output::failure::{Failure, exit};
-use crate::output::text::{age, lock_name, process, shell_argument, utc};
+use crate::output::text::{lock_name, process, readable_ms, shell_argument, utc};
 use crate::run::calendar::Calendar;
 
 const ONE_SCHEDULE: &str = "give each job its own name, and the same schedule on all hosts";
@@ -40,7 +40,7 @@ pub(super) fn request(options: &Run, now: SystemTime) -> Result<Option<RunReques
 /// Says who ran the job and when, or what keeps this period from its run.
 pub(super) fn skipped(name: &LockName, period: Period, skip: &Skip) -> String {
     let reason = match skip {
-        Skip::Done { mark, is_active: true } => format!("{} and still runs it", started(mark)),
+        Skip::Done { mark, is_active: true } => format!("{} and is still running it", started(mark)),
         Skip::Done { mark, is_active: false } => started(mark),
         Skip::Active { holder: Some(holder), .. } => format!("a run is still active: {}", holds(holder)),
         Skip::Active { run, holder: None } => format!("a run is still active: {}", started(run)),
@@ -51,15 +51,15 @@ pub(super) fn skipped(name: &LockName, period: Period, skip: &Skip) -> String {
     let consequence = match skip {
         _ if skip.has_run_of(period) => format!("; the period ends at {}", utc(period.until_ms())),
         Skip::Done { mark, .. } if skip.exit(period) == exit::OTHER_SCHEDULE => format!(
-            "; that run is for {}, not for this period, {}; {ONE_SCHEDULE}; after a change of the schedule, use: \
+            "; that run is for {}, not for this period, {}; {ONE_SCHEDULE}; if you have changed the schedule, run: \
              lockctl delete-mark {}",
             span(mark.period),
             span(period),
             shell_argument(name.as_str())
         ),
         Skip::Done { mark, .. } => format!(
-            "; its mark is for {}, not for this period, {}; compare the clocks and options of the hosts, or use: \
-             lockctl delete-mark {}",
+            "; its mark is for {}, not for this period, {}; compare the hosts' clocks and options, or run: lockctl \
+             delete-mark {}",
             span(mark.period),
             span(period),
             shell_argument(name.as_str())
@@ -88,7 +88,11 @@ fn started(run: &Mark) -> String {
 }
 
 fn holds(holder: &Holder) -> String {
-    format!("{} has held its lock for {}", process(&holder.client, &holder.host, holder.pid), age(holder.since_ms))
+    format!(
+        "{} has held its lock for {}",
+        process(&holder.client, &holder.host, holder.pid),
+        readable_ms(holder.since_ms)
+    )
 }
 
 fn span(period: Period) -> String {
@@ -110,7 +114,7 @@ mod tests {
         );
         assert_eq!(
             skipped(&name, period, &Skip::Active { run: mark("report"), holder: Some(holder(3)) }),
-            "skipped report: a run is still active: indexer-7 (host db1, pid 42) has held its lock for 1m 1s; \
+            "skipped report: a run is still active: indexer-7 (host db1, pid 42) has held its lock for 1 min 1 s; \
              the period ends at 1970-01-01T02:00:00Z"
         );
     }

@@ -12,7 +12,7 @@ use crate::output::failure::{Failure, exit};
 
 /// The kernel reads this much of the first line of a script.
 const FIRST_LINE_MAX_BYTES: u64 = 256;
-const WINDOWS_LINE_ENDS: &str = "its lines end with CR LF, as on Windows: save it with LF";
+const WINDOWS_LINE_ENDS: &str = "it has Windows line endings (CR LF); convert them to LF";
 /// Words that only a shell can execute.
 const SHELL_WORDS: [&str; 12] =
     ["cd", "eval", "exec", "exit", "export", "for", "if", "set", "source", "ulimit", "umask", "while"];
@@ -52,7 +52,7 @@ fn check_in(command: &OsStr, path: Option<&OsStr>) -> Result<(), Failure> {
     if has_unusable_file {
         return Err(not_executable(command));
     }
-    Err(not_found(command, "no directory of PATH contains it"))
+    Err(not_found(command, "it is not in PATH"))
 }
 
 /// Refuses a script that begins with `#!/usr/bin/env NAME` and CR LF. `env` would report only that
@@ -97,7 +97,7 @@ fn not_found(command: &OsStr, why: &str) -> Failure {
     } else if Path::new(&*command).is_file() {
         "; for the file in this directory, write './' before its name"
     } else if SHELL_WORDS.contains(&&*command) || command.contains(|it| " \t\n=;&|<>$~*".contains(it)) {
-        "; for a line of the shell, write: lockctl run NAME -- sh -c 'LINE'"
+        "; to run a shell command line, write: lockctl run NAME -- sh -c 'LINE'"
     } else {
         ""
     };
@@ -174,7 +174,7 @@ mod tests {
     fn a_line_of_the_shell_or_an_option_in_place_of_the_command_names_its_remedy() {
         let line = |command: &str| check_in(command.as_ref(), Some("/none".as_ref())).expect_err("not found").line;
         assert!(["./job && echo", "cd", "FOO=1"].iter().all(|command| line(command).contains("sh -c")));
-        assert!(line("-v").contains("directly before") && line("job").ends_with("contains it"));
+        assert!(line("-v").contains("directly before") && line("job").ends_with("not in PATH"));
     }
 
     #[test]
@@ -203,7 +203,7 @@ mod tests {
         let script = directory.path().join("script");
         let missing = std::io::Error::from(ErrorKind::NotFound);
         for (text, cause) in [
-            ("#!/bin/sh\r\necho a\r\n", "script: its lines end with CR LF, as on Windows: save it with LF"),
+            ("#!/bin/sh\r\necho a\r\n", "script: it has Windows line endings (CR LF); convert them to LF"),
             ("#! /no/such/shell -e\necho a\n", "script: its interpreter /no/such/shell does not exist"),
             ("\u{7f}ELF", "script: entity not found"),
         ] {

@@ -14,26 +14,26 @@ use crate::platform::command_processes::Descendant;
 use crate::run::core::countdown::Cause;
 use crate::run::core::schedule::KILL_MARGIN;
 
-const OTHER_USER: &str = "the command runs as another user and takes no signals from lockctl: it may \
-    continue after the lock is lost; put sudo before lockctl, not into the command";
-pub(super) const SURVIVORS: &str = "processes of the command do not end on SIGKILL: they run as another user or hang in the kernel; lockctl keeps \
-                         the lock while its lease can be renewed";
+const OTHER_USER: &str = "the command runs as another user, so lockctl cannot signal it, and it may continue after the \
+    lock is lost; put sudo before lockctl, not in the command";
+pub(super) const SURVIVORS: &str = "some of the command's processes survived SIGKILL, because they run as another user \
+    or are stuck in the kernel; lockctl keeps the lock as long as its lease can be renewed";
 pub(super) const SURVIVORS_LEFT: &str =
-    "the lock is lost while processes of the command still run: another client may hold it";
+    "the lock is lost, but some of the command's processes are still running; another client may hold it";
 pub(super) const NO_PAUSE: &str =
-    "a process of the command cannot be paused, for example because it runs as another user or /proc hides it";
-pub(super) const NO_TERMINAL: &str = "the command is stopped because it wants the terminal: bring lockctl to the foreground ('fg'), or redirect the \
-                           command's input and output";
-pub(super) const TERMINAL_OF_SUDO: &str = "the command is stopped because it wants the terminal, which sudo keeps if it \
-    starts in a pipeline or in the background: end this job with Ctrl-C, and start sudo in the foreground, with any \
+    "one of the command's processes cannot be paused, for example because it runs as another user or /proc hides it";
+pub(super) const NO_TERMINAL: &str = "the command is stopped because it needs the terminal: bring lockctl to the \
+    foreground ('fg'), or redirect the command's input and output";
+pub(super) const TERMINAL_OF_SUDO: &str = "the command is stopped because it needs the terminal, which sudo keeps if \
+    it starts in a pipeline or in the background: end this job with Ctrl-C, and start sudo in the foreground, with any \
     pipe inside it: sudo sh -c 'lockctl run ... | tee log'";
 const OUTAGE_REMEDY: &str = "; to survive a longer outage, raise --outage-grace or --lease";
 pub(super) const WITHOUT_TERMINAL: &str =
-    "the command is stopped because it wants the terminal: redirect its input and output";
-pub(super) const NOT_SUSPENDED: &str = "the command holds a lock, so it is not suspended: it continues";
+    "the command is stopped because it needs the terminal: redirect its input and output";
+pub(super) const NOT_SUSPENDED: &str = "the command holds a lock, so it cannot be suspended and keeps running";
 pub(super) const SIGNAL_WAITS: &str =
-    "the command is paused: it gets the signal when it continues; SIGTERM ends the pause within 5 s";
-const PAUSED: &str = "the lease is not renewed: paused the command until the cluster confirms its lock";
+    "the command is paused, and will receive the signal when it resumes; SIGTERM ends the pause within 5 s";
+const PAUSED: &str = "the lease could not be renewed, so the command is paused until the cluster confirms its lock";
 
 /// A signal with which `lockctl` has ended a process, as `--json` lists it.
 #[derive(Debug, Serialize)]
@@ -76,7 +76,7 @@ impl Reports {
     pub(super) fn lingering(&self, processes: &[Descendant]) {
         if !processes.is_empty() {
             say(&format!(
-                "the command has exited, but left {} running: waiting up to 1h, with the lock held; start a server or \
+                "the command has exited, but left {} running: waiting up to 1 h, with the lock held; start a server or \
                  helper with 'setsid -f PROGRAM >/dev/null 2>&1', or pass --linger 0, which terminates such processes \
                  and keeps the command's exit code even if their work is unfinished",
                 names(processes)
@@ -87,44 +87,46 @@ impl Reports {
     pub(super) fn unfinished(&mut self) {
         self.is_unfinished = true;
         if !self.is_json {
-            say("the run has failed, because processes of the command were terminated before they had finished");
+            say("the run failed, because some of the command's processes were terminated before they had finished");
         }
     }
 
     pub(super) fn sigterm(&mut self, cause: Cause, includes_daemons: bool, processes: &[&Descendant]) {
         let (reason, remedy) = match cause {
             Cause::Leftovers if includes_daemons => (
-                "a timeout or signal has aborted the command, which ends its daemons, too",
+                "a timeout or signal aborted the command, so its daemons are terminated too",
                 "; to keep a daemon, start it with a service manager",
             ),
             Cause::Leftovers => (
-                "ending the processes that the command had left running",
+                "terminating the processes that the command left running",
                 "; start a server with 'setsid -f PROGRAM >/dev/null 2>&1', or wait longer with --linger, which keeps \
                  the command's exit code even if work is terminated",
             ),
-            Cause::MaxHold => ("the maximum hold is over", ""),
-            Cause::Lease | Cause::NoPause | Cause::Sigterm => ("the lease is not renewed", " before the lock is lost"),
+            Cause::MaxHold => ("--max-hold has expired", ""),
+            Cause::Lease | Cause::NoPause | Cause::Sigterm => {
+                ("the lease could not be renewed", " before the lock is lost")
+            }
         };
         if processes.is_empty() && cause != Cause::Leftovers {
-            say(&format!("{reason}: the command has already got SIGTERM"));
+            say(&format!("{reason}: the command has already received SIGTERM"));
         }
         self.signal("SIGTERM", cause, processes, reason, remedy);
     }
 
     pub(super) fn missed_sigterm(&mut self, processes: &[&Descendant]) {
-        self.signal("SIGTERM", Cause::Leftovers, processes, "the command has ended after SIGTERM", "");
+        self.signal("SIGTERM", Cause::Leftovers, processes, "the command exited after SIGTERM", "");
     }
 
     pub(super) fn sigkill(&mut self, cause: Cause, held: &HeldLocks, processes: &[&Descendant]) {
         let (reason, remedy) = match cause {
-            Cause::Leftovers if held.valid_for() <= KILL_MARGIN => ("the command has ended in an outage", ""),
+            Cause::Leftovers if held.valid_for() <= KILL_MARGIN => ("the command exited during an outage", ""),
             Cause::Leftovers => (
-                "processes have outlasted the command",
+                "some processes outlived the command",
                 "; wait longer with --linger, which keeps the command's exit code even if work is terminated",
             ),
-            _ if held.valid_for() > KILL_MARGIN => ("the grace is over", ""),
-            Cause::Sigterm => ("the pause is cut short", ""),
-            Cause::MaxHold => ("the maximum hold is over", ""),
+            _ if held.valid_for() > KILL_MARGIN => ("--grace has expired", ""),
+            Cause::Sigterm => ("the pause was cut short", ""),
+            Cause::MaxHold => ("--max-hold has expired", ""),
             Cause::Lease | Cause::NoPause => ("the lock is lost", ""),
         };
         self.signal("SIGKILL", cause, processes, reason, remedy);
@@ -156,7 +158,7 @@ impl Reports {
 
     /// A worker whose wrapper has failed looks like a daemon, so the user must learn of it.
     pub(super) fn daemons_after_failure(&self, daemons: &[Descendant]) {
-        say(&format!("the command has failed, and its daemons continue without the lock: {}", names(daemons)));
+        say(&format!("the command failed, and its daemons keep running without the lock: {}", names(daemons)));
     }
 
     /// Tells the user why the run counts as lost (status 76), with a remedy if an outage is the reason.
@@ -185,17 +187,18 @@ impl Reports {
             return "the command ran longer than --max-hold";
         }
         if cause == Some(Cause::Sigterm) {
-            return "lockctl got SIGTERM while the cluster did not answer, so it ended the command";
+            return "lockctl received SIGTERM while the cluster was not responding, so it terminated the command";
         }
         // `lockctl` has sent no signal for the loss, or its signals have not reached the command.
         if cause.is_none() || self.said.contains(OTHER_USER) {
-            return "the lease ended before the command did: another client may have held the lock during its last work";
+            return "the lease expired before the command exited, so another client may have held the lock while it was \
+                still running";
         }
         // The lock is still valid: the command has ended within its grace period, or a renewal has come after SIGTERM.
         if held.valid_for() > KILL_MARGIN {
-            return "the lease was not renewed in time, so lockctl ended the command";
+            return "the lease was not renewed in time, so lockctl terminated the command";
         }
-        "the lock was lost, so lockctl ended the command"
+        "the lock was lost, so lockctl terminated the command"
     }
 }
 

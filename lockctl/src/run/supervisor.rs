@@ -9,9 +9,11 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
+use lock_client::readable;
+
 use crate::cluster::held_locks::HeldLocks;
 use crate::options::locking::Run;
-use crate::output::failure::{Failure, exit, seconds};
+use crate::output::failure::{Failure, exit};
 use crate::output::say;
 use crate::platform::command_processes::Descendant;
 use crate::platform::is_ignored;
@@ -65,7 +67,8 @@ pub(super) async fn supervise(
     reports: &mut Reports,
 ) -> Result<Outcome, Failure> {
     // This comes before the first child starts, or the kernel could discard its exit status.
-    let children = Children::listen().map_err(|error| Failure::system(format!("no SIGCHLD: {error}")))?;
+    let children =
+        Children::listen().map_err(|error| Failure::system(format!("cannot listen for SIGCHLD: {error}")))?;
     let (command, terminal) = start_command(options, environment)?;
     let mut supervisor = Supervisor {
         held,
@@ -135,7 +138,8 @@ fn start_command(
     let mut terminal = Terminal::of_this_process();
     // A command that uses the terminal without having it must stop instead of failing, so that it can get it then.
     if terminal.as_ref().is_some_and(Terminal::is_in_foreground) {
-        stop_without_terminal().map_err(|error| Failure::system(format!("no signals from the terminal: {error}")))?;
+        stop_without_terminal()
+            .map_err(|error| Failure::system(format!("cannot listen for the terminal's signals: {error}")))?;
     }
 
     let command = RunningCommand::start(&options.command, environment, terminal.is_some())?;
@@ -302,7 +306,7 @@ impl Supervisor<'_> {
             Ok(None) => return Ok(false),
             Err(error) => {
                 self.command.kill(|_| true);
-                return Err(Failure::system(format!("killed the command, which cannot be watched: {error}")));
+                return Err(Failure::system(format!("killed the command, because lockctl cannot monitor it: {error}")));
             }
         };
 
@@ -417,8 +421,8 @@ impl Supervisor<'_> {
             Step::Continue => {
                 self.resume_all();
                 self.due_resume = None;
-                let paused = seconds(self.unrenewed_at.take().map(|at| at.elapsed()).unwrap_or_default());
-                say(&format!("the cluster has confirmed the lock: continued the command after {paused}"));
+                let paused = readable(self.unrenewed_at.take().map(|at| at.elapsed()).unwrap_or_default());
+                say(&format!("the cluster confirmed the lock; resumed the command after {paused}"));
             }
             Step::Terminate(cause) => self.terminate(cause),
             Step::Kill(cause) => {

@@ -38,7 +38,7 @@ pub(super) fn prepare(options: &TicketOptions, names: &[LockName]) -> Result<Opt
     }
     let uses_ticket = transfer.is_some() || file.is_some() || variable.is_some();
     if uses_ticket && names.len() > 1 {
-        return Err(Failure::usage("a ticket passes only one lock: write one name"));
+        return Err(Failure::usage("a ticket can pass only one lock; give a single name"));
     }
     // This file is only a trial, so that a wrong path fails before the command has run.
     if let Some(path) = transfer {
@@ -57,7 +57,7 @@ fn read(file: Option<&PathBuf>, variable: Option<&String>) -> Result<Option<(Str
     let (source, text) = match (file, variable) {
         (Some(path), _) => {
             refuse_ticket(path)?;
-            secret::check_file(path).map_err(|problem| Failure::usage(format!("the file of the ticket: {problem}")))?;
+            secret::check_file(path).map_err(|problem| Failure::usage(format!("the ticket file: {problem}")))?;
             (format!("the file {}", path.display()), input::read_text(path, FILE_MAX_BYTES))
         }
         (None, Some(name)) => {
@@ -129,18 +129,18 @@ fn new_file(path: &Path, names: &[LockName]) -> Result<NewFile, String> {
     let existing = input::path(path.as_os_str())?.symlink_metadata();
     let means_stdout_or_directory = path == "-" || path.to_string_lossy().ends_with('/');
     if means_stdout_or_directory {
-        return Err(refused("name a regular file"));
+        return Err(refused("the path must be a regular file"));
     }
 
     // A path without readable metadata counts as new. `NewFile::new` fails below if its directory is unusable.
     if let Ok(existing) = existing {
         if !existing.is_file() {
-            return Err(refused("name a regular file"));
+            return Err(refused("the path must be a regular file"));
         }
         let text = input::read_text(path, FILE_MAX_BYTES).map_err(|problem| refused(&problem))?;
         let is_ticket_of_this_lock = text.parse::<Ticket>().is_ok_and(|old| names.contains(old.name()));
         if !text.trim().is_empty() && !is_ticket_of_this_lock {
-            return Err(refused("the file contains something other than a ticket of this lock; name a new file"));
+            return Err(refused("the file contains something other than a ticket for this lock; choose another path"));
         }
     }
 
@@ -152,7 +152,8 @@ fn new_file(path: &Path, names: &[LockName]) -> Result<NewFile, String> {
 fn refuse_ticket(argument: impl AsRef<OsStr>) -> Result<(), Failure> {
     match argument.as_ref().to_string_lossy().parse::<Ticket>() {
         Ok(_) | Err(TicketError::Damaged) => Err(Failure::usage(
-            "other users can see a ticket in the command line: name its file, or its variable without '$'",
+            "other users can see a ticket on the command line; pass the path of its file, or the name of its variable \
+             without '$'",
         )),
         Err(_) => Ok(()),
     }

@@ -18,17 +18,17 @@ use crate::program::{
 fn an_error_in_the_command_line_is_one_line_and_exit_2() {
     let long = "x".repeat(256);
     let cases: &[(&[&str], &str)] = &[
-        (&["inspect", &long], "a lock name has 1 to 255 bytes, this one has 256"),
-        (&["inspect", ""], "this one is empty"),
-        (&["run", "a\nb", "--", "true"], "must not have control characters"),
+        (&["inspect", &long], "255 bytes"),
+        (&["inspect", ""], "invalid value '' for '<NAME>'"),
+        (&["run", "a\nb", "--", "true"], "control character"),
         (&["run", "a", "--", ""], "command not found"),
         (&["--nonsense", "status"], "--nonsense"),
         (&["nonsense"], "nonsense"),
         (&["--endpoints", "localhost", "status"], "write HOST:PORT"),
         (&["--endpoints", "h:1,h:x", "locks"], "port"),
         (&["run", "--lease", "10", "a", "--", "true"], "write 500ms, 30s, 5m"),
-        (&["run", "--lease", "2h", "a", "--", "true"], "the lease must be between 500ms and 1h"),
-        (&["run", "--lease", "600ms", "a", "--", "true"], "a lease of 0.60 s is too short"),
+        (&["run", "--lease", "2h", "a", "--", "true"], "it must be between 500 ms and 1 h"),
+        (&["run", "--lease", "600ms", "a", "--", "true"], "a lease of 600 ms is too short"),
         (&["run", "--wait", "1M", "a", "--", "true"], "write 500ms, 30s, 5m"),
         (&["run", "--timeout", "1H", "a", "--", "true"], "write 500ms, 30s, 5m"),
         (&["run", "--try", "--wait", "1s", "a", "--", "true"], "cannot be used with"),
@@ -38,10 +38,10 @@ fn an_error_in_the_command_line_is_one_line_and_exit_2() {
         (&["run", "mylock", "./job.sh", "--fast"], "write '--' before the command"),
         (&["run", "--once-per", "1h", "a", "pg_dump", "-h", "db1"], "write '--' before the command"),
         (&["run", "-x", "--", "true"], "lockctl run -- -x -- COMMAND"),
-        (&["run", "--", "./job.sh"], "the name of the lock is missing"),
+        (&["run", "--", "./job.sh"], "the lock name is missing"),
         (&["inspect", "-x"], "lockctl inspect -- -x"),
         (&["members", "add", "4", "4=127.0.0.1:7104"], "without '4='"),
-        (&["members", "replace", "4", "0.0.0.0:7104"], "name one that all members reach"),
+        (&["members", "replace", "4", "0.0.0.0:7104"], "use one that all members can reach"),
     ];
     for (arguments, expected) in cases {
         let (exit, stdout, stderr) = output(NO_SERVER, arguments);
@@ -167,7 +167,7 @@ fn without_a_cluster_each_endpoint_is_named_with_its_answer_and_exit_69() {
         let (exit, stdout, stderr) = output(NO_SERVER, &arguments);
         assert_eq!(exit, 69, "{stderr}");
         assert!(stdout.is_empty() && stderr.lines().count() == 1, "{stderr}");
-        for expected in ["127.0.0.1:1", "127.0.0.1:2", ": Connection refused", " s (", "--endpoints"] {
+        for expected in ["127.0.0.1:1", "127.0.0.1:2", ": Connection refused", "s (", "--endpoints"] {
             assert_eq!(stderr.matches(expected).count(), 1, "{stderr}");
         }
     }
@@ -240,7 +240,7 @@ fn status_shows_the_newest_view_and_the_members_that_do_not_answer() {
     let (exit, stdout, _) = output(&endpoint, &["status"]);
     assert_eq!(exit, 0);
     assert!(
-        stdout.contains("\nserving: view 4, primary 1, 2 of 3 members in sync\nmember 3 does not answer"),
+        stdout.contains("\nserving: view 4, primary 1, 2 of 3 members in sync\nmember 3 is not responding"),
         "{stdout}"
     );
     let (_, stdout, _) = output(&endpoint, &["members"]);
@@ -369,7 +369,7 @@ fn the_benchmark_kills_only_a_server() {
     let members = member::start(1);
     let (exit, _, stderr) = output(&members.addresses[0], &["bench", "--kill-primary"]);
     assert_eq!(exit, 2, "{stderr}");
-    assert!(stderr.contains("is no lock-server"), "{stderr}");
+    assert!(stderr.contains("is not lock-server"), "{stderr}");
 }
 
 #[test]

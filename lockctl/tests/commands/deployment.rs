@@ -99,7 +99,7 @@ fn only_the_first_init_creates_a_cluster_and_none_after_the_loss_of_all_data() {
     deployment.expect("members wait --timeout 1s", 69, "the cluster has no view yet");
     deployment.expect("init bootstrap-code", 0, "3 of 3 members in sync");
     assert!(!deployment.path("bootstrap-code").exists());
-    deployment.expect("init bootstrap-code", 0, "the cluster exists already, and bootstrap-code was not found");
+    deployment.expect("init bootstrap-code", 0, "the cluster already exists, and bootstrap-code was not found");
     assert!(!deployment.lockctl("status --json").1.contains("may_bootstrap"));
     deployment.expect("--config member-2/lockctl.toml snapshot save saved", 0, "saved");
 
@@ -141,7 +141,7 @@ fn members_with_their_own_configuration_wait_for_init_at_the_first_start_and_aft
         expect(&format!("init {}", file.display()), 2, problem);
     }
     expect("init", 0, "3 of 3 members in sync");
-    expect("init", 0, "the cluster exists already");
+    expect("init", 0, "the cluster already exists");
     expect("run a -- true", 0, "");
 
     (1..=3).for_each(|id| deployment.lose(id));
@@ -238,7 +238,7 @@ fn the_status_names_the_members_that_can_create_a_cluster_by_themselves() {
     server.restart(1);
     server.text(&["members", "wait"]);
     until("all members answer", || server.json(&["status"])["may_bootstrap"] == serde_json::json!([1, 3]));
-    until("the text says it", || server.text(&["status"]).contains("members 1, 3 can create an empty cluster"));
+    until("the text says it", || server.text(&["status"]).contains("members 1, 3 could create an empty cluster"));
 }
 
 #[test]
@@ -350,7 +350,8 @@ fn a_preferred_member_becomes_the_primary_and_lists_that_differ_are_reported() {
     deployment.start(2);
     until("the status warns", || {
         let said = deployment.lockctl("status").1;
-        said.contains("[3, 7] on member 2; [3] on member 1, member 3") && said.contains("member 7, which is no replica")
+        said.contains("[3, 7] on member 2; [3] on member 1, member 3")
+            && said.contains("member 7, which is not a replica")
     });
 }
 
@@ -372,5 +373,5 @@ fn a_list_of_removals_that_would_fail_halfway_removes_no_member() {
     server.cluster.kill(4);
     assert_refused(&server, &["5", "3", "2", "4"], "only 1 of 2 members would be up");
     let said = server.text(&["members", "remove", "4", "5"]);
-    assert!(said.contains("is without member 5") && said.contains("update 'cluster'"), "{said}");
+    assert!(said.contains("no longer lists member 5") && said.contains("update 'cluster'"), "{said}");
 }

@@ -39,7 +39,7 @@ impl Backup {
     /// Waits for the line that lists the worker.
     fn await_report(&self) {
         let line = self.stderr.next().expect("a line");
-        assert!(line.contains("waiting up to 1h") && line.contains(&self.pid("worker").to_string()), "{line}");
+        assert!(line.contains("waiting up to 1 h") && line.contains(&self.pid("worker").to_string()), "{line}");
     }
 
     /// Lets the worker finish, and checks that the run ends with this status and a complete copy.
@@ -103,7 +103,8 @@ fn p7_a_job_whose_worker_is_terminated_fails_and_transfers_no_lock() {
         assert_eq!(output(&server.endpoint, &["run", "--try", "a", "--", "true"]).0, 0, "{options}");
 
         let last = std::iter::from_fn(|| backup.stderr.next()).last().expect("a line");
-        let expected = if options == "--json" { r#""exit":70,"lost":false,"left_running":true"# } else { "has failed" };
+        let expected =
+            if options == "--json" { r#""exit":70,"lost":false,"left_running":true"# } else { "the run failed" };
         assert!(last.contains(expected), "{last}");
         if options.starts_with("--once-per") {
             assert_eq!(server.json(&["marks", "--jobs"])[0]["outcome"], "failed");

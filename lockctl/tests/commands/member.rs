@@ -49,6 +49,11 @@ pub(crate) fn start_behind_published_ports(count: usize) -> Members {
     start_listed(count, |_| vec![NOWHERE.to_owned(); 3], true, Duration::ZERO)
 }
 
+/// Starts the backups of a primary that runs at another address.
+pub(crate) fn start_with_primary_at(primary: String) -> Members {
+    start_listed(3, |addresses| [&[primary], &addresses[1..]].concat(), true, Duration::ZERO)
+}
+
 /// Port 1 of this host: no program listens there.
 const NOWHERE: &str = "127.0.0.1:1";
 

@@ -153,7 +153,7 @@ fn a_run_of_the_previous_period_prevents_a_start_only_while_it_is_active() {
     let job = today.spawn(&server, "report");
     job.started();
     let (exit, _, stderr) = today.run(&server, "report", "echo ran");
-    assert!(exit == 0 && stderr.contains(&format!("pid {})", job.pid())) && stderr.contains("and still runs it"));
+    assert!(exit == 0 && stderr.contains(&format!("pid {})", job.pid())) && stderr.contains("and is still running it"));
     job.end(0);
 }
 
@@ -286,7 +286,7 @@ fn a_quiet_call_gives_a_faster_host_time_to_begin_its_run() {
     let mut call = call.stderr(Stdio::piped()).spawn().expect("it starts");
     let log = program::Lines::of(call.stderr.take());
     let mut log = std::iter::from_fn(|| log.next());
-    assert!(log.any(|line| line.contains("has begun no run")));
+    assert!(log.any(|line| line.contains("has not started a run")));
     mark(&faster, today.from_s);
     assert_eq!(log.find(|line| line.contains("skipped")), None);
     assert!(call.wait().expect("it ends").success());

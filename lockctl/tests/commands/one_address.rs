@@ -57,7 +57,7 @@ fn a_tunnel_to_one_member_serves_each_command_and_outlasts_a_failover() {
     assert!(server.json(&["history"])["unanswered"][0].as_str().is_some_and(|it| it.contains("only to one member")));
     for line in ["members wait", "members remove 2", "members replace 2 h:1", "members add 4 h:1", "upgrade --yes"] {
         let (exit, _, stderr) = output(&server.endpoint, &line.split(' ').collect::<Vec<_>>());
-        assert!(exit == 2 && stderr.contains("asks each member"), "{line}: {stderr}");
+        assert!(exit == 2 && stderr.contains("must reach every member"), "{line}: {stderr}");
     }
     let both = format!("{},{direct}", server.endpoint);
     assert!(!output(&both, &["--json", "status"]).1.contains("reported_by"));
@@ -90,7 +90,7 @@ fn a_change_of_the_members_is_also_refused_if_the_address_answers_late() {
     std::thread::sleep(Duration::from_millis(500));
     server.cluster.spawn(3);
     let (exit, _, stderr) = change.join().expect("it ends");
-    assert!(exit == 2 && stderr.contains("asks each member"), "{stderr}");
+    assert!(exit == 2 && stderr.contains("must reach every member"), "{stderr}");
 }
 
 #[test]
@@ -103,7 +103,9 @@ fn without_a_primary_the_member_answers_itself_and_names_no_address() {
         stdout + &stderr
     };
     let has_address = |text: &str| direct.split(',').take(2).any(|address| text.contains(address));
-    until("the member says so", || said(&server.endpoint, "status").contains("member 3 reaches no primary"));
+    until("the member says so", || {
+        said(&server.endpoint, "status").contains("member 3 cannot reach an active primary")
+    });
     for line in ["--json status", "--connect-timeout 2s locks", "--connect-timeout 2s run a -- true"] {
         assert!(has_address(&said(&server.cluster.endpoints[2].to_string(), line)), "{line}");
         let text = said(&server.endpoint, line);

@@ -137,7 +137,7 @@ async fn marks_of_several_pages_are_listed_and_deleted_by_prefix() {
     assert_eq!(server.json(&["marks", "order/"]).as_array().map(Vec::len), Some(orders));
     assert_eq!(server.text(&["marks", "order/"]).lines().count(), 1 + orders);
     let (exit, _, stderr) = output(&server.endpoint, &words("delete-mark --prefix order/*"));
-    assert!(exit == 1 && stderr.contains("without wildcards; write order/"), "{stderr}");
+    assert!(exit == 1 && stderr.contains("do not support wildcards; write order/"), "{stderr}");
     assert_eq!(server.json(&words("delete-mark --prefix order/")), json!({ "prefix": "order/", "deleted": orders }));
     assert_eq!(used(&server, "marks"), 2);
 }
@@ -246,6 +246,15 @@ fn two_clusters_at_the_endpoints_are_loud() {
     for server in [first, second] {
         assert!(stderr.contains(&format!("member 1 at {}", server.endpoint)), "{stderr}");
     }
+}
+
+#[test]
+fn the_status_blames_the_version_of_an_outdated_primary_and_not_the_endpoints() {
+    let old = crate::fake::Cluster::start(1);
+    old.control.is_first_version.store(true, std::sync::atomic::Ordering::SeqCst);
+    let members = crate::member::start_with_primary_at(old.addresses().remove(0));
+    let (exit, stdout, _) = output(&members.addresses[1], &["status"]);
+    assert!(exit == 69 && stdout.contains("member 1, is too old") && !stdout.contains("--endpoints"), "{stdout}");
 }
 
 #[test]

@@ -51,7 +51,8 @@ fn a_reservation_outlasts_failed_runs_and_a_restart_and_everybody_sees_it() {
         ("reservations", 0),
     ] {
         let text = shell(&server, &format!("lockctl {command}"), status);
-        assert!(["ann", "2d 23h", "[2J test"].iter().all(|part| text.contains(part)), "{command}: {text}");
+        let left = if command == "reservations" { "2d 23h" } else { "2 days 23 h" };
+        assert!(["ann", left, "[2J test"].iter().all(|part| text.contains(part)), "{command}: {text}");
         assert!(!text.contains('\u{1b}'), "{command}: {text}");
     }
     shell(&server, "lockctl unreserve a --as ann; lockctl unreserve a --as ann", 0);
@@ -207,7 +208,7 @@ fn unreserve_needs_no_right_to_list_and_says_what_it_cannot_see() {
     };
     assert_eq!(messages(&["reserve", "a", "--as=ann", "--forever"]), "");
     assert_eq!(messages(&["unreserve", "a", "--as=ann"]), "");
-    assert!(messages(&["unreserve", "a", "--as=ann"]).contains("whether a request of this holder still waits"));
+    assert!(messages(&["unreserve", "a", "--as=ann"]).contains("whether this holder still has a waiting request"));
 }
 
 #[test]

@@ -58,7 +58,7 @@ fn a_run_that_gives_up_names_the_holder() {
     );
     let (exit, _, stderr) = output(&endpoints(&cluster), &["run", "--wait", "1500ms", "l", "--", "true"]);
     assert_eq!((exit, stderr.lines().count()), (75, 2), "{stderr}");
-    assert!(stderr.starts_with("lockctl: waiting for l (1."), "{stderr}");
+    assert!(stderr.starts_with("lockctl: waiting for l ("), "{stderr}");
     drop(held);
 }
 
@@ -251,7 +251,7 @@ fn p2_the_leftovers_that_lockctl_ends_are_named() {
     let cluster = Cluster::start(1);
     let said =
         |flag, script| output(&endpoints(&cluster), &["run", "--linger=0", flag, "l", "--", "sh", "-c", script]).2;
-    assert!(said("--grace=1s", "sleep 20 &").contains("had left running"));
+    assert!(said("--grace=1s", "sleep 20 &").contains("the command left running"));
     assert_eq!(said("--grace=1s", "sleep 0.1 & wait"), "");
     assert!(said("--grace=1s", "trap '' TERM; sleep 20 & exit 1").contains("sent SIGKILL to sleep (pid "));
     let report: serde_json::Value = serde_json::from_str(&said("--json", "sleep 20 &")).expect("only JSON");
@@ -266,7 +266,8 @@ fn l22_without_renewals_a_command_gets_sigterm_and_then_sigkill() {
     let directory = tempfile::tempdir().expect("a directory");
     let (file, termed) = (directory.path().join("pid"), directory.path().join("termed"));
     let script = format!(
-        "trap 'echo > {}' TERM; sh -c 'trap \"\" TERM; while :; do sleep 0.02; done' & echo $! > {}; while :; do sleep 0.02; done",
+        "trap 'echo > {}' TERM; sh -c 'trap \"\" TERM; while :; do sleep 0.02; done' & echo $! > {}; while :; do sleep \
+         0.02; done",
         termed.display(),
         file.display()
     );
@@ -458,7 +459,8 @@ fn orphans_that_come_to_lockctl_are_reaped() {
     let (file, stop) = (directory.path().join("pid"), directory.path().join("stop"));
     let (file_path, stop_path) = (file.display(), stop.display());
     let script = format!(
-        "for i in 1 2 3 4 5; do (sleep 0.01 &); done; echo $$ > {file_path}; while [ ! -e {stop_path} ]; do sleep 0.02; done"
+        "for i in 1 2 3 4 5; do (sleep 0.01 &); done; echo $$ > {file_path}; while [ ! -e {stop_path} ]; do sleep \
+         0.02; done"
     );
     let mut lockctl = Command::new(std::env::current_exe().expect("it runs"));
     lockctl.args(["--exact", "run::orphans_that_come_to_lockctl_are_reaped", "--nocapture"]).stdout(Stdio::null());
@@ -593,7 +595,7 @@ fn a_cluster_that_does_not_answer_is_not_reported_as_a_lock_in_use() {
         cluster.control.mute_callbacks.store(true, Ordering::SeqCst);
         let arguments = [&["run"], how, &["l", "--", "true"]].concat();
         let (exit, _, stderr) = output(&endpoints(&cluster), &arguments);
-        assert!(exit == 69 && stderr.contains("no answer within"), "{exit} {stderr}");
+        assert!(exit == 69 && stderr.contains("could not find out within"), "{exit} {stderr}");
     });
 }
 
@@ -612,7 +614,7 @@ fn a_command_in_a_pipeline_continues_after_ctrl_z() {
     let said = Lines::of(child.stderr.take());
     kill_process_group(job, Signal::TSTP).expect("it lives");
     let line = said.next().expect("a line");
-    assert!(line.contains("is not suspended"), "{line}");
+    assert!(line.contains("cannot be suspended"), "{line}");
     until("both go on", || {
         [child.id(), reader.id()].iter().all(|process| {
             let stat = fs::read_to_string(format!("/proc/{process}/stat")).expect("it lives");
@@ -635,7 +637,7 @@ fn a_command_that_is_stopped_without_a_terminal_is_reported() {
         let mut command = lockctl(&endpoints(&cluster), &["run", "l", "--", "sh", "-c", &script]);
         let mut child = command.stderr(Stdio::piped()).spawn().expect("it starts");
         let line = Lines::of(child.stderr.take()).next().expect("a line");
-        assert!(line.contains("it wants the terminal"), "{line}");
+        assert!(line.contains("it needs the terminal"), "{line}");
         program::signal(&child, Signal::TERM);
         assert_eq!(exit_of(&mut child), Some(143));
     }
@@ -668,7 +670,7 @@ fn a_lock_is_held_while_processes_survive_sigkill() {
     let said = Lines::of(child.stderr.take());
     // A `sleep` that ends during a signal has no owner any more, so lockctl can list it as signalled.
     let line = std::iter::from_fn(|| said.next()).find(|line| !line.contains(" to sleep (")).expect("a line");
-    assert!(line.contains("do not end on SIGKILL") && runs(pid), "{line}");
+    assert!(line.contains("survived SIGKILL") && runs(pid), "{line}");
     let (exit, _, stderr) = output(&endpoints(&cluster), &["run", "--wait", "1100ms", "l", "--", "true"]);
     assert_eq!(exit, 75, "no other client gets it meanwhile: {stderr}");
     fs::remove_file(path.join("pid")).expect("it is there");

@@ -112,7 +112,7 @@ fn a_shell_releases_only_its_own_lock_and_acquires_none_twice() {
     assert!(exit == Some(1) && text.contains("has not acquired 'other'") && text.lines().count() == 1, "{text}");
     let pid = owner.id().to_string();
     let (exit, _, text) = output(&endpoints(&cluster), &["acquire", "--pid", &pid, "own"]);
-    assert!(exit == 2 && text.contains("has acquired 'own' already") && text.lines().count() == 1, "{text}");
+    assert!(exit == 2 && text.contains("already holds 'own'") && text.lines().count() == 1, "{text}");
     assert_eq!(cluster.control.holders("own"), 1);
     let (exit, text, _) = output(&endpoints(&cluster), &["release", "--json", "--pid", &pid, "own"]);
     assert_eq!((exit, text.as_str()), (0, "{\"lost\":false,\"name\":\"own\"}\n"));
@@ -124,7 +124,8 @@ fn a_shell_releases_only_its_own_lock_and_acquires_none_twice() {
 #[test]
 fn a_release_reports_a_lock_that_was_lost() {
     let (cluster, dir) = (Cluster::start(1), directory());
-    let text = "lockctl acquire --pid $$ --lease 1s l > token; while [ -e token ]; do sleep 0.02; done; lockctl release --pid $$ l 2> said";
+    let text = "lockctl acquire --pid $$ --lease 1s l > token; while [ -e token ]; do sleep 0.02; done; lockctl \
+        release --pid $$ l 2> said";
     let mut shell = started(script(&cluster, &dir, text));
     pid_in(&dir.path().join("token"));
     cluster.control.freeze.store(true, Ordering::SeqCst);
@@ -214,7 +215,8 @@ fn shells_of_one_caller_that_work_under_a_lock_exclude_each_other() {
 #[test]
 fn only_sigterm_to_the_background_process_releases_a_lock_while_its_owner_works() {
     let (cluster, dir) = (Cluster::start(1), directory());
-    let text = "lockctl acquire --pid $$ own-signal > new; mv new token; while [ -e token ]; do sleep 0.02; done; lockctl release --pid $$ own-signal";
+    let text = "lockctl acquire --pid $$ own-signal > new; mv new token; while [ -e token ]; do sleep 0.02; done; \
+        lockctl release --pid $$ own-signal";
     let mut shell = started(script(&cluster, &dir, text));
     // Until then, the process in the foreground has the same arguments.
     pid_in(&dir.path().join("token"));

@@ -109,7 +109,7 @@ fn a_connection_error_of_tls_is_short_and_names_the_variables() {
         assert!(exit == 69 && stderr.contains("set LOCK_TLS_CERT") && stderr.len() < 130, "{stderr}");
     }
     let (exit, text) = said(&mut configured(cluster.dir.path(), &["status", "--tls-cluster", "other"]));
-    assert!(exit == Some(69) && text.contains("LOCK_TLS_CLUSTER") && !text.contains("cluster runs"), "{text}");
+    assert!(exit == Some(69) && text.contains("LOCK_TLS_CLUSTER") && !text.contains("cluster is running"), "{text}");
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn an_operator_whose_own_quota_is_used_up_sees_that_and_ends_the_sessions_of_the
         ("usage", 0, " 1/1 "),
         ("__complete -- lockctl end-session --identity m", 0, "me\t"),
         ("end-session --identity m", 1, "has no live session"),
-        ("end-session --identity me", 0, "stay taken until the lease ends"),
+        ("end-session --identity me", 0, "stay held until the lease expires"),
     ] {
         let (exit, text) = said(&mut command(line));
         assert!(exit == Some(status) && text.contains(expected), "{line}: {exit:?} {text}");

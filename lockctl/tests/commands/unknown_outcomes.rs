@@ -104,13 +104,25 @@ fn a_change_that_the_primary_cannot_commit_has_an_unknown_outcome() {
         let [.., message, report] = stderr.lines().collect::<Vec<_>>()[..] else { panic!("{line}: {stderr}") };
         assert!(exit == 69 && message.starts_with("lockctl: the outcome is unknown: "), "{line}: {stderr}");
         assert!(message.contains(&format!("may still take effect; run '{check}'")), "{line}: {stderr}");
-        assert_eq!(report.parse::<Value>().ok(), Some(json!({ "outcome_unknown": true, "check": check })), "{line}");
+        assert_eq!(report.parse::<Value>().ok(), Some(json!({ "outcome": "unknown", "check": check })), "{line}");
         if line.contains("end-session") {
             assert_eq!(stdout.parse::<Value>().expect("JSON")["unknown"], json!([id]));
         } else {
             assert_eq!(stdout, "", "{line}");
         }
     });
+}
+
+#[test]
+fn a_transfer_that_the_primary_cannot_commit_has_an_unknown_outcome_and_a_ticket() {
+    let server = Server::start_members(3);
+    let (ticket, within_ms) = (server.cluster.dir.path().join("ticket"), 3_210_987);
+    let address = pausing_address(&server, encoded(&json!(within_ms)));
+    let line = format!("run --json --transfer {} --within {within_ms}ms a -- true", ticket.display());
+
+    let (exit, _, stderr) = output(&address, &line.split(' ').collect::<Vec<_>>());
+    assert!(exit == 69 && stderr.contains("the outcome is unknown: the transfer of 'a'"), "{stderr}");
+    assert!(stderr.contains(r#""outcome":"unknown""#) && ticket.exists(), "{stderr}");
 }
 
 #[test]

@@ -47,7 +47,9 @@ pub(super) enum Via {
 }
 
 pub(super) fn another_answer() -> QueryError {
-    QueryError::Refused("the server answered another question".into())
+    QueryError::Refused(
+        "the cluster sent an unexpected response; check that the client and the members run compatible versions".into(),
+    )
 }
 
 impl Operator {

@@ -275,7 +275,7 @@ impl Cluster {
     /// Whether the cluster serves an operator's calls, and if not, the reason.
     pub(crate) fn verdict(&self) -> Verdict {
         if !self.is_answered() {
-            return Verdict { serves: false, lines: vec!["not serving: no member answers".to_owned()] };
+            return Verdict { serves: false, lines: vec!["not serving: no member is responding".to_owned()] };
         }
         let Some(view) = &self.status.view else {
             let lines = [vec!["not serving: the cluster has no view yet".to_owned()], self.waits()].concat();
@@ -293,7 +293,7 @@ impl Cluster {
 
         // Hidden members were not asked, so a count of the answers would mislead.
         if let Some(id) = self.status.reported_by {
-            let summary = format!("not serving: member {id} reaches no primary that serves");
+            let summary = format!("not serving: member {id} cannot reach an active primary");
             return Verdict { serves: false, lines: [vec![summary], self.silent_members(), self.waits()].concat() };
         }
 
@@ -328,7 +328,7 @@ impl Cluster {
             let verb = if answering == 1 { "answers" } else { "answer" };
             format!("not serving: {answering} of {all} members {verb}, {majority} are needed")
         } else if self.primary().is_none() {
-            format!("not serving: the primary of view {}, member {}, does not answer", view.id, view.primary)
+            format!("not serving: the primary of view {}, member {}, is not responding", view.id, view.primary)
         } else if !self.has_majority() {
             let in_sync = view.in_sync.len();
             format!("not serving: {in_sync} of {all} members in sync, {majority} are needed")
@@ -381,7 +381,8 @@ impl Cluster {
         }
         let line = |status: &MemberStatus| {
             format!(
-                "member {} hears from the primary, which this host does not reach: add its address to --endpoints",
+                "member {} can reach the primary, but this host cannot; add an address that leads to the primary to \
+                 --endpoints",
                 status.id
             )
         };
@@ -393,7 +394,10 @@ impl Cluster {
 
     /// Says that only one member was asked. It notices the end of another one after 10 s.
     pub(crate) fn one_address_note(&self) -> Option<String> {
-        Some(format!("this address leads only to member {}, whose report can be 10 s old", self.status.reported_by?))
+        Some(format!(
+            "this address leads only to member {}, whose report may be up to 10 s old",
+            self.status.reported_by?
+        ))
     }
 
     /// Each address with the reason why it has given no view, if none has.
@@ -406,7 +410,7 @@ impl Cluster {
     pub(crate) fn check_direct(&self) -> Result<(), Failure> {
         let Some(id) = self.status.reported_by else { return Ok(()) };
         Err(Failure::usage(format!(
-            "this command asks each member, but the address leads only to member {id}: give the members' own \
+            "this command must reach every member, but the address leads only to member {id}; pass the members' own \
              addresses in --endpoints"
         )))
     }
@@ -421,7 +425,7 @@ impl Cluster {
             let report = self.reports.iter().find(|(address, _)| *address == member.address);
             let why = report.and_then(|(_, report)| report.as_ref().err());
             let why = why.map(|why| format!(": {}", one_line(why))).unwrap_or_default();
-            format!("member {} does not answer{why}", or_empty(member.id))
+            format!("member {} is not responding{why}", or_empty(member.id))
         };
         silent.map(line).collect()
     }

@@ -63,7 +63,7 @@ fn the_newest_view_counts_and_an_old_primary_is_not_shown_as_one() {
     let roles: Vec<Role> = cluster.status.members.iter().map(|member| member.role).collect();
     assert_eq!(roles, [Role::Backup, Role::Primary, Role::Unreachable]);
     assert_eq!(cluster.status.view.as_ref().map(|view| view.id), Some(4));
-    let lines = ["serving: view 4, primary 2, 2 of 3 members in sync", "member 3 does not answer: refused"];
+    let lines = ["serving: view 4, primary 2, 2 of 3 members in sync", "member 3 is not responding: refused"];
     assert_eq!(cluster.verdict(), Verdict { serves: true, lines: lines.map(str::to_owned).into() });
     assert!(cluster.warnings().is_empty());
 }
@@ -144,7 +144,7 @@ fn the_majority_counts_voters_that_answer_and_no_learner() {
     assert!(of_five(&[1, 2, 3]).serves);
     assert_eq!(of_five(&[1, 2, 6]).lines[0], "not serving: 2 of 5 members answer, 3 are needed");
     let without_primary = of_five(&[2, 3, 4]);
-    assert_eq!(without_primary.lines[0], "not serving: the primary of view 4, member 1, does not answer");
+    assert_eq!(without_primary.lines[0], "not serving: the primary of view 4, member 1, is not responding");
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn a_backup_that_hears_from_a_primary_which_this_host_does_not_reach_is_reported
         (status.serving, status.waits_for) = (true, None);
     }
     let verdict = Cluster::new(reports).verdict();
-    assert!(!verdict.serves && verdict.lines[3].starts_with("member 2 hears from the primary"), "{verdict:?}");
+    assert!(!verdict.serves && verdict.lines[3].starts_with("member 2 can reach the primary"), "{verdict:?}");
 }
 
 #[test]

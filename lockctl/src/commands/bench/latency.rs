@@ -48,7 +48,7 @@ impl Latencies {
 }
 
 fn no_histogram(error: impl std::fmt::Display) -> Failure {
-    Failure::system(format!("no histogram: {error}"))
+    Failure::system(format!("cannot record latencies: {error}"))
 }
 
 #[cfg(test)]

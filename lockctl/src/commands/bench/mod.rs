@@ -182,7 +182,12 @@ fn cached_round(lock: &Lock) -> Result<f64, Failure> {
     let begun = Instant::now();
     for _ in 0..ROUND {
         let guard = lock.acquire_cached(Mode::Exclusive);
-        drop(guard.ok_or_else(|| Failure::new(exit::UNAVAILABLE, "the lease ran out during the measurement"))?);
+        drop(guard.ok_or_else(|| {
+            Failure::new(
+                exit::UNAVAILABLE,
+                "the session's lease expired during the benchmark; check the cluster with 'lockctl status'",
+            )
+        })?);
     }
     Ok(begun.elapsed().as_secs_f64() * 1e9 / f64::from(ROUND))
 }
@@ -222,12 +227,12 @@ fn on_threads<T: Send>(
 ) -> Result<Vec<T>, Failure> {
     let run = |client| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.map_err(|error| Failure::system(format!("no runtime: {error}")))?.block_on(work(client))
+        runtime.map_err(|error| Failure::system(format!("cannot start the runtime: {error}")))?.block_on(work(client))
     };
     std::thread::scope(|scope| {
         // All threads must start before the first join, or they would run one after the other.
         let workers: Vec<_> = clients.iter().map(|client| scope.spawn(move || run(client))).collect();
-        let panicked = |_| Failure::system("a thread of the measurement panicked");
+        let panicked = |_| Failure::system("a benchmark thread panicked");
         workers.into_iter().map(|worker| worker.join().map_err(panicked)?).collect()
     })
 }
@@ -282,7 +287,7 @@ async fn primary_to_kill(common: &Common) -> Result<Pid, Failure> {
     match pid.and_then(Pid::from_raw) {
         Some(pid) if program_name(pid).as_deref() == Some(SERVER) => Ok(pid),
         _ => Err(Failure::usage(format!(
-            "--kill-primary: process {} of this host is no {SERVER}, so the primary runs on another host",
+            "--kill-primary: process {} on this host is not {SERVER}, so the primary must be running on another host",
             pid.unwrap_or_default()
         ))),
     }

@@ -42,7 +42,7 @@ impl Expression {
     pub(super) fn parse(words: &[&str]) -> Result<Self, String> {
         let text = words.join(" ");
         if text.len() > SCHEDULE_MAX_BYTES {
-            return Err(format!("an expression has at most {SCHEDULE_MAX_BYTES} bytes"));
+            return Err(format!("it must be at most {SCHEDULE_MAX_BYTES} bytes long"));
         }
         if let Some(found) = find_character(&text, |character| !character.is_ascii()) {
             return Err(format!("an expression cannot contain {found}"));
@@ -54,8 +54,8 @@ impl Expression {
         };
         let [minute, hour, day, month, weekday] = words[..] else {
             return Err(format!(
-                "an expression has 5 fields, not {}: write 'MINUTE HOUR DAY MONTH WEEKDAY' in quotes, without \
-                 seconds, user and command",
+                "it must have 5 fields, not {}; write 'MINUTE HOUR DAY MONTH WEEKDAY' in quotes, without seconds, user \
+                 or command",
                 words.len()
             ));
         };
@@ -83,7 +83,7 @@ fn nickname(text: &str) -> Result<&'static str, String> {
     match NICKNAMES.iter().find(|(name, _)| name.eq_ignore_ascii_case(text)) {
         Some((_, expression)) => Ok(expression),
         None if text.starts_with("@every") || text.starts_with("@reboot") => {
-            Err("its starts have no times on which all hosts agree; use --once-per".to_owned())
+            Err("its start times differ from host to host; use --once-per".to_owned())
         }
         None => Err(format!("write 5 fields or one of {}", NICKNAMES.map(|(name, _)| name).join(", "))),
     }
@@ -112,7 +112,8 @@ fn field(index: usize, typed: &str) -> Result<String, String> {
     let is_quartz = index == 4 && text.contains(['#', 'L', 'l']);
     if is_quartz || CronParser::new().parse(&alone.join(" ")).is_err() {
         return Err(format!(
-            "'{typed}' is not a valid {name}; write * or values of {values}, also as lists, rising ranges and steps"
+            "'{typed}' is not a valid {name}; use * or values in {values}, optionally with lists, ascending ranges and \
+             steps"
         ));
     }
     Ok(text)

@@ -175,7 +175,7 @@ fn a_schedule_without_one_meaning_is_refused_with_its_cause() {
         ("0 0 3 * * ?", "5 fields, not 6"),
         ("", "5 fields, not 0"),
         ("0 24 * * *", "'24' is not a valid hour"),
-        ("0 22-2 * * *", "rising ranges"),
+        ("0 22-2 * * *", "ascending ranges"),
         ("*/0 * * * *", "not a valid minute"),
         ("0 0 * * 6#3", "not a valid day of the week"),
         ("0 0 * * 1\u{2013}5", "U+2013"),

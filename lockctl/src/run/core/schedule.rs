@@ -11,9 +11,7 @@
 
 use std::time::Duration;
 
-use lock_client::lease_margin;
-
-use crate::output::failure::seconds;
+use lock_client::{lease_margin, readable};
 
 /// Time between SIGKILL and the deadline. On a loaded machine, `lockctl` wakes up late and
 /// processes die slowly.
@@ -43,19 +41,15 @@ pub(crate) struct Schedule {
 /// The lease leaves no time for the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "a lease of {} is too short: it must cover a safety margin of {}, the grace of {} after SIGTERM, {} for SIGKILL and {} for \
-     two renewals; take a longer --lease{}",
-    hundredths(*lease), hundredths(lease_margin(*lease)), hundredths(*grace), hundredths(KILL_MARGIN),
-    hundredths(*lease / RENEWALS_PER_LEASE * RENEWALS_BEFORE_END),
+    "a lease of {} is too short: it must cover a safety margin of {}, {} to exit after SIGTERM, {} for SIGKILL \
+     and {} for two renewals; use a longer --lease{}",
+    readable(*lease), readable(lease_margin(*lease)), readable(*grace), readable(KILL_MARGIN),
+    readable(*lease / RENEWALS_PER_LEASE * RENEWALS_BEFORE_END),
     if *grace > *lease / 5 { " or a shorter --grace; to survive an outage, use --outage-grace" } else { "" }
 )]
 pub(crate) struct TooShort {
     lease: Duration,
     grace: Duration,
-}
-
-fn hundredths(duration: Duration) -> String {
-    format!("{:.2} s", duration.as_secs_f64())
 }
 
 impl Schedule {
@@ -106,11 +100,11 @@ impl Schedule {
         let spare = self.spare().unwrap_or_default();
         (spare < FAIL_OVER && !self.pauses).then(|| {
             let remedy = match self.grace > self.lease / 5 {
-                true => "a longer lease or a shorter grace",
-                false => "a lease of 8 s or more",
+                true => "a longer --lease or a shorter --grace",
+                false => "a --lease of 8s or more",
             };
-            let lease = seconds(self.lease);
-            format!("with a lease of {lease}, a failover of the cluster can end the command; {remedy} avoids this")
+            let lease = readable(self.lease);
+            format!("with a lease of {lease}, the command could be terminated during a cluster failover; use {remedy}")
         })
     }
 }
@@ -127,7 +121,7 @@ mod tests {
     fn a_lease_without_time_for_two_renewals_is_refused_with_its_parts() {
         assert!(Schedule::new(ms(834), None).is_ok());
         let error = Schedule::new(ms(832), None).expect_err("too short").to_string();
-        assert!(error.contains("0.83 s is too short") && error.contains("longer --lease"), "{error}");
+        assert!(error.contains("832 ms is too short") && error.contains("longer --lease"), "{error}");
         assert!(!error.contains("--grace"), "{error}");
         let error = Schedule::new(ms(15_000), Some(ms(14_000))).expect_err("too short").to_string();
         assert!(error.contains("shorter --grace"), "{error}");
@@ -140,6 +134,6 @@ mod tests {
         assert_eq!(Schedule::new(ms(8_000), None).expect("long enough").warning(), None);
         assert_eq!(Schedule::new(ms(15_000), None).expect("long enough").warning(), None);
         let warning = Schedule::new(ms(8_000), Some(ms(3_000))).expect("long enough").warning();
-        assert!(warning.is_some_and(|line| line.contains("a shorter grace")));
+        assert!(warning.is_some_and(|line| line.contains("a shorter --grace")));
     }
 }

@@ -28,7 +28,7 @@ echo $$; until [ -e end ]; do echo "$LOCK_TOKEN" >> work; sleep 0.02; done"#;
 const PAUSING: &str = "--lease 3s --outage-grace 1m";
 /// A job whose period does not end during a test.
 const JOB: &str = "--once-per 366d job";
-const NO_ANSWER: &str = "the cluster does not answer";
+const NO_ANSWER: &str = "the cluster is not responding";
 
 /// A `lockctl run` in a directory of its own.
 struct Run {
@@ -147,12 +147,15 @@ fn the_flag_overrides_the_outage_grace_of_the_file() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("lockctl.toml");
     fs::write(&file, "outage-grace = '1m'").expect("written");
-    in_parallel(&[("run a -- true", NO_ANSWER), ("run --outage-grace 0 a -- true", "no primary")], |(line, said)| {
-        let mut run = lockctl(NO_SERVER, &words(line));
-        let mut run = Process(run.env("LOCK_CONFIG", &file).stderr(Stdio::piped()).spawn().expect("it starts"));
-        let first = Lines::of(run.0.stderr.take()).next().expect("a line");
-        assert!(first.contains(said), "{line}: {first}");
-    });
+    in_parallel(
+        &[("run a -- true", NO_ANSWER), ("run --outage-grace 0 a -- true", "could not connect")],
+        |(line, said)| {
+            let mut run = lockctl(NO_SERVER, &words(line));
+            let mut run = Process(run.env("LOCK_CONFIG", &file).stderr(Stdio::piped()).spawn().expect("it starts"));
+            let first = Lines::of(run.0.stderr.take()).next().expect("a line");
+            assert!(first.contains(said), "{line}: {first}");
+        },
+    );
 }
 
 #[test]

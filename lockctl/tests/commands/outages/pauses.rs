@@ -16,8 +16,8 @@ use crate::server::Server;
 
 /// Runs the work in a process group of its own.
 const IN_OTHER_GROUP: &str = "sh other-group.sh";
-pub(super) const PAUSED: &str = "paused the command";
-pub(super) const CONTINUED: &str = "continued the command";
+pub(super) const PAUSED: &str = "so the command is paused";
+pub(super) const CONTINUED: &str = "resumed the command";
 
 impl Run {
     /// Pauses the only member, waits for the pause of the work, and returns what it has written.
@@ -149,9 +149,9 @@ fn signals_wait_for_the_end_of_a_pause() {
     let work = run.started();
     let before = run.pause(&server, work);
     [Signal::CONT, Signal::TERM].into_iter().for_each(|with| run.signal(with));
-    run.says("it gets the signal when it continues");
+    run.says("will receive the signal when it resumes");
     run.signal(Signal::TSTP);
-    run.says("it is not suspended");
+    run.says("it cannot be suspended");
     assert!(is_stopped(work) && run.work() == before);
     resume(&server);
     assert_eq!((run.exit(), run.stdout.next().as_deref()), (Some(9), Some("terminated")));

@@ -267,7 +267,7 @@ fn l22_one_sigterm_ends_each_paused_worker_without_a_continuation() {
     let before = pause(&server, &all);
     all.iter().for_each(|it| it.run.signal(Signal::TERM));
     for (it, before) in all.iter_mut().zip(before) {
-        it.run.says("lockctl got SIGTERM");
+        it.run.says("lockctl received SIGTERM");
         assert_eq!((it.run.exit(), runs(it.worker), it.run.work()), (Some(76), false, before), "{}", it.line);
     }
 }
