@@ -12,6 +12,8 @@ use crate::output::failure::{Failure, exit};
 
 /// Timeout of the connections that look for a lasting fault. They delay the message.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
+/// A shorter search has ended with immediate errors, so its length would only suggest a timeout.
+const SHOWN_WAIT_MIN: Duration = Duration::from_millis(100);
 
 /// The failure after `what` was the result of a search. `tried` has each address with its answer.
 pub(crate) async fn no_cluster(what: &str, waited: Duration, tried: &[(String, String)], common: &Common) -> Failure {
@@ -35,10 +37,8 @@ pub(crate) async fn no_cluster(what: &str, waited: Duration, tried: &[(String, S
         None if may_be_own_port(tried.iter().map(|(_, answer)| &**answer)) => NO_OWN_PORT,
         None => "check that the cluster is running, and that --endpoints or LOCK_ENDPOINTS lists its addresses",
     };
-    Failure::new(
-        exit::UNAVAILABLE,
-        format!("{what} within {} ({}); {remedy}", readable(waited), by_reason(tried).join("; ")),
-    )
+    let within = if waited < SHOWN_WAIT_MIN { String::new() } else { format!(" within {}", readable(waited)) };
+    Failure::new(exit::UNAVAILABLE, format!("{what}{within} ({}); {remedy}", by_reason(tried).join("; ")))
 }
 
 /// Whether a member accepts only TLS, while this client has no certificate.

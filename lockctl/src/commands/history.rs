@@ -28,6 +28,9 @@ const COLUMN_COUNT: usize = 10;
 
 /// `lockctl history`: asks the members for the records of a time span, and prints them.
 pub(crate) async fn show(options: &Options, common: &Common) -> Result<u8, Failure> {
+    if options.exact {
+        lock_client::LockName::new(&options.prefix).map_err(Failure::usage)?;
+    }
     let zone = TimeZone::system();
     let now = Timestamp::now().to_zoned_datetime(zone.clone());
     let (since_ms, until_ms) =

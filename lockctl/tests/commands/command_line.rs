@@ -20,6 +20,7 @@ fn an_error_in_the_command_line_is_one_line_and_exit_2() {
     let cases: &[(&[&str], &str)] = &[
         (&["inspect", &long], "255 bytes"),
         (&["inspect", ""], "invalid value '' for '<NAME>'"),
+        (&["history", "--exact", ""], "empty"),
         (&["run", "a\nb", "--", "true"], "control character"),
         (&["run", "a", "--", ""], "command not found"),
         (&["--nonsense", "status"], "--nonsense"),
@@ -167,7 +168,7 @@ fn without_a_cluster_each_endpoint_is_named_with_its_answer_and_exit_69() {
         let (exit, stdout, stderr) = output(NO_SERVER, &arguments);
         assert_eq!(exit, 69, "{stderr}");
         assert!(stdout.is_empty() && stderr.lines().count() == 1, "{stderr}");
-        for expected in ["127.0.0.1:1", "127.0.0.1:2", ": Connection refused", "s (", "--endpoints"] {
+        for expected in ["127.0.0.1:1", "127.0.0.1:2", ": Connection refused", " (127", "--endpoints"] {
             assert_eq!(stderr.matches(expected).count(), 1, "{stderr}");
         }
     }

@@ -59,7 +59,7 @@ fn a_mistake_is_refused_before_the_ticket_is_used() {
         ("--claim ticket a b", "a single name"),
         ("--claim ticket --shared a", "cannot be used with"),
         ("--claim ticket --transfer next a", "--within"),
-        ("--claim ticket --transfer next --within 2h a", "1h"),
+        ("--claim ticket --transfer next --within 2h a", "between 1 ms and 1 h"),
         ("--claim ticket --transfer notes --within 1m a", "choose another path"),
         ("--transfer ticket --within 1m b", "choose another path"),
         ("--claim ticket --transfer link --within 1m a", "regular file"),
