@@ -154,4 +154,4 @@ def test_the_status_through_a_balancer_names_a_lost_majority(deployment: Deploym
     address = through_haproxy_without_a_ready_member(deployment)
     status = deployment.client("status", deployment.variables(0), "lockctl", address, "status")
     said = status.communicate(timeout=TIMEOUT)[0] + deployment.log("status")
-    assert "member 3 reaches no primary" in said, said
+    assert "member 3 cannot reach an active primary" in said, said

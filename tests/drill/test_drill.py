@@ -133,7 +133,7 @@ def a_backup_gets_other_files(setting: Setting) -> None:
         file.write_text(text)
     for alert, member in (("TlsFilesRejected", first), ("AccessRulesDiffer", first), ("AuthoritiesDiffer", second)):
         fires(setting, alert, instance=setting.instances[member])
-    warnings = (f"TLS files of member {first} are wrong", "access rules differ", "CA certificates differ")
+    warnings = (f"member {first} rejected its TLS files", "access rules differ", "CA certificates differ")
     until("the status warns", lambda: all(it in setting.lockctl(AS_OPERATOR, "status --json") for it in warnings))
     for file, text in zip(files, before, strict=True):
         file.write_text(text)

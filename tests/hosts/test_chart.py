@@ -129,7 +129,7 @@ class Chart(Case):
     def test_no_update_stops_a_member_that_the_majority_needs(self) -> None:
         install, init = samples("Install")
         self.install(install)
-        self.assertIn("exists already", self.sh(init))
+        self.assertIn("already exists", self.sh(init))
         holder = self.hold()
         self.break_member(1)
         refusal = self.node.fails(UPDATE_ALL_PODS)

@@ -45,7 +45,7 @@ class Members(Deployment):
         self.expect_shown("deploy", "`setup` lists the directories", self.deployment_output)
         self.expect_shown("deploy", "`lockctl init` returns once", self.deployment_output)
         holder = self.hold()
-        self.assertIn("exists already", self.operate("lockctl init locks/bootstrap-code"))
+        self.assertIn("already exists", self.operate("lockctl init locks/bootstrap-code"))
         settings = first.run(sample("operate/deploy", "check-config"), ADMIN)
         self.assertIn("by lockctl init", settings)
         self.expect_shown("deploy", "check-config", settings)
@@ -83,7 +83,7 @@ class Members(Deployment):
         for host in (fourth, ninth):
             host.write("/etc/plumeria/rules.toml", rules)
         self.assertIn("4 of 4 members in sync", self.follow("members", "members add 4", with_rules_for=4))
-        self.assertIn("is without member 4", self.follow("members", "members remove 4"))
+        self.assertIn("no longer lists member 4", self.follow("members", "members remove 4"))
         fourth.eventually("systemctl is-failed plumeria")
 
         second.run("systemctl stop plumeria; rm -r /var/lib/plumeria; systemctl start plumeria")

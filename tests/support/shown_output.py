@@ -10,7 +10,7 @@ from pathlib import Path
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 # A test sets the variable USER of its programs to this name.
 USER = "reader"
-DURATION = r"\b\d+(\.\d+)? ?(µs|ms|s|m|h|d)( \d+[smh])?\b"
+DURATION = r"\b\d+(\.\d+)? ?(ns|µs|ms|s|min|m|h|days?|d)( \d+ ?(s|min|m|h))?\b"
 NUMBER = r"\b[0-9a-f]{12,}\b|\d+(\.\d+)*"
 # lockctl prints this line if a request takes more than a second, which any request can on a busy machine.
 WAIT_REPORT = "lockctl: waiting for "

@@ -262,7 +262,7 @@ lock a has 1 waiter
   waits   1.0 s  job-1 (host db1, pid 101, session 1), exclusive
   holds   2.0 s  job-2 (host db1, pid 102, session 2), exclusive, token 12
 
-job-2 (host db1, pid 102, session 2) has waited 2.0 s for lock b
+job-2 (host db1, pid 102, session 2) has waited 2 s for lock b
   holds   3.0 s  job-3 (host db1, pid 103, session 3), exclusive, token 13
 
 at the end of the chain, waiting for nothing:

@@ -81,7 +81,7 @@ fn the_status_reports_the_wrong_files_of_a_member_and_a_gauge_those_of_the_servi
     ["rules.toml", "member.pem"].iter().for_each(|file| fs::write(dir.join(file), "").expect("written"));
     until("the status warns", || {
         let stderr = String::from_utf8(configured(dir, &["status"]).output().expect("it runs").stderr).expect("text");
-        ["access rules", "TLS files"].iter().all(|what| stderr.contains(&format!("the {what} of member 1 are wrong")))
+        ["access rules", "TLS files"].iter().all(|what| stderr.contains(&format!("member 1 rejected its {what}")))
     });
     for (content, gauge) in [(Vec::new(), 1), (fs::read(dir.join("me.pem")).expect("a file"), 0)] {
         fs::write(dir.join("me.pem"), content).expect("written");
