@@ -1,8 +1,7 @@
 //! The TLS handshake on both sides, and its errors in words.
 //!
-//! A refused caller learns the reason from a TLS alert. The refusing side then reads on for a
-//! moment: closing a socket that has unread bytes resets the connection, and the reset can overtake
-//! the alert.
+//! Whichever side rejects the other sends a TLS alert with the reason. It then reads on for a moment, because closing a
+//! socket that has unread bytes resets the connection, and the reset can overtake the alert.
 //!
 //! A client waits for its turn in a [`HandshakeQueue`] before the member does any cryptography for it.
 
@@ -24,7 +23,7 @@ use crate::{DialError, HELLO_TIMEOUT, HandshakeQueue, Wanted};
 
 /// Start of the error for a connection that has ended without a TLS alert.
 pub const ENDED: &str = "the connection ended within the TLS handshake";
-/// Longest time for which a refused caller's bytes are read.
+/// Longest time for which the bytes of a refused connection are read.
 const LINGER: Duration = Duration::from_millis(500);
 const LINGER_MAX_BYTES: u64 = 64 << 10;
 
@@ -81,7 +80,7 @@ async fn refuse(error: &io::Error, socket: Option<Socket>) -> String {
     }
 }
 
-/// Closes the connection of a refused caller, after a time in which the refusal can arrive.
+/// Closes a refused connection, after a time in which the refusal can arrive.
 pub(crate) async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
     let rest = async {
         stream.shutdown().await?;
@@ -91,35 +90,41 @@ pub(crate) async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
 }
 
 /// Makes the handshake of the dialling side.
-pub(crate) async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
+pub(crate) async fn connect(
     tls: &Tls,
     expected: Expected,
     wanted: Option<Wanted>,
-    stream: S,
-) -> Result<TlsStream<S>, DialError> {
+    socket: Socket,
+) -> Result<TlsStream<Socket>, DialError> {
     tls.refresh();
     let name = tls.expected_name(expected).map_err(|error| DialError::Tls(error.to_string()))?;
     let mut client = tls.sides().client;
     if let Some(wanted) = wanted {
         Arc::make_mut(&mut client).alpn_protocols = vec![wanted.protocol()];
     }
-    match TlsConnector::from(client).connect(name, stream).await {
-        Ok(stream) => Ok(stream.into()),
-        Err(error) if tls_error(&error) == Some(&Error::AlertReceived(AlertDescription::NoApplicationProtocol)) => {
-            Err(DialError::Refused("the member is not a wanted one, or has no room for a spare connection".into()))
+    let (error, socket) = match TlsConnector::from(client).connect(name, socket).into_fallible().await {
+        Ok(stream) => return Ok(stream.into()),
+        Err(failure) => failure,
+    };
+    let problem = reason(&error, "the other side's certificate");
+    let Some(error) = tls_error(&error) else { return Err(DialError::HandshakeEnded(problem)) };
+    match error {
+        Error::AlertReceived(AlertDescription::NoApplicationProtocol) => {
+            return Err(DialError::Refused(
+                "the member is not a wanted one, or has no room for a spare connection".into(),
+            ));
         }
-        Err(error) => {
-            let problem = reason(&error, "the other side's certificate");
-            let Some(error) = tls_error(&error) else { return Err(DialError::HandshakeEnded(problem)) };
-            // Only a caller that accepts any member can use the address of a load balancer.
-            if expected == Expected::AnyMember
-                && let Some(remedy) = balancer_remedy(error)
-            {
-                return Err(DialError::Tls(format!("{problem}; {remedy}")));
-            }
-            Err(DialError::Tls(problem))
-        }
+        Error::AlertReceived(_) => {}
+        // In a task of its own, so that the dial's timeout cannot hide the reason.
+        _ => drop(tokio::spawn(linger(socket))),
     }
+    // Only a caller that accepts any member can use the address of a load balancer.
+    if expected == Expected::AnyMember
+        && let Some(remedy) = balancer_remedy(error)
+    {
+        return Err(DialError::Tls(format!("{problem}; {remedy}")));
+    }
+    Err(DialError::Tls(problem))
 }
 
 /// The remedy if a load balancer can cause this failure of a client's handshake.

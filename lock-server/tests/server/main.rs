@@ -28,6 +28,7 @@ mod setup;
 mod sharing;
 mod spares;
 mod teams;
+mod tls;
 mod transfers;
 mod tries;
 mod unlinked;
