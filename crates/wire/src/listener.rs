@@ -1,13 +1,17 @@
 //! Listening, on TCP or on a local socket.
 
+use std::collections::HashSet;
 use std::fs;
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
+use futures::future::select_all;
+use rustix::io::Errno;
 use socket2::SockRef;
-use tokio::net::{TcpListener, UnixListener, UnixStream};
+use tokio::net::{TcpListener, UnixListener, UnixStream, lookup_host};
 
 use crate::connection::Socket;
 use crate::descriptors::high_copy;
@@ -18,7 +22,7 @@ use crate::{Connection, Endpoint};
 /// after a second.
 const WAITING_MAX: i32 = 4096;
 
-/// A bound socket.
+/// The bound sockets of one endpoint.
 #[derive(Debug)]
 pub struct Listener {
     socket: Bound,
@@ -26,22 +30,27 @@ pub struct Listener {
 
 #[derive(Debug)]
 enum Bound {
-    Tcp(TcpListener),
+    Tcp {
+        /// One for each address. It is never empty.
+        sockets: Vec<TcpListener>,
+        /// The sockets take turns at being asked first, so that a busy one cannot starve the others.
+        turn: AtomicUsize,
+    },
     Unix(UnixListener),
 }
 
 impl Listener {
-    /// Binds the address. The file of a local socket is replaced if no process listens on it.
+    /// Binds the endpoint. For a host name, that is each of its addresses that belongs to this host. The file of a
+    /// local socket is replaced if no process listens on it.
     ///
     /// # Errors
     /// The system's error: `AddrInUse` if another process listens there, `AlreadyExists` if the
     /// path is a file that is not a socket.
     pub async fn bind(endpoint: &Endpoint) -> io::Result<Self> {
         let socket = match endpoint {
-            Endpoint::Tcp(address) => {
-                let listener = TcpListener::bind(address).await?;
-                SockRef::from(&listener).listen(WAITING_MAX)?;
-                Bound::Tcp(listener)
+            Endpoint::Tcp(name) => {
+                let sockets = bind_local(lookup_host(name).await?).await?;
+                Bound::Tcp { sockets, turn: AtomicUsize::new(0) }
             }
             Endpoint::Unix(path) => {
                 remove_dead_socket(path).await?;
@@ -50,26 +59,38 @@ impl Listener {
                 Bound::Unix(listener)
             }
         };
-        Ok(Listener { socket })
+        let listener = Listener { socket };
+        if matches!(endpoint, Endpoint::Tcp(name) if name.parse::<SocketAddr>().is_err()) {
+            let addresses: Vec<_> = listener.addresses().map(|address| address.to_string()).collect();
+            tracing::info!("listening on {} for {endpoint}", addresses.join(" and "));
+        }
+        Ok(listener)
     }
 
     /// Like [`Connection::close_first`]. Otherwise a killed process would still take connections
     /// while the system closes those of its clients.
     pub fn close_first(&mut self) {
-        let Bound::Tcp(listener) = &mut self.socket else { return };
-        match high_copy(&*listener).and_then(|copy| TcpListener::from_std(copy.into())) {
-            Ok(copy) => *listener = copy,
-            Err(error) => tracing::debug!(%error, "a listener keeps its small number"),
+        let Bound::Tcp { sockets, .. } = &mut self.socket else { return };
+        for socket in sockets {
+            match high_copy(&*socket).and_then(|copy| TcpListener::from_std(copy.into())) {
+                Ok(copy) => *socket = copy,
+                Err(error) => tracing::debug!(%error, "cannot move a listener to a high file descriptor"),
+            }
         }
     }
 
-    /// Returns the bound address, with the port that the system chose for port 0. A local socket
-    /// has none.
+    /// Returns the first of the [`Listener::addresses`].
     pub fn address(&self) -> Option<SocketAddr> {
-        match &self.socket {
-            Bound::Tcp(listener) => listener.local_addr().ok(),
-            Bound::Unix(_) => None,
-        }
+        self.addresses().next()
+    }
+
+    /// Returns the bound addresses, with the port that the system chose for port 0. A local socket has none.
+    pub fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        let sockets = match &self.socket {
+            Bound::Tcp { sockets, .. } => sockets.as_slice(),
+            Bound::Unix(_) => &[],
+        };
+        sockets.iter().filter_map(|socket| socket.local_addr().ok())
     }
 
     /// Waits for the next connection. Its hello is not read yet.
@@ -78,10 +99,35 @@ impl Listener {
     /// The system's error, for example if no file descriptor is left. The listener stays usable.
     pub async fn accept(&self) -> io::Result<Connection> {
         Ok(Connection::plain(match &self.socket {
-            Bound::Tcp(listener) => Socket::tcp(listener.accept().await?.0)?,
+            Bound::Tcp { sockets, turn } => {
+                let (before, after) = sockets.split_at(turn.fetch_add(1, Ordering::Relaxed) % sockets.len());
+                let (accepted, ..) = select_all(after.iter().chain(before).map(|it| Box::pin(it.accept()))).await;
+                Socket::tcp(accepted?.0)?
+            }
             Bound::Unix(listener) => Socket::Unix(listener.accept().await?.0),
         }))
     }
+}
+
+/// Binds those of the addresses that this host has, and fails if it has none.
+async fn bind_local(addresses: impl Iterator<Item = SocketAddr>) -> io::Result<Vec<TcpListener>> {
+    let (mut sockets, mut seen) = (Vec::new(), HashSet::new());
+    for address in addresses.filter(|address| seen.insert(*address)) {
+        let socket = match TcpListener::bind(address).await {
+            Ok(socket) => socket,
+            Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::ADDRNOTAVAIL | Errno::AFNOSUPPORT)) => {
+                continue;
+            }
+            Err(error) => return Err(error),
+        };
+        SockRef::from(&socket).listen(WAITING_MAX)?;
+        sockets.push(socket);
+        // The system would choose another port for each address.
+        if address.port() == 0 {
+            break;
+        }
+    }
+    if sockets.is_empty() { Err(Errno::ADDRNOTAVAIL.into()) } else { Ok(sockets) }
 }
 
 async fn remove_dead_socket(path: &Path) -> io::Result<()> {
@@ -116,6 +162,19 @@ mod tests {
         });
         let connected = tokio::time::timeout(Duration::from_millis(900), futures::future::join_all(all)).await;
         assert!(connected.expect("none has to try again").iter().all(|(_, local)| local.is_ok()));
+    }
+
+    #[tokio::test]
+    async fn connections_are_accepted_at_each_address_and_one_that_is_in_use_is_an_error() {
+        let bind = async || TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let listener = Listener { socket: Bound::Tcp { sockets: vec![bind().await, bind().await], turn: 0.into() } };
+        for address in listener.addresses().flat_map(|address| [address; 2]) {
+            let dialled = TcpStream::connect(address).await.expect("connected");
+            let accepted = listener.accept().await.expect("a connection");
+            assert_eq!(accepted.peer(), dialled.local_addr().expect("an address").to_string());
+        }
+        let error = bind_local(listener.addresses()).await.expect_err("in use");
+        assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
     }
 
     fn socket_in(dir: &tempfile::TempDir) -> (std::path::PathBuf, Endpoint) {

@@ -12,6 +12,7 @@ mod command_line;
 mod full_disk;
 mod gone_client;
 mod health;
+mod host_names;
 mod hostile;
 mod lost_data;
 mod members;

@@ -162,7 +162,8 @@ impl Member {
             None => None,
         };
         let address = listener.address();
-        if let Some(bound) = address
+        // One address that other hosts can reach is enough.
+        if let Some(bound) = listener.addresses().min_by_key(|address| address.ip().is_loopback())
             && let Some(warning) = reach_warning(&listen, bound, &node_settings.members)
         {
             tracing::warn!("{warning}");
@@ -279,9 +280,7 @@ async fn open_store(
 async fn bind(endpoint: &Endpoint, anywhere: bool) -> Result<Listener, ServeError> {
     let listener = Listener::bind(endpoint).await;
     let listener = listener.map_err(|error| ServeError::Listen { endpoint: endpoint.clone(), error })?;
-    if let Some(address) = listener.address() {
-        check_reach(address, anywhere)?;
-    }
+    listener.addresses().try_for_each(|address| check_reach(address, anywhere))?;
     Ok(listener)
 }
 

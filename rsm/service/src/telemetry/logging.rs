@@ -18,7 +18,7 @@ use crate::telemetry::spans::{SpanLayer, warn_about_numbers};
 
 /// Default filter: warnings, what a restarted member found in its store, and where the member serves. It leaves out the
 /// spans of tarpc, because one span for each call would cost more than half of the throughput.
-pub(crate) const FILTER: &str = "warn,rsm::shell::storage::store=info,rsm_service::serve=info";
+pub(crate) const FILTER: &str = "warn,rsm::shell::storage::store=info,rsm_service::serve=info,wire::listener=info";
 /// This crate, as `RUST_LOG` names it.
 const OWN_CRATE: &str = "rsm_service";
 /// Crates whose names may stand alone in `RUST_LOG`, beside those of the program.
