@@ -279,6 +279,19 @@ fn a_port_in_use_gives_one_line_and_status_1_and_creates_no_store() {
 }
 
 #[test]
+fn a_member_that_is_waiting_to_start_survives_a_reload() {
+    run(async {
+        let mut cluster = Cluster::stopped(1);
+        std::fs::create_dir_all(cluster.data_dir(1)).expect("created");
+        std::fs::write(cluster.data_dir(1).join("replaced"), "another cluster").expect("written");
+        cluster.spawn(1);
+        test_cluster::wait::until("the member waits", || cluster.logged(1).contains("stays stopped")).await;
+        signal(cluster.pid(1), Signal::HUP);
+        assert_eq!(cluster.terminate(1).code(), Some(0));
+    });
+}
+
+#[test]
 fn a_store_that_cannot_be_used_gives_one_line() {
     run(async {
         let mut cluster = Cluster::start(1).await;

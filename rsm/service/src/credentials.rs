@@ -16,8 +16,7 @@ use crate::Clients;
 /// Time between two checks of the files.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// Reads changed files again, and all files on SIGHUP. The signal is handled as soon as this
-/// function is called, even if there are no files. Otherwise SIGHUP would end the process.
+/// Reads changed files again, and all files on SIGHUP.
 pub(crate) fn watch_files<C: Clients>(tls: Option<Tls>, clients: Arc<C>) -> impl Future<Output = ()> + Send {
     let hang_up = signal(SignalKind::hangup());
     let mut hang_up = hang_up.inspect_err(|error| tracing::warn!(%error, "SIGHUP cannot be handled")).ok();

@@ -21,6 +21,7 @@ use wire::Endpoint;
 use crate::control;
 use crate::private_files::{make_new_files_private, warn_if_public};
 use crate::service_manager::ServiceManager;
+use crate::signals::survive_hang_ups;
 use crate::telemetry::logging::FILTER;
 use crate::telemetry::metrics::status_text;
 use crate::telemetry::spans::Spans;
@@ -51,8 +52,12 @@ impl Program {
         obstacle: impl AsyncFnMut() -> Option<String>,
         start: impl AsyncFnMut() -> Result<Member, ServeError>,
     ) -> ExitCode {
+        let signals = match survive_hang_ups().and_then(|()| StopSignals::new()) {
+            Ok(signals) => signals,
+            Err(line) => return self.complain(&line),
+        };
         let spans = self.start_logs(settings);
-        let status = self.run_member(settings, obstacle, start).await;
+        let status = self.run_member(settings, signals, obstacle, start).await;
         drop(spans);
         daemon::output::flush();
         status
@@ -64,6 +69,7 @@ impl Program {
     async fn run_member(
         &self,
         settings: &MemberSettings,
+        mut signals: StopSignals,
         obstacle: impl AsyncFnMut() -> Option<String>,
         start: impl AsyncFnMut() -> Result<Member, ServeError>,
     ) -> ExitCode {
@@ -71,10 +77,6 @@ impl Program {
         // Each connection needs a file descriptor.
         daemon::http::raise_file_limit();
         warn_if_public(&settings.node.data_dir);
-        let mut signals = match StopSignals::new() {
-            Ok(signals) => signals,
-            Err(line) => return self.complain(&line),
-        };
 
         // Only this user may read the store. Clients of other users may need a Unix socket, so `open_socket` gives that
         // the permissions of the original umask.

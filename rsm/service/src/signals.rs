@@ -1,4 +1,4 @@
-//! The signals that stop a program.
+//! The signals that stop a program, and the one that must not.
 
 use std::process::ExitCode;
 
@@ -17,7 +17,6 @@ impl StopSignals {
     /// # Errors
     /// One line says why they cannot be handled.
     pub fn new() -> Result<Self, String> {
-        let handled = |kind| signal(kind).map_err(|error| format!("signals cannot be handled: {error}"));
         Ok(StopSignals { terminate: handled(SignalKind::terminate())?, interrupt: handled(SignalKind::interrupt())? })
     }
 
@@ -30,4 +29,14 @@ impl StopSignals {
         };
         ExitCode::from(u8::try_from(128 + kind.as_raw_value()).unwrap_or(u8::MAX))
     }
+}
+
+/// Keeps SIGHUP, which asks for a reload, from killing the process before there is anything to reload.
+pub(crate) fn survive_hang_ups() -> Result<(), String> {
+    // Tokio never removes a handler, so the stream need not be kept.
+    handled(SignalKind::hangup()).map(drop)
+}
+
+fn handled(kind: SignalKind) -> Result<Signal, String> {
+    signal(kind).map_err(|error| format!("cannot install a signal handler: {error}"))
 }
