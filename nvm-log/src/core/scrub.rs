@@ -48,6 +48,17 @@ pub enum Finding {
     Superblock,
 }
 
+impl Finding {
+    /// Whether the repair of this finding also repairs the other one. A second repair would find nothing to do.
+    fn covers(&self, other: &Finding) -> bool {
+        match (self, other) {
+            (Finding::Log { ops }, Finding::Log { ops: others }) => ops.start() <= others.start(),
+            (Finding::Control | Finding::Superblock, _) => self == other,
+            _ => false,
+        }
+    }
+}
+
 /// The result of one call of [`Store::scrub`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Scrubbed {
@@ -168,8 +179,7 @@ impl<M: Medium> Store<M> {
             let finding = self.begin_repair(mismatch);
             findings.push(self.poison_on_io(finding)?);
         }
-        // These two findings each stand for several copies.
-        findings.dedup_by(|a, b| a == b && matches!(a, Finding::Control | Finding::Superblock));
+        findings.dedup_by(|later, earlier| earlier.covers(later));
 
         self.scrub_cursor = next;
         self.counters.scrubbed_bytes += bytes;

@@ -135,3 +135,12 @@ fn an_open_store_continues_with_unreadable_pages_and_overwrites_them() {
     assert_eq!(whole_round(&mut run.store), []);
     run.step(Reopen).expect("nothing is lost");
 }
+
+#[test]
+fn a_lost_page_with_several_frames_is_one_finding_from_the_lowest_op() {
+    use Step::{Append, Flush};
+    let mut run = Run::format(Tearing::Sectors(512), &options());
+    run.steps(&[Append(1, 1800), Append(1, 1800), Append(1, 1800), Append(1, 1800), Flush]).expect("sound media");
+    run.disk.make_unreadable(0, LOG_OFFSET + 4096..LOG_OFFSET + 4097);
+    assert_eq!(run.store.scrub(u64::MAX).expect("damage is no error").findings, [Finding::Log { ops: 3..=4 }]);
+}
