@@ -18,7 +18,7 @@ use tokio_rustls::{LazyConfigAcceptor, TlsConnector, TlsStream};
 
 use crate::balancer::{NO_HTTP, NO_PROXY, NO_TERMINATION};
 use crate::connection::Socket;
-use crate::tls::{Expected, Tls, is_member_name};
+use crate::tls::{Expected, Tls, is_member_name, signatures};
 use crate::{DialError, HELLO_TIMEOUT, HandshakeQueue, Wanted};
 
 /// Start of the error for a connection that has ended without a TLS alert.
@@ -209,9 +209,11 @@ fn certificate_words(problem: &CertificateError, whose: &str) -> String {
         CertificateError::NotValidForNameContext { expected, presented } => {
             format!("{whose} is not for {}, but for {}", expected.to_str(), presented.join(", "))
         }
-        CertificateError::UnsupportedSignatureAlgorithmContext { .. }
-        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
-            format!("{whose} has a signature of an unsupported kind; use RSA, ECDSA with P-256 or P-384, or Ed25519")
+        CertificateError::UnsupportedSignatureAlgorithmContext { signature_algorithm_id, .. } => {
+            format!("{whose} {}", signatures::unsupported_algorithm(signature_algorithm_id))
+        }
+        CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            format!("{whose} {}", signatures::unsupported_key())
         }
         CertificateError::BadEncoding => format!("{whose} is damaged"),
         CertificateError::Other(other) if matches!(other.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity)) => {

@@ -18,6 +18,7 @@
 
 mod files;
 mod packing;
+pub(crate) mod signatures;
 
 use std::fmt;
 use std::fs;

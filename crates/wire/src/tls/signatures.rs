@@ -1,0 +1,55 @@
+//! Explains why a certificate's signature is not supported.
+//!
+//! rustls reports only the content of the signature's `AlgorithmIdentifier`, in DER. It begins with the object
+//! identifier (OID) of the algorithm. For RSA-PSS, the OID of the hash follows among the parameters.
+
+/// The OIDs below 1.2.840.10045.4 (RFC 5758), 1.2.840.113549.1.1 (RFC 8017) and NIST's 2.16.840.1.101.3.4.
+const ECDSA: &[u8] = b"\x2a\x86\x48\xce\x3d\x04";
+const RSA: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x01";
+const NIST: &[u8] = b"\x60\x86\x48\x01\x65\x03\x04";
+
+const SIGN_AGAIN: &str = "have the CA sign it with SHA-256";
+const OTHER_KEY: &str = "use a CA whose key is plain RSA (not RSA-PSS), ECDSA P-256 or P-384, or Ed25519";
+
+/// The problem and its remedy if no supported algorithm has this identifier. It continues "this certificate".
+pub(crate) fn unsupported_algorithm(identifier: &[u8]) -> String {
+    let name = match (below(identifier, ECDSA), below(identifier, RSA), below(identifier, NIST)) {
+        (Some([1, ..]), ..) => "ECDSA and SHA-1",
+        (Some([3, 1, ..]), ..) => "ECDSA and SHA-224",
+        (Some([3, 4, ..]), ..) => "ECDSA and SHA-512",
+        (_, Some([4, ..]), _) => "RSA and MD5",
+        (_, Some([5, ..]), _) => "RSA and SHA-1",
+        (_, Some([14, ..]), _) => "RSA and SHA-224",
+        (_, Some([10, ..]), hash) => return unsupported_pss(hash),
+        (.., Some([3, 9..=12, ..])) => "ECDSA and SHA-3",
+        (.., Some([3, 13..=16, ..])) => "RSA and SHA-3",
+        _ => return format!("is signed with an unsupported algorithm; {OTHER_KEY}, and sign with SHA-256"),
+    };
+    format!("is signed with {name}, which is not supported; {SIGN_AGAIN}")
+}
+
+/// Like [`unsupported_algorithm`], if the algorithm is supported, but not with the CA's key.
+pub(crate) fn unsupported_key() -> String {
+    format!("is signed with an unsupported type of key; {OTHER_KEY}")
+}
+
+fn unsupported_pss(hash: Option<&[u8]>) -> String {
+    let problem = match hash {
+        Some([2, 1, ..]) => "SHA-256, but its salt is not 32 bytes long or its mask uses another hash",
+        Some([2, 2, ..]) => "SHA-384, but its salt is not 48 bytes long or its mask uses another hash",
+        Some([2, 3, ..]) => "SHA-512, but its salt is not 64 bytes long or its mask uses another hash",
+        // SHA-1 is the default, which DER leaves out.
+        None => "SHA-1, which is not supported",
+        Some(_) => "an unsupported hash",
+    };
+    format!(
+        "is signed with RSA-PSS padding and {problem}; {SIGN_AGAIN} and either PKCS #1 v1.5 padding or openssl's \
+         -sigopt rsa_pss_saltlen:digest"
+    )
+}
+
+/// Returns the bytes after the first OID that begins with `parent`.
+fn below<'a>(identifier: &'a [u8], parent: &[u8]) -> Option<&'a [u8]> {
+    let start = identifier.windows(parent.len()).position(|bytes| bytes == parent)?;
+    Some(&identifier[start + parent.len()..])
+}
