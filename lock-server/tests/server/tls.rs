@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use lock_server::certificates::Authority;
 use test_cluster::wait::until;
 use wire::{Expected, Hello, Role, Tls, TlsFiles};
 
@@ -25,6 +26,23 @@ fn a_member_counts_and_logs_each_client_that_rejects_its_certificate() {
         }
         wait_for(ports[0], r#"plumeria_connections_refused_total{reason="tls"}"#, |count| count == 5.0).await;
         until("a line in the log", || secured.cluster.logged(1).contains("this side's certificate")).await;
+    });
+}
+
+#[test]
+fn a_member_logs_each_change_of_its_trusted_cas() {
+    run(async {
+        let secured = Secured::start(Cluster::stopped(1));
+        secured.connect(secured.issue("shop")).await;
+        let [file, new] = ["ca.crt", "ca.new"].map(|name| secured.cluster.dir.path().join(name));
+        let own = std::fs::read_to_string(&file).expect("read");
+        let both = own.clone() + &Authority::new().expect("a CA").issued().certificate;
+        for (bundle, expected) in [(both, "added=1 removed=0"), (own, "added=0 removed=1")] {
+            std::fs::write(&new, bundle).expect("written");
+            std::fs::rename(&new, &file).expect("replaced");
+            until(expected, || secured.cluster.logged(1).contains(expected)).await;
+        }
+        assert_eq!(secured.cluster.logged(1).matches("the trusted CAs have changed").count(), 2);
     });
 }
 

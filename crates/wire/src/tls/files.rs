@@ -71,6 +71,7 @@ impl TlsFiles {
             client: Arc::new(client),
             validity,
             end_without_authority: *own.end(),
+            authorities: authorities.into_iter().map(|(_, root)| root).collect(),
             authorities_fingerprint,
         })
     }

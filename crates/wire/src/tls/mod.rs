@@ -29,7 +29,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::SystemTime;
 
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ServerConfig};
 
 pub use self::files::{check_issued, read_identity};
@@ -163,7 +163,15 @@ pub(crate) struct Sides {
     pub(crate) client: Arc<ClientConfig>,
     validity: RangeInclusive<SystemTime>,
     end_without_authority: SystemTime,
+    authorities: Arc<[CertificateDer<'static>]>,
     authorities_fingerprint: u32,
+}
+
+impl Sides {
+    /// Counts the CA certificates that the other settings lack.
+    fn authorities_beyond(&self, other: &Sides) -> usize {
+        self.authorities.iter().filter(|root| !other.authorities.contains(root)).count()
+    }
 }
 
 /// Which member must answer a dial.
@@ -247,7 +255,14 @@ impl Tls {
         self.last_reading().stamps = files.stamps();
         let read = files.read(texts, *member);
         self.last_reading().is_rejected = read.is_err();
-        self.last_reading().sides = read?;
+        let sides = read?;
+        let previous = std::mem::replace(&mut self.last_reading().sides, sides.clone());
+        let (added, removed) = (sides.authorities_beyond(&previous), previous.authorities_beyond(&sides));
+        // A warning, because a removed CA locks its clients out only when they next connect.
+        if member.is_some() && added + removed > 0 {
+            let (file, fingerprint) = (files.authority.display(), self.authorities_fingerprint());
+            tracing::warn!(%file, added, removed, %fingerprint, "the trusted CAs have changed");
+        }
         tracing::info!(certificate = %files.certificate.display(), "TLS files read again");
         Ok(())
     }
