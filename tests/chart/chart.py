@@ -14,7 +14,7 @@ from builds import CHECKOUT, cache
 
 DIRECTORY = CHECKOUT / "contrib/kubernetes"
 CHART = DIRECTORY / "plumeria"
-CERT_MANAGER = {"enabled": True, "issuerRef": {"name": "locks-ca"}}
+CERT_MANAGER = {"enabled": True, "issuerRef": {"name": "locks-ca"}, "caSecretName": "trust"}
 
 
 class Refused(Exception):

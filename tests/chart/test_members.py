@@ -127,6 +127,7 @@ class Members(TestCase):
         self.team.secrets["token"] = {"token": "0123456789abcdef"}
         https = {"secretName": "https", "dnsNames": ["other-plumeria-web"], "usages": ["server auth"]}
         self.team.issue(first["Certificate/plumeria-member-1"]["spec"] | https)
+        self.team.secrets["trust"] = {"ca.crt": self.team.read("tls/ca.crt")}
         self.team.create(first | second, first_notes, second_notes)
 
         # The same lock is held in both clusters at once.

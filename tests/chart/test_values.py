@@ -126,7 +126,7 @@ class Values(TestCase):
         self.assertNotIn("affinity", pod_spec(render({"spreadBy": ""})["StatefulSet/plumeria"]))
 
     def test_all_pods_take_the_ca_from_a_secret_of_the_user(self):
-        objects = valid({"tls": {"certManager": {**CERT_MANAGER, "caSecretName": "trust"}}, "web": {"enabled": True}})
+        objects = valid({"tls": {"certManager": CERT_MANAGER}, "web": {"enabled": True}})
         for name in ("StatefulSet/plumeria", "Deployment/plumeria-web"):
             sources = [it["secret"] for it in pod_spec(objects[name])["volumes"][0]["projected"]["sources"]]
             self.assertEqual([it["name"] for it in sources if it["items"][0]["path"] == "ca.crt"], ["trust"])
@@ -208,6 +208,7 @@ class Values(TestCase):
             ({"resources": {"limits": {"memory": "1 GB"}}}, "resources.limits.memory"),
             ({"env": {"LOCK_SERVER_DURABILITY": "ring"}}, "LOCK_SERVER_DURABILITY"),
             ({"tls": {"certManager": {"enabled": True}}}, "needs tls.certManager.issuerRef.name"),
+            ({"tls": {"certManager": {**CERT_MANAGER, "caSecretName": ""}}}, "needs tls.certManager.caSecretName"),
             ({"tls": {"certManager": {"clients": ["a"]}}}, "without tls.certManager.enabled"),
             ({"tls": {"certManager": CERT_MANAGER, "secretName": "a"}}, "either tls.secretName or"),
             ({"tls": {"certManager": {**CERT_MANAGER, "clients": ["member.plumeria"]}}}, "is reserved"),

@@ -115,8 +115,8 @@ tls:
       name: ""
       kind: "Issuer"
       group: "cert-manager.io"
-    # tls.certManager.caSecretName is your secret whose ca.crt has the trusted CAs. Set it if the issuer writes no
-    # ca.crt, or to trust two CAs during a change of the CA. The default is the ca.crt that the issuer writes.
+    # tls.certManager.caSecretName is required, and names your secret whose ca.crt contains the trusted CAs. Don't use a
+    # secret that cert-manager writes, because it drops the old CA on renewal (docs/operate/kubernetes.md#cert-manager).
     caSecretName: ""
     # tls.certManager.duration is the validity of each certificate, in hours.
     duration: "2160h"

@@ -12,6 +12,8 @@
     {{- fail "tls.certManager.enabled needs tls.certManager.issuerRef.name" -}}
   {{- else if .Values.tls.secretName -}}
     {{- fail "set either tls.secretName or tls.certManager.enabled" -}}
+  {{- else if not $certManager.caSecretName -}}
+    {{- fail "tls.certManager.enabled needs tls.certManager.caSecretName: copy the issuer's CA certificate into a secret of your own, as ca.crt (see docs/operate/kubernetes.md#cert-manager)" -}}
   {{- end -}}
 {{- else if or $certManager.issuerRef.name $certManager.caSecretName $certManager.clients -}}
   {{- fail "the values in tls.certManager have no effect without tls.certManager.enabled" -}}

@@ -53,7 +53,7 @@
     defaultMode: 0440
     sources:
       - secret:
-          name: {{ .Values.tls.certManager.caSecretName | default (printf "%s-member-1" $name) | quote }}
+          name: {{ .Values.tls.certManager.caSecretName | quote }}
           items:
             - {key: ca.crt, path: ca.crt}
       {{- range untilStep 1 (add1 .Values.members | int) 1 }}
