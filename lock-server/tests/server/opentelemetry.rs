@@ -165,6 +165,21 @@ fn a_request_arrives_at_the_collector_as_a_span() {
 }
 
 #[test]
+fn variables_name_the_service_in_the_order_of_the_specification() {
+    run(async {
+        let attributes = ("OTEL_RESOURCE_ATTRIBUTES", "service.name=b,service.instance.id=db-1");
+        for (name, expected) in [("a", "a"), ("", "b")] {
+            let (address, bodies) = collector(&["200 OK"]);
+            let variables = [("OTEL_SERVICE_NAME", name), attributes, ("OTEL_TRACES_SAMPLER", "ALWAYS_ON")];
+            let _cluster = exporting(&address, &variables).await;
+            let (_, _, resource) = spans(&bodies.recv_timeout(DEADLINE).expect("an export")).remove(0);
+            assert!(has(&resource, "service.name", expected), "{resource:?}");
+            assert!(has(&resource, "service.instance.id", "db-1"), "{resource:?}");
+        }
+    });
+}
+
+#[test]
 fn locks_are_served_while_the_collector_refuses_spans_or_is_down() {
     run(async {
         let (address, bodies) = collector(&["503 Service Unavailable"]);
@@ -216,10 +231,11 @@ fn compression_is_a_variable_and_an_empty_one_does_no_harm() {
 #[test]
 fn a_queue_for_spans_that_does_not_fit_into_memory_is_reported_and_the_member_serves() {
     run(async {
-        let (address, _bodies) = collector(&["200 OK"]);
+        let (address, bodies) = collector(&["200 OK"]);
         let cluster = exporting(&address, &[("OTEL_BSP_MAX_QUEUE_SIZE", "99999999999999")]).await;
+        bodies.recv_timeout(DEADLINE).expect("an export");
         let log = cluster.logged(1);
-        assert!(log.contains("no spans are sent: the variable OTEL_BSP_MAX_QUEUE_SIZE: "), "{log}");
+        assert!(log.contains("ignoring OTEL_BSP_MAX_QUEUE_SIZE="), "{log}");
     });
 }
 
@@ -232,7 +248,7 @@ fn wrong_variables_for_spans_and_logs_are_reported_and_the_member_serves() {
         let cluster = exporting(&address, &variables).await;
         let log = cluster.logged(1);
         for expected in [
-            "no spans are sent: the variable OTEL_TRACES_SAMPLER_ARG: '1%' is not a number from 0 to 1",
+            "ignoring OTEL_TRACES_SAMPLER_ARG='1%': it must be a number from 0 to 1",
             "the variable RUST_LOG: 'info;x' has ';' (character 5)",
         ] {
             assert!(log.contains(expected), "wanted: {expected}\n{log}");

@@ -25,6 +25,7 @@ use crate::signals::survive_hang_ups;
 use crate::telemetry::logging::FILTER;
 use crate::telemetry::metrics::status_text;
 use crate::telemetry::spans::Spans;
+use crate::telemetry::variables::Variables;
 use crate::{EXIT_FAULT, EXIT_USAGE, Member, MemberSettings, Program, ServeError, StopSignals};
 
 /// Pause before the next attempt to start.
@@ -138,16 +139,22 @@ impl Program {
     /// Starts logging to stderr. The result sends spans to the collector, if there is one, until it
     /// is dropped.
     fn start_logs(&self, settings: &MemberSettings) -> Option<Spans> {
-        let (collector, node) = (settings.otlp_endpoint.as_ref(), &settings.node);
-        let spans = collector.map(|collector| Spans::new(self, collector, node.member.0, &node.cluster));
+        let (variables, node) = (Variables::from_environment(), &settings.node);
+        let collector = if variables.is_disabled { None } else { settings.otlp_endpoint.as_ref() };
+        let spans = collector.map(|collector| Spans::new(self, collector, node.member.0, &node.cluster, &variables));
         let (spans, problem) = match spans.transpose() {
             Ok(spans) => (spans, None),
             Err(problem) => (None, Some(problem)),
         };
         let (spans, layer) = spans.unzip();
         settings.log_format.start(self, FILTER, layer);
+        if collector.is_some() {
+            for line in &variables.warnings {
+                tracing::warn!("{line}");
+            }
+        }
         if let Some(problem) = problem {
-            tracing::warn!("no spans are sent: {problem}");
+            tracing::warn!("cannot export spans: {problem}");
         }
         spans
     }

@@ -14,7 +14,7 @@ use tracing_subscriber::{EnvFilter, Layer};
 use wire::input::{self, find_character, quoted};
 
 use crate::Program;
-use crate::telemetry::spans::{SpanLayer, warn_about_numbers};
+use crate::telemetry::spans::SpanLayer;
 
 /// Default filter: warnings, what a restarted member found in its store, and where the member serves. It leaves out the
 /// spans of tarpc, because one span for each call would cost more than half of the throughput.
@@ -45,7 +45,6 @@ impl LogFormat {
             Ok(filter) => (filter, None),
             Err(problem) => (EnvFilter::new(default), Some(problem)),
         };
-        let sends_spans = spans.is_some();
         let lines = tracing_subscriber::fmt::layer().with_writer(daemon::output::LogLine::default);
         let lines = match self {
             LogFormat::Text => lines.with_ansi(std::io::stderr().is_terminal()).boxed(),
@@ -58,9 +57,6 @@ impl LogFormat {
         if let Some(problem) = problem {
             let problem = wire::secret::hide_in(&problem);
             tracing::warn!("the variable RUST_LOG: {problem}; using {default}");
-        }
-        if sends_spans {
-            warn_about_numbers();
         }
     }
 }

@@ -4,3 +4,4 @@ pub(crate) mod collector;
 pub(crate) mod logging;
 pub(crate) mod metrics;
 pub(crate) mod spans;
+pub(crate) mod variables;

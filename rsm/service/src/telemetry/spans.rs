@@ -3,12 +3,10 @@
 //! Spans wait in a queue of limited length, which a thread of its own empties. If the collector is
 //! slow or down, they are dropped. A span that is not sampled costs one comparison.
 //!
-//! The variables of OpenTelemetry apply, for example `OTEL_TRACES_SAMPLER` and `OTEL_BSP_*`. If
-//! they name no sampler, all spans are sampled. The usual default follows the caller, but a client
-//! without a collector marks its requests as not sampled.
-//! A wrong value is logged, and does not stop the server. Only the setting `otlp-endpoint` decides
-//! whether and where spans are sent. `OTEL_SDK_DISABLED`, `OTEL_TRACES_EXPORTER` and
-//! `OTEL_EXPORTER_OTLP_ENDPOINT` have no effect.
+//! The [variables of OpenTelemetry](super::variables) apply, for example `OTEL_SERVICE_NAME`, `OTEL_TRACES_SAMPLER`
+//! and `OTEL_BSP_*`. If they name no sampler, all spans are sampled. The usual default follows the caller, but a client
+//! without a collector marks its requests as not sampled. Only the setting `otlp-endpoint` decides where spans are
+//! sent, so `OTEL_EXPORTER_OTLP_ENDPOINT` has no effect.
 //!
 //! | span of `lock-server` | covers |
 //! |---|---|
@@ -17,7 +15,7 @@
 //! | `notify` | one call to a client, with `session` |
 //! | `replica` | one view |
 //!
-//! Log events at level `info` within a span are attached to it. The service name is that of the program,
+//! Log events at level `info` within a span are attached to it. By default, the service name is that of the program,
 //! `service.instance.id` is the member, and `plumeria.cluster` is the cluster name.
 
 use std::fmt;
@@ -29,13 +27,14 @@ use opentelemetry::trace::TracerProvider;
 use opentelemetry_http::{Bytes, HttpClient, HttpError, Request, Response};
 use opentelemetry_otlp::{Compression, SpanExporter, WithExportConfig, WithHttpConfig};
 use opentelemetry_sdk::Resource;
-use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider};
+use opentelemetry_sdk::resource::{EnvResourceDetector, TelemetryResourceDetector};
+use opentelemetry_sdk::trace::{BatchSpanProcessor, SdkTracerProvider};
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::Layer;
 use tracing_subscriber::registry::Registry;
-use wire::input::{self, quoted};
 
+use super::variables::Variables;
 use crate::{Collector, Program};
 
 /// Longest time for one request to the collector.
@@ -45,19 +44,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSES: [Duration; 3] = [Duration::from_millis(250), Duration::from_secs(1), Duration::from_secs(4)];
 /// Longest wait for the last spans when the member stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
-/// Variables whose value must be a number. OpenTelemetry silently uses its default for a wrong
-/// value.
-const NUMBERS: [&str; 7] = [
-    "OTEL_BSP_SCHEDULE_DELAY",
-    "OTEL_BSP_MAX_QUEUE_SIZE",
-    "OTEL_BSP_MAX_EXPORT_BATCH_SIZE",
-    "OTEL_BSP_EXPORT_TIMEOUT",
-    "OTEL_SPAN_ATTRIBUTE_COUNT_LIMIT",
-    "OTEL_SPAN_EVENT_COUNT_LIMIT",
-    "OTEL_SPAN_LINK_COUNT_LIMIT",
-];
-/// Longest queue of spans. Its memory, about 400 bytes for each span, is allocated at the start.
-const QUEUE_MAX_SPANS: usize = 1 << 20;
 const COMPRESSION: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_COMPRESSION", "OTEL_EXPORTER_OTLP_COMPRESSION"];
 
 /// Receives the spans of this process.
@@ -77,9 +63,8 @@ impl Spans {
         collector: &Collector,
         member: u64,
         cluster: &str,
+        variables: &Variables,
     ) -> Result<(Spans, SpanLayer), String> {
-        let sampler = sampler(|name| input::variable(name).map(|value| value.to_string_lossy().into_owned()))?;
-        check_queue_size()?;
         let builder = SpanExporter::builder().with_http();
         let builder = builder.with_http_client(Client::new(collector.clone())).with_endpoint(collector.to_string());
         // If one of these variables is set, gzip is used, whatever the value. Each collector
@@ -93,9 +78,17 @@ impl Spans {
             KeyValue::new("service.instance.id", member.to_string()),
             KeyValue::new("plumeria.cluster", cluster.to_owned()),
         ];
-        let resource = Resource::builder().with_service_name(program.name).with_attributes(attributes).build();
-        let provider = SdkTracerProvider::builder().with_batch_exporter(exporter).with_resource(resource);
-        let provider = provider.with_sampler(sampler).build();
+        // Each source overrides the earlier ones.
+        let mut resource = Resource::builder_empty()
+            .with_service_name(program.name)
+            .with_attributes(attributes)
+            .with_detectors(&[Box::new(TelemetryResourceDetector), Box::new(EnvResourceDetector::new())]);
+        if let Some(name) = &variables.service_name {
+            resource = resource.with_service_name(name.clone());
+        }
+        let batches = BatchSpanProcessor::builder(exporter).with_batch_config(variables.batch_config()).build();
+        let provider = SdkTracerProvider::builder().with_span_processor(batches).with_resource(resource.build());
+        let provider = provider.with_sampler(variables.sampler.clone()).build();
         // "rsm" also selects this crate, because names are compared only by their beginnings.
         let targets = Targets::new().with_targets([
             (program.crates[0], LevelFilter::DEBUG),
@@ -111,61 +104,6 @@ impl Drop for Spans {
     fn drop(&mut self) {
         if let Err(error) = self.0.shutdown_with_timeout(SHUTDOWN_TIMEOUT) {
             tracing::debug!(%error, "the last spans may be lost");
-        }
-    }
-}
-
-/// Returns the sampler that the variables describe.
-fn sampler(variable: impl Fn(&str) -> Option<String>) -> Result<Sampler, String> {
-    let ratio = || sampling_ratio(variable("OTEL_TRACES_SAMPLER_ARG"));
-    let Some(name) = variable("OTEL_TRACES_SAMPLER") else {
-        // The default sampler has no ratio, but a wrong one is still reported.
-        ratio()?;
-        return Ok(Sampler::AlwaysOn);
-    };
-
-    let by_parent = |sampler| Sampler::ParentBased(Box::new(sampler));
-    match &*name {
-        "always_on" => Ok(Sampler::AlwaysOn),
-        "always_off" => Ok(Sampler::AlwaysOff),
-        "traceidratio" => ratio().map(Sampler::TraceIdRatioBased),
-        "parentbased_always_on" => Ok(by_parent(Sampler::AlwaysOn)),
-        "parentbased_always_off" => Ok(by_parent(Sampler::AlwaysOff)),
-        "parentbased_traceidratio" => ratio().map(Sampler::TraceIdRatioBased).map(by_parent),
-        _ => Err(format!(
-            "the variable OTEL_TRACES_SAMPLER: {} is not supported; write always_on, always_off or traceidratio, each \
-             also after parentbased_",
-            quoted(&name)
-        )),
-    }
-}
-
-/// Parses the share of the traces that are sampled. The default is all of them.
-fn sampling_ratio(text: Option<String>) -> Result<f64, String> {
-    let Some(text) = text else { return Ok(1.0) };
-    match text.parse::<f64>() {
-        Ok(ratio) if (0.0..=1.0).contains(&ratio) => Ok(ratio),
-        _ => Err(format!("the variable OTEL_TRACES_SAMPLER_ARG: {} is not a number from 0 to 1", quoted(&text))),
-    }
-}
-
-/// Refuses a size of the queue with which OpenTelemetry would drop all spans or abort the process.
-fn check_queue_size() -> Result<(), String> {
-    const NAME: &str = "OTEL_BSP_MAX_QUEUE_SIZE";
-    match std::env::var(NAME).ok().and_then(|text| text.parse::<usize>().ok()) {
-        None | Some(1..=QUEUE_MAX_SPANS) => Ok(()),
-        Some(size) => Err(format!("the variable {NAME}: {size} is not a number from 1 to {QUEUE_MAX_SPANS}")),
-    }
-}
-
-/// Logs the variables with a wrong number.
-pub(crate) fn warn_about_numbers() {
-    for name in NUMBERS {
-        if let Some(value) = input::variable(name)
-            && value.to_str().is_none_or(|text| text.parse::<u32>().is_err())
-        {
-            let value = quoted(&value.to_string_lossy());
-            tracing::warn!("the variable {name}: {value} is not a whole number; using the default");
         }
     }
 }
@@ -221,33 +159,5 @@ impl HttpClient for Client {
             _ => {}
         }
         Ok(Response::builder().status(status?).body(Bytes::new())?)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_wrong_sampler_is_refused_and_a_missing_one_samples_everything() {
-        let sampler = |name: &str, argument: &str| {
-            let variable = |variable: &str| match variable {
-                "OTEL_TRACES_SAMPLER" => Some(name.to_owned()).filter(|name| !name.is_empty()),
-                _ => Some(argument.to_owned()).filter(|argument| !argument.is_empty()),
-            };
-            sampler(variable).map(|sampler| format!("{sampler:?}"))
-        };
-        assert_eq!(sampler("", "0.5").as_deref(), Ok("AlwaysOn"));
-        assert_eq!(sampler("traceidratio", "0.5").as_deref(), Ok("TraceIdRatioBased(0.5)"));
-        assert_eq!(sampler("traceidratio", "").as_deref(), Ok("TraceIdRatioBased(1.0)"));
-        for (name, argument, expected) in [
-            ("traceidratio", "1%", "OTEL_TRACES_SAMPLER_ARG: '1%' is not a number from 0 to 1"),
-            ("parentbased_traceidratio", "50", "OTEL_TRACES_SAMPLER_ARG: '50' is not a number from 0 to 1"),
-            ("", "1%", "OTEL_TRACES_SAMPLER_ARG: '1%' is not a number from 0 to 1"),
-            ("on", "", "OTEL_TRACES_SAMPLER: 'on' is not supported"),
-        ] {
-            let line = sampler(name, argument).expect_err("refused");
-            assert!(line.contains(expected), "wanted: {expected}\n{line}");
-        }
     }
 }
