@@ -187,7 +187,7 @@ pub fn read_text(path: &Path, max_bytes: u64) -> Result<String, String> {
         _ => error.to_string(),
     })?;
     if bytes.len() as u64 > max_bytes {
-        return Err(format!("the file has more than {max_bytes} bytes; is it the right one?"));
+        return Err(format!("the file is larger than {max_bytes} bytes; check the path"));
     }
     decode(&bytes)
 }

@@ -279,6 +279,38 @@ fn a_port_in_use_gives_one_line_and_status_1_and_creates_no_store() {
 }
 
 #[test]
+fn each_command_rejects_a_huge_unrelated_file_without_reading_it() {
+    let dir = directory();
+    let rejection = |arguments: &str| {
+        let script = format!(r#"ulimit -v 2000000; exec "$0" {arguments}"#);
+        let program = env!("CARGO_BIN_EXE_lock-server");
+        complaint(&Command::new("sh").args(["-c", &script, program]).current_dir(dir.path()).output().expect("it runs"))
+    };
+    let setup = "setup locks --cluster 1=127.0.0.1:7101";
+    let made = lock_server().args(setup.split(' ')).current_dir(dir.path()).output().expect("it runs");
+    assert!(made.status.success(), "{made:?}");
+    for file in ["huge", "locks/ca/ca.key"] {
+        // The file is sparse, so it takes no space.
+        std::fs::File::create(dir.path().join(file)).and_then(|file| file.set_len(3 << 30)).expect("created");
+    }
+    for (arguments, expected) in [
+        ("show huge", "is not a backup"),
+        ("show - < huge", "is not a backup"),
+        (
+            "restore huge --id 1 --cluster 1=127.0.0.1:7101 --data-dir new --allow-volatile --max-lease 1s",
+            "is not a backup",
+        ),
+        ("check-config huge", "is larger than"),
+        ("certs locks/ca --client shop", "is larger than"),
+        (setup, "is larger than"),
+        (&format!("show huge {}", "a".repeat(256)), "at most 255 bytes"),
+    ] {
+        let line = rejection(arguments);
+        assert!(line.contains(expected), "{arguments}: {line}");
+    }
+}
+
+#[test]
 fn a_member_that_is_waiting_to_start_survives_a_reload() {
     run(async {
         let mut cluster = Cluster::stopped(1);

@@ -13,12 +13,15 @@ use std::time::SystemTime;
 
 use clap::Args;
 use daemon::files::NewFile;
+use wire::input::read_text;
 
 use crate::certificates::{Authority, DAY, Holder, Issued};
 use crate::{Program, path};
 
 /// Name of the CA's files, without their extensions.
 const AUTHORITY_STEM: &str = "ca";
+/// Largest accepted file of a CA, which needs a few KiB.
+const PEM_MAX_BYTES: u64 = 1 << 20;
 /// Longest name of a client. It must fit into the name of a file.
 const NAME_MAX_BYTES: usize = 200;
 
@@ -114,7 +117,9 @@ impl Authority {
             (true, false) => (key.display(), certificate.display()),
             (false, true) => (certificate.display(), key.display()),
             (true, true) => {
-                let read = |path| fs::read_to_string(path).map_err(file_error(path));
+                let read = |path: &Path| {
+                    read_text(path, PEM_MAX_BYTES).map_err(|problem| format!("{}: {problem}", path.display()))
+                };
                 let again = Authority::again(Issued { certificate: read(&certificate)?, key: read(&key)? });
                 return again
                     .map(Some)

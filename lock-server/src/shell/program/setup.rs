@@ -11,7 +11,7 @@
 
 use std::fmt::Display;
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::str::FromStr;
@@ -22,12 +22,15 @@ use rsm_service::certificates::{Authority, Holder};
 use rsm_service::{MemberList, client_name, create_private_file, create_private_folder, path};
 use wire::Endpoint;
 use wire::credentials::Credentials;
+use wire::input::read_text;
 
 use crate::shell::edge::access::built_in::OPERATOR;
 use crate::shell::options::preferred::PreferredPrimaries;
 use crate::shell::options::table::BootstrapCode;
 use crate::shell::program::PROGRAM;
 
+/// Largest accepted file with a single value, such as the name of the cluster.
+const VALUE_MAX_BYTES: u64 = 64 << 10;
 /// Directory of the CA. No client can have this name.
 const AUTHORITY_DIR: &str = "ca";
 /// File in that directory with the name of the cluster. All other directories are deleted for a renewal.
@@ -230,7 +233,7 @@ impl SetupFlags {
         if is_new_cluster {
             return Ok(self.name.as_deref().unwrap_or(PROGRAM.cluster).to_owned());
         }
-        let text = fs::read_to_string(file)
+        let text = read_text(file, VALUE_MAX_BYTES)
             .map_err(|error| format!("{}: {error}; this file must contain the cluster's name", file.display()))?;
         let first = text.trim();
         match self.name.as_deref().filter(|name| *name != first) {
@@ -449,15 +452,12 @@ fn split(endpoint: &Endpoint) -> Result<(&str, u16), String> {
 
 /// Reads a file with one line. Returns `None` if the file does not exist.
 fn read_value<T: FromStr<Err: Display>>(file: &Path) -> Result<Option<T>, String> {
-    match fs::read_to_string(file) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        read => read
-            .map_err(impossible(file))?
-            .trim()
-            .parse()
-            .map(Some)
-            .map_err(|line| format!("{}: {line}", file.display())),
+    if !file.try_exists().map_err(impossible(file))? {
+        return Ok(None);
     }
+    let value =
+        read_text(file, VALUE_MAX_BYTES).and_then(|text| text.trim().parse::<T>().map_err(|error| error.to_string()));
+    value.map(Some).map_err(|line| format!("{}: {line}", file.display()))
 }
 
 /// Creates or replaces a file with one line, completely or not at all.

@@ -24,8 +24,15 @@ pub(crate) struct ShowFlags {
     #[arg(value_parser = path())]
     file: PathBuf,
     /// Print only locks and marks with this prefix.
-    #[arg(default_value = "", hide_default_value = true)]
+    #[arg(default_value = "", hide_default_value = true, value_parser = prefix)]
     prefix: String,
+}
+
+fn prefix(text: &str) -> Result<String, String> {
+    if text.len() > LockName::MAX_BYTES {
+        return Err(format!("a prefix must be at most {} bytes long, not {}", LockName::MAX_BYTES, text.len()));
+    }
+    Ok(text.to_owned())
 }
 
 /// Prints what a backup contains.
