@@ -10,6 +10,8 @@ pub const NO_HTTP: &str = "use a member's port, usually 7101; \
 pub const NO_TERMINATION: &str = "a load balancer must not end TLS";
 /// Remedy for a connection that ends without an answer.
 pub const PASS_THROUGH: &str = "a load balancer must pass TCP through";
+/// Likely cause of a connection that is closed before any answer. A client cannot tell it from other causes.
+pub(crate) const NO_ROOM: &str = "a load balancer may be full or have no healthy member";
 /// Remedy for a client whose only address names a primary that it cannot reach.
 pub const NO_OWN_PORT: &str = "a load balancer or tunnel must lead to port 7121 (forward-listen), not 7101";
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::net::{TcpStream, UnixStream};
 
-use crate::balancer::{NO_TERMINATION, PASS_THROUGH};
+use crate::balancer::{NO_ROOM, NO_TERMINATION, PASS_THROUGH};
 use crate::connection::Socket;
 use crate::look_up::{self, LookUps, Turn};
 use crate::tls::{Expected, Tls};
@@ -210,12 +210,12 @@ impl Dial<'_> {
 }
 
 async fn exchange(mut connection: Connection, hello: Hello) -> Result<Dialled, DialError> {
-    let is_client_with_tls = connection.has_tls() && hello.role != Role::Peer;
+    let has_tls = connection.has_tls();
     let frames = async {
         hello.write(&mut connection).await?;
         Welcome::read(&mut connection).await
     };
-    match frames.await.map_err(|error| hello_error(error, is_client_with_tls))? {
+    match frames.await.map_err(|error| hello_error(error, hello.role, has_tls))? {
         (Welcome::Accepted { cluster, member }, revision) if revision < REVISION_MIN => {
             Err(DialError::Outdated { cluster, member, revision })
         }
@@ -262,16 +262,20 @@ fn information(error: &DialError) -> u8 {
 }
 
 /// In TLS 1.3, the dialling side learns with its first read that its certificate was refused.
-fn hello_error(error: HelloError, is_client_with_tls: bool) -> DialError {
+fn hello_error(error: HelloError, role: Role, has_tls: bool) -> DialError {
+    // Only a client can be behind a load balancer.
+    let is_client = role != Role::Peer;
     match &error {
         HelloError::Io(io) => match handshake::tls_reason(io) {
             Some(reason) => DialError::Tls(reason),
-            None if is_client_with_tls => {
-                HelloError::Io(io::Error::new(io.kind(), format!("{io}; {PASS_THROUGH}"))).into()
+            None if is_client => {
+                // After a TLS handshake, the balancer has evidently found room.
+                let advice = if has_tls { PASS_THROUGH } else { NO_ROOM };
+                HelloError::Io(io::Error::new(io.kind(), format!("the member may be stopping; {advice}"))).into()
             }
             None => DialError::Hello(error),
         },
-        HelloError::SpeaksTls if is_client_with_tls => {
+        HelloError::SpeaksTls if is_client && has_tls => {
             DialError::Tls(format!("the member got the hello without TLS; {NO_TERMINATION}"))
         }
         _ => DialError::Hello(error),
@@ -417,6 +421,15 @@ mod tests {
                 assert!(error.to_string().contains("upgrade the cluster to 0.1.9 first"), "{error}");
             }
         }
+    }
+
+    #[tokio::test]
+    async fn a_client_whose_connection_is_closed_unanswered_learns_that_a_balancer_may_be_full() {
+        let balancer = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let hosts = resolving_to(&[balancer.local_addr().expect("it has one")]);
+        let (dialled, ()) = tokio::join!(answering(&hosts, Role::Client), async { drop(balancer.accept().await) });
+        let line = dialled.expect_err("closed").to_string();
+        assert!(line.contains(NO_ROOM) && !line.contains("TLS"), "{line}");
     }
 
     #[tokio::test]

@@ -16,13 +16,13 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector, TlsStream};
 
-use crate::balancer::{NO_HTTP, NO_PROXY, NO_TERMINATION};
+use crate::balancer::{NO_HTTP, NO_PROXY, NO_ROOM, NO_TERMINATION};
 use crate::connection::Socket;
 use crate::tls::{Expected, Tls, is_member_name, signatures};
 use crate::{DialError, HELLO_TIMEOUT, HandshakeQueue, Wanted};
 
 /// Start of the error for a connection that has ended without a TLS alert.
-pub const ENDED: &str = "the connection ended within the TLS handshake";
+pub const ENDED: &str = "the connection closed during the TLS handshake";
 /// Longest time for which the bytes of a refused connection are read.
 const LINGER: Duration = Duration::from_millis(500);
 const LINGER_MAX_BYTES: u64 = 64 << 10;
@@ -71,9 +71,10 @@ async fn refuse(error: &io::Error, socket: Option<Socket>) -> String {
     if let Some(socket) = socket {
         linger(socket).await;
     }
-    let reason = reason(error, "the caller's certificate");
-    match tls_error(error) {
-        Some(Error::InvalidMessage(InvalidMessage::InvalidContentType) | Error::NoCertificatesPresented) => {
+    let Some(error) = tls_error(error) else { return ENDED.to_owned() };
+    let reason = words(error, "the caller's certificate");
+    match error {
+        Error::InvalidMessage(InvalidMessage::InvalidContentType) | Error::NoCertificatesPresented => {
             format!("{reason}; {NO_TERMINATION}")
         }
         _ => reason,
@@ -106,8 +107,14 @@ pub(crate) async fn connect(
         Ok(stream) => return Ok(stream.into()),
         Err(failure) => failure,
     };
-    let problem = reason(&error, "the other side's certificate");
-    let Some(error) = tls_error(&error) else { return Err(DialError::HandshakeEnded(problem)) };
+    let Some(error) = tls_error(&error) else {
+        let causes = match expected {
+            Expected::AnyMember => format!("{NO_ROOM}, or the member may be stopping or not use TLS"),
+            Expected::Member(_) => "the member may be stopping or not use TLS".to_owned(),
+        };
+        return Err(DialError::HandshakeEnded(format!("{ENDED}: {causes}")));
+    };
+    let problem = words(error, "the other side's certificate");
     match error {
         Error::AlertReceived(AlertDescription::NoApplicationProtocol) => {
             return Err(DialError::Refused(
@@ -152,13 +159,6 @@ pub(crate) fn peer_certificate<S>(stream: &TlsStream<S>) -> Option<CertificateDe
 /// Returns an error of a TLS stream in words, or `None` if TLS did not cause it.
 pub(crate) fn tls_reason(error: &io::Error) -> Option<String> {
     tls_error(error).map(|error| words(error, "the other side's certificate"))
-}
-
-fn reason(error: &io::Error, whose: &str) -> String {
-    match tls_error(error) {
-        Some(error) => words(error, whose),
-        None => format!("{ENDED} ({error}): does the other side speak TLS?"),
-    }
 }
 
 /// Describes an error in one line. `whose` names the certificate that was checked.

@@ -202,7 +202,7 @@ fn a_side_without_tls_is_named_in_the_error() {
         let (dialled, line) = tokio::join!(dial(Some((&client, Expected::AnyMember)), &at, &HELLO, DEADLINE), serving);
         assert!(line.contains("the other side speaks TLS"), "{line}");
         let line = refused(dialled.expect_err("refused"));
-        assert!(line.contains("does the other side speak TLS?"), "{line}");
+        assert!(line.contains("may be full or have no healthy member") && line.contains("not use TLS"), "{line}");
     });
 }
 
