@@ -116,7 +116,7 @@ fn a_store_without_a_control_record_asks_for_a_new_incarnation() {
     bytes[0x4000..0x1_8000].fill(0xff);
     fs::write(&path, bytes).expect("it can be written");
     let error = Store::open(dir.path(), &file()).expect_err("it is refused");
-    assert!(error.to_string().contains("new incarnation"), "{error}");
+    assert!(error.to_string().contains("start the member with an empty"), "{error}");
 }
 
 #[test]

@@ -22,8 +22,8 @@ from launcher import TIMEOUT, until
 MISTAKES = {
     "proxy-1": ("", "{backup}:7121 send-proxy", "PROXY protocol"),
     "proxy-2": ("", "{backup}:7121 send-proxy-v2", "PROXY protocol"),
-    "own-certificate": ("ssl crt other.pem", "{backup}:7121", "end TLS"),
-    "members-certificate": ("ssl crt member.pem", "{backup}:7121", "end TLS"),
+    "own-certificate": ("ssl crt other.pem", "{backup}:7121", "terminate TLS"),
+    "members-certificate": ("ssl crt member.pem", "{backup}:7121", "terminate TLS"),
     "encrypts-again": ("ssl crt member.pem", "{backup}:7121 ssl verify none", "pass TCP through"),
     "http": ("\n    mode http", "{backup}:7121", "HTTP"),
     "port-7111": ("", "{backup}:7111", "7111"),
@@ -120,7 +120,7 @@ def test_clients_and_members_name_the_balancer(deployment: Deployment, programs:
                 assert_says(complaints(deployment, program, client, part), "load balancer", part)
             client.kill()
     logs = "".join(deployment.log(f"member-{member}") for member in deployment.members)
-    assert_says(logs, "load balancer", "PROXY protocol", "end TLS")
+    assert_says(logs, "load balancer", "PROXY protocol", "terminate TLS")
 
 
 def test_one_identity_leaves_forwarded_connections_to_others(deployment: Deployment, backup: int) -> None:

@@ -220,7 +220,7 @@ class Values(TestCase):
             (rule(client="spiffe://a/*"), "access.rules.0.client"),
             ({"access": {"enabled": True, "rules": 2 * [{"client": "*", "quota": {"marks": 1}}]}}, "an earlier rule"),
             (rule(prefixes="a/"), "prefixes"),
-            (rule(prefix="a/*"), "a prefix takes no"),
+            (rule(prefix="a/*"), "a prefix must not contain"),
             (rule(prefix="a/", may=["backup"]), "need a rule without prefix"),
             ({"web": {"enabled": True, "service": {"enabled": True}}}, "needs web.enabled, web.tokenSecretName"),
             ({"backup": {"schedule": "@daily"}}, "needs backup.claimName"),

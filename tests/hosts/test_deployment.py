@@ -206,7 +206,7 @@ class Members(Deployment):
         (host,) = self.add_servers(1)
         host.run("lock-server setup locks --cluster 1=10.0.0.7:7101")
         host.run("sh locks/member-1/install > log 2>&1 &")
-        host.eventually("grep 'no interface of this host has this address' log")
+        host.eventually("grep 'this host has no interface with that address' log")
 
         host.run("systemd-run --unit squatter systemd-socket-activate --listen 7111 --accept true")
         host.eventually("ss -ltn | grep :7111")

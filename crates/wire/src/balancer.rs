@@ -5,15 +5,15 @@
 pub const NO_PROXY: &str = "a load balancer must not send the PROXY protocol";
 /// Remedy for an answer in another protocol.
 pub const NO_HTTP: &str = "use a member's port, usually 7101; \
-    a load balancer must not speak HTTP, and must lead to port 7121 (forward-listen), not 7111";
+    a load balancer must forward TCP, not HTTP, to port 7121 (forward-listen), not 7111";
 /// Remedy for a handshake that may have been made with a load balancer.
-pub const NO_TERMINATION: &str = "a load balancer must not end TLS";
+pub const NO_TERMINATION: &str = "a load balancer must not terminate TLS";
 /// Remedy for a connection that ends without an answer.
 pub const PASS_THROUGH: &str = "a load balancer must pass TCP through";
 /// Likely cause of a connection that is closed before any answer. A client cannot tell it from other causes.
 pub(crate) const NO_ROOM: &str = "a load balancer may be full or have no healthy member";
 /// Remedy for a client whose only address names a primary that it cannot reach.
-pub const NO_OWN_PORT: &str = "a load balancer or tunnel must lead to port 7121 (forward-listen), not 7101";
+pub const NO_OWN_PORT: &str = "a load balancer or tunnel must point to port 7121 (forward-listen), not 7101";
 
 /// Starts of the versions 1 and 2.
 const PROXY_STARTS: [&str; 2] = ["PROXY ", "\r\n\r\n\0\r\n"];
@@ -30,7 +30,8 @@ pub(crate) fn mistake_in(start: &[u8]) -> Option<&'static str> {
     if PROXY_STARTS.iter().any(begins_with) {
         return Some(NO_PROXY);
     }
-    let http = "the caller speaks HTTP; a load balancer must pass TCP through, and check port 7111 (metrics-listen)";
+    let http = "the caller sent HTTP; a load balancer must pass TCP through, and send health checks to port 7111 \
+                (metrics-listen)";
     HTTP_STARTS.iter().any(begins_with).then_some(http)
 }
 
@@ -41,7 +42,7 @@ mod tests {
     #[test]
     fn only_the_proxy_protocol_and_http_are_mistakes_of_a_balancer() {
         assert_eq!([b"PROXY TC", b"\r\n\r\n\0\r\nQ"].map(|start| mistake_in(start)), [Some(NO_PROXY); 2]);
-        assert!(mistake_in(b"GET /rea").is_some_and(|text| text.contains("speaks HTTP")));
+        assert!(mistake_in(b"GET /rea").is_some_and(|text| text.contains("sent HTTP")));
         assert_eq!([&b"PLUMERIA"[..], b"P", b"\x16\x03\x01", b""].map(mistake_in), [None; 4]);
     }
 }

@@ -93,7 +93,7 @@ pub fn add_frame(frames: &mut BytesMut, message: &impl Serialize) -> io::Result<
     let encoded = postcard::to_io(message, (&mut *frames).writer()).map(drop).map_err(io::Error::other);
     let bytes = frames.len() - start - 4;
     let result = match encoded {
-        Ok(()) if bytes > MAX_FRAME_BYTES => Err(io::Error::other(format!("it has {bytes} bytes"))),
+        Ok(()) if bytes > MAX_FRAME_BYTES => Err(io::Error::other(format!("it is {bytes} bytes long"))),
         other => other,
     };
     match result {

@@ -11,7 +11,7 @@ use crate::balancer::{NO_ROOM, NO_TERMINATION, PASS_THROUGH};
 use crate::connection::Socket;
 use crate::look_up::{self, LookUps, Turn};
 use crate::tls::{Expected, Tls};
-use crate::{Connection, Endpoint, Hello, HelloError, REVISION_MIN, Role, Welcome, handshake};
+use crate::{Connection, Endpoint, Hello, HelloError, REVISION_MIN, Role, Welcome, handshake, readable};
 
 /// The look-up of a known host may take a dial's timeout divided by this number, in addition to the
 /// timeout. It is short, because a client must be able to dial all members of a cluster within its
@@ -52,7 +52,7 @@ pub enum DialError {
         revision: u32,
     },
     /// A round trip of the dial took longer than the caller's timeout.
-    #[error("no answer within {0:?}")]
+    #[error("no answer within {}", readable(*.0))]
     Timeout(Duration),
 }
 
@@ -181,7 +181,8 @@ impl Dial<'_> {
             }
         }
         let failure = failures.into_iter().max_by_key(information);
-        Err(failure.unwrap_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the name has no address").into()))
+        Err(failure
+            .unwrap_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the host name has no address").into()))
     }
 
     async fn address(&self, address: SocketAddr) -> Result<Dialled, DialError> {
@@ -276,7 +277,7 @@ fn hello_error(error: HelloError, role: Role, has_tls: bool) -> DialError {
             None => DialError::Hello(error),
         },
         HelloError::SpeaksTls if is_client && has_tls => {
-            DialError::Tls(format!("the member got the hello without TLS; {NO_TERMINATION}"))
+            DialError::Tls(format!("the member received unencrypted data; {NO_TERMINATION}"))
         }
         _ => DialError::Hello(error),
     }

@@ -37,7 +37,7 @@ pub struct EndpointError {
 impl EndpointError {
     /// The error for a text that can be a secret. It omits the exact problem, which would repeat parts of the text.
     pub(crate) fn of_secret() -> Self {
-        EndpointError { text: HIDDEN.into(), problem: "it has the form of a key, a token or a password".into() }
+        EndpointError { text: HIDDEN.into(), problem: "it looks like a key, a token or a password".into() }
     }
 }
 
@@ -57,7 +57,7 @@ impl FromStr for Endpoint {
 
 fn unix(path: &str) -> Result<Endpoint, String> {
     if path.len() > UNIX_PATH_MAX_BYTES {
-        return Err(format!("the path of a local socket has at most {UNIX_PATH_MAX_BYTES} bytes"));
+        return Err(format!("a Unix socket path must be at most {UNIX_PATH_MAX_BYTES} bytes long"));
     }
     crate::input::path(path.as_ref()).map(Endpoint::Unix)
 }
@@ -77,7 +77,7 @@ fn tcp(text: &str) -> Result<Endpoint, String> {
 
     check_host_and_port(text)?;
     if text.len() > TCP_MAX_BYTES {
-        return Err(format!("it has more than {TCP_MAX_BYTES} bytes"));
+        return Err(format!("it is longer than {TCP_MAX_BYTES} bytes"));
     }
     Ok(Endpoint::Tcp(text.to_owned()))
 }
@@ -97,13 +97,13 @@ fn check_host_and_port(text: &str) -> Result<(), String> {
     if host.contains(':') && !is_in_brackets {
         let looks_like_ipv6 = text.contains("::") || text.matches(':').count() >= IPV6_COLONS;
         if looks_like_ipv6 {
-            return Err("an IPv6 host stands in brackets, as in [::1]:7101".into());
+            return Err("an IPv6 address must be in brackets, as in [::1]:7101".into());
         }
         return Err("it has several ports; separate several addresses with commas".into());
     }
 
     if port.parse::<u16>().is_err() {
-        return Err("the port is a number from 0 to 65535".into());
+        return Err("the port must be a number from 0 to 65535".into());
     }
     Ok(())
 }
@@ -150,12 +150,12 @@ mod tests {
             (":7101", "the host is missing"),
             ("host:port", "a number from 0 to 65535"),
             ("host:70000", "a number from 0 to 65535"),
-            ("::1:7101", "an IPv6 host stands in brackets"),
-            ("2001:db8:0:0:0:0:0:4:7101", "an IPv6 host stands in brackets"),
+            ("::1:7101", "an IPv6 address must be in brackets"),
+            ("2001:db8:0:0:0:0:0:4:7101", "an IPv6 address must be in brackets"),
             ("[::1]", "the port is missing"),
             ("a:7101:7102", "it has several ports; separate several addresses with commas"),
             ("unix:", "it is empty"),
-            ("unix:~/socket", "'~' is not replaced"),
+            ("unix:~/socket", "'~' is not expanded"),
             ("http://127.0.0.1:7101", "it is a URL; leave out 'http://'"),
             ("a:1;b:2", "it has ';' (character 4); separate several addresses with commas"),
             ("a:1 b:2", "it has a space (character 4); separate several"),

@@ -19,7 +19,7 @@ use tokio_rustls::{LazyConfigAcceptor, TlsConnector, TlsStream};
 use crate::balancer::{NO_HTTP, NO_PROXY, NO_ROOM, NO_TERMINATION};
 use crate::connection::Socket;
 use crate::tls::{Expected, Tls, is_member_name, signatures};
-use crate::{DialError, HELLO_TIMEOUT, HandshakeQueue, Wanted};
+use crate::{DialError, HELLO_TIMEOUT, HandshakeQueue, Wanted, readable};
 
 /// Start of the error for a connection that has ended without a TLS alert.
 pub const ENDED: &str = "the connection closed during the TLS handshake";
@@ -34,7 +34,7 @@ pub(crate) async fn accept(
     socket: Socket,
     queue: Option<&HandshakeQueue>,
 ) -> Result<Option<TlsStream<Socket>>, String> {
-    let too_late = |_| format!("no TLS handshake within {HELLO_TIMEOUT:?}");
+    let too_late = |_| format!("no TLS handshake within {}", readable(HELLO_TIMEOUT));
 
     // The caller's first message has the server name, which shows whether the caller is a member.
     let mut acceptor = LazyConfigAcceptor::new(Acceptor::default(), socket);
@@ -118,7 +118,7 @@ pub(crate) async fn connect(
     match error {
         Error::AlertReceived(AlertDescription::NoApplicationProtocol) => {
             return Err(DialError::Refused(
-                "the member is not a wanted one, or has no room for a spare connection".into(),
+                "the member declined a spare connection, because it is full or not the requested one".into(),
             ));
         }
         Error::AlertReceived(_) => {}
@@ -165,25 +165,28 @@ pub(crate) fn tls_reason(error: &io::Error) -> Option<String> {
 pub(crate) fn words(error: &Error, whose: &str) -> String {
     match error {
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
-            "the other side does not speak TLS, this side accepts only TLS".into()
+            "the other side does not speak TLS, but this side requires it".into()
         }
-        Error::NoCertificatesPresented => "the other side shows no certificate".into(),
+        Error::NoCertificatesPresented => "the other side presented no certificate".into(),
         Error::InvalidCertificate(problem) => certificate_words(problem, whose),
         Error::AlertReceived(alert) => match alert {
             AlertDescription::CertificateRequired => "the other side requires a certificate".into(),
             AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-                "the other side refused this side's certificate: it is not from a CA that the other side accepts".into()
+                "the other side rejected this side's certificate: it is not from a CA that the other side trusts".into()
             }
             AlertDescription::CertificateExpired => {
-                "the other side refused this side's certificate: it has expired, or that side's clock is wrong".into()
+                "the other side rejected this side's certificate: it has expired, or that side's clock is wrong".into()
             }
             AlertDescription::BadCertificate
             | AlertDescription::UnsupportedCertificate
             | AlertDescription::CertificateUnknown
             | AlertDescription::CertificateRevoked => {
-                format!("the other side refused this side's certificate ({alert:?})")
+                format!(
+                    "the other side rejected this side's certificate ({alert:?}); check its names and extended key \
+                     usage"
+                )
             }
-            other => format!("the other side ended the TLS handshake: {other:?}"),
+            other => format!("the other side aborted the TLS handshake ({other:?}); check its log"),
         },
         other => format!("TLS: {other}"),
     }
@@ -192,11 +195,11 @@ pub(crate) fn words(error: &Error, whose: &str) -> String {
 fn certificate_words(problem: &CertificateError, whose: &str) -> String {
     match problem {
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            format!("{whose} is not from an accepted CA")
+            format!("{whose} is not from a trusted CA")
         }
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => format!("{whose} has expired"),
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            format!("{whose} is not valid yet; compare the clocks")
+            format!("{whose} is not valid yet; check the clocks")
         }
         CertificateError::InvalidPurposeContext { required, presented } => {
             let presented: Vec<_> = presented.iter().map(purpose).collect();
@@ -204,10 +207,14 @@ fn certificate_words(problem: &CertificateError, whose: &str) -> String {
             let required = purpose(required);
             format!("{whose} is not for {required}: its extended key usage allows {presented}")
         }
-        CertificateError::InvalidPurpose => format!("{whose} is not for this use: see its extended key usage"),
-        CertificateError::NotValidForName => format!("{whose} is not that of the expected member"),
+        CertificateError::InvalidPurpose => {
+            format!("{whose} is not valid for this purpose; check its extended key usage")
+        }
+        CertificateError::NotValidForName => format!("{whose} does not belong to the expected member"),
         CertificateError::NotValidForNameContext { expected, presented } => {
-            format!("{whose} is not for {}, but for {}", expected.to_str(), presented.join(", "))
+            // The library formats each name like `DnsName("a")`.
+            let names: Vec<_> = presented.iter().map(|name| name.split('"').nth(1).unwrap_or(name)).collect();
+            format!("{whose} is not for {}, but for {}", expected.to_str(), names.join(", "))
         }
         CertificateError::UnsupportedSignatureAlgorithmContext { signature_algorithm_id, .. } => {
             format!("{whose} {}", signatures::unsupported_algorithm(signature_algorithm_id))
@@ -217,7 +224,7 @@ fn certificate_words(problem: &CertificateError, whose: &str) -> String {
         }
         CertificateError::BadEncoding => format!("{whose} is damaged"),
         CertificateError::Other(other) if matches!(other.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity)) => {
-            format!("{whose} is that of a CA, which can only issue others")
+            format!("{whose} is a CA certificate; use one that the CA has issued")
         }
         other => format!("{whose} is not valid: {other}"),
     }

@@ -97,10 +97,10 @@ pub enum HelloError {
     #[error("the other side does not speak Plumeria's protocol; {NO_HTTP}")]
     NotPlumeria,
     /// The other side speaks TLS.
-    #[error("the other side speaks TLS, this side does not; configure both sides alike")]
+    #[error("the other side speaks TLS, but this side does not; configure certificates on both sides, or on neither")]
     SpeaksTls,
     /// The other side speaks another version.
-    #[error("the other side speaks version {theirs} of the protocol, this side {VERSION}; upgrade the older one")]
+    #[error("the other side uses protocol version {theirs}, but this side uses {VERSION}; upgrade the older one")]
     Version {
         /// The other side's version.
         theirs: u16,
@@ -109,13 +109,13 @@ pub enum HelloError {
     #[error("this client is too old for the cluster: upgrade its Plumeria library or lockctl")]
     OutdatedClient,
     /// The frame contains an unknown role or code.
-    #[error("the other side's first frame is malformed")]
+    #[error("the other side sent a malformed greeting")]
     Malformed,
     /// The connection ended before the frame.
-    #[error("the connection ended before the first frame: {0}")]
+    #[error("the connection closed before the other side's greeting: {0}")]
     Io(#[from] io::Error),
     /// No frame arrived within [`HELLO_TIMEOUT`].
-    #[error("no first frame within {HELLO_TIMEOUT:?}")]
+    #[error("no greeting from the other side within {}", crate::readable(HELLO_TIMEOUT))]
     Timeout,
 }
 

@@ -109,15 +109,15 @@ fn path_problem(path: &str) -> Option<String> {
 
     // The text is no path at all, or its author expected a shell to expand it.
     if secret::is_key(path) {
-        return Some("it has the form of a key; write the path of a file, not its content".into());
+        return Some("it looks like a key; pass the path of a file, not its content".into());
     }
     if first == '~' {
-        return Some("'~' is not replaced by a home directory here; write the directory in full".into());
+        return Some("'~' is not expanded here; write the full path".into());
     }
     if has_shell_variable(path) {
         // The path contains a `$`, so this search always succeeds.
         let position = find_character(path, |c| c == '$')?;
-        return Some(format!("it has {position}, but variables are not replaced here"));
+        return Some(format!("it has {position}, but variables are not expanded here"));
     }
     if path.contains("://") {
         return Some("it is a URL; write a path".into());
@@ -182,8 +182,8 @@ pub fn read_text(path: &Path, max_bytes: u64) -> Result<String, String> {
     let read = File::open(path).and_then(|file| file.take(max_bytes + 1).read_to_end(&mut bytes));
     read.map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => "there is no such file; correct the path".to_owned(),
-        io::ErrorKind::IsADirectory => "this is a directory; name a file in it".to_owned(),
-        io::ErrorKind::PermissionDenied => "this user may not read the file; change its owner or its mode".to_owned(),
+        io::ErrorKind::IsADirectory => "this is a directory, not a file".to_owned(),
+        io::ErrorKind::PermissionDenied => "permission denied; check the file's owner and mode".to_owned(),
         _ => error.to_string(),
     })?;
     if bytes.len() as u64 > max_bytes {
@@ -286,9 +286,9 @@ mod tests {
     fn a_path_that_no_shell_has_expanded_or_that_has_kept_its_quotes_is_refused() {
         for (text, expected) in [
             ("", "it is empty"),
-            ("~/plumeria", "'~' is not replaced by a home directory"),
-            ("~plumeria/data", "'~' is not replaced by a home directory"),
-            ("$HOME/x", "it has '$' (character 1), but variables are not replaced here"),
+            ("~/plumeria", "'~' is not expanded"),
+            ("~plumeria/data", "'~' is not expanded"),
+            ("$HOME/x", "it has '$' (character 1), but variables are not expanded here"),
             ("/srv/${NAME}/x", "'$' (character 6)"),
             ("\"/srv/x\"", "remove '\"' (character 1)"),
             ("'/srv/x'", "remove ''' (character 1)"),

@@ -133,7 +133,7 @@ async fn bind_local(addresses: impl Iterator<Item = SocketAddr>) -> io::Result<V
 async fn remove_dead_socket(path: &Path) -> io::Result<()> {
     let Ok(found) = fs::symlink_metadata(path) else { return Ok(()) };
     if !found.file_type().is_socket() {
-        return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the path is a file that is not a socket"));
+        return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the path exists and is not a socket"));
     }
     // Any other result may come from a live process, for example one whose queue is full.
     match UnixStream::connect(path).await {

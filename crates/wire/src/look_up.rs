@@ -148,9 +148,9 @@ impl LookUps {
                 // All callers of this look-up share the error, and `io::Error` cannot be cloned.
                 Err(io::Error::new(error.kind(), error.to_string()))
             }
-            None if known.is_empty() => Err(io::Error::new(io::ErrorKind::TimedOut, "no name server answers")),
+            None if known.is_empty() => Err(io::Error::new(io::ErrorKind::TimedOut, "the DNS lookup timed out")),
             Some(Err(_)) | None => {
-                tracing::warn!(address, "no name server answers; using the last known address");
+                tracing::warn!(address, "the DNS lookup timed out; using the last known address");
                 Ok(known)
             }
         }
@@ -224,7 +224,7 @@ fn make_room(names: &mut BTreeMap<String, Name>, address: &str) -> io::Result<()
     let oldest = idle.min_by_key(|(_, name)| name.started_at).map(|(address, _)| address.clone());
     match oldest {
         Some(oldest) => drop(names.remove(&oldest)),
-        None => return Err(io::Error::other(format!("{NAMES_MAX} other names are being looked up"))),
+        None => return Err(io::Error::other(format!("too many DNS lookups are in progress ({NAMES_MAX})"))),
     }
     Ok(())
 }

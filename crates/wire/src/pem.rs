@@ -30,7 +30,9 @@ pub(crate) fn certificates(bytes: Vec<u8>) -> Result<Vec<(usize, CertificateDer<
     let sections = sections(bytes)?;
     if let Some(trusted) = sections.iter().find(|section| section.label == "TRUSTED CERTIFICATE") {
         let line = trusted.line;
-        return Err(format!("line {line}: this certificate is in a format of OpenSSL; convert it with openssl x509"));
+        return Err(format!(
+            "line {line}: this certificate is in an OpenSSL-specific format; convert it with openssl x509"
+        ));
     }
 
     // The file may have other sections, such as the private key.
@@ -206,7 +208,7 @@ mod tests {
             (format!("{CERTIFICATE}{}", &CERTIFICATE[1..]), "line 8: this END line has no BEGIN"),
             (CERTIFICATE.replace("AgME", "AgMEA"), "is damaged: its base64 text is incomplete"),
             (CERTIFICATE.replace("CERTIFICATE-----\nM", "CERTIFICATE--\nM"), "line 1: the BEGIN line does not end"),
-            (CERTIFICATE.replace("CERTIFICATE", "TRUSTED CERTIFICATE"), "a format of OpenSSL"),
+            (CERTIFICATE.replace("CERTIFICATE", "TRUSTED CERTIFICATE"), "an OpenSSL-specific format"),
             (CERTIFICATE.replace("CERTIFICATE", "RSA PRIVATE KEY"), "the file holds a rsa private key"),
         ] {
             let line = count(&text).expect_err("refused");

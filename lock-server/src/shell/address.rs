@@ -21,7 +21,7 @@ pub(crate) async fn warn_if_moved(handle: Handle, configured: Endpoint, listen: 
 }
 
 fn remedy(member: MemberId, known: &str, configured: &Endpoint, listen: &Endpoint) -> String {
-    let correct = format!("write {member}={known} into the member list");
+    let correct = format!("put {member}={known} in the member list");
     match listen.to_string() == known {
         true => correct,
         false => format!(

@@ -27,7 +27,7 @@ async fn check_durability(node: &NodeSettings, previous: Option<Durability>) -> 
     let answers: FuturesUnordered<_> = others(node).map(|endpoint| mode_of_primary(node, endpoint)).collect();
     match answers.filter_map(std::future::ready).next().await {
         Some(mode) if !may_join(node.durability, previous, mode) => Err(StartError::Settings(format!(
-            "this member has the durability {}, but the primary has {mode}: set durability to {mode}; to change the \
+            "this member's durability is {}, but the primary's is {mode}: set durability to {mode}; to change the \
              cluster's mode, set previous-durability to {mode}, and follow 'Change the durability mode' in \
              docs/operate/members.md",
             node.durability

@@ -43,8 +43,8 @@ impl fmt::Display for OldMembers {
             Some(running) => write_advice(f, running),
             None => write!(
                 f,
-                "start {them} without the old data and with a setting cluster that lists the running members, or run \
-                 'lockctl members remove {} --data-destroyed' if that data can never start again",
+                "start {them} without the old data and with the running members in the 'cluster' setting, or run \
+                 'lockctl members remove {} --data-destroyed' if that data is gone for good",
                 ids.join(" "),
             ),
         }
@@ -74,8 +74,8 @@ fn write_advice(f: &mut fmt::Formatter<'_>, RunningMember { address, advice }: &
         ),
         Advice::AwaitPrimary => write!(
             f,
-            "the member at {address} runs in another cluster, whose primary does not answer this member: empty no \
-             member until it answers"
+            "the member at {address} runs in another cluster, whose primary does not answer this member: do not \
+             delete any member's data until it answers"
         ),
         // A restore with other addresses keeps that majority from starting (rule 5).
         Advice::KeepIfMajorityReturns => write!(

@@ -36,7 +36,7 @@ pub(crate) async fn other_cluster(node: &NodeSettings) -> Option<String> {
     if starter.is_replaced_by(other)
         && let Err(error) = record(dir, &finding)
     {
-        tracing::error!(%error, "the other cluster cannot be recorded: stop this member, or it can start later");
+        tracing::error!(%error, "cannot record the other cluster: stop this member, or it may start later");
     }
     if let Some(line) = recorded(dir) {
         return Some(line);
@@ -81,8 +81,8 @@ fn recorded(dir: &Path) -> Option<String> {
     Some(format!(
         "this member stays stopped, because it has seen another cluster that could grant the same locks ({finding}): \
          if a restore has replaced this member's cluster, stop this member and start it with an empty data directory; \
-         if the other cluster is the mistake, stop all its members, wait until its leases have ended, and delete {}, \
-         which keeps this member's data",
+         if the other cluster is the mistake, stop all its members, wait until its leases have expired, and delete \
+         {}, which keeps this member's data",
         dir.join(FILE).display()
     ))
 }

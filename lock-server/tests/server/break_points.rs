@@ -72,7 +72,7 @@ fn the_death_of_a_backup_before_its_acknowledgement_delays_no_lock() {
 fn an_unknown_command_is_answered_with_an_error() {
     run(async {
         let (_cluster, controls) = with_break_points().await;
-        assert!(send(&controls[0], "arm lunch").contains("is no break point"));
+        assert!(send(&controls[0], "arm lunch").contains("is not a break point"));
         assert!(send(&controls[0], "lunch").contains("is not a command"));
     });
 }

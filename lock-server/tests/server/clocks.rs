@@ -109,7 +109,7 @@ fn tokens_follow_a_step_of_the_majority_of_the_clocks_but_not_of_one() {
         (1..=3).for_each(|id| hosts.set_clock(id, 3600));
         let before_us = now_us() + 3600 * SECOND_US;
         assert!(token(&client.acquire("b").await).0 > before_us - LAG_MAX_US);
-        while !(1..=3).any(|id| hosts.cluster.logged(id).contains("the time of day has jumped ahead")) {
+        while !(1..=3).any(|id| hosts.cluster.logged(id).contains("the wall clock has jumped ahead")) {
             tokio::time::sleep(POLL).await;
         }
     });

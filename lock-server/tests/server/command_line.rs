@@ -82,7 +82,7 @@ fn a_file_alone_configures_a_member_and_check_config_describes_it() {
     for arguments in [["check-config", &file], ["--config", &file]] {
         let line = complaint(&output(&arguments));
         assert!(
-            ["plumeria.toml:4: unknown field `lunch`", "`data-dir`", "`no-bootstrap`", "correct this line"]
+            ["plumeria.toml:4: unknown setting `lunch`", "`data-dir`", "`no-bootstrap`", "correct this line"]
                 .iter()
                 .all(|part| line.contains(part)),
             "{line}"
@@ -112,7 +112,7 @@ fn an_error_repeats_a_mistyped_path_but_no_secret() {
         }
         if secret.contains("MIG") {
             let output = check_config("").env("LOCK_SERVER_NAME", &secret).output().expect("it runs");
-            assert!(complaint(&output).ends_with("has the form of a key; write a short name"), "{output:?}");
+            assert!(complaint(&output).ends_with("looks like a key; choose a short name"), "{output:?}");
         }
         check("a line of the file", check_config(&secret).output());
         for flag in ["--config", "--id", "--cluster"] {
@@ -180,7 +180,7 @@ fn check_config_refuses_a_prefix_with_a_star() {
     assert!(check("backup/").status.success());
     for prefix in ["backup/*", "*", "a/*/b"] {
         let line = complaint(&check(prefix));
-        assert!(line.contains("access.toml: rule 1: ") && line.contains("a prefix takes no '*'"), "{line}");
+        assert!(line.contains("access.toml: rule 1: ") && line.contains("must not contain '*'"), "{line}");
     }
 }
 
@@ -191,7 +191,7 @@ fn a_data_directory_that_exists_is_used_whatever_its_name_is() {
     let file = dir.path().join("plumeria.toml").display().to_string();
     let text = format!("id = 1\ncluster = \"1=127.0.0.1:1\"\ndata-dir = '{}'\n", data.display());
     std::fs::write(&file, text).expect("written");
-    assert!(complaint(&output(&["check-config", &file])).contains("variables are not replaced"));
+    assert!(complaint(&output(&["check-config", &file])).contains("variables are not expanded"));
     std::fs::create_dir(&data).expect("created");
     assert!(output(&["check-config", &file]).status.success());
 }
@@ -214,7 +214,7 @@ fn output_to_a_closed_pipe_is_no_error_and_lost_output_is_one() {
         while writer.write(&[0; 4096]).is_ok() {}
         let full = lock_server().args(arguments).stdout(OwnedFd::from(writer)).output().expect("it runs");
         assert_eq!(full.status.code(), Some(1), "{full:?}");
-        assert!(String::from_utf8_lossy(&full.stderr).contains("the output cannot be written"), "{full:?}");
+        assert!(String::from_utf8_lossy(&full.stderr).contains("cannot write the output"), "{full:?}");
     }
 }
 
@@ -415,7 +415,7 @@ fn dev_prints_instructions_reports_a_death_and_stops_on_a_signal() {
     let mut stderr = BufReader::new(dev.stderr.take().expect("piped"));
     let mut line = String::new();
     stderr.read_line(&mut line).expect("a line");
-    assert!(line.starts_with("member 2 was ended by signal 9; start it again with: "), "{line}");
+    assert!(line.starts_with("member 2 was killed by signal 9; start it again with: "), "{line}");
     assert!(line.contains("--id=2") && line.contains("--cluster=1="), "{line}");
 
     signal(dev.id(), Signal::TERM);
@@ -472,7 +472,7 @@ fn dev_warns_if_its_directory_was_created_with_other_flags() {
     };
     assert_eq!(stderr_with(ports[0]), "");
     let warning = stderr_with(ports[1]);
-    assert!(warning.contains(&format!("has served with '--replicas 1 --base-port {}'", ports[0])), "{warning}");
+    assert!(warning.contains(&format!("was created with '--replicas 1 --base-port {}'", ports[0])), "{warning}");
     assert_eq!(stderr_with(ports[0]), "");
 }
 

@@ -77,12 +77,12 @@ fn a_member_warns_before_its_certificate_expires_and_is_not_ready_until_it_is_re
         install(LONG * 48);
         cluster.spawn(1);
         readiness(ports[0], "200").await;
-        assert!(!cluster.logged(1).contains("certificate of this member"));
+        assert!(!cluster.logged(1).contains("this member's certificate"));
 
         let end = install(Duration::from_secs(8));
         let line = readiness(ports[0], "503").await;
-        assert!(line.contains("certificate of this member expired"), "{line}");
-        assert!(cluster.logged(1).contains("certificate of this member expires at"));
+        assert!(line.contains("this member's certificate expired"), "{line}");
+        assert!(cluster.logged(1).contains("this member's certificate expires at"));
         let (_, page) = get(ports[0], "/metrics").await;
         assert_eq!(sample(&page, "plumeria_certificate_validity_seconds{limit=\"end\"}"), Some(end));
         assert_eq!(sample(&page, "plumeria_ready"), Some(0.0));

@@ -64,7 +64,7 @@ fn members_are_added_removed_and_replaced_while_a_lock_is_held() {
         let add = MemberChange::Add { member: 4, address: address.clone(), witness: false };
         change(&cluster, add.clone()).await.expect("it is added");
         let refused = change(&cluster, add).await.expect_err("it is in the list already");
-        assert!(refused.to_string().contains("a member 4 already"), "{refused}");
+        assert!(refused.to_string().contains("already has a member 4"), "{refused}");
         let primary = cluster.primary().await;
         let listed = cluster.status(primary).await.and_then(|status| status.view).expect("it answers");
         assert_eq!(listed.members[3].role, Role::Learner);
@@ -147,7 +147,7 @@ fn a_successor_with_the_old_list_has_the_new_address_and_the_replaced_member_sto
         let new = cluster.endpoints[3].to_string();
         let replace = MemberChange::Replace { member: 3, address: new.clone() };
         // On a busy machine, the primary may not have heard the other member recently.
-        while change(&cluster, replace.clone()).await.is_err_and(|why| why.to_string().contains("no majority")) {}
+        while change(&cluster, replace.clone()).await.is_err_and(|why| why.to_string().contains("not a majority")) {}
         let [old_dir, new_dir] = [3, 4].map(|id| cluster.data_dir(id).display().to_string());
         let arguments = cluster.arguments(3).into_iter().map(|argument| argument.replace(&old_dir, &new_dir));
         cluster.spawn_with(4, &arguments.chain([format!("--listen={new}")]).collect::<Vec<_>>());
@@ -158,7 +158,7 @@ fn a_successor_with_the_old_list_has_the_new_address_and_the_replaced_member_sto
         assert_eq!(ended(&mut cluster, 3).await.code(), Some(2));
         assert!(cluster.logged(3).contains("it was replaced"));
         let log = cluster.logged(4);
-        assert!(log.contains(&format!("write 3={new} into")) && !log.contains("members replace"), "{log}");
+        assert!(log.contains(&format!("put 3={new} in")) && !log.contains("members replace"), "{log}");
     });
 }
 
@@ -176,7 +176,7 @@ fn an_empty_member_joins_with_another_durability_only_if_the_operator_names_the_
                 cluster.primary().await;
                 cluster.spawn(id);
                 assert_eq!(ended(&mut cluster, id).await.code(), Some(2));
-                assert!(cluster.logged(id).contains("the primary has nvm") && !cluster.data_dir(id).exists());
+                assert!(cluster.logged(id).contains("the primary's is nvm") && !cluster.data_dir(id).exists());
             }
             cluster.extra[id - 1].push("--previous-durability=nvm".into());
             cluster.spawn(id);

@@ -44,7 +44,7 @@ fn a_pause_shows_in_the_metric_of_the_election_timeout_and_in_the_log() {
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
         wait_for(ports[0], "plumeria_patience_seconds", |value| value > 0.5).await;
-        until("the log has the line", || cluster.logged(1).contains("waits longer for a silent primary")).await;
+        until("the log has the line", || cluster.logged(1).contains("raised the election timeout")).await;
     });
 }
 

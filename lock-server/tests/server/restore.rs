@@ -119,7 +119,7 @@ fn l24_the_survivor_adds_the_mark_and_the_lease_that_the_backup_lacks_and_is_not
         for sources in [&[&*old(&cluster, 2)][..], &[&file, &old(&cluster, 2)]] {
             assert_says(
                 &restore_elsewhere(sources).expect("restored"),
-                &[&from, "restored: 2;", "served for 5m\nthat is longer than --max-lease"],
+                &[&from, "restored: 2;", "served for 5 min\nthat is longer than --max-lease"],
             );
         }
         assert!(files(&cluster.data_dir(2)) == before, "the source has changed");
@@ -649,10 +649,10 @@ fn the_state_of_another_cluster_is_left_out_with_a_warning() {
         second.kill(1);
         for own in [&file, &old(&first, 1)] {
             let text = restore_elsewhere(&[own, &old(&second, 1)]).expect("restored");
-            assert_says(&text, &["restored: 1;", "not of the same cluster", "served for 5m"]);
+            assert_says(&text, &["restored: 1;", "belongs to a different cluster", "served for 5 min"]);
         }
         let refused = restore(&second, 1, &[&file, &old(&second, 1)]).expect_err("it would be replaced");
-        assert_says(&refused, &["belongs to another cluster"]);
+        assert_says(&refused, &["belongs to a different cluster"]);
     });
 }
 

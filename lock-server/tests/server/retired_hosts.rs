@@ -34,7 +34,7 @@ async fn replace(cluster: &Cluster, member: u64, process: usize) -> u64 {
         match change(cluster, replacement(cluster, member, process)).await {
             Ok(view) => return view,
             // On a busy machine, the primary may not have heard the other member recently.
-            Err(refusal) => assert!(refusal.to_string().contains("no majority"), "{refusal}"),
+            Err(refusal) => assert!(refusal.to_string().contains("not a majority"), "{refusal}"),
         }
     }
 }
@@ -156,7 +156,7 @@ fn the_primary_rejects_a_replacement_at_the_address_of_another_member() {
         let cluster = Cluster::start(3).await;
         for member in [3, 1] {
             let refusal = change(&cluster, replacement(&cluster, member, 2)).await.expect_err("it is in use");
-            assert!(refusal.to_string().contains("member 2 has the address"), "{refusal}");
+            assert!(refusal.to_string().contains("member 2 already has the address"), "{refusal}");
         }
     });
 }

@@ -266,7 +266,7 @@ fn a_second_signal_ends_a_member_that_waits_for_the_others() {
         cluster.kill(stopped % 3 + 1);
         signal(cluster.pid(stopped), Signal::TERM);
         let started = Instant::now();
-        while !cluster.logged(stopped).contains("waiting with the stop") {
+        while !cluster.logged(stopped).contains("delaying the shutdown") {
             assert!(started.elapsed() < DEADLINE, "it does not wait");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -324,7 +324,7 @@ fn outdated_clients_and_connections_to_the_wrong_cluster_or_member_are_refused_w
         let standby = Hello { role: wire::Role::Client, cluster: 0, sender: client.session.0, secret: client.nonce };
         assert!(refused(standby).await.contains("this client is too old for the cluster: upgrade"));
         let peer = Hello { role: wire::Role::Peer, cluster: 0, sender: 9, secret: 0 };
-        assert!(refused(peer).await.contains("knows no member 9"));
+        assert!(refused(peer).await.contains("does not know a member 9"));
 
         let backup = primary % 3 + 1;
         let service = dial(&cluster.endpoints[backup - 1]).await.expect("it listens");
@@ -364,7 +364,7 @@ fn a_caller_with_another_protocol_version_is_told_both_versions() {
         // after the answer.
         drop(stream.read_to_end(&mut answer));
         let answer = String::from_utf8_lossy(&answer).into_owned();
-        assert!(answer.contains("speaks version 1 of the protocol, the caller 2313"), "{answer}");
+        assert!(answer.contains("uses protocol version 1, but the caller uses 2313"), "{answer}");
     });
 }
 

@@ -102,8 +102,8 @@ fn what_no_member_could_start_with_is_refused_before_a_file_is_written() {
         ("--cluster 1=unix:/run/a", "write HOST:PORT"),
         ("--cluster 1=a:65530", "choose a port from 1024"),
         ("--cluster 1=a:80", "choose a port from 1024"),
-        ("--cluster 1=a:7101/witness", "fewer than half may be"),
-        ("--cluster 1=a:7101 --name a\"b", "not possible in a certificate"),
+        ("--cluster 1=a:7101/witness", "must be fewer than half"),
+        ("--cluster 1=a:7101 --name a\"b", "cannot be used in a certificate"),
         ("--cluster 1=a:7101 --client member-2", "reserved"),
         ("--cluster 1=a:7101 --client bootstrap-code", "reserved"),
     ] {

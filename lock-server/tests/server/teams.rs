@@ -167,7 +167,7 @@ fn after_its_rule_is_removed_a_waiter_leaves_the_queue_and_a_holder_can_release(
             signal(secured.cluster.pid(1), Signal::HUP);
         };
         change(&RULES.replace("mail", "other"));
-        until_async("the reload", async || secured.cluster.logged(1).contains("access rules read again")).await;
+        until_async("the reload", async || secured.cluster.logged(1).contains("reloaded the access rules")).await;
         assert!(matches!(mail.acquire(waiter, 1, "a/1").await, Ok(Outcome::Denied { .. })));
         assert_eq!(mail.acquire(holder, 1, "a/1").await, Ok(Outcome::Granted { token: held, others_waiting: false }));
         let release = Command::Release { name: name("a/1"), token: held, requeue: Some(Mode::Exclusive) };
@@ -225,7 +225,7 @@ fn many_short_watches_block_no_other_client_and_end_with_their_connection() {
         let changes = operator.service.fetch_changes(context(), fetch).await.expect("an answer");
         assert!(matches!(&changes, Ok(Changes::Next { events, .. }) if events.len() == 1), "{changes:?}");
 
-        let refusal = Refusal::Invalid("a prefix has at most 255 bytes, but this one has 3000000".into());
+        let refusal = Refusal::Invalid("a prefix must be at most 255 bytes long, not 3000000".into());
         assert_eq!(operator.watch(&"x".repeat(3_000_000)).await, Err(refusal));
         operator.watch(&"x".repeat(255)).await.expect("the longest prefix");
     });

@@ -22,7 +22,7 @@ fn members_whose_directories_are_deleted_say_so_and_keep_their_locks_through_a_r
             assert!(code == "503" && line.contains("/store was deleted or replaced"), "{line}");
             assert!(line.contains("save a backup now, then restart it"), "{line}");
             let remarks = cluster.status(id).await.and_then(|status| status.waits_for);
-            assert!(remarks.is_some_and(|line| line.contains("loses its data when it stops")));
+            assert!(remarks.is_some_and(|line| line.contains("will lose its data when it stops")));
         }
         for (id, &port) in (1..).zip(&ports) {
             cluster.terminate(id);

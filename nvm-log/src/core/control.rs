@@ -234,7 +234,7 @@ impl Record {
                 }
             }
         }
-        newest.ok_or(Error::Damaged { part: Part::Control, detail: "no copy is whole" })
+        newest.ok_or(Error::Damaged { part: Part::Control, detail: "no copy is intact" })
     }
 
     /// Whether both copies of the record with this sequence number are whole.

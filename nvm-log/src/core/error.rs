@@ -11,7 +11,7 @@ use crate::medium::is_unreadable;
 pub enum Part {
     /// Both copies of the superblock.
     Superblock,
-    /// The control record: no copy is whole, or the newest durable record is missing.
+    /// The control record: no copy is intact, or the newest durable record is missing.
     Control,
 }
 
@@ -29,7 +29,7 @@ impl std::fmt::Display for Part {
 #[non_exhaustive]
 pub enum Error {
     /// The directory contains no store.
-    #[error("no store in {}: format one there, or name the directory that contains it", dir.display())]
+    #[error("no store in {}: check the path of the data directory", dir.display())]
     NotFound {
         /// The directory.
         dir: PathBuf,
@@ -56,7 +56,8 @@ pub enum Error {
     },
     /// The store is volatile and was written before the machine last started.
     #[error(
-        "the volatile store was written before this machine last started and may be incomplete: remove it, and start with an empty directory as a new incarnation"
+        "the volatile store was written before this machine last booted and may be incomplete: remove it, and start \
+         the member with an empty directory"
     )]
     OtherBoot,
     /// The store was formatted for another back end.
@@ -69,7 +70,8 @@ pub enum Error {
     },
     /// The store has a version of the format that this program cannot read.
     #[error(
-        "the store has format version {found}, this program reads version {known}: use a program for version {found}"
+        "the store has format version {found}, but this binary reads version {known}: run the Plumeria version that \
+         wrote it"
     )]
     Version {
         /// Version of the store.
@@ -79,9 +81,7 @@ pub enum Error {
     },
     /// A part without which the store cannot be used is damaged. The promises in the store are
     /// lost.
-    #[error(
-        "the {part} is damaged ({detail}): move the directory away, and start with an empty one as a new incarnation"
-    )]
+    #[error("the {part} is damaged ({detail}): move the directory away, and start the member with an empty one")]
     Damaged {
         /// The damaged part.
         part: Part,
@@ -113,7 +113,7 @@ pub enum Error {
         bytes: u64,
     },
     /// An earlier call returned [`Error::Io`].
-    #[error("the store stopped after an earlier failure of its medium: check the medium, then restart")]
+    #[error("the store stopped after an earlier disk failure: check the disk, then restart")]
     Poisoned,
     /// The log buffer has no room for the frame. Nothing was written.
     #[error(
@@ -126,7 +126,7 @@ pub enum Error {
         free_bytes: u64,
     },
     /// A frame body, control blob or snapshot exceeds its limit. Nothing was written.
-    #[error("the {what} has {bytes} bytes, the limit is {limit_bytes}: make it smaller")]
+    #[error("the {what} is {bytes} bytes long, but the limit is {limit_bytes}: make it smaller")]
     TooLarge {
         /// Name of the part that is too large.
         what: &'static str,
@@ -144,7 +144,7 @@ pub enum Error {
         last_op: u64,
     },
     /// The log buffer cannot have this size.
-    #[error("the log cannot have {bytes} bytes: choose a multiple of 4096 from 16384 to 68719476736")]
+    #[error("the log cannot be {bytes} bytes long: choose a multiple of 4096 from 16384 to 68719476736")]
     RingSize {
         /// The size in the options.
         bytes: u64,
@@ -208,11 +208,13 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
 
 fn remedy(error: &io::Error) -> &'static str {
     match error.kind() {
-        io::ErrorKind::PermissionDenied => "give the directory and its files to the user of this process (chown -R)",
-        io::ErrorKind::ReadOnlyFilesystem => {
-            "choose a directory in which this process may write (ReadWritePaths of systemd), or check the mount"
+        io::ErrorKind::PermissionDenied => {
+            "make this process's user the owner of the directory and its files (chown -R)"
         }
-        _ => "check the medium, then restart",
+        io::ErrorKind::ReadOnlyFilesystem => {
+            "choose a directory that this process may write to (see systemd's ReadWritePaths), or check the mount"
+        }
+        _ => "check the disk, then restart",
     }
 }
 
@@ -237,7 +239,7 @@ mod tests {
             Error::OtherBoot,
             Error::OtherBackend { stored: Backend::Shm, asked: Backend::File },
             Error::Version { found: 9, known: 1 },
-            Error::Damaged { part: Part::Control, detail: "no copy is whole" },
+            Error::Damaged { part: Part::Control, detail: "no copy is intact" },
             Error::Io { doing: "flush", source: io::Error::other("gone") },
             Error::NoSpace { bytes: 1 },
             Error::Poisoned,

@@ -35,7 +35,8 @@ impl<M: Medium> Store<M> {
         if geometry.layout.end < Layout::for_pages(page_bytes).end {
             tracing::warn!(
                 page_bytes,
-                "the store was made for pages of 4 KiB, so one damaged page can hit both copies of a record; a new store avoids this"
+                "the store was formatted for 4 KiB pages, so one damaged page can destroy both copies of a record; a \
+                 new store avoids this"
             );
         }
 
@@ -148,7 +149,7 @@ fn scan<M: Medium>(
         if !contradicts_snapshot(&scan.log, record) && !is_corrupt(&scan) {
             tracing::warn!(
                 op = head.op,
-                "the beginning of the log is damaged and left out: the snapshot contains its ops"
+                "skipping the damaged start of the log, because the snapshot contains its ops"
             );
             return Ok(scan);
         }
@@ -192,7 +193,7 @@ fn read_snapshot<M: Medium>(
         {
             return Ok(Some((stored.meta, data)));
         }
-        tracing::warn!(op = stored.meta.op, "a snapshot is damaged or too old, and is not used");
+        tracing::warn!(op = stored.meta.op, "ignoring a snapshot that is damaged or too old");
         record.snapshots[area] = None;
     }
     if record.head.op > 0 {

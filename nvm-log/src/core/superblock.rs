@@ -109,7 +109,7 @@ impl Superblock {
             superblock.replace_damaged_copies(medium, &copies)?;
             return Ok(superblock);
         }
-        Err(version_error.or(read_error).unwrap_or(damaged("no copy is whole")))
+        Err(version_error.or(read_error).unwrap_or(damaged("no copy is intact")))
     }
 
     /// Writes this superblock over each copy that could not be decoded.

@@ -166,7 +166,7 @@ fn create_directory(dir: &Path, mut flush: impl FnMut(&Path) -> Result<(), Error
             // The parent of a directory that was prepared for this process may be unreadable, or on
             // a read-only file system without flushes.
             Err(Error::Io { source, .. }) if missing == 0 || source.kind() == io::ErrorKind::PermissionDenied => {
-                tracing::debug!(parent = %parent.display(), %source, "the parent directory is not flushed");
+                tracing::debug!(parent = %parent.display(), %source, "cannot flush the parent directory");
             }
             flushed => flushed?,
         }

@@ -71,7 +71,7 @@ pub fn client_name(text: &str) -> Result<String, String> {
     }
 
     if is_too_long || !text.split('.').all(is_dns_label) {
-        return Err("write lower-case letters, digits, '-' and '.', as in a host's name, or a URI".into());
+        return Err("use lower-case letters, digits, '-' and '.', as in a host name, or a URI".into());
     }
     // The files of a client have its name, and lie beside those of the CA and the members.
     if text == AUTHORITY_STEM || text.starts_with("member") {
@@ -162,7 +162,7 @@ fn write_all(flags: &CertsFlags) -> Result<String, String> {
     for holder in &holders {
         let (certificate, key) = pair(dir, &holder.file_stem());
         if let Some(found) = [certificate, key].iter().find(|path| path.exists()) {
-            return Err(format!("{} exists already and is not overwritten", found.display()));
+            return Err(format!("{} already exists and was not overwritten", found.display()));
         }
     }
 
@@ -173,7 +173,7 @@ fn write_all(flags: &CertsFlags) -> Result<String, String> {
         authority
     } else {
         let authority = Authority::new().map_err(|error| error.to_string())?;
-        let what = "the CA, for all members and clients; keep its key to yourself";
+        let what = "the CA, for all members and clients; keep its key private";
         let certificate = write_pair(dir, AUTHORITY_STEM, authority.issued(), &mut pending)?;
         lines += &format!("{}: {what}\n", certificate.display());
         authority
@@ -270,7 +270,7 @@ mod tests {
         }
         let before = fs::read(dir.path().join("nightly.key")).expect("a key");
         let line = write_all(&flags(dir.path(), &[2], &["nightly"])).expect_err("refused");
-        assert!(line.contains("nightly.crt exists already"), "{line}");
+        assert!(line.contains("nightly.crt already exists"), "{line}");
         assert_eq!(fs::read(dir.path().join("nightly.key")).expect("a key"), before);
         assert!(!dir.path().join("member-2.key").exists(), "all or nothing");
     }

@@ -157,7 +157,7 @@ async fn accept<C: Clients>(listener: &Listener, port: Port, edge: &Arc<Edge<C>>
         let connection = match listener.accept().await {
             Ok(connection) => connection,
             Err(error) => {
-                tracing::warn!(%error, "no connection can be accepted");
+                tracing::warn!(%error, "cannot accept a connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             }
@@ -196,7 +196,7 @@ async fn serve<C: Clients>(
     let moved = if edge.network.is_home(&runtime) { Ok(connection) } else { connection.into_this_runtime() };
     let mut connection = match moved {
         Ok(connection) => connection,
-        Err(error) => return tracing::warn!(%peer, %error, "a connection cannot be served"),
+        Err(error) => return tracing::warn!(%peer, %error, "cannot serve a connection"),
     };
     let wanted = match wait_for_first_message(&mut connection).await {
         Ok(wanted) => wanted,
@@ -304,7 +304,7 @@ impl<C: Clients> Edge<C> {
     fn on_no_first_message(&self, peer: &str, error: &HelloError) {
         match error {
             HelloError::Timeout if self.tls.is_some() => {
-                self.refused_by_tls(peer, &format!("no TLS handshake within {HELLO_TIMEOUT:?}"));
+                self.refused_by_tls(peer, &format!("no TLS handshake within {}", wire::readable(HELLO_TIMEOUT)));
             }
             HelloError::Timeout => self.counters.turned_away(TurnedAway::Silent),
             // A load balancer checks a port in this way.
@@ -316,7 +316,7 @@ impl<C: Clients> Edge<C> {
     fn reason_to_decline(&self, wanted: Option<Wanted>) -> Option<String> {
         let (wanted, member) = (wanted?, self.handle.member());
         if !wanted.contains(member.0) {
-            return Some(format!("member {member} is not a wanted one"));
+            return Some(format!("member {member} is not one of the requested members"));
         }
         if self.open.load(Ordering::Relaxed) > self.sixteenths(SPARES_TAKEN_SIXTEENTHS) {
             self.on_spares_turned_away(1);
@@ -365,7 +365,7 @@ impl<C: Clients> Edge<C> {
                 let (own, version) = (self.handle.member(), wire::VERSION);
                 let advice = "upgrade the older of the two";
                 let line =
-                    format!("member {own} speaks version {version} of the protocol, the caller {theirs}: {advice}");
+                    format!("member {own} uses protocol version {version}, but the caller uses {theirs}: {advice}");
                 return self.refuse(connection, peer, TurnedAway::Version, line).await;
             }
             HelloError::OutdatedClient => {
@@ -390,7 +390,7 @@ impl<C: Clients> Edge<C> {
         self.counters.turned_away(reason);
         // On a backup, nothing else shows that it could not take over the primary's clients.
         if matches!(reason, TurnedAway::Full) && self.may_log_refusal() {
-            tracing::warn!(%peer, %refused, connections_max = self.clients_max, "this member has no room for a client");
+            tracing::warn!(%peer, %refused, connections_max = self.clients_max, "no room for another client");
         } else {
             tracing::debug!(%peer, %refused, "a connection was refused");
         }
@@ -412,7 +412,7 @@ impl<C: Clients> Edge<C> {
         let _connected = Connected::new(&self.counters, Peer::Forwarded);
         let report = |problem: &str| {
             if self.may_log_refusal() {
-                tracing::warn!(problem, "a client cannot be forwarded to the primary");
+                tracing::warn!(problem, "cannot forward a client to the primary");
             }
         };
         primary.forward(connection, &self.handle, report).await
@@ -426,7 +426,7 @@ impl<C: Clients> Edge<C> {
     fn refused_by_tls(&self, peer: &str, problem: &str) {
         self.counters.turned_away(TurnedAway::Tls);
         if self.may_log_refusal() {
-            tracing::warn!(peer, problem, "a connection was refused by TLS");
+            tracing::warn!(peer, problem, "a TLS handshake failed");
         }
     }
 
@@ -461,7 +461,10 @@ impl<C: Clients> Edge<C> {
     fn check(&self, connection: &Connection, hello: &Hello) -> Result<(), (TurnedAway, String)> {
         let (member, cluster) = (self.handle.member(), self.cluster());
         if self.open.load(Ordering::Relaxed) > self.clients_max {
-            let full = format!("member {member} has {} client connections: try again later", self.clients_max);
+            let full = format!(
+                "member {member} has reached its limit of {} client connections: try again later",
+                self.clients_max
+            );
             return Err((TurnedAway::Full, full));
         }
         if hello.cluster != 0 && cluster != 0 && hello.cluster != cluster {

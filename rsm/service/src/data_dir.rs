@@ -22,7 +22,7 @@ impl Drop for DataDir {
         if self.is_temporary
             && let Err(error) = std::fs::remove_dir_all(&self.path)
         {
-            self.program.warn(&format!("{} cannot be removed: {error}", self.path.display()));
+            self.program.warn(&format!("cannot remove {}: {error}", self.path.display()));
         }
     }
 }

@@ -51,8 +51,8 @@ fn warning(validity: &RangeInclusive<SystemTime>, is_authority: bool, now: Syste
     (left < notice).then(|| {
         let end = humantime::format_rfc3339_seconds(end);
         match is_authority {
-            true => format!("the CA of this member expires at {end}; change to a new CA"),
-            false => format!("the certificate of this member expires at {end}; renew it, and those of the clients"),
+            true => format!("this member's CA expires at {end}; rotate the CA"),
+            false => format!("this member's certificate expires at {end}; renew it, and the clients' certificates too"),
         }
     })
 }
@@ -60,8 +60,8 @@ fn warning(validity: &RangeInclusive<SystemTime>, is_authority: bool, now: Syste
 fn expired(end: SystemTime, is_authority: bool) -> String {
     let end = humantime::format_rfc3339_seconds(end);
     match is_authority {
-        true => format!("the CA of this member expired at {end}, so some clients cannot connect; change to a new CA"),
-        false => format!("the certificate of this member expired at {end}, so new connections fail; renew it"),
+        true => format!("this member's CA expired at {end}, so some clients cannot connect; rotate the CA"),
+        false => format!("this member's certificate expired at {end}, so new connections fail; renew it"),
     }
 }
 
@@ -78,7 +78,7 @@ mod tests {
             assert!(on(last_quiet + 1).expect("a warning").contains("expires at"));
             assert!(on(days + 1).expect("a warning").contains("expired at"));
             let line = warning(&(day(0)..=day(days)), true, day(days + 1)).expect("a warning");
-            assert!(line.starts_with("the CA of this member expired at"), "{line}");
+            assert!(line.starts_with("this member's CA expired at"), "{line}");
         }
     }
 }

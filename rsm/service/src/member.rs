@@ -69,7 +69,7 @@ pub enum ServeError {
     #[error("{0}")]
     Start(#[from] StartError),
     /// The system cannot start a thread.
-    #[error("a thread cannot be started: {0}")]
+    #[error("cannot start a thread: {0}")]
     Thread(io::Error),
 }
 
@@ -293,7 +293,7 @@ fn listen_advice(error: &io::Error) -> String {
         io::ErrorKind::AddrInUse => {
             "the address is in use; stop the process that uses it, or choose another one".into()
         }
-        io::ErrorKind::AddrNotAvailable => "no interface of this host has this address".into(),
+        io::ErrorKind::AddrNotAvailable => "this host has no interface with that address".into(),
         io::ErrorKind::PermissionDenied => "permission denied; choose a port above 1023, or another path".into(),
         _ => error.to_string(),
     }
@@ -313,8 +313,8 @@ pub(crate) fn list_warning(members: &[(MemberId, Endpoint, Kind)]) -> Option<Str
     let (id, endpoint, _) = members.iter().find(|(_, endpoint, _)| is_wildcard(endpoint))?;
     (members.len() > 1).then(|| {
         format!(
-            "other hosts cannot connect to {endpoint}; write the address of member {id} into the member list, and \
-             {endpoint} as listen"
+            "other hosts cannot connect to {endpoint}; put the real address of member {id} in the member list, and \
+             set listen to {endpoint}"
         )
     })
 }
@@ -333,7 +333,8 @@ fn reach_warning(listen: &Endpoint, bound: SocketAddr, members: &[(MemberId, End
     let has_other_hosts = members.iter().any(|(_, endpoint, _)| host(endpoint).is_some_and(|other| other != own));
     if is_name && bound.ip().is_loopback() && has_other_hosts {
         return Some(format!(
-            "{own} is {} on this host, so other hosts cannot connect; correct /etc/hosts, or set listen to the host's address",
+            "{own} resolves to {} on this host, so other hosts cannot connect; correct /etc/hosts, or set listen to \
+             the host's address",
             bound.ip()
         ));
     }
@@ -368,7 +369,7 @@ mod tests {
             reach_warning(&endpoint(listen), bound.parse().expect("an address"), &members)
         };
         let line = warning("db-1:7101", "127.0.1.1:7101", "db-2:7101").expect("a warning");
-        assert!(line.contains("db-1 is 127.0.1.1 on this host"), "{line}");
+        assert!(line.contains("db-1 resolves to 127.0.1.1 on this host"), "{line}");
         let line = warning("0.0.0.0:7101", "0.0.0.0:7101", "10.0.0.2:7101").expect("a warning");
         assert!(line.contains("address of member 1"), "{line}");
         assert_eq!(warning("db-1:7101", "10.0.0.1:7101", "db-2:7101"), None);

@@ -29,7 +29,7 @@ impl Program {
     pub fn printed(&self, result: std::io::Result<()>) -> ExitCode {
         match result.and_then(|()| std::io::stdout().flush()) {
             Err(error) if error.kind() != ErrorKind::BrokenPipe => {
-                self.complain(&format!("the output cannot be written: {error}"));
+                self.complain(&format!("cannot write the output: {error}"));
                 ExitCode::from(EXIT_FAULT)
             }
             _ => ExitCode::SUCCESS,

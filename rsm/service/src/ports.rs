@@ -12,7 +12,7 @@ use wire::Endpoint;
 /// One line says which port cannot be used, and names the `flag` with which to choose others.
 pub fn free_ports(flag: &str, first: u16, count: u16) -> Result<Vec<TcpListener>, String> {
     if first.checked_add(count - 1).is_none() {
-        return Err(format!("{count} ports from {first} on would exceed 65535; choose a lower {flag}"));
+        return Err(format!("{count} ports starting at {first} would exceed 65535; choose a lower {flag}"));
     }
     let bind = |offset| {
         let port = if first == 0 { 0 } else { first + offset };

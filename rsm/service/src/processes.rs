@@ -83,7 +83,8 @@ impl Processes {
     /// One line says why signals cannot be handled.
     pub fn new(dir: &DataDir) -> Result<Self, String> {
         daemon::output::start();
-        let children = signal(SignalKind::child()).map_err(|error| format!("signals cannot be handled: {error}"))?;
+        let children =
+            signal(SignalKind::child()).map_err(|error| format!("cannot install a signal handler: {error}"))?;
         Ok(Processes {
             own: *dir.program(),
             dir: dir.path().to_owned(),
@@ -129,7 +130,7 @@ impl Processes {
                 .process_group(0)
                 .spawn()
         };
-        let child = start().map_err(|error| format!("{} cannot be started: {error}", process.name))?;
+        let child = start().map_err(|error| format!("cannot start {}: {error}", process.name))?;
         process.child = Some(child);
         Ok(())
     }
@@ -151,7 +152,7 @@ impl Processes {
         });
         let Some((index, how)) = ended else { return Ok(()) };
         let last = last_line(&self.log(index));
-        Err(format!("{} {how} before it served: {last}", self.processes[index].name))
+        Err(format!("{} {how} before it was ready: {last}", self.processes[index].name))
     }
 
     /// Tells the reader of a fatal error how to get at the logs, which a temporary directory takes with it.
@@ -184,7 +185,7 @@ impl Processes {
         restart: bool,
     ) -> Result<ExitCode, String> {
         let exec = exec.map(|mut command| command.spawn()).transpose();
-        let mut exec = exec.map_err(|error| format!("--exec: sh cannot be started: {error}"))?;
+        let mut exec = exec.map_err(|error| format!("--exec: cannot start sh: {error}"))?;
         loop {
             let event = tokio::select! {
                 status = signals.next() => Event::Signal(status),
@@ -344,8 +345,8 @@ fn last_line(log: &Path) -> String {
 
 fn how_it_ended(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
-        (Some(code), _) => format!("ended with status {code}"),
-        (None, Some(signal)) => format!("was ended by signal {signal}"),
+        (Some(code), _) => format!("exited with status {code}"),
+        (None, Some(signal)) => format!("was killed by signal {signal}"),
         (None, None) => "ended".into(),
     }
 }

@@ -84,7 +84,7 @@ impl Program {
     pub fn run(&self, work: impl Future<Output = ExitCode>) -> ExitCode {
         let runtime = match single_threaded() {
             Ok(runtime) => runtime,
-            Err(error) => return self.complain(&format!("the runtime cannot be started: {error}")),
+            Err(error) => return self.complain(&format!("cannot start the async runtime: {error}")),
         };
         let status = runtime.block_on(work);
         // Does not wait for look-ups of names, which may take long.
@@ -150,10 +150,10 @@ pub(crate) mod tests {
             (&["--cluster", "1=a:1,1=b:2"], "member 1 is in the list twice"),
             (&["--durability", "rong"], "nvm, full-ss, epoch-ss, ring"),
             (&["--listen", "here"], "write HOST:PORT"),
-            (&["--data-dir", "~/plumeria"], "'~' is not replaced"),
+            (&["--data-dir", "~/plumeria"], "'~' is not expanded"),
             (&["--tls-cert="], "it is empty"),
             (&["--otlp-endpoint", "https://a:1"], "only plain http"),
-            (&["--log-mib", "3"], "write a number from 4 to 65536"),
+            (&["--log-mib", "3"], "must be from 4 to 65536"),
             (&["--allow-volatile=perhaps"], "invalid value 'perhaps'"),
         ];
         for (arguments, expected) in cases {

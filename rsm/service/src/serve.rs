@@ -188,7 +188,7 @@ async fn repeat<T>(
                 },
             };
             if last_line.is_none_or(|last| last.elapsed() >= RETRY_LINE_INTERVAL) {
-                tracing::warn!("{reason}; the member starts as soon as this is possible");
+                tracing::warn!("{reason}; the member will start as soon as it can");
                 last_line = Some(Instant::now());
             }
             manager.waiting(&reason);
@@ -210,7 +210,7 @@ fn open_socket(listen: &Endpoint, umask: u32) {
     if let Endpoint::Unix(path) = listen {
         let mode = 0o777 & !umask;
         if let Err(error) = fs::set_permissions(path, fs::Permissions::from_mode(mode)) {
-            tracing::warn!(path = %path.display(), %error, "the socket's permissions cannot be set");
+            tracing::warn!(path = %path.display(), %error, "cannot set the socket's permissions");
         }
     }
 }
@@ -251,7 +251,7 @@ async fn log_election_timeout(handle: &Handle) -> Infallible {
         if has_others && timeout >= lowest_since_line * 3 / 2 {
             tracing::info!(
                 patience_ms = timeout.as_millis() as u64,
-                "a member or the network has paused, so this member waits longer for a silent primary"
+                "raised the election timeout, because a member or the network has paused"
             );
             lowest_since_line = timeout;
         }

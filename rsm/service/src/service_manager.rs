@@ -49,7 +49,7 @@ impl ServiceManager {
         if let Ok(name) = std::env::var(SOCKET_VARIABLE) {
             match connect(&name) {
                 Ok(connected) => socket = Some(connected),
-                Err(error) => tracing::warn!(name, %error, "the service manager's socket cannot be reached"),
+                Err(error) => tracing::warn!(name, %error, "cannot connect to the service manager's socket"),
             }
         }
         ServiceManager { socket, sign_of_life: watchdog_timeout().map(|timeout| timeout / 2) }

@@ -84,7 +84,7 @@ impl MemberWatch {
             if let Err(problem) = self.check_not_stuck(handle, WAKING_TIME).await {
                 tracing::warn!("{problem}");
                 self.wait_while_stuck(handle).await;
-                tracing::info!("the replica thread runs again");
+                tracing::info!("the replica thread is running again");
             }
             let status = handle.status();
             self.core.lock().acknowledged(self.started.elapsed(), status.last.op, &status.acknowledged);

@@ -85,7 +85,7 @@ fn warning(path: &Path, handle: &Handle) -> String {
         "and restore the cluster from it, because it has too few members to survive a restart"
     };
     format!(
-        "{} was deleted or replaced, so this member loses its data when it stops: save a backup now, {next}",
+        "{} was deleted or replaced, so this member will lose its data when it stops: save a backup now, {next}",
         path.display()
     )
 }

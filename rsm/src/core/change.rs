@@ -52,7 +52,7 @@ impl Change {
             Change::Add { address, .. } | Change::Replace { address, .. }
                 if address.is_empty() || address.len() > ADDRESS_MAX_BYTES =>
             {
-                Err(format!("an address has 1 to {ADDRESS_MAX_BYTES} bytes"))
+                Err(format!("an address must be 1 to {ADDRESS_MAX_BYTES} bytes long"))
             }
             _ => Ok(()),
         }

@@ -212,7 +212,7 @@ pub enum Rejection {
     #[error("a view change is under way")]
     ViewChanging,
     /// The command was not executed, because too many others wait.
-    #[error("too many commands wait")]
+    #[error("too many requests are pending")]
     Busy,
     /// This member stopped being primary after it had logged the command. The command may or may
     /// not be executed.

@@ -257,7 +257,7 @@ impl View {
         // `Ok` has the index of the member's slot. `Err` has the index at which a new slot keeps the list sorted.
         let index = slots.binary_search_by_key(&member, |slot| slot.member);
         match (change, index) {
-            (Change::Add { .. }, Ok(_)) => return Err(format!("the cluster has a member {member} already")),
+            (Change::Add { .. }, Ok(_)) => return Err(format!("the cluster already has a member {member}")),
             (Change::Remove { .. } | Change::Replace { .. }, Err(_)) => {
                 return Err(format!("the cluster has no member {member}"));
             }
@@ -300,7 +300,7 @@ impl View {
         if let Change::Add { member, address, .. } | Change::Replace { member, address } = change
             && let Some(other) = self.slots.iter().find(|slot| slot.address == *address && slot.member != *member)
         {
-            return Err(format!("member {} has the address {address}", other.member));
+            return Err(format!("member {} already has the address {address}", other.member));
         }
         Ok(())
     }
@@ -312,7 +312,9 @@ impl View {
             let witnesses = self.slots.iter().filter(|slot| slot.kind == Kind::Witness).count() + 1;
             let voters = self.slots.len() + 1;
             if 2 * witnesses >= voters {
-                return Err(format!("{witnesses} of {voters} members would be witnesses: only fewer than half may be"));
+                return Err(format!(
+                    "{witnesses} of {voters} members would be witnesses, but witnesses must be fewer than half"
+                ));
             }
         }
         Ok(())

@@ -89,7 +89,7 @@ async fn update<T: Copy + PartialEq + Serialize + Send + 'static>(
     let Some(note) = last.filter(|_| last != *written) else { return };
     let file = path.to_owned();
     if let Ok(Err(error)) = tokio::task::spawn_blocking(move || write(file, note)).await {
-        tracing::debug!(%error, path = %path.display(), "the note cannot be written");
+        tracing::debug!(%error, path = %path.display(), "cannot write the commit note");
     }
     *written = last;
 }

@@ -332,14 +332,14 @@ impl Handle {
         // The connection of a process that has just ended may still seem to be open.
         tokio::time::sleep(NOTICE).await;
         let Some(other) = self.not_in_sync() else { return };
-        tracing::info!("waiting with the stop until member {other} is in sync, because the logs are in memory");
+        tracing::info!("delaying the shutdown until member {other} is in sync, because the logs are in memory");
         let in_sync = async {
             while self.not_in_sync().is_some() {
                 tokio::time::sleep(LEAVING_POLL).await;
             }
         };
         if tokio::time::timeout(LEAVING_MAX, in_sync).await.is_err() {
-            tracing::warn!("stopping although member {other} is not in sync: do not stop another member before it is");
+            tracing::warn!("stopping although member {other} is not in sync: do not stop another member until it is");
         }
     }
 

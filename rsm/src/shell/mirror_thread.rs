@@ -49,7 +49,7 @@ impl<S> Waiting<S> {
     pub(super) fn status(&self) -> Status {
         let mirror = self.fetcher.mirror.member;
         let line =
-            format!("the log in memory is lost: waiting for its copy from member {mirror}, or until a majority serves");
+            format!("the log in memory is lost: waiting for its copy from member {mirror}, or for an active majority");
         Status { waits_for: Some(line), ..self.search.status() }
     }
 }

@@ -169,7 +169,7 @@ pub enum StartError {
         problem: String,
     },
     /// The system could not start a thread.
-    #[error("no thread can be started: {0}")]
+    #[error("cannot start a thread: {0}")]
     Thread(std::io::Error),
 }
 
@@ -370,7 +370,7 @@ impl Node {
     pub async fn wait(&self) -> Result<(), String> {
         match self.ended.clone().wait_for(Option::is_some).await {
             Ok(ended) => ended.clone().unwrap_or(Ok(())),
-            Err(_) => Err("the replica thread has ended".into()),
+            Err(_) => Err("the replica thread has exited".into()),
         }
     }
 }
@@ -388,7 +388,7 @@ impl Drop for Node {
 fn check_members(settings: &NodeSettings) -> Result<(), String> {
     let NodeSettings { member, members, .. } = settings;
     if members.len() > MEMBERS_MAX {
-        return Err(format!("{} members are configured, but at most {MEMBERS_MAX} are possible", members.len()));
+        return Err(format!("{} members are configured, but the limit is {MEMBERS_MAX}", members.len()));
     }
 
     let ids: BTreeSet<MemberId> = members.iter().map(|(id, ..)| *id).collect();
@@ -402,7 +402,10 @@ fn check_members(settings: &NodeSettings) -> Result<(), String> {
     // S13: each majority must contain a replica, because a witness has no state.
     let witnesses = members.iter().filter(|(_, _, kind)| *kind == Kind::Witness).count();
     if 2 * witnesses >= members.len() {
-        return Err(format!("{witnesses} of {} members are witnesses: fewer than half may be", members.len()));
+        return Err(format!(
+            "{witnesses} of {} members are witnesses, but witnesses must be fewer than half",
+            members.len()
+        ));
     }
     Ok(())
 }
@@ -411,13 +414,13 @@ fn check_members(settings: &NodeSettings) -> Result<(), String> {
 fn check_storage(settings: &NodeSettings) -> Result<(), StartError> {
     let refuse = |line: String| Err(StartError::Settings(line));
     if settings.ring_bytes < LOG_MIN_BYTES {
-        return refuse(format!("the log has {} bytes: it needs at least {LOG_MIN_BYTES}", settings.ring_bytes));
+        return refuse(format!("the log size is {} bytes, but must be at least {LOG_MIN_BYTES}", settings.ring_bytes));
     }
     if settings.durability == Durability::FullSs && settings.backend != Backend::File {
         return refuse(format!("full-ss needs the file back end, not {}", settings.backend));
     }
     if settings.durability == Durability::Ring && settings.memory_dir.as_os_str().is_empty() {
-        return refuse("ring keeps the log in shared memory: name a directory on tmpfs".into());
+        return refuse("ring keeps the log in shared memory: choose a directory on tmpfs".into());
     }
     if settings.backend == Backend::Shm && !settings.allow_volatile {
         return Err(StartError::Volatile(settings.backend));

@@ -63,7 +63,7 @@ impl Handle {
         let Ok(answer) = answer.await else { return Err(ChangeError::Unknown) };
         let Some(proposed_in) = answer else {
             return Err(ChangeError::Refused(format!(
-                "member {member} does not answer, or the primary is changing already. Check the status"
+                "member {member} does not answer, or the primary is already changing: check the cluster's status"
             )));
         };
 

@@ -52,14 +52,15 @@ impl RepairThread<'_> {
             let Some(verdict) = self.until_verdict(&mut repair) else { return Ok(None) };
             match verdict {
                 Verdict::Whole(entries) if store.repair(&entries)? => {
-                    log_result(&repair, began, "the damaged log is repaired with entries of the other members");
+                    log_result(&repair, began, "repaired the damaged log with entries from the other members");
                     return Ok(Some((store, repair.into_stored_state())));
                 }
                 Verdict::Whole(_) => repair.cannot_be_stored(),
                 Verdict::GivenUp => {
                     let (store, stored) = begin_anew(store, &repair)?;
                     *self.context.identity.lock() = stored.identity;
-                    let line = "the log cannot be repaired and a majority serves, so this member starts again with an empty store";
+                    let line = "the log cannot be repaired, but a majority is active, so this member is starting over \
+                                with an empty store";
                     log_result(&repair, began, line);
                     return Ok(Some((store, stored)));
                 }
@@ -128,7 +129,7 @@ impl RepairThread<'_> {
             Request::Change(_, reply) => drop(reply.send(Err(ChangeError::NotPrimary { hint: None }))),
             Request::Visit(visit) => visit(self.application.as_any()),
             Request::Copy(_, _, reply) => {
-                drop(reply.send(Err(format!("member {} has lost that memory itself", repair.identity().member))));
+                drop(reply.send(Err(format!("member {} has lost its own memory too", repair.identity().member))));
             }
             Request::Snapshot(_)
             | Request::Message { .. }

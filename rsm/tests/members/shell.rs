@@ -253,7 +253,7 @@ fn settings_that_do_not_fit_are_refused_before_anything_is_written() {
     witness.members[0].2 = Kind::Witness;
     assert!(start_error(witness).contains("1 of 1 members are witnesses"));
     let small = NodeSettings { ring_bytes: 4096, ..good.clone() };
-    assert!(start_error(small).contains("it needs at least 4194304"));
+    assert!(start_error(small).contains("must be at least 4194304"));
     let volatile = NodeSettings { backend: Backend::Shm, ..good };
     assert!(start_error(volatile).contains("allow a volatile store explicitly"));
     assert!(!path.exists());

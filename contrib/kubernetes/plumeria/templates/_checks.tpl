@@ -34,12 +34,12 @@
   {{- if $rule.quota -}}
     {{- $client := ternary $rule.client (lower $rule.client) (contains ":" $rule.client) -}}
     {{- if has $client $withQuota -}}
-      {{- fail (printf "access.rules[%d]: an earlier rule has a quota for %s; write it into one rule" $index $client) -}}
+      {{- fail (printf "access.rules[%d]: an earlier rule has a quota for %s; put it in a single rule" $index $client) -}}
     {{- end -}}
     {{- $withQuota = append $withQuota $client -}}
   {{- end -}}
   {{- if contains "*" ($rule.prefix | default "") -}}
-    {{- fail (printf "access.rules[%d]: a prefix takes no '*'; write only the beginning of the names" $index) -}}
+    {{- fail (printf "access.rules[%d]: a prefix must not contain '*'; write only the start of the lock names" $index) -}}
   {{- else if and $rule.prefix (without $rule.may "acquire" "reserve" "list" "force-release") -}}
     {{- fail (printf "access.rules[%d]: members, promote and backup need a rule without prefix" $index) -}}
   {{- end -}}

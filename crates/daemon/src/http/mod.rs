@@ -68,7 +68,7 @@ where
         let connection = match listener.accept().await {
             Ok(connection) => connection.with_stall_limit(limits.unread_max),
             Err(error) => {
-                tracing::warn!(%error, "no HTTP connection can be accepted");
+                tracing::warn!(%error, "cannot accept an HTTP connection");
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             }
@@ -166,7 +166,7 @@ pub fn raise_file_limit() -> u64 {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let current = maximum.or(current.map(|current| current.max(OPEN_MAX)));
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, maximum }) {
-        tracing::debug!(%error, "the limit on open files cannot be raised");
+        tracing::debug!(%error, "cannot raise the limit on open files");
     }
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }

@@ -108,7 +108,8 @@ impl TlsFiles {
             if !is_valid_for(certificate, &needed) {
                 let names = list(&names(certificate));
                 let problem = format!(
-                    "the certificate is for {names}, not for {needed}; make one that contains both names of this member"
+                    "the certificate is for {names}, not for {needed}; issue one that contains both of this member's \
+                     names"
                 );
                 return Err(content(&self.certificate, problem));
             }
@@ -127,7 +128,7 @@ pub fn check_issued(certificate: &str, authorities: &str) -> Result<(), String> 
         pem::certificates(certificate.into())?.into_iter().map(|(_, certificate)| certificate).collect();
     let authorities = pem::certificates(authorities.into())?;
     match authorities.iter().filter_map(|(_, root)| end_of_issuer(root, &chain).ok()).max() {
-        None => Err("its key does not belong to its certificate, or another program has created it".into()),
+        None => Err("its key does not belong to its certificate, or it was created by another tool".into()),
         Some(end) if end < SystemTime::now() => Err("its certificate has expired".into()),
         Some(_) => Ok(()),
     }
@@ -184,13 +185,13 @@ fn check_key(
 ) -> Result<(), TlsError> {
     let key = ring::sign::any_supported_type(key).map_err(|_| {
         let supported = "RSA with at least 2048 bits, ECDSA with P-256 or P-384, or Ed25519";
-        content(key_path, format!("this private key cannot be used; make one of a supported kind: {supported}"))
+        content(key_path, format!("this type of private key is not supported; use {supported}"))
     })?;
     EndEntityCert::try_from(&chain[0]).map_err(|error| {
         let problem = match error {
             // `openssl x509 -req` makes such a certificate if it gets no file with extensions.
             webpki::Error::UnsupportedCertVersion => {
-                "this certificate has version 1, which has no DNS names; make one with subjectAltName".into()
+                "this is a version 1 certificate, which cannot contain DNS names; issue one with subjectAltName".into()
             }
             webpki::Error::BadDer | webpki::Error::TrailingData(_) => {
                 "this certificate is damaged; copy the whole file".into()
@@ -206,12 +207,15 @@ fn check_key(
         Some(0) => Ok(()),
         Some(index) => {
             let position = index + 1;
-            let problem = format!("the certificate of the private key is number {position} in the file; put it first");
+            let problem =
+                format!("the certificate that matches the private key is number {position} in the file; put it first");
             Err(content(chain_path, problem))
         }
         None => {
             let certificate = chain_path.display();
-            let problem = format!("this is not the private key of {certificate}; is it the certificate's key?");
+            let problem = format!(
+                "this is not the private key of {certificate}; use the key that was created with that certificate"
+            );
             Err(content(key_path, problem))
         }
     }
@@ -272,7 +276,7 @@ pub(super) fn bytes(path: &Path, text: Option<&str>) -> Result<Vec<u8>, TlsError
     let read = File::open(path).and_then(|file| file.take(FILE_MAX_BYTES + 1).read_to_end(&mut bytes));
     read.map_err(|error| TlsError::File { path: path.to_owned(), error })?;
     if bytes.len() as u64 > FILE_MAX_BYTES {
-        return Err(content(path, format!("the file has more than {FILE_MAX_BYTES} bytes; is it the right one?")));
+        return Err(content(path, format!("the file is larger than {FILE_MAX_BYTES} bytes; check the path")));
     }
     Ok(bytes)
 }

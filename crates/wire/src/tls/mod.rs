@@ -123,9 +123,7 @@ pub enum TlsError {
         problem: String,
     },
     /// The cluster name cannot be used in a certificate.
-    #[error(
-        "the cluster's name '{0}' is not possible in a certificate; with TLS, use letters, digits, '-' and '.' only"
-    )]
+    #[error("the cluster name '{0}' cannot be used in a certificate; with TLS, use only letters, digits, '-' and '.'")]
     Cluster(String),
 }
 
@@ -245,7 +243,7 @@ impl Tls {
     /// Reloads the files, even if they have not changed.
     pub fn read_again(&self) {
         if let Err(problem) = self.try_to_read() {
-            tracing::warn!(%problem, "the new TLS files are wrong; the old ones stay in use");
+            tracing::warn!(%problem, "the new TLS files are invalid; still using the old ones");
         }
     }
 
@@ -263,7 +261,7 @@ impl Tls {
             let (file, fingerprint) = (files.authority.display(), self.authorities_fingerprint());
             tracing::warn!(%file, added, removed, %fingerprint, "the trusted CAs have changed");
         }
-        tracing::info!(certificate = %files.certificate.display(), "TLS files read again");
+        tracing::info!(certificate = %files.certificate.display(), "reloaded the TLS files");
         Ok(())
     }
 

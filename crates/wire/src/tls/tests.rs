@@ -151,7 +151,7 @@ fn both_sides_check_each_others_certificates() {
         }
         let other = dial(Some((&client, Expected::Member(2))), &endpoint, &HELLO, DEADLINE).await;
         let line = refused(other.expect_err("it is member 1"));
-        assert!(line.contains("is not for member-2.plumeria, but for"), "{line}");
+        assert!(line.contains("is not for member-2.plumeria, but for member-1.plumeria, member.plumeria"), "{line}");
     });
 }
 
@@ -164,8 +164,8 @@ fn a_caller_without_a_valid_certificate_learns_the_reason_and_the_next_caller_is
         let (endpoint, mut outcomes) = server(member).await;
         let (stranger, late) = (other.client("indexer-7"), ca.issue(&["indexer-7"], false, 2020));
         for (shown, here, there) in [
-            (None, "shows no certificate", "requires a certificate"),
-            (Some(&stranger), "is not from an accepted CA", "not from a CA that the other side accepts"),
+            (None, "presented no certificate", "requires a certificate"),
+            (Some(&stranger), "is not from a trusted CA", "not from a CA that the other side trusts"),
             (Some(&late), "the caller's certificate has expired", "certificate: it has expired"),
         ] {
             let line = refusal(&endpoint, &ca, shown).await;
@@ -189,7 +189,7 @@ fn a_side_without_tls_is_named_in_the_error() {
         let error = dial(None, &endpoint, &HELLO, DEADLINE).await.expect_err("refused");
         assert!(error.wants_tls(), "{error}");
         let line = error.to_string();
-        assert!(line.contains("the other side speaks TLS, this side does not"), "{line}");
+        assert!(line.contains("the other side speaks TLS, but this side does not"), "{line}");
         let line = outcomes.recv().await.expect("an outcome").expect_err("refused");
         assert!(line.contains("does not speak TLS"), "{line}");
 
@@ -313,17 +313,17 @@ fn wrong_files_are_refused_with_the_cause() {
     let mut without_line: Vec<String> = mixed.0.lines().map(str::to_owned).collect();
     without_line.remove(2);
     for (pair, expected) in [
-        (other.member(1), "is not from an accepted CA (the CA is"),
+        (other.member(1), "is not from a trusted CA (the CA is"),
         (late, "this certificate has expired"),
-        (mixed, "is it the certificate's key?"),
-        ((VERSION_1.into(), ca.member(1).1), "it.crt: this certificate has version 1"),
+        (mixed, "is not the private key of"),
+        ((VERSION_1.into(), ca.member(1).1), "it.crt: this is a version 1 certificate"),
         ((without_line.join("\n"), ca.member(1).1), "it.crt: this certificate is damaged; copy the whole file"),
         (ca.member(2), "the certificate is for member-2.plumeria, member.plumeria, not for member-1.plumeria"),
         (ca.issue(&["member-1.plumeria"], true, 3000), "not for member.plumeria"),
         // A wildcard needs two labels after it.
         (ca.issue(&["*.plumeria"], true, 3000), "the certificate is for no valid DNS name, not for member-1.plumeria"),
         (("no".into(), ca.member(1).1), "it.crt: no certificate in PEM"),
-        ((ca.member(1).0 + &"#".repeat(1 << 20), ca.member(1).1), "it.crt: the file has more than 1048576 bytes"),
+        ((ca.member(1).0 + &"#".repeat(1 << 20), ca.member(1).1), "it.crt: the file is larger than 1048576 bytes"),
         ((ca.member(1).0, "no".into()), "it.key: no private key in PEM"),
     ] {
         write(dir.path(), &ca, &pair);
@@ -337,7 +337,7 @@ fn wrong_files_are_refused_with_the_cause() {
     let unfit = TlsFiles { cluster: "two words".into(), ..files(dir.path()) };
     write(dir.path(), &ca, &ca.member(1));
     let line = Tls::member(unfit, 1).expect_err("refused").to_string();
-    assert!(line.contains("is not possible in a certificate"), "{line}");
+    assert!(line.contains("cannot be used in a certificate"), "{line}");
 }
 
 #[test]

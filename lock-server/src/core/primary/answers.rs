@@ -26,11 +26,11 @@ const REWORDED: [(&str, &str); 5] = [
     ),
     (
         "its holder is dead and not recovered: let a session of its group do that, or say --without-recovery",
-        "its holder is dead and waits for its recovery: start a client of its recovery group, or use --without-recovery",
+        "its holder is dead and awaiting recovery: start a client in its recovery group, or use --without-recovery",
     ),
     (
         "its holder is dead, and its lock delay is not over: wait for the end of it, or say --without-recovery",
-        "its holder is dead and its lock delay has not ended: wait for that, or use --without-recovery",
+        "its holder is dead and its lock delay has not expired: wait for that, or use --without-recovery",
     ),
     (
         "a session whose death requires a recovery ends by saying that its locks were flushed",
@@ -223,13 +223,13 @@ pub fn not_serving(member: MemberId, view: Option<&View>) -> Refusal {
 
 fn reply(bytes: &[u8]) -> Result<Reply, Refusal> {
     Reply::decode(bytes).map_err(|error| {
-        tracing::error!(%error, "the reply of an op cannot be decoded: this is a bug");
+        tracing::error!(%error, "cannot decode an op's reply: this is a bug");
         Refusal::Unknown
     })
 }
 
 fn unexpected(reply: &Reply) -> Refusal {
-    tracing::error!(?reply, "an op has the reply of another op: this is a bug");
+    tracing::error!(?reply, "an op received another op's reply: this is a bug");
     Refusal::Unknown
 }
 
@@ -255,7 +255,7 @@ mod tests {
         assert_eq!(outcomes(vec![queued(), changing()]), Err(Refusal::Unknown));
         assert_eq!(outcomes(vec![changing(), Err(Rejection::Unknown)]), Err(Refusal::Unknown));
         let busy = outcomes(vec![Err(Rejection::Busy)]);
-        assert_eq!(busy, Err(Refusal::Busy("too many commands wait".into())));
+        assert_eq!(busy, Err(Refusal::Busy("too many requests are pending".into())));
     }
 
     #[test]

@@ -16,7 +16,7 @@ use crate::core::machine::Op;
 pub fn bounded(submission: &Submission) -> Result<(), Refusal> {
     match submission.requests.len() <= SUBMISSION_MAX_REQUESTS {
         true => Ok(()),
-        false => Err(Refusal::Invalid(format!("a submission has at most {SUBMISSION_MAX_REQUESTS} requests"))),
+        false => Err(Refusal::Invalid(format!("a submission can contain at most {SUBMISSION_MAX_REQUESTS} requests"))),
     }
 }
 
@@ -81,6 +81,6 @@ pub fn command(op: &Op) -> Result<Vec<u8>, Refusal> {
 pub(crate) fn within_limit(command: Vec<u8>) -> Result<Vec<u8>, Refusal> {
     match command.len() <= COMMAND_MAX_BYTES {
         true => Ok(command),
-        false => Err(Refusal::Invalid(format!("a request has at most {COMMAND_MAX_BYTES} bytes"))),
+        false => Err(Refusal::Invalid(format!("a request must be at most {COMMAND_MAX_BYTES} bytes long"))),
     }
 }

@@ -213,7 +213,7 @@ impl<A> Ticker<A> {
                 Some(Exceptions { gone: gone.into_iter().collect(), forced: forced.into_iter().collect() })
             }
             other => {
-                tracing::error!(?other, "a tick has an answer of another op: this is a bug");
+                tracing::error!(?other, "a tick received another op's reply: this is a bug");
                 None
             }
         };
@@ -290,7 +290,7 @@ pub fn within_one_answer(
         let needed = all.iter().filter(|notice| has_room || !matches!(notice, Notice::Revoke { .. }));
         let notices: Vec<Notice> = needed.cloned().collect();
         if count + notices.len() > 2 * ANSWER_NOTICES {
-            return Err(Refusal::Busy("the sessions of this connection have too many notices".into()));
+            return Err(Refusal::Busy("this connection's sessions have too many pending notices".into()));
         }
         count += notices.len();
         Ok(Renewed { stamp, more: *more || notices.len() < all.len(), notices })

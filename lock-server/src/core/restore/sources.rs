@@ -177,13 +177,13 @@ impl Source {
         let name = &self.name;
         match all.iter().find(|source| source.state.is_some()) {
             None => Err(format!(
-                "{name} {}; restore on a host whose replica has survived, or name a backup; for an empty cluster, \
-                 empty the directory and leave out --old-data-dir",
+                "{name} {}; restore on a host whose replica has survived, or pass a backup file; for an empty \
+                 cluster, empty the directory and leave out --old-data-dir",
                 self.problem.as_deref().unwrap_or("has no state")
             )),
             Some(first) if self.state.is_some() && first.cluster != self.cluster => Err(format!(
-                "{name} belongs to another cluster than {0}; to continue the directory's cluster, leave out {0}; to \
-                 continue the other one, move the directory away and name its new path",
+                "{name} belongs to a different cluster than {0}; to restore the directory's cluster, leave out {0}; \
+                 to restore the other one, move the directory away and pass its new path",
                 first.name
             )),
             Some(_) => Ok(()),
@@ -194,15 +194,13 @@ impl Source {
 /// Describes what a store lacks, if its log could be executed up to `executed_op`. Returns `None` if it is complete.
 fn problem_of_store(old: &OldStore, executed_op: u64) -> Option<String> {
     if old.lacks_memory {
-        return Some(
-            "has no state, because its member kept that in memory; for the mode ring, check --memory-dir".into(),
-        );
+        return Some("has no state, because its member kept that in memory; in ring mode, check --memory-dir".into());
     }
     if old.highest_op == 0 {
         return Some("has no state, because its member began with an empty directory".into());
     }
 
-    let risk = "may lack marks and the greatest token: check your jobs and this host's clock, or pass --token-floor";
+    let risk = "may lack marks and the highest token: check your jobs and this host's clock, or pass --token-floor";
     if executed_op < old.highest_op {
         let slot = old.stored.control.config.as_ref().and_then(|config| config.last.slot(old.stored.identity.member));
         if slot.is_some_and(|slot| slot.kind == Kind::Witness) {
@@ -347,8 +345,8 @@ fn source_warnings(sources: &[Source]) -> Vec<String> {
             && has_ops
         {
             warnings.push(format!(
-                "{name} is not of the same cluster as {}, so its marks are left out; only its tokens, leases and \
-                 members count",
+                "{name} belongs to a different cluster than {}, so its marks are left out; only its tokens, leases \
+                 and members are used",
                 first.name
             ));
         }

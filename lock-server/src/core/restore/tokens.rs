@@ -60,9 +60,11 @@ pub(super) fn last_op_before(
     let latest_plausible_us = now_us.saturating_add(CLOCK_SKEW_MAX_US);
     let is_clock_behind = sources.iter().any(|source| source.at_us > Some(latest_plausible_us));
     if is_clock_behind && floor == 0 {
-        return Err("the backup was taken after this host's time of day, so fencing tokens could fall; correct this \
-            host's clock, or pass the greatest token that your stores have seen as --token-floor"
-            .into());
+        return Err(
+            "the backup's time is ahead of this host's clock, so fencing tokens could go backwards; correct this \
+             host's clock, or pass the highest token that your stores have seen as --token-floor"
+                .into(),
+        );
     }
 
     let op = if is_small { floor } else { floor.max(known).max(bound_of_lost_tokens(sources, now_us)) };
@@ -96,7 +98,7 @@ fn jump_warning(known: u64, op: u64, choice: TokenChoice, now_us: u64) -> Option
     if op.saturating_sub(now_us) > LEAD_MAX_US {
         return Some(format!(
             "fencing tokens jump to {op}, which is {} s ahead of this host's clock; if the old cluster's tokens were \
-             even greater, restore again with the greatest token that your stores have seen as --token-floor",
+             even higher, restore again with the highest token that your stores have seen as --token-floor",
             (op - now_us) / 1_000_000
         ));
     }
@@ -104,7 +106,7 @@ fn jump_warning(known: u64, op: u64, choice: TokenChoice, now_us: u64) -> Option
     let gets_more_digits = known.max(choice.floor) < op / 10;
     if !choice.is_small && choice.is_counter && gets_more_digits {
         return Some(format!(
-            "fencing tokens jump from {known} to {op}, because the greatest old token is unknown; if your stores need \
+            "fencing tokens jump from {known} to {op}, because the highest old token is unknown; if your stores need \
              small tokens, restore again with --small-tokens and --token-floor"
         ));
     }

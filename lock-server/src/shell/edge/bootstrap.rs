@@ -28,7 +28,7 @@ impl Service {
             if has_cluster { Ok(false) } else { application.bootstrap.consent() }
         };
         if self.edge.handle.visit(allow).await.ok_or_else(overloaded)?.map_err(Refusal::Invalid)? {
-            tracing::warn!(client = %self.caller, "an operator allows this member to create a cluster");
+            tracing::warn!(client = %self.caller, "an operator allowed this member to create a cluster");
         }
         Ok(())
     }

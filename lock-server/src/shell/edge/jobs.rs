@@ -93,7 +93,8 @@ fn check_schedule(schedule: &Schedule) -> Result<(), Refusal> {
     match schedule.expression.len() <= SCHEDULE_MAX_BYTES && schedule.time_zone.len() <= TIME_ZONE_MAX_BYTES {
         true => Ok(()),
         false => Err(Refusal::Invalid(format!(
-            "a schedule has at most {SCHEDULE_MAX_BYTES} bytes, and its time zone at most {TIME_ZONE_MAX_BYTES}"
+            "a schedule must be at most {SCHEDULE_MAX_BYTES} bytes long, and its time zone at most \
+             {TIME_ZONE_MAX_BYTES}"
         ))),
     }
 }
@@ -104,9 +105,9 @@ fn check_lead(period: Period, now: Duration) -> Result<(), Refusal> {
     match lead <= PERIOD_LEAD_MAX {
         true => Ok(()),
         false => Err(Refusal::Invalid(format!(
-            "the period begins {} s after the primary's time, and at most {} s are allowed: check both clocks",
-            lead.as_secs(),
-            PERIOD_LEAD_MAX.as_secs()
+            "the period begins {} after the primary's time, but the limit is {}: check both clocks",
+            wire::readable(lead),
+            wire::readable(PERIOD_LEAD_MAX)
         ))),
     }
 }

@@ -211,7 +211,7 @@ impl LockService for Service {
         };
         let answer = self.count(Request::Backup, work).await;
         if let Ok(BackupAnswer::Begun(BackupHeader { op, state_bytes, .. })) = &answer {
-            tracing::warn!(op, bytes = state_bytes, client = %self.caller, "an operator saves a backup");
+            tracing::warn!(op, bytes = state_bytes, client = %self.caller, "an operator is saving a backup");
         }
         answer
     }
@@ -337,10 +337,10 @@ impl LockService for Service {
         match &view {
             Ok(view) => tracing::warn!(view, asked, client = %self.caller, "an operator changed the members"),
             Err(Refusal::Unknown) => {
-                tracing::warn!(asked, client = %self.caller, "an operator's change of the members is not decided yet")
+                tracing::warn!(asked, client = %self.caller, "an operator's membership change is not decided yet")
             }
             Err(refusal) => {
-                tracing::warn!(%refusal, asked, client = %self.caller, "an operator's change of the members was refused")
+                tracing::warn!(%refusal, asked, client = %self.caller, "an operator's membership change was rejected")
             }
         }
         view

@@ -61,7 +61,7 @@ impl Writer {
                 Message::Outage(outage) => self.write_outage(outage),
                 Message::Served(served) => {
                     if let Err(error) = files::write_served(&self.dir, served) {
-                        tracing::debug!(%error, "the time of the last service cannot be written");
+                        tracing::debug!(%error, "cannot record when the cluster was last active");
                     }
                 }
                 Message::Ask(reply) => drop(reply.send(self.open.clone())),
@@ -120,7 +120,7 @@ impl Writer {
         if let Some(segments) = segments
             && let Err(error) = files::write_clock(&self.dir, &segments)
         {
-            tracing::debug!(%error, "the clock of the history cannot be written");
+            tracing::debug!(%error, "cannot save the history's clock");
         }
     }
 
@@ -170,9 +170,9 @@ impl Writer {
         let result = files::append(&self.dir, self.history_bytes, path, lines);
         match (std::mem::replace(&mut self.is_failing, result.is_err()), result) {
             (false, Err(error)) => {
-                tracing::warn!(%error, "the history drops records until {} can be written", path.display())
+                tracing::warn!(%error, "dropping history records until {} can be written", path.display())
             }
-            (true, Ok(())) => tracing::info!("the history is written again"),
+            (true, Ok(())) => tracing::info!("history records are being written again"),
             _ => {}
         }
         !self.is_failing

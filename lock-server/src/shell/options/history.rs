@@ -27,13 +27,13 @@ impl HistorySettings {
         let mut settings = HistorySettings::default();
         match table.history_mib {
             Some(mib @ 0..=MIB_MAX) => settings.bytes = mib << 20,
-            Some(mib) => return Err(format!("history-mib cannot be {mib}; write a number from 0 to {MIB_MAX}")),
+            Some(mib) => return Err(format!("history-mib must be from 0 to {MIB_MAX}, not {mib}")),
             None => {}
         }
         if let Some(text) = &table.history_threshold {
             let ms = humantime::parse_duration(text).ok().and_then(|time| u64::try_from(time.as_millis()).ok());
             settings.threshold_ms = ms.filter(|ms| *ms <= THRESHOLD_MAX_MS).ok_or_else(|| {
-                format!("history-threshold cannot be {text:?}; write a time of at most 1h with its unit, such as 5s")
+                format!("history-threshold must be a duration of at most 1h, such as 5s, not {text:?}")
             })?;
         }
         Ok(settings)
@@ -46,7 +46,7 @@ impl HistorySettings {
 
 impl fmt::Display for HistorySettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let threshold = humantime::format_duration(Duration::from_millis(self.threshold_ms));
+        let threshold = wire::readable(Duration::from_millis(self.threshold_ms));
         match self.is_on() {
             true => write!(f, "{} MiB, with holds and waits of at least {threshold}", self.bytes >> 20),
             false => f.write_str("off"),
@@ -68,11 +68,11 @@ mod tests {
             };
             HistorySettings::new(&table).map_or_else(|line| line, |settings| settings.to_string())
         };
-        assert_eq!(with(1024, "1h"), "1024 MiB, with holds and waits of at least 1h");
+        assert_eq!(with(1024, "1h"), "1024 MiB, with holds and waits of at least 1 h");
         assert_eq!(with(0, "0"), "off");
-        assert!(with(1025, "1s").starts_with("history-mib cannot be 1025"));
+        assert!(with(1025, "1s").starts_with("history-mib must be from 0 to 1024, not 1025"));
         for text in ["61m", "5", "", "-1s"] {
-            assert!(with(1, text).starts_with("history-threshold cannot be"), "{text}");
+            assert!(with(1, text).starts_with("history-threshold must be"), "{text}");
         }
     }
 }

@@ -15,7 +15,7 @@ use wire::input::{items, quoted};
 pub(crate) struct PreferredPrimaries(BTreeSet<u64>);
 
 #[derive(Deserialize)]
-#[serde(untagged, expecting = "write the ids of members, as in [1, 2]")]
+#[serde(untagged, expecting = "expected a list of member ids, such as [1, 2]")]
 enum InFile {
     One(u64),
     List(BTreeSet<u64>),
@@ -37,7 +37,9 @@ impl FromStr for PreferredPrimaries {
     type Err = String;
 
     fn from_str(list: &str) -> Result<Self, String> {
-        let id = |item: &str| item.parse().map_err(|_| format!("{} is not a member's id; write 1,2", quoted(item)));
+        let id = |item: &str| {
+            item.parse().map_err(|_| format!("{} is not a member id; write a list such as 1,2", quoted(item)))
+        };
         items(list)?.into_iter().map(id).collect::<Result<_, _>>().map(PreferredPrimaries)
     }
 }

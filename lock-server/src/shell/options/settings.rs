@@ -37,7 +37,7 @@ pub(crate) fn resolve(flags: LockSettings, file: Option<PathBuf>) -> Result<(Mem
     if let Some(address) = &admission.table.forward_listen {
         settings.check_listen(address).map_err(|error| format!("forward-listen: {error}"))?;
         if [Some(&settings.listen), settings.metrics_listen.as_ref()].contains(&Some(address)) {
-            return Err(format!("forward-listen: this member uses {address} already; choose another port"));
+            return Err(format!("forward-listen: this member already uses {address}; choose another port"));
         }
     }
     Ok((settings, admission))
@@ -66,9 +66,11 @@ fn access(table: &LockSettings) -> Result<Option<Access>, String> {
     match (&table.access_rules, &table.common.tls_cert) {
         (None, _) => Ok(None),
         (Some(path), Some(_)) => Access::read(path).map(Some),
-        (Some(_), None) => Err("access-rules need TLS, because they name clients by their certificates; \
-            set tls-cert too, or leave out access-rules"
-            .into()),
+        (Some(_), None) => Err(
+            "access-rules need TLS, because they identify clients by their certificates; set tls-cert too, or leave \
+             out access-rules"
+                .into(),
+        ),
     }
 }
 

@@ -143,9 +143,8 @@ impl LockSettings {
                  locks/bootstrap-code'; if the cluster had data, check the volumes or restore a backup")
             }
             Some(code) if text.parse() == Ok(code) => Ok(()),
-            Some(_) => {
-                Err("it has another bootstrap-code: use the file and the directories of one 'lock-server setup'")
-            }
+            Some(_) => Err("it has a different bootstrap-code: use the file and the member directories from the same \
+                     'lock-server setup'"),
         }
     }
 }
@@ -167,7 +166,7 @@ impl FromStr for BootstrapCode {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let code = u64::from_str_radix(text.trim(), 16).ok().filter(|_| text.trim().len() == 16);
-        code.map(BootstrapCode).ok_or("a bootstrap code has 16 hexadecimal digits")
+        code.map(BootstrapCode).ok_or("a bootstrap code must be 16 hexadecimal digits")
     }
 }
 

@@ -57,7 +57,8 @@ async fn start_and_watch(flags: &DevFlags) -> Result<ExitCode, String> {
     let mut signals = StopSignals::new()?;
     if flags.base_port == 0 && flags.data_dir.is_some() {
         return Err(
-            "--base-port 0 selects other ports at each start, but the members in --data-dir keep theirs; choose a port"
+            "--base-port 0 picks new ports at each start, but the members in --data-dir keep their old ones; choose a \
+             fixed port"
                 .into(),
         );
     }
@@ -167,7 +168,7 @@ impl Cluster {
             && first != current
         {
             PROGRAM.warn(&format!(
-                "the cluster in {} has served with '{first}' and keeps its member list, so it may not serve with \
+                "the cluster in {} was created with '{first}' and keeps its member list, so it may not work with \
                  '{current}'; use the earlier flags or an empty --data-dir",
                 self.dir.display()
             ));
@@ -180,7 +181,7 @@ impl Cluster {
         let (sender, mut lines) = mpsc::channel(1);
         let read =
             move || std::io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.blocking_send(line));
-        std::thread::Builder::new().spawn(read).map_err(|error| format!("stdin cannot be read: {error}"))?;
+        std::thread::Builder::new().spawn(read).map_err(|error| format!("cannot read stdin: {error}"))?;
 
         // The controlling program reads the addresses first, and then one line for each command.
         PROGRAM.print(&format!("{}\n", self.lock_endpoints()));
@@ -203,7 +204,7 @@ impl Cluster {
         let count = self.endpoints.len();
         let index = |id: &str| match id.parse::<usize>() {
             Ok(id) if (1..=count).contains(&id) => Ok(id - 1),
-            _ => Err(format!("the members have the numbers 1 to {count}, not {id}")),
+            _ => Err(format!("there is no member {id}; the members are numbered 1 to {count}")),
         };
         match line.trim().split_once(' ') {
             Some(("stop", id)) => self.processes.kill(index(id)?).await,
@@ -254,7 +255,7 @@ impl Cluster {
                 return Ok(status);
             }
             if Instant::now() > deadline {
-                return Err(format!("the cluster does not serve; {}", self.processes.advice_on_logs()));
+                return Err(format!("the cluster did not become ready; {}", self.processes.advice_on_logs()));
             }
             sleep(POLL).await;
         }

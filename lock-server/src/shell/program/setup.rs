@@ -113,7 +113,7 @@ impl SetupFlags {
         if is_new_cluster && fs::read_dir(&self.dir).is_ok_and(|mut entries| entries.next().is_some()) {
             let (dir, authority_dir) = (self.dir.display(), authority_dir.display());
             return Err(format!(
-                "{dir} is not empty, but has no CA; put back {authority_dir}, or name a new directory"
+                "{dir} is not empty, but has no CA; put back {authority_dir}, or choose a new directory"
             ));
         }
         let authority = existing_authority.map_or_else(Authority::new, Ok).map_err(|error| error.to_string())?;
@@ -239,7 +239,7 @@ impl SetupFlags {
         match self.name.as_deref().filter(|name| *name != first) {
             None => Ok(first.to_owned()),
             Some(name) => Err(format!(
-                "{} is for the cluster '{first}', not '{name}'; leave out --name, or name a new directory",
+                "{} is for the cluster '{first}', not '{name}'; leave out --name, or choose a new directory",
                 self.dir.display()
             )),
         }
@@ -440,7 +440,7 @@ fn own_entry(config: &str) -> Option<&str> {
 
 /// The host and the port of a member.
 fn split(endpoint: &Endpoint) -> Result<(&str, u16), String> {
-    let Endpoint::Tcp(address) = endpoint else { return Err(format!("{endpoint} is a local socket; write HOST:PORT")) };
+    let Endpoint::Tcp(address) = endpoint else { return Err(format!("{endpoint} is a Unix socket; write HOST:PORT")) };
     let (host, port) = address.rsplit_once(':').unwrap_or_default();
     if matches!(host, "0.0.0.0" | "[::]") {
         return Err(format!("other hosts cannot connect to {address}; write the address of the member's host"));

@@ -81,7 +81,7 @@ impl WebPage {
         // In its own process group, the service does not get the terminal's Ctrl-C. It ends when the page is dropped.
         service.process_group(0).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).kill_on_drop(true);
         let mut process = service.spawn().map_err(|error| error.to_string())?;
-        let mut output = process.stdout.take().ok_or("the service has no output")?;
+        let mut output = process.stdout.take().ok_or("cannot read the output of lockctl serve")?;
         let url = wait_for_url(&mut output, &log_path).await?;
 
         let mut page = WebPage { url, token: token_path.display().to_string(), _process: process };

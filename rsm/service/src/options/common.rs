@@ -125,7 +125,7 @@ impl FromStr for LogMib {
         let mib = text.parse().ok().filter(|mib| LOG_MIB.contains(mib));
         mib.map(LogMib).ok_or_else(|| {
             let text = wire::secret::shown(text);
-            format!("{text} MiB is not possible; write a number from {} to {}", LOG_MIB.start(), LOG_MIB.end())
+            format!("log-mib must be from {} to {}, not {text}", LOG_MIB.start(), LOG_MIB.end())
         })
     }
 }

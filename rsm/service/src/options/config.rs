@@ -73,7 +73,7 @@ impl<'a> TomlFile<'a> {
         let mut entries = Entries { file: self, unread: parsed.into_inner(), known_keys: Vec::new() };
         table.fill(&mut entries)?;
         if let Some(key) = entries.unread.keys().min_by_key(|key| key.span().start) {
-            let message = format!("unknown field `{key}`, expected one of `{}`", entries.known_keys.join("`, `"));
+            let message = format!("unknown setting `{key}`, expected one of `{}`", entries.known_keys.join("`, `"));
             return Err(self.error(Some(key.span()), &message));
         }
         Ok(())
@@ -89,10 +89,25 @@ impl<'a> TomlFile<'a> {
                 let message = message.split_whitespace().collect::<Vec<_>>().join(" ");
                 // serde repeats a text of the wrong type in double quotes.
                 let message = hide_in(&message).split('"').map(shown).collect::<Vec<_>>().join("\"");
-                message.replace("expected u64", "expected a whole number")
+                in_plain_words(&message)
             }
         };
         format!("{}:{number}: {problem}; correct this line (see {} --help)", self.path.display(), self.program.name)
+    }
+}
+
+/// Replaces serde's terms in its error message by those of the manual.
+fn in_plain_words(message: &str) -> String {
+    let message =
+        message.replace("expected u64", "expected a whole number").replace("expected a sequence", "expected a list");
+    let mismatch = message.strip_prefix("invalid type: ").or_else(|| message.strip_prefix("invalid value: "));
+    let Some((found, expected)) = mismatch.and_then(|rest| rest.rsplit_once(", expected ")) else {
+        return message.replace("unknown field", "unknown setting").replace("unknown variant", "unknown value");
+    };
+    match found {
+        "sequence" => format!("expected {expected}, not a list"),
+        "map" => format!("expected {expected}, not a table"),
+        _ => format!("expected {expected}, not the {}", found.replacen("floating point", "number", 1)),
     }
 }
 
@@ -206,38 +221,38 @@ mod tests {
     #[test]
     fn a_wrong_value_in_the_file_is_an_error_although_a_flag_overrides_it() {
         let line = with_file(&["--log-mib", "16"], format!("{PLAIN}log-mib = 3").as_bytes()).expect_err("refused");
-        assert!(line.contains("counter.toml:4: 3 MiB is not possible"), "{line}");
+        assert!(line.contains("counter.toml:4: log-mib must be"), "{line}");
     }
 
     #[test]
     fn an_error_in_the_file_is_one_line_with_its_place_and_cause() {
         let plain = |rest: &str| format!("{PLAIN}{rest}").into_bytes();
         for (text, expected) in [
-            (plain("lunch = 1"), "counter.toml:4: unknown field `lunch`, expected one of `id`, `cluster`"),
-            (plain("log-mib = \"8M\""), "counter.toml:4: invalid type: string \"8M\", expected a whole number"),
-            (plain("log-mib = \"3\""), "counter.toml:4: 3 MiB is not possible"),
-            (plain("log-mib = 3"), "counter.toml:4: 3 MiB is not possible; write a number from 4 to 65536"),
-            (plain("access-rules = \"r\""), "counter.toml:4: unknown field `access-rules`"),
-            (plain("auto-init = \"yes\""), "counter.toml:4: invalid type: string \"yes\", expected a boolean"),
+            (plain("lunch = 1"), "counter.toml:4: unknown setting `lunch`, expected one of `id`, `cluster`"),
+            (plain("log-mib = \"8M\""), "counter.toml:4: expected a whole number, not the string \"8M\""),
+            (plain("log-mib = \"3\""), "counter.toml:4: log-mib must be"),
+            (plain("log-mib = 3"), "counter.toml:4: log-mib must be from 4 to 65536, not 3"),
+            (plain("access-rules = \"r\""), "counter.toml:4: unknown setting `access-rules`"),
+            (plain("auto-init = \"yes\""), "counter.toml:4: expected a boolean, not the string \"yes\""),
             (plain("log-mib ="), "counter.toml:4: "),
             (plain("id = 3"), "counter.toml:4: duplicate key"),
             (plain("durability = \"rong\""), "counter.toml:4: 'rong' is "),
             (plain("\nlisten = \"here\""), "counter.toml:5: 'here' is not an address"),
-            (plain("allow-volatile = 1"), "counter.toml:4: invalid type: integer `1`, expected a boolean"),
-            (plain("config = \"other\""), "counter.toml:4: unknown field `config`"),
+            (plain("allow-volatile = 1"), "counter.toml:4: expected a boolean, not the integer `1`"),
+            (plain("config = \"other\""), "counter.toml:4: unknown setting `config`"),
             (b"id = 1\ncluster = \"1\"\n".to_vec(), "counter.toml:2: '1' is not a member; write ID=HOST:PORT"),
             (b"id = 1\n".to_vec(), "counter.toml: the setting cluster is missing"),
-            (b"id = -1\n".to_vec(), "counter.toml:1: invalid value: integer `-1`, expected a whole number"),
-            (plain("[table]\n"), "counter.toml:4: unknown field `table`"),
+            (b"id = -1\n".to_vec(), "counter.toml:1: expected a whole number, not the integer `-1`"),
+            (plain("[table]\n"), "counter.toml:4: unknown setting `table`"),
             (b"id = 9\nname = \"\xe4\"".to_vec(), "counter.toml: line 2 is not valid text; save the file as UTF-8"),
-            (vec![b'#'; FILE_MAX_BYTES as usize + 1], "is it the right one?"),
-            (plain("nome = \"\u{201c}a\u{201d}\""), "counter.toml:4: unknown field `nome`"),
+            (vec![b'#'; FILE_MAX_BYTES as usize + 1], "the file is larger than"),
+            (plain("nome = \"\u{201c}a\u{201d}\""), "counter.toml:4: unknown setting `nome`"),
             (plain("name = \u{201c}a\u{201d}"), "counter.toml:4: it has '\u{201c}' (U+201C) (character 8)"),
             (
                 b"data-dir = \"~/plumeria\"\n".to_vec(),
-                "counter.toml:1: '~/plumeria' is not a path: '~' is not replaced",
+                "counter.toml:1: '~/plumeria' is not a path: '~' is not expanded",
             ),
-            (b"data-dir = \"$HOME/x\"\n".to_vec(), "but variables are not replaced here"),
+            (b"data-dir = \"$HOME/x\"\n".to_vec(), "but variables are not expanded here"),
             (b"data-dir = \"\"\n".to_vec(), "counter.toml:1: '' is not a path: it is empty"),
             (b"data-dir = '\"/srv/x\"'\n".to_vec(), "remove '\"' (character 1)"),
             (b"data-dir = \"/srv/x\\r\"\n".to_vec(), "it ends with the carriage return of a Windows line end"),
@@ -258,7 +273,7 @@ mod tests {
         let everywhere = format!("{PLAIN}insecure-listen-anywhere = true").replace("2=b:2", "2=0.0.0.0:2");
         let text = with_file(&[], everywhere.as_bytes()).expect("right").describe();
         assert!(
-            text.contains("warning     other hosts cannot connect to 0.0.0.0:2; write the address of member 2"),
+            text.contains("warning     other hosts cannot connect to 0.0.0.0:2; put the real address of member 2"),
             "{text}"
         );
     }

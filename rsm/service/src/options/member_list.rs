@@ -25,7 +25,7 @@ impl MemberList {
 
     fn add(&mut self, (id, endpoint, kind): (MemberId, Endpoint, Kind)) -> Result<(), String> {
         if self.endpoint(id).is_some() {
-            return Err(format!("member {id} is in the list twice; give each member its own number"));
+            return Err(format!("member {id} is in the list twice; give each member its own id"));
         }
         if let Some((other, ..)) = self.0.iter().find(|(_, other, _)| *other == endpoint) {
             return Err(format!("members {other} and {id} have the same address {endpoint}; correct one of them"));
@@ -56,7 +56,7 @@ fn member(item: &str) -> Result<(MemberId, Endpoint, Kind), String> {
         return Err(format!("{} is not a member; write ID=HOST:PORT, as in 1=127.0.0.1:7101", input::quoted(item)));
     };
     let number = id.trim().parse();
-    let number = number.map_err(|_| format!("{} is not a member's number; write 1=HOST:PORT", input::quoted(id)))?;
+    let number = number.map_err(|_| format!("{} is not a member id; write 1=HOST:PORT", input::quoted(id)))?;
     let (address, kind) = match address.trim().strip_suffix(WITNESS) {
         Some(address) => (address, Kind::Witness),
         None => (address, Kind::Replica),

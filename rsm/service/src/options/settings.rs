@@ -91,7 +91,7 @@ impl CommonSettings {
             (true, true) if self.durability == Some(Durability::FullSs) => Ok(Backend::File),
             (true, true) => Ok(Backend::Shm),
             (true, false) => Err(format!(
-                "{} is in memory, which loses its data in a power failure; choose another directory, or set allow-volatile",
+                "{} is in memory, so a power failure would erase it; choose another directory, or set allow-volatile",
                 data_dir.display()
             )),
         }
@@ -113,7 +113,7 @@ fn check_cluster_name(name: &str) -> Result<(), String> {
     // A hash or a short random text can be meant as a name.
     let is_hash = name.bytes().all(|byte| byte.is_ascii_hexdigit());
     if name.len() > DNS_LABEL_MAX_BYTES && can_be_secret(name) && !is_hash {
-        return Err("the name of the cluster has the form of a key; write a short name".into());
+        return Err("the cluster name looks like a key; choose a short name".into());
     }
     Ok(())
 }

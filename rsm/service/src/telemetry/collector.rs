@@ -25,9 +25,7 @@ impl FromStr for Collector {
     fn from_str(text: &str) -> Result<Collector, String> {
         let refused = |problem: &str| {
             let text = quoted(text);
-            format!(
-                "{text} is not the URL of a collector: {problem}; write http://HOST:PORT, or http://HOST:PORT{PATH}"
-            )
+            format!("{text} is not a collector URL: {problem}; write http://HOST:PORT, or http://HOST:PORT{PATH}")
         };
         if text.starts_with("https:") {
             return Err(refused("only plain http is supported; a collector on this host can forward spans with TLS"));
@@ -35,7 +33,7 @@ impl FromStr for Collector {
         let rest = text.strip_prefix("http://").ok_or_else(|| refused("it does not begin with http://"))?;
         let (address, path) = rest.split_once('/').unwrap_or((rest, ""));
 
-        let malformed = "its host, port or path is wrong";
+        let malformed = "its host, port or path is invalid";
         let Ok(Endpoint::Tcp(address)) = address.parse() else { return Err(refused(malformed)) };
         let is_path_printable = path.bytes().all(|byte| byte.is_ascii_graphic());
         // Port 0 is valid only for a listener.

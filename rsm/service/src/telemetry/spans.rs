@@ -153,9 +153,9 @@ impl HttpClient for Client {
         match (fails, self.fails.swap(fails, Ordering::Relaxed)) {
             (true, false) => {
                 let answer = status.as_ref().map_or_else(ToString::to_string, |status| format!("HTTP status {status}"));
-                tracing::warn!(collector = %self.collector, answer, "the collector accepts no spans; they are dropped");
+                tracing::warn!(collector = %self.collector, answer, "dropping spans, because the export failed");
             }
-            (false, true) => tracing::info!(collector = %self.collector, "the collector accepts spans again"),
+            (false, true) => tracing::info!(collector = %self.collector, "the collector is accepting spans again"),
             _ => {}
         }
         Ok(Response::builder().status(status?).body(Bytes::new())?)

@@ -270,7 +270,8 @@ impl Repair {
         let asked = asked.join(", ");
         let waits_for = if self.end_is_lost {
             format!(
-                "ops {} of the log are damaged and cannot be repaired: waiting until a majority serves, to copy everything",
+                "ops {} of the log are damaged and cannot be repaired: waiting for an active majority, to copy its \
+                 state",
                 self.ops
             )
         } else {

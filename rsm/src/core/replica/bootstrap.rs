@@ -260,7 +260,7 @@ impl<M: StateMachine> Replica<M> {
             if theirs != own {
                 let (name, count, mode) = (&theirs.name, theirs.members.len(), &theirs.mode);
                 return format!(
-                    "member {member} was started with another configuration (cluster '{name}', {count} members, \
+                    "member {member} was started with a different configuration (cluster '{name}', {count} members, \
                      {mode}): start all members with the same --cluster, --name and --durability"
                 );
             }
@@ -268,12 +268,15 @@ impl<M: StateMachine> Replica<M> {
 
         let witnesses = own.members.iter().filter(|(_, _, kind)| *kind == Kind::Witness).count();
         if 2 * witnesses >= own.members.len() {
-            return format!("{witnesses} of {} members are witnesses: fewer than half may be", own.members.len());
+            return format!(
+                "{witnesses} of {} members are witnesses, but witnesses must be fewer than half",
+                own.members.len()
+            );
         }
         if !silent.is_empty() {
             return format!(
-                "the store is new: waiting for member {}. If the cluster exists already, name one of its present members \
-                 in --cluster",
+                "the store is new: waiting for member {}. If the cluster already exists, list one of its current \
+                 members in --cluster",
                 silent.join(", ")
             );
         }

@@ -53,7 +53,7 @@ impl Leaving {
 
     pub(super) fn waits_for(&self, majority: usize) -> String {
         let aware = self.aware.len();
-        format!("was removed: stops when {majority} other members know it, {aware} of them do")
+        format!("was removed: will stop once {majority} other members know it ({aware} so far)")
     }
 }
 

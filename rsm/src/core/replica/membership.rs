@@ -109,7 +109,7 @@ impl<M: StateMachine> Replica<M> {
         let alive = self.heard_from(now.saturating_sub(self.settings.timing.suspect) + 1, view) - 1;
         if alive < left / 2 + 1 {
             return Err(format!(
-                "without it only {alive} of {left} members would be up and in sync, which is no majority"
+                "without it only {alive} of {left} members would be up and in sync, which is not a majority"
             ));
         }
         Ok(())
@@ -131,7 +131,7 @@ impl<M: StateMachine> Replica<M> {
         let alive = self.heard_from(self.recently(now), next);
         if alive < next.majority() {
             let counted = next.voters().count();
-            return Err(format!("only {alive} of {counted} members would be up and in sync, which is no majority"));
+            return Err(format!("only {alive} of {counted} members would be up and in sync, which is not a majority"));
         }
         Ok(())
     }

@@ -54,11 +54,11 @@ pub(crate) enum Setback {
     ProposalUnanswered,
     #[error("another member's proposal came first, and it was not decided in time")]
     ProposalRefused,
-    #[error("the view ended before its primary served")]
+    #[error("the view ended before its primary became active")]
     ViewNotStarted,
-    #[error("this primary gave up, because no majority answered in time")]
+    #[error("this primary stepped down, because no majority answered in time")]
     MajoritySilent,
-    #[error("this primary gave up, because a flush or a commit took too long")]
+    #[error("this primary stepped down, because a flush or a commit took too long")]
     Stalled,
 }
 

@@ -123,7 +123,7 @@ impl<M: StateMachine> Replica<M> {
 fn refuse_another_cluster(configured: &Bootstrap, view: &View) -> Result<(), String> {
     if !view.cluster.may_be_named(&configured.name) {
         return Err(format!(
-            "the data directory belongs to a cluster with another name than '{}': correct the name or the directory",
+            "the data directory belongs to a cluster that is not named '{}': correct the name or the directory",
             configured.name
         ));
     }

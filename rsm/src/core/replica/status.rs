@@ -80,19 +80,21 @@ impl<M: StateMachine> Replica<M> {
             Role::Bootstrapping(bootstrap) => Some(self.bootstrap_waits_for(bootstrap)),
             Role::Outsider { refused, .. } => Some(match refused {
                 Some(reason) => format!("was refused as a member: {reason}"),
-                None => "the store is new: waits until the primary lists it as a member. If half of the members or \
-                         more have lost their data, restore the cluster"
-                    .into(),
+                None => {
+                    "the store is new: waiting for the primary to list it as a member. If half of the members or more \
+                     have lost their data, restore the cluster"
+                        .into()
+                }
             }),
             Role::Leaving(leaving) => Some(leaving.waits_for(self.view().map_or(1, View::majority))),
             Role::Retired { .. } => {
-                Some("was primary before it restarted or stepped down: waits for the next view".into())
+                Some("was primary before it restarted or stepped down: waiting for the next view".into())
             }
             Role::Primary(primary) => primary.waits_for(self.view().map_or(1, View::majority)),
             Role::Backup(backup) => match backup.health {
                 Some(health) if health.serving && !backup.is_suspicious() => None,
-                Some(_) if !backup.is_suspicious() => Some("the primary does not serve yet".into()),
-                _ => Some("hears no healthy primary".into()),
+                Some(_) if !backup.is_suspicious() => Some("the primary is not active yet".into()),
+                _ => Some("cannot reach a healthy primary".into()),
             },
         }
     }

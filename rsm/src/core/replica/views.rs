@@ -252,7 +252,7 @@ impl<M: StateMachine> Replica<M> {
             return self.send(member, Message::JoinRefused { reason }, out);
         };
         if address.len() > ADDRESS_MAX_BYTES {
-            let reason = format!("an address has at most {ADDRESS_MAX_BYTES} bytes");
+            let reason = format!("an address must be at most {ADDRESS_MAX_BYTES} bytes long");
             return self.send(member, Message::JoinRefused { reason }, out);
         }
         if slot.incarnation == from.incarnation {
@@ -269,8 +269,8 @@ impl<M: StateMachine> Replica<M> {
         if is_listed_store_alive {
             primary.joins.remove(&member);
             let reason = format!(
-                "member {member} is listed with another store that was heard a moment ago: if no other process uses \
-                 the same --id, this one will be accepted within seconds"
+                "member {member} was running with another store a moment ago: if no other process uses the same --id, \
+                 this one will be accepted within seconds"
             );
             return self.send(member, Message::JoinRefused { reason }, out);
         }

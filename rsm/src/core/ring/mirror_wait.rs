@@ -66,7 +66,7 @@ impl RingMember {
     /// The reason for the refusal, in one line.
     pub fn check_copy(&self, view: Option<&View>, from: Identity, memory: MemoryId) -> Result<View, String> {
         if self.memory != memory {
-            return Err(format!("member {} has lost that memory itself", self.me.member));
+            return Err(format!("member {} has lost its own memory too", self.me.member));
         }
         let view = view.filter(|view| view.lists(from.member, from.incarnation));
         view.cloned().ok_or_else(|| format!("the view lists another store for member {}", from.member))

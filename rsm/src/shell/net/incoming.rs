@@ -92,11 +92,13 @@ impl Incoming {
             && !connection.has_certificate_for(&needed)
         {
             let names = connection.names_line();
-            return Err(format!("a certificate for {names} does not speak for {needed}: use that member's own"));
+            return Err(format!(
+                "a certificate for {names} is not valid for {needed}: use that member's own certificate"
+            ));
         }
         if !self.context.peers.knows(MemberId(hello.sender)) {
             return Err(format!(
-                "member {own} knows no member {}: add it first, or compare the configurations",
+                "member {own} does not know a member {}: add it first, or compare the configurations",
                 hello.sender
             ));
         }

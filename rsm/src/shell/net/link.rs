@@ -340,9 +340,11 @@ impl Link {
         let tls = self.context.tls.as_ref().map(|tls| (tls, Expected::Member(self.to.0)));
         let began = Instant::now();
         match wire::dial(tls, endpoint, &hello, self.dial_timeout).await {
-            Ok((_, _, found)) | Err(DialError::Outdated { member: found, .. }) if found != self.to.0 => {
-                Err(format!("member {found} answers there, not {}: the configured addresses are mixed up", self.to))
-            }
+            Ok((_, _, found)) | Err(DialError::Outdated { member: found, .. }) if found != self.to.0 => Err(format!(
+                "member {found} answers at that address instead of member {}: correct the addresses in the member \
+                 list",
+                self.to
+            )),
             Ok((mut connection, their_cluster, _)) => {
                 // An empty store that learned the view would ask to join, and a primary before 0.1.9 would accept it.
                 if their_cluster == 0
@@ -393,11 +395,11 @@ impl Link {
     /// was opened.
     async fn serve(&self, connection: wire::Connection, incarnation: Incarnation) -> Broken {
         if let Err(error) = connection.limit_unacknowledged(self.send_timeout) {
-            tracing::warn!(%error, "cannot limit the time for which a connection may be silent");
+            tracing::warn!(%error, "cannot set a timeout for unacknowledged data");
         }
         match self.outbox.stream(connection, incarnation, self.context.clocks.of(self.to)).await {
             StreamEnd::Broken(error) if error.kind() == ErrorKind::TimedOut => {
-                Broken::ByUs("it did not take messages in time")
+                Broken::ByUs("it did not read messages in time")
             }
             StreamEnd::Broken(_) => Broken::ByPeer,
             StreamEnd::OtherIncarnation => Broken::ByUs(NEW_INCARNATION),

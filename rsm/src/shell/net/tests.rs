@@ -311,7 +311,7 @@ fn a_member_below_the_oldest_revision_gets_no_messages_and_its_own_connection_is
         let hello = Hello { role: Role::Peer, cluster: 7, sender: 2, secret: 22 };
         let (dialled, _) = tokio::join!(wire::dial(None, &endpoint, &hello, DEADLINE), serving);
         let refusal = dialled.expect_err("refused").to_string();
-        assert!(refusal.contains("member 2 does not count") && refusal.contains("upgrade it"), "{refusal}");
+        assert!(refusal.contains("ignoring member 2") && refusal.contains("upgrade it"), "{refusal}");
     });
 }
 
@@ -344,7 +344,7 @@ fn an_unknown_member_is_refused_with_a_reason() {
     let bad = [
         (Hello { role: Role::Client, sender: 0, ..good }, "members here, not clients"),
         (Hello { sender: 2, ..good }, "two members have the same id"),
-        (Hello { sender: 4, ..good }, "knows no member 4"),
+        (Hello { sender: 4, ..good }, "does not know a member 4"),
         (Hello { cluster: 8, ..good }, "belongs to cluster 00000000000000000000000000000007"),
     ];
     run(async move {

@@ -20,7 +20,7 @@ pub(crate) fn record(dir: &Path, fault: &str) {
         file.sync_all()
     };
     if let Err(error) = write() {
-        tracing::error!(%error, "the stop cannot be recorded: copy the data directory before the member restarts");
+        tracing::error!(%error, "cannot record why the member stopped: copy the data directory before it restarts");
     }
 }
 

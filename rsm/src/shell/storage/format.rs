@@ -41,7 +41,10 @@ pub(super) const MARKED_REVISION_MIN: u32 = 7;
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
     /// Another version of the program wrote them.
-    #[error("the {what} has format {found}, this program knows {known}: use the program that wrote it")]
+    #[error(
+        "the {what} has format {found}, but this binary reads format {known}: run the Plumeria version that wrote \
+         it"
+    )]
     Version {
         /// The part of the store.
         what: &'static str,
@@ -51,10 +54,10 @@ pub enum FormatError {
         known: u64,
     },
     /// They were written in another durability mode.
-    #[error("it was made for another durability mode: start it with the mode that it had before")]
+    #[error("it was created for another durability mode: start the member with its previous mode")]
     Mode,
     /// No version of the program writes such bytes.
-    #[error("the {what} is malformed: move the directory away, and start with an empty one as a new incarnation")]
+    #[error("the {what} is malformed: move the directory away, and start the member with an empty one")]
     Malformed {
         /// The part of the store.
         what: String,
@@ -312,7 +315,10 @@ mod tests {
     #[test]
     fn a_control_record_of_another_version_is_refused() {
         let error = control_of(&[9, 0, 0]).expect_err("refused").to_string();
-        assert_eq!(error, "the control record has format 9, this program knows 1: use the program that wrote it");
+        assert_eq!(
+            error,
+            "the control record has format 9, but this binary reads format 1: run the Plumeria version that wrote it"
+        );
         for blob in [&[][..], &[1], &[1, 0], &[1, 0, 0, 0], &[1, 7, 7]] {
             assert!(matches!(control_of(blob), Err(FormatError::Malformed { .. })), "{blob:?}");
         }

@@ -143,7 +143,7 @@ impl Fetcher {
     /// Tries each address of the mirror once.
     pub(crate) async fn fetch(&mut self) -> Fetched {
         let mirror = self.mirror.member.0;
-        let mut problem = "no address of it is known".to_owned();
+        let mut problem = "its address is unknown".to_owned();
         for endpoint in &self.endpoints {
             let result = attempt(self.own, self.mirror, endpoint, self.tls.as_ref(), self.timeout).await;
             let elapsed_ms = self.began.elapsed().as_secs_f64() * 1e3;
@@ -161,13 +161,13 @@ impl Fetcher {
                 }
                 Err(Failure::Broken(why)) => problem = why,
                 Err(Failure::Timeout) => {
-                    problem = format!("no answer within {:?}", self.timeout);
+                    problem = format!("no answer within {}", wire::readable(self.timeout));
                     self.timeout = CALL_TIMEOUT_MAX.min(2 * self.timeout);
                 }
             }
         }
         if problem != self.logged_problem {
-            tracing::warn!(mirror, problem, "the mirror sends no copy, trying again");
+            tracing::warn!(mirror, problem, "the mirror sent no copy; trying again");
             self.logged_problem = problem;
         }
         Fetched::Silent
@@ -183,7 +183,7 @@ impl Fetcher {
                 }
             }
         });
-        fetched.inspect_err(|why| tracing::warn!(why, "the mirror cannot be asked")).unwrap_or(Fetched::Silent)
+        fetched.inspect_err(|why| tracing::warn!(why, "cannot ask the mirror for a copy")).unwrap_or(Fetched::Silent)
     }
 }
 

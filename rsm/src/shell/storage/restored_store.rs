@@ -59,7 +59,7 @@ pub fn make_restored_store(
     };
     let dir = &settings.data_dir;
     if !replaces_store && !content_of(dir).is_empty() {
-        return refuse(format!("{} is not empty: move its files away, or name a new data directory", dir.display()));
+        return refuse(format!("{} is not empty: move its files away, or choose a new data directory", dir.display()));
     }
 
     let unfinished = dir.join(UNFINISHED);
@@ -74,8 +74,8 @@ pub fn make_restored_store(
     let view = first_view(identity, address.to_string(), cluster, learners);
     if !view.is_well_formed() {
         return refuse(format!(
-            "the configured and the stored members are together more than {MEMBERS_MAX}, or have an invalid address: \
-             configure the ids of the old cluster"
+            "the configured and stored members together exceed the limit of {MEMBERS_MAX}, or one has an invalid \
+             address: configure the old cluster's member ids"
         ));
     }
 

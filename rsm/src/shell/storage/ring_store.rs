@@ -267,9 +267,9 @@ fn fill(memory: &mut Store, copied: &Copied) -> Result<(), nvm_log::Error> {
 
 fn outdated(ring_options: &RingOptions<'_>) -> StartError {
     let problem = format!(
-        "the log in {} is not the one that the file '{}' names, and no mirror has sent a copy: start with the \
-         memory-dir and the path of data-dir from the last run; if that run had these paths and a version before \
-         0.1.7, remove that file; or, if the cluster serves, remove that log's directory",
+        "the log in {} is not the one recorded in the file '{}', and no mirror has sent a copy: start with the same \
+         memory-dir and data-dir paths as in the last run; if that run used these paths and a version before 0.1.7, \
+         remove that file; or, if the cluster is active, remove that log's directory",
         ring_options.memory_dir.display(),
         memory_file::FILE,
     );

@@ -328,7 +328,7 @@ pub(crate) fn open(dir: &Path, options: &Options, member: MemberId) -> Result<(S
     if let Outcome::Uncertain { dropped_bytes } = &opened.outcome {
         tracing::warn!(
             dropped_bytes,
-            "the end of the log was torn or damaged: missing entries are fetched from the other members"
+            "the end of the log was torn or damaged: fetching the missing entries from the other members"
         );
     }
     report(dir, &opened);

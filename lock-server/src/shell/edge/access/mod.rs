@@ -138,7 +138,7 @@ impl Access {
         for (number, Rule { prefix, .. }) in (1..).zip(&self.0.rules.read().rule) {
             if prefix.contains('*') {
                 return Err(format!(
-                    "{}: rule {number}: a prefix takes no '*', but it is {}; write only the beginning of the names, \
+                    "{}: rule {number}: the prefix {} must not contain '*'; write only the start of the lock names, \
                      or leave out prefix for all locks",
                     self.0.path.display(),
                     quoted(prefix)
@@ -183,11 +183,11 @@ impl Access {
             Ok(read) => {
                 *rules.write() = read;
                 generation.store(hash(&rules.read()), Ordering::Release);
-                tracing::info!(path = %path.display(), "access rules read again");
+                tracing::info!(path = %path.display(), "reloaded the access rules");
                 self.log_warnings();
             }
             Err(problem) => {
-                tracing::warn!(problem, "the new access rules are wrong; the old ones stay in use");
+                tracing::warn!(problem, "the new access rules are invalid; still using the old ones");
             }
         }
     }
@@ -318,9 +318,7 @@ impl Caller {
 pub(super) fn check_size(what: &str, text: &str, most_bytes: usize) -> Result<(), Refusal> {
     match text.len() <= most_bytes {
         true => Ok(()),
-        false => {
-            Err(Refusal::Invalid(format!("{what} has at most {most_bytes} bytes, but this one has {}", text.len())))
-        }
+        false => Err(Refusal::Invalid(format!("{what} must be at most {most_bytes} bytes long, not {}", text.len()))),
     }
 }
 

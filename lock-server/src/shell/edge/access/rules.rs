@@ -58,7 +58,7 @@ impl Rules {
                 && rules.quotas.insert(shortened(&normalized(&rule.client)).into_owned(), quota).is_some()
             {
                 return Err(placed(format!(
-                    "an earlier rule has a quota for {}; a quota covers all prefixes, so write it into one rule",
+                    "an earlier rule has a quota for {}; a quota covers all prefixes, so put it in a single rule",
                     quoted(&rule.client)
                 )));
             }
@@ -170,14 +170,14 @@ impl Rule {
         // A quota covers all prefixes, so a rule with a prefix must also allow something.
         let is_rule_for_quota = quota.is_some() && prefix.is_empty();
         if may.is_empty() && !is_rule_for_quota {
-            return Err("may is empty or missing; write what the client may do".into());
+            return Err("'may' is empty or missing; list what the client may do".into());
         }
 
         let concerns_cluster =
             may.iter().any(|action| matches!(action, Action::Members | Action::Promote | Action::Backup));
         if concerns_cluster && !prefix.is_empty() {
             return Err(
-                "members, promote and backup do not concern single locks; put them into a rule without prefix".into()
+                "members, promote and backup apply to the whole cluster; put them in a rule without a prefix".into()
             );
         }
         Ok(())

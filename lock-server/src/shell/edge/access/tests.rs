@@ -158,21 +158,18 @@ fn only_the_requests_that_acquire_a_lock_are_refused() {
 #[test]
 fn a_wrong_file_is_refused_with_its_place_and_cause() {
     for (text, expected) in [
-        (
-            "[[rule]]\nclient = \"a\"\nmay = [\"fly\"]",
-            "access.toml:3: unknown variant `fly`, expected one of `acquire`",
-        ),
-        ("[[rule]]\nclient = \"a\"\n", "may is empty or missing"),
+        ("[[rule]]\nclient = \"a\"\nmay = [\"fly\"]", "access.toml:3: unknown value `fly`, expected one of `acquire`"),
+        ("[[rule]]\nclient = \"a\"\n", "'may' is empty or missing"),
         ("[[rule]]\nclient = 'a'\nquota = {}", "rule 1: quota is empty"),
         ("[[rule]]\nclient = 'a'\nquota = 5", "a table such as"),
-        ("[[rule]]\nclient = 'a'\nquota.locks = 1", "access.toml:3: unknown field `locks`"),
+        ("[[rule]]\nclient = 'a'\nquota.locks = 1", "access.toml:3: unknown setting `locks`"),
         ("[[rule]]\nclient = 'a'\nquota.marks = -1", "access.toml:3: "),
         ("rule = [{ client = 'a', quota.marks = 1 }, { client = 'A', quota.marks = 2 }]", "rule 2: an earlier rule"),
-        ("[[rules]]\n", "unknown field `rules`"),
-        ("[[rule]]\nclient = \"a\"\nmay = []", "rule 1: may is empty"),
+        ("[[rules]]\n", "unknown setting `rules`"),
+        ("[[rule]]\nclient = \"a\"\nmay = []", "rule 1: 'may' is empty"),
         (
             "[[rule]]\nclient = \"a\"\nprefix = \"b\"\nmay = [\"promote\"]",
-            "rule 1: members, promote and backup do not concern single locks",
+            "rule 1: members, promote and backup apply to the whole cluster",
         ),
         ("[[rule]]\nclient = \"\"\nmay = [\"list\"]", "rule 1: client is empty"),
     ] {

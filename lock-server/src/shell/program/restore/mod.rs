@@ -67,7 +67,7 @@ fn lease(text: &str) -> Result<Duration, String> {
     match humantime::parse_duration(text) {
         // `M` means months to the parser.
         Ok(lease) if !text.contains('M') => Ok(lease),
-        _ => Err("write a number with its unit: 30s, 5m or 1h".into()),
+        _ => Err("expected a duration such as 30s, 5m or 1h".into()),
     }
 }
 
@@ -103,7 +103,8 @@ async fn restored(flags: RestoreFlags) -> Result<String, String> {
     let addresses: Vec<_> = node.members.iter().map(|(_, endpoint, _)| endpoint.clone()).collect();
     if let Some((address, reason)) = find_refusal(&addresses, node.tls.as_ref()).await {
         return Err(format!(
-            "a member runs at {address} and may still serve, so nothing was restored: stop it first (it says: {reason})"
+            "a member is running at {address} and may still be active, so nothing was restored: stop it first (it \
+             says: {reason})"
         ));
     }
     let answers = ask_all(addresses, node.tls.as_ref(), |_| false).await;

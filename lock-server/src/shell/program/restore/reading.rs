@@ -88,7 +88,7 @@ fn add_directories(sources: &mut Vec<Source>, dirs: &[PathBuf], node: &NodeSetti
                 continue;
             }
             return Err(format!(
-                "{} has no store: name a data directory that has survived, or a backup",
+                "{} has no store: pass a data directory that has survived, or a backup file",
                 dir.display()
             ));
         };
@@ -139,7 +139,8 @@ fn add_timer_file(sources: &mut Vec<Source>, path: &Path) {
             // Its members may still serve.
             sources.push(backup.only_members());
             warn(&format!(
-                "the state in {name} is left out, because the sources are not of its cluster; to use it, name it"
+                "the state in {name} is left out, because it belongs to a different cluster than the other sources; \
+                 to use it, pass it as an argument"
             ))
         }
         Err(problem) => warn(&format!("the backup-file is left out: {problem}")),

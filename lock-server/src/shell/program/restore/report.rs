@@ -57,7 +57,7 @@ impl Report<'_> {
         let time = match self.plan.state_time_us {
             Some(time_us) => {
                 let age = Duration::from_secs(self.request.now_us.saturating_sub(time_us) / 1_000_000);
-                format!("{}, {} ago", time_text(time_us / 1000), humantime::format_duration(age))
+                format!("{}, {} ago", time_text(time_us / 1000), wire::readable(age))
             }
             None => "an unknown time".into(),
         };
@@ -75,7 +75,7 @@ impl Report<'_> {
         let mut text = format!(
             "fencing tokens begin above {}; clients can connect after the member has served for {}\n",
             plan.op,
-            humantime::format_duration(wait)
+            wire::readable(wait)
         );
         if wait.as_secs() > self.request.max_lease.as_secs() {
             text += "that is longer than --max-lease, because the sources have such a lease, reservation or wait\n";
@@ -84,7 +84,7 @@ impl Report<'_> {
     }
 
     fn next_steps(&self) -> String {
-        let mut text = "do not restore on other hosts: each restore creates a cluster of its own\n".to_owned();
+        let mut text = "do not restore on other hosts: each restore creates a separate cluster\n".to_owned();
         if self.plan.has_moved {
             text +=
                 "the stored members must never start again with their data: the new cluster does not wait for them\n";
@@ -97,7 +97,7 @@ impl Report<'_> {
         if !self.request.adds_members {
             text += &self.commands_to_add();
         }
-        text + "then: run 'lockctl status', which shows the rest of the wait, or the next step\n"
+        text + "then: run 'lockctl status', which shows the remaining wait, or the next step\n"
     }
 
     fn begin_of_wait(&self) -> String {
@@ -143,7 +143,9 @@ impl Report<'_> {
             Warning::NotStored(member) => {
                 format!("the old cluster has no member {member}, but the new one has: start that member, or remove it")
             }
-            Warning::ForeignMembers(list) => format!("a source of another cluster has the members {}", list_text(list)),
+            Warning::ForeignMembers(list) => {
+                format!("a source from another cluster lists the members {}", list_text(list))
+            }
             Warning::UnknownMembers if self.request.adds_members => format!(
                 "no source shows the last members of the old cluster: if they differ from the configured members, the wait \
                  can end while the old cluster serves; in that case, correct --cluster and restore again; {}",

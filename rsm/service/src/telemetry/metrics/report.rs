@@ -62,9 +62,10 @@ impl<F: Families> Probe<F> {
         let silent = handle.silent_for();
         match silent <= SILENT_MAX {
             true => Ok("alive".into()),
-            false => {
-                Err(format!("the replica thread has done nothing for {} s: it or its medium hangs", silent.as_secs()))
-            }
+            false => Err(format!(
+                "the replica thread has made no progress for {}: check the disk and CPU",
+                wire::readable(silent)
+            )),
         }
     }
 
@@ -83,8 +84,10 @@ impl<F: Families> Probe<F> {
         let status = handle.status();
         match &status.waits_for {
             Some(reason) => Err(reason.clone()),
-            None if !status.is_in_sync() => Err(format!("copies the state: {}", status_text(&status))),
-            None if !handle.has_caught_up() => Err(format!("fetches the ops that it missed: {}", status_text(&status))),
+            None if !status.is_in_sync() => Err(format!("copying the state: {}", status_text(&status))),
+            None if !handle.has_caught_up() => {
+                Err(format!("fetching the ops that it missed: {}", status_text(&status)))
+            }
             None => Ok(status),
         }
     }

@@ -65,7 +65,7 @@ fn s10_no_cluster_is_created_if_configurations_differ() {
     script.start(3);
     script.run(3000);
     assert_eq!(script.primary(), None);
-    assert!(script.members[&1].status().waits_for.expect("it waits").contains("member 3 was started with another"));
+    assert!(script.members[&1].status().waits_for.expect("it waits").contains("member 3 was started with a different"));
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn s10_a_store_of_another_cluster_is_refused() {
     script.kill(2);
     let bootstrap = script.settings.founding.clone();
     script.settings.founding.name = "another".into();
-    assert!(script.try_start(2).expect_err("refused").contains("another name than 'another'"));
+    assert!(script.try_start(2).expect_err("refused").contains("is not named 'another'"));
     script.settings.founding = bootstrap.clone();
     script.settings.founding.members[1].2 = Kind::Witness;
     assert!(script.try_start(2).expect_err("refused").contains("is listed as replica, not as witness"));

@@ -54,7 +54,7 @@ fn s12_a_leaving_member_continues_after_a_restart() {
     let mut script = decided_by_the_removed_member(None);
     for _ in 0..2 {
         let line = script.members[&4].status().waits_for.expect("it does not serve");
-        assert!(line.contains("stops when 2 other members know it") && line.ends_with("1 of them do"), "{line}");
+        assert!(line.contains("will stop once 2 other members know it") && line.ends_with("(1 so far)"), "{line}");
         script.kill(4);
         script.start(4);
         script.run(500);

@@ -93,7 +93,7 @@ fn s12_a_cluster_grows_to_five_members_and_shrinks_to_one() {
         script.run_until("it stops", |script| script.faults.contains_key(&id));
     }
     assert_eq!(script.journal(1), expected);
-    assert!(refusal(script.make(remove(1))).contains("no majority"), "the last member stays");
+    assert!(refusal(script.make(remove(1))).contains("not a majority"), "the last member stays");
 }
 
 #[test]
@@ -319,13 +319,13 @@ fn s12_a_primary_hands_over_before_it_is_removed() {
 #[test]
 fn s12_a_change_that_would_stop_the_service_is_refused() {
     let mut script = Script::serving(5, None);
-    assert!(refusal(script.make(add(3))).contains("has a member 3 already"));
+    assert!(refusal(script.make(add(3))).contains("already has a member 3"));
     assert!(refusal(script.make(remove(9))).contains("no member 9"));
     assert!(refusal(script.make(replace(9))).contains("no member 9"));
     let same_address = Change::Add { member: MemberId(6), address: "m2".into(), kind: Kind::Replica };
-    assert!(refusal(script.make(same_address)).contains("member 2 has the address m2"));
+    assert!(refusal(script.make(same_address)).contains("member 2 already has the address m2"));
     let nowhere = Change::Add { member: MemberId(6), address: String::new(), kind: Kind::Replica };
-    assert!(refusal(script.make(nowhere)).contains("an address has"));
+    assert!(refusal(script.make(nowhere)).contains("an address must be"));
     let tag = script.change(2, add(6));
     assert_eq!(script.changes[&tag], Err(ChangeError::NotPrimary { hint: Some("m1".into()) }));
     script.kill(4);
@@ -406,7 +406,7 @@ fn s12_a_change_of_a_disconnected_primary_is_made_at_most_once() {
     script.converge();
     match script.make(add(4)) {
         Ok(_) => {}
-        Err(ChangeError::Refused(reason)) => assert!(reason.contains("a member 4 already"), "{reason}"),
+        Err(ChangeError::Refused(reason)) => assert!(reason.contains("already has a member 4"), "{reason}"),
         other => panic!("{other:?}"),
     }
     script.run(500);

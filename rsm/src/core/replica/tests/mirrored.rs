@@ -57,7 +57,7 @@ fn s14_a_view_starts_although_a_reported_log_was_restored_shorter() {
     script.propose(2, 2);
     script.run(100);
     let waits_for = script.members[&2].status().waits_for;
-    assert_eq!(waits_for.as_deref(), Some("fetches missing entries from member 3"));
+    assert_eq!(waits_for.as_deref(), Some("fetching missing entries from member 3"));
     script.lose_after(3, committed);
     script.heal();
     script.start(3);

@@ -142,7 +142,8 @@ impl Shares {
         match own < FEW_CONNECTIONS || (!is_path_full && self.connections.load(Relaxed) < unreserved) {
             true => Ok(()),
             false => Err(format!(
-                "the client {identity} has {own} connections, and this member keeps its last ones for other clients"
+                "the client {identity} already has {own} connections, and this member keeps its last ones for other \
+                 clients"
             )),
         }
     }
@@ -231,7 +232,7 @@ impl ConnectionShare {
     /// Too many ops of this connection wait already.
     pub(crate) async fn room(&self, lane: Lane, commands: &[Vec<u8>]) -> Result<Room, Refusal> {
         let (ops, lane) = (weight(commands), lane as usize);
-        let busy = |_| Refusal::Busy(format!("{BACKLOG_OPS} requests of this connection wait"));
+        let busy = |_| Refusal::Busy(format!("this connection already has {BACKLOG_OPS} pending requests"));
         let _backlog = self.backlogs[lane].try_acquire_many(ops).map_err(busy)?;
         let permits = [
             self.windows[lane].take(ops, self.allowed_ops(Instant::now())).await,
