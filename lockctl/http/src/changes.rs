@@ -34,7 +34,8 @@ impl Change {
         send: impl FnOnce(Operator) -> Sending,
     ) -> Result<T, Problem> {
         let reader = cluster.reader().map_err(|error| Problem::of_change(error.into()))?;
-        send(reader).await.map_err(|error| Problem::of_change(self.refusal(error)))
+        let (answer, delivery) = Operator::track(send(reader)).await;
+        answer.map_err(|error| Problem::of_change(if delivery.is_in_doubt { self.unknown() } else { error.into() }))
     }
 
     /// Interprets the error of a call that may have been sent.
