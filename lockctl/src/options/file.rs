@@ -161,7 +161,7 @@ mod tests {
             ("tls-key = /etc/key.pem", "key = \"text\""),
             ("tls-key = 7", "must be a string in quotes"),
             ("tls-key = \u{201c}a\u{201d}", "(U+201C)"),
-            ("tls-key = \"$HOME/key\"", "variables are not replaced"),
+            ("tls-key = \"$HOME/key\"", "variables are not expanded"),
             ("tls-key = \"\"", "it is empty"),
             ("tls_cert = \"b\"", "set twice"),
             ("outage-grace = \"25h\"", "at most 24h"),

@@ -288,7 +288,7 @@ fn the_history_and_the_log_name_the_certificate_of_a_client() {
     }
     deployment.expect("snapshot save saved", 0, "saved");
     let lines = |text| deployment.0.logged(1).lines().filter(|line| line.contains(text)).collect::<Vec<_>>().join("\n");
-    until("the backup is logged", || lines("saves a backup").contains("operator"));
+    until("the backup is logged", || lines("is saving a backup").contains("operator"));
     let refused = lines("a client was refused");
     assert!(refused.contains("nightly") && (1..3).contains(&refused.lines().count()), "{refused}");
 }

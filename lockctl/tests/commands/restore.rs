@@ -79,7 +79,7 @@ fn a_restore_from_a_file_on_new_hosts_prints_no_warning() {
     let restored = new.program.command(1, &[&flags[..], &new.arguments(1)].concat()).output().expect("it runs");
     assert_eq!((restored.status.code(), String::from_utf8_lossy(&restored.stderr).as_ref()), (Some(0), ""));
     let said = String::from_utf8(restored.stdout).expect("text");
-    for expected in [" ago; later changes are lost", "served for 15s", "must never start again", "'lockctl status'"] {
+    for expected in [" ago; later changes are lost", "served for 15 s", "must never start again", "'lockctl status'"] {
         assert!(said.contains(expected), "{expected}: {said}");
     }
 }
@@ -123,7 +123,7 @@ fn a_wait_that_is_too_long_is_corrected_only_from_the_original_sources() {
 
     server.cluster.kill(1);
     let said = restore(&mut server, "2s", &dir.display().to_string());
-    assert!(said.contains("served for 59m") || said.contains("served for 1h"), "{said}");
+    assert!(said.contains("served for 59 min") || said.contains("served for 1 h"), "{said}");
 
     server.cluster.kill(1);
     for entry in std::fs::read_dir(&dir).expect("listed").flatten() {
@@ -131,7 +131,7 @@ fn a_wait_that_is_too_long_is_corrected_only_from_the_original_sources() {
             std::fs::remove_file(entry.path()).or_else(|_| std::fs::remove_dir_all(entry.path())).expect("removed");
         }
     }
-    assert!(restore(&mut server, "2s", original).contains("served for 2s"));
+    assert!(restore(&mut server, "2s", original).contains("served for 2 s"));
     let job = ["run", "--connect-timeout=60s", "--once-per=365d", "a", "--", "echo", "ran"];
     let (exit, stdout, stderr) = output(&server.endpoint, &job);
     assert_eq!((exit, stdout.as_str()), (0, ""), "{stderr}");

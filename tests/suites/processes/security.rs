@@ -142,8 +142,8 @@ fn members_with_tls_serve_their_clients_and_refuse_others_with_the_reason() {
         let issued = strangers.issue(&client("indexer-7"), SystemTime::now() + DAY).expect("issued");
         let stranger = Tls::client(write_pair(dir.path(), "stranger", &issued, CLUSTER)).expect("right for itself");
         for (tls, words) in [
-            (None, "the other side speaks TLS, this side does not"),
-            (Some(&stranger), "refused this side's certificate: it is not from a CA"),
+            (None, "the other side speaks TLS, but this side does not"),
+            (Some(&stranger), "rejected this side's certificate: it is not from a CA"),
         ] {
             let line = member_status(&endpoints[0], tls).await.expect_err("refused").to_string();
             assert!(line.contains(words), "{line}");
@@ -159,7 +159,7 @@ fn members_with_tls_serve_their_clients_and_refuse_others_with_the_reason() {
         assert!(late.contains("late.crt: this certificate has expired"), "{late}");
         takes(&ours, "c").await;
         let log = fs::read_to_string(secured.cluster.log(1)).expect("its log");
-        assert!(log.contains("a connection was refused by TLS"), "{log}");
+        assert!(log.contains("a TLS handshake failed"), "{log}");
     });
 }
 
@@ -195,12 +195,12 @@ fn only_its_own_certificate_speaks_for_a_member() {
         takes(&secured.connect("indexer-7").await, "a").await;
         let at = secured.endpoint(1);
         let line = speaks_as_member(&at, &secured.tls(&client("indexer-7")), 2).await;
-        assert!(line.contains("a certificate for indexer-7 does not speak for member-2.plumeria"), "{line}");
+        assert!(line.contains("a certificate for indexer-7 is not valid for member-2.plumeria"), "{line}");
         let line = speaks_as_member(&at, &secured.tls(&member(3)), 2).await;
-        assert!(line.contains("does not speak for member-2.plumeria"), "{line}");
+        assert!(line.contains("is not valid for member-2.plumeria"), "{line}");
         let other_cluster = Holder::Member(2, "other".into());
         let line = speaks_as_member(&at, &secured.tls(&other_cluster), 2).await;
-        assert!(line.contains("does not speak for member-2.plumeria"), "{line}");
+        assert!(line.contains("is not valid for member-2.plumeria"), "{line}");
     });
 }
 
@@ -220,8 +220,8 @@ fn the_ca_is_changed_while_the_cluster_serves_and_a_damaged_file_changes_nothing
 
         let log = || fs::read_to_string(secured.cluster.log(1)).expect("its log");
         write(&dir.join("member-1.crt"), "half a certificate");
-        until_async("damage is logged", async || log().contains("the new TLS files are wrong")).await;
-        assert_eq!(log().matches("the new TLS files are wrong").count(), 1, "once, not at each look");
+        until_async("damage is logged", async || log().contains("the new TLS files are invalid")).await;
+        assert_eq!(log().matches("the new TLS files are invalid").count(), 1, "once, not at each look");
         takes(&secured.connect("indexer-9").await, "b").await;
 
         for id in 1..=3 {

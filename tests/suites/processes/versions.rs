@@ -65,7 +65,7 @@ impl Versions {
 
     /// Checks that the member does not count, gets no ops, and that both sides report the reason.
     async fn expect_excluded(&self, id: u64) -> Checked<()> {
-        let reason = format!("member {id} does not count, because its version is too old");
+        let reason = format!("ignoring member {id}, because its version is too old");
         let primary =
             self.primary_with(|status| status.waits_for.as_ref().is_some_and(|why| why.contains(&reason))).await;
         assert!(!primary.view.expect("a view").in_sync.contains(&id));

@@ -58,7 +58,7 @@ fn all_members_are_exchanged_while_the_file_system_is_mounted() {
     assert!(ask(&second, &["members", "replace", "3", &moved]).contains("is still running"));
     drop(lost);
     fs::remove_dir_all(cluster.dir().join("store-3")).expect("the host is lost");
-    change(&second, &["replace", "3", &fourth], "member 4 has the address");
+    change(&second, &["replace", "3", &fourth], "member 4 already has the address");
     change(&second, &["replace", "3", &moved], "start it there");
     change(&second, &["replace", "3", &moved], "nothing changed");
     let _moved = cluster.start_member_of(3, &format!("2={second},3={moved},4={fourth}"));

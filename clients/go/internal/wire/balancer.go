@@ -6,7 +6,7 @@ import "strings"
 const (
 	noProxy       = "a load balancer must not send the PROXY protocol"
 	noHTTP        = "use a member's port, usually 7101; a load balancer must not speak HTTP, and must lead to port 7121 (forward-listen), not 7111"
-	noTermination = "a load balancer must not end TLS"
+	noTermination = "a load balancer must not terminate TLS"
 	passThrough   = "a load balancer must pass TCP through"
 	noOwnPort     = "a load balancer or tunnel must lead to port 7121 (forward-listen), not 7101"
 )

@@ -192,5 +192,5 @@ async fn the_test_cluster_says_what_is_wrong() {
     let empty = Cluster::start_with(&this, 0).expect_err("no members");
     assert!(empty.message().contains("--replicas"), "{empty}");
     let unknown = cluster(1).stop_member(2).expect_err("no such member");
-    assert_eq!(unknown.message(), "the members have the numbers 1 to 1, not 2");
+    assert_eq!(unknown.message(), "there is no member 2; the members are numbered 1 to 1");
 }
