@@ -78,6 +78,8 @@ type Watch struct {
 	question *question
 	isSilent atomic.Bool
 	resumes  bool
+	// When the current outage is reported, or zero. It outlasts a call of Next, whose timeout can be shorter.
+	silentFrom time.Time
 }
 
 // position is a place in the changes of one cluster.
@@ -144,8 +146,6 @@ func (w *Watch) Next(ctx context.Context) (Event, error) {
 			return Event{}, err
 		}
 	}
-	// It runs only during an outage, so that thousands of idle watches cost no wake-ups.
-	var outage *time.Timer
 	for {
 		if len(w.changes) > 0 {
 			change := w.changes[0]
@@ -158,16 +158,15 @@ func (w *Watch) Next(ctx context.Context) (Event, error) {
 			return Event{Kind: EventResumed}, nil
 		}
 		q, changed := w.currentQuestion(), w.client.changes.next()
+		// It is nil outside of an outage, so that thousands of idle watches cost no wake-ups.
 		var outageLasts <-chan time.Time
-		if !w.isSilent.Load() && w.client.isCutOff() {
-			if outage == nil {
-				// The first session, or the one after a loss, usually opens within this time.
-				outage = time.NewTimer(w.client.config.Lease / 20)
-				defer outage.Stop()
-			}
-			outageLasts = outage.C
-		} else {
-			outage = nil
+		if left, isCutOff := w.untilSilence(); isCutOff && left <= 0 {
+			w.isSilent.Store(true)
+			return Event{Kind: EventSilent}, nil
+		} else if isCutOff {
+			timer := time.NewTimer(left)
+			defer timer.Stop()
+			outageLasts = timer.C
 		}
 		select {
 		case answer := <-q.answers:
@@ -183,9 +182,7 @@ func (w *Watch) Next(ctx context.Context) (Event, error) {
 				return Event{Kind: EventState, Op: answer.op}, nil
 			}
 		case <-changed:
-			continue
 		case <-outageLasts:
-			outage = nil
 		case <-ctx.Done():
 			grace := fetchGrace
 			if w.position == nil {
@@ -194,10 +191,20 @@ func (w *Watch) Next(ctx context.Context) (Event, error) {
 			q.giveUp = time.AfterFunc(grace, q.cancel)
 			return Event{}, &Error{Kind: ctx.Err()}
 		}
-		if !w.resumes && len(w.changes) == 0 && w.client.isCutOff() && !w.isSilent.Swap(true) {
-			return Event{Kind: EventSilent}, nil
-		}
 	}
+}
+
+// untilSilence returns how long the watch still waits before it reports the current outage, if it has one to report.
+func (w *Watch) untilSilence() (left time.Duration, isCutOff bool) {
+	if w.isSilent.Load() || !w.client.isCutOff() {
+		w.silentFrom = time.Time{}
+		return 0, false
+	}
+	if w.silentFrom.IsZero() {
+		// The first session, or the one after a loss, usually opens within this time.
+		w.silentFrom = time.Now().Add(w.client.config.Lease / 20)
+	}
+	return time.Until(w.silentFrom), true
 }
 
 // currentQuestion starts a question, or keeps the one that is under way.

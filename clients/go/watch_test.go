@@ -96,6 +96,17 @@ func TestL26AWatchReadsTheStateAgainAfterARestartOfTheServer(t *testing.T) {
 	equal(t, watch.Lock("lock").Holders[0].Token, guard.Token())
 }
 
+func TestAWatchThatIsPolledReportsAnOutage(t *testing.T) {
+	c := ownCluster(t, 1, nil)
+	watch := c.connect(t, Config{Lease: 2 * time.Second}).Watch("")
+	expectEvents(t, watch, EventState)
+	c.kill(0)
+	eventually(t, "the silence", func() bool {
+		event, _ := watch.Next(within(t, time.Millisecond))
+		return event.Kind == EventSilent
+	})
+}
+
 func TestHundredsOfWatchesAllWaitAtThePrimaryAndGetTheChange(t *testing.T) {
 	client, ctx := commonCluster(t).connect(t, Config{}), limited(t)
 	var events []*future[Event]
