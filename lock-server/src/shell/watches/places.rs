@@ -49,6 +49,8 @@ pub(super) struct Places {
     /// Number of watches of each topic.
     topics: BTreeMap<Topic, usize>,
     watches: usize,
+    /// Number of calls under way beyond the first of each place. No quota counts them.
+    repeated_calls: usize,
     next_search: Duration,
     /// Topics that have lost their last watch. The caller takes them after each change.
     pub(super) ended: Vec<Topic>,
@@ -121,11 +123,19 @@ impl Places {
             connection.places.insert(shared, Place::default());
             identity.watches += 1;
         }
+        let has_room_for_repeat = self.repeated_calls < WATCHES_MAX;
         let (connection, identity) = self.of(id);
         let place = connection.places.get_mut(topic).expect("it was added");
-        connection.called += usize::from(place.calls == 0);
-        identity.called += usize::from(place.calls == 0);
-        place.calls += 1;
+        if place.calls == 0 {
+            connection.called += 1;
+            identity.called += 1;
+            place.calls = 1;
+        } else if has_room_for_repeat {
+            place.calls += 1;
+            self.repeated_calls += 1;
+        } else {
+            return Err(member_is_full());
+        }
         Ok(())
     }
 
@@ -138,6 +148,9 @@ impl Places {
         identity.called -= usize::from(place.calls == 0);
         if !has_fetched {
             identity.unsettled_until = now + GIVEN_UP_AFTER + SEARCH_PAUSE;
+        }
+        if place.calls > 0 {
+            self.repeated_calls -= 1;
         }
     }
 
@@ -222,8 +235,7 @@ impl Places {
     fn make_room(&mut self, topic: &Topic, now: Duration) -> Result<(), Refusal> {
         while self.watches >= WATCHES_MAX || (self.topics.len() >= PREFIXES_MAX && !self.topics.contains_key(topic)) {
             if now < self.next_search {
-                let limits = format!("{WATCHES}{WATCHES_MAX} watches of {PREFIXES_MAX} prefixes");
-                return Err(Refusal::Busy(limits));
+                return Err(member_is_full());
             }
             self.next_search = now + SEARCH_PAUSE;
             self.remove_given_up(self.connections.keys().copied().collect(), now);
@@ -255,6 +267,10 @@ impl Places {
     }
 }
 
+fn member_is_full() -> Refusal {
+    Refusal::Busy(format!("{WATCHES}{WATCHES_MAX} watches of {PREFIXES_MAX} prefixes"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -275,6 +291,18 @@ mod tests {
             call(places, id, None, number, 0).expect("there is room");
             places.end_call(id, &topic(number), false, Duration::ZERO);
         }
+    }
+
+    #[test]
+    fn the_calls_that_share_a_place_are_limited_and_block_no_other_watch() {
+        let places = &mut Places::default();
+        for _ in 0..=WATCHES_MAX {
+            call(places, 1, Some(1), 0, 0).expect("there is room");
+        }
+        assert_eq!(call(places, 1, Some(1), 0, 0), Err(member_is_full()));
+        assert_eq!(call(places, 2, None, 0, 0), Ok(()));
+        places.end_call(1, &topic(0), true, Duration::ZERO);
+        assert_eq!(call(places, 1, Some(1), 0, 0), Ok(()));
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use lock_protocol::{FetchChanges, Refusal};
 use rsm_service::LargePlace;
+use tokio::sync::Mutex;
 
 use super::places::{Kind, Topic};
 use super::{Collected, Watchers, Watches};
@@ -14,6 +15,8 @@ use super::{Collected, Watchers, Watches};
 pub(crate) struct Watcher {
     watches: Arc<Watches>,
     id: u64,
+    /// Lets only one fetch at a time queue for a large answer, so that a renewal never waits behind thousands.
+    turn: Mutex<()>,
 }
 
 /// A call of a watch. The watch keeps its place until this is dropped.
@@ -25,7 +28,7 @@ pub(crate) struct WatchCall<'a> {
 
 impl Watcher {
     pub(crate) fn new(watches: &Arc<Watches>) -> Self {
-        Watcher { watches: Arc::clone(watches), id: watches.next_watcher.fetch_add(1, Relaxed) }
+        Watcher { watches: Arc::clone(watches), id: watches.next_watcher.fetch_add(1, Relaxed), turn: Mutex::default() }
     }
 
     /// Begins a call. `client` is the identity with its quota of watches.
@@ -56,7 +59,9 @@ impl Watcher {
         })?;
         watchers.until_changed(&fetch).await;
         // One change can wake thousands of fetches, which must not all copy their answers at once.
+        let turn = self.turn.lock().await;
         large.take().await;
+        drop(turn);
         let changes = watchers.fetch(&fetch);
         call.has_fetched = true;
         drop(call);
