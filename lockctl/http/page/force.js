@@ -134,7 +134,7 @@ form.addEventListener('submit', async (event) => {
     if (earlier) results.set(key, earlier);
     else results.delete(key);
     if (chosen === grant) write($('force-problem'), problemWithToken(error));
-    else report(`“${resource.name}” was not taken from ${grant.names}: ${problemWithToken(error)}`);
+    else report(`Forced release of “${resource.name}” from ${grant.names}: ${problemWithToken(error)}`);
   }
   show();
   if (chosen === grant) field.select();

@@ -129,7 +129,8 @@ impl<G: Grant> Sessions<G> {
         sent: Sent,
         wanted: &Wanted,
     ) -> Result<bool, Refusal> {
-        self.request(now, key, |session, _| Ok(session.is_new(sent, &wanted.items)))
+        let is_stopping = self.is_stopping;
+        self.request(now, key, |session, _| Ok(!is_stopping && session.is_new(sent, &wanted.items)))
     }
 
     /// Asks for locks. `earlier` is the id that this caller got before, if it is waiting already.

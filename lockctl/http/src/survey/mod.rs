@@ -114,7 +114,7 @@ impl Survey {
         let Latest { copy: facts, updated_ms, problem } = self.holders.get(read).await;
         let loaded = self.loaded(prefixes).await?;
         let is_partial = loaded.is_none();
-        let is_stale = self.problem().is_some() || problem.is_some();
+        let is_stale = self.problem().is_some() || problem.is_some() || facts.is_none();
         let index = match loaded {
             Some(index) => index,
             None => self.index_of_queues(prefixes).await?,
