@@ -4,18 +4,17 @@ import static java.nio.charset.StandardCharsets.ISO_8859_1;
 
 import java.io.ByteArrayInputStream;
 import java.io.IOException;
+import java.nio.file.AccessDeniedException;
 import java.nio.file.Files;
+import java.nio.file.NoSuchFileException;
 import java.nio.file.Path;
 import java.security.GeneralSecurityException;
-import java.security.KeyFactory;
 import java.security.KeyStore;
 import java.security.PrivateKey;
-import java.security.PublicKey;
-import java.security.Signature;
+import java.security.cert.CertificateExpiredException;
 import java.security.cert.CertificateFactory;
+import java.security.cert.CertificateNotYetValidException;
 import java.security.cert.X509Certificate;
-import java.security.interfaces.RSAKey;
-import java.security.spec.PKCS8EncodedKeySpec;
 import java.time.Instant;
 import java.util.ArrayList;
 import java.util.Base64;
@@ -62,7 +61,7 @@ public final class PemFiles implements Supplier<SSLContext> {
             Path path = parts.get(i).path();
             if (Secrets.canBeSecret(path.toString()) && !Files.exists(path)) {
                 throw new IllegalArgumentException(
-                        NAMES.get(i) + ": there is no such file; write the path of a file, not its content");
+                        NAMES.get(i) + ": there is no such file; give the file's path, not its contents");
             }
         }
         last = read(parts);
@@ -83,12 +82,15 @@ public final class PemFiles implements Supplier<SSLContext> {
             }
         } catch (IOException | GeneralSecurityException | IllegalArgumentException e) {
             System.getLogger("org.example.plumeria")
-                    .log(System.Logger.Level.WARNING, "the client keeps its earlier TLS files", e);
+                    .log(
+                            System.Logger.Level.WARNING,
+                            "cannot reload the TLS files, so the client keeps using the previous ones",
+                            e);
         }
         Instant end = unreportedEnd;
         if (Instant.now().isAfter(end)) {
             unreportedEnd = Instant.MAX;
-            String line = "the certificate of this client expired at " + end + ", so new connections fail; renew it";
+            String line = "this client's certificate expired at " + end + ", so new connections fail; renew it";
             System.getLogger("org.example.plumeria").log(System.Logger.Level.WARNING, line);
         }
         return last;
@@ -101,16 +103,8 @@ public final class PemFiles implements Supplier<SSLContext> {
             X509Certificate[] chain = certificates(file);
             chain[0].checkValidity();
             file = parts.get(1);
-            List<byte[]> keys = sections(file.read(), "PRIVATE KEY");
-            if (keys.isEmpty()) {
-                throw new IOException(
-                        "it has no unencrypted key in PKCS #8; convert it with 'openssl pkcs8 -topk8 -nocrypt'");
-            }
-            KeyFactory factory = KeyFactory.getInstance(chain[0].getPublicKey().getAlgorithm());
-            PrivateKey key = factory.generatePrivate(new PKCS8EncodedKeySpec(keys.get(0)));
-            if (!arePair(key, chain[0].getPublicKey())) {
-                throw new IOException("its key does not match the certificate " + parts.get(0));
-            }
+            PrivateKey key = PrivateKeys.read(file.read(), chain[0].getPublicKey())
+                    .orElseThrow(() -> new IOException("its key does not match the certificate " + parts.get(0)));
             own.setKeyEntry("client", key, new char[0], chain);
             KeyManagerFactory identity = KeyManagerFactory.getInstance(KeyManagerFactory.getDefaultAlgorithm());
             identity.init(own, new char[0]);
@@ -126,22 +120,24 @@ public final class PemFiles implements Supplier<SSLContext> {
             context.init(identity.getKeyManagers(), trust.getTrustManagers(), null);
             return context;
         } catch (IOException | GeneralSecurityException | IllegalArgumentException e) {
-            throw new IllegalArgumentException("the TLS file " + file + " is not usable: " + e, e);
+            throw new IllegalArgumentException("cannot use the TLS file " + file + ": " + problem(e), e);
         }
     }
 
-    private static boolean arePair(PrivateKey key, PublicKey certified) throws GeneralSecurityException {
-        if (key instanceof RSAKey own && certified instanceof RSAKey other) {
-            return own.getModulus().equals(other.getModulus());
+    /** The JDK's messages name its classes, or only repeat the path. */
+    private static String problem(Exception error) {
+        if (error instanceof NoSuchFileException) {
+            return "there is no such file";
+        } else if (error instanceof AccessDeniedException) {
+            return "permission denied";
+        } else if (error instanceof CertificateExpiredException) {
+            return "the certificate has expired; renew it";
+        } else if (error instanceof CertificateNotYetValidException) {
+            return "the certificate is not valid yet; check the system clock";
         }
-        Signature signature =
-                Signature.getInstance(key.getAlgorithm().equals("EC") ? "SHA256withECDSA" : key.getAlgorithm());
-        signature.initSign(key);
-        signature.update((byte) 0);
-        byte[] signed = signature.sign();
-        signature.initVerify(certified);
-        signature.update((byte) 0);
-        return signature.verify(signed);
+        return error instanceof IOException
+                ? String.valueOf(error.getMessage())
+                : "it is damaged or in an unsupported format";
     }
 
     /** This type of store does not derive a key from the password, which would take long. */
@@ -158,7 +154,7 @@ public final class PemFiles implements Supplier<SSLContext> {
                     CertificateFactory.getInstance("X.509").generateCertificate(new ByteArrayInputStream(bytes)));
         }
         if (found.isEmpty()) {
-            throw new IOException("it has no certificate in PEM");
+            throw new IOException("it contains no certificate in PEM format");
         }
         return found.toArray(X509Certificate[]::new);
     }
@@ -170,7 +166,7 @@ public final class PemFiles implements Supplier<SSLContext> {
         for (int at = text.indexOf(begin); at >= 0; at = text.indexOf(begin, at + 1)) {
             int end = text.indexOf("-----END " + label + "-----", at + begin.length());
             if (end < 0) {
-                throw new IOException("a section has no END line");
+                throw new IOException("a section has no END line; copy the whole file");
             }
             found.add(Base64.getDecoder()
                     .decode(text.substring(at + begin.length(), end).replaceAll("\\s", "")));

@@ -1,0 +1,109 @@
+package org.example.plumeria.wire;
+
+import java.io.ByteArrayOutputStream;
+import java.io.IOException;
+import java.math.BigInteger;
+import java.security.GeneralSecurityException;
+import java.security.KeyFactory;
+import java.security.PrivateKey;
+import java.security.PublicKey;
+import java.security.Signature;
+import java.security.interfaces.RSAKey;
+import java.security.spec.PKCS8EncodedKeySpec;
+import java.util.Arrays;
+import java.util.Optional;
+import java.util.regex.Matcher;
+import java.util.regex.Pattern;
+
+/** Reads private keys in PKCS #8, PKCS #1 and SEC1 format. The JDK itself reads only PKCS #8. */
+final class PrivateKeys {
+    private static final Pattern BEGIN = Pattern.compile("-----BEGIN ((?:[A-Z0-9]{1,16} )?PRIVATE KEY)-----");
+    private static final int SEQUENCE = 0x30;
+    private static final int OCTET_STRING = 0x04;
+    private static final byte[] VERSION_0 = {0x02, 0x01, 0x00};
+    /** In DER, a first length byte with this bit counts the length bytes that follow. */
+    private static final int LONG_LENGTH = 0x80;
+
+    private PrivateKeys() {}
+
+    /** Returns the first key in the PEM text, or nothing if that is not the counterpart of {@code certified}. */
+    static Optional<PrivateKey> read(String text, PublicKey certified) throws IOException {
+        Matcher begin = BEGIN.matcher(text);
+        if (!begin.find()) {
+            throw new IOException("it contains no private key in PEM format");
+        }
+        String label = begin.group(1);
+        if (label.startsWith("ENCRYPTED") || text.contains("Proc-Type: 4,ENCRYPTED")) {
+            throw new IOException("the private key is encrypted; decrypt it with 'openssl pkey'");
+        }
+        byte[] bytes = PemFiles.sections(text, label).get(0);
+        byte[] pkcs8 = switch (label) {
+            case "PRIVATE KEY" -> bytes;
+            case "RSA PRIVATE KEY", "EC PRIVATE KEY" -> toPkcs8(bytes, certified);
+            default -> throw new IOException("the format '" + label + "' is not supported; convert it to PKCS #8");
+        };
+        try {
+            PrivateKey key =
+                    KeyFactory.getInstance(certified.getAlgorithm()).generatePrivate(new PKCS8EncodedKeySpec(pkcs8));
+            return arePair(key, certified) ? Optional.of(key) : Optional.empty();
+        } catch (GeneralSecurityException e) {
+            // The key is of another type, or damaged.
+            return Optional.empty();
+        }
+    }
+
+    /**
+     * PKCS #8 wraps a key in the older formats together with its algorithm and curve (RFC 5208). Those are the first
+     * element of the public key's encoding (RFC 5280).
+     */
+    private static byte[] toPkcs8(byte[] key, PublicKey certified) {
+        byte[] publicKey = certified.getEncoded();
+        int algorithm = contentStart(publicKey, 0);
+        byte[] identifier = Arrays.copyOfRange(publicKey, algorithm, elementEnd(publicKey, algorithm));
+        return element(SEQUENCE, VERSION_0, identifier, element(OCTET_STRING, key));
+    }
+
+    /** Returns the offset after the tag and length of the DER element that starts at {@code start}. */
+    private static int contentStart(byte[] der, int start) {
+        int first = Byte.toUnsignedInt(der[start + 1]);
+        return start + 2 + Math.max(first - LONG_LENGTH, 0);
+    }
+
+    private static int elementEnd(byte[] der, int start) {
+        int content = contentStart(der, start);
+        int lengthStart = content == start + 2 ? start + 1 : start + 2;
+        return content + new BigInteger(1, der, lengthStart, content - lengthStart).intValue();
+    }
+
+    /** Encodes a DER element whose content consists of the parts. */
+    private static byte[] element(int tag, byte[]... parts) {
+        int length = Arrays.stream(parts).mapToInt(part -> part.length).sum();
+        ByteArrayOutputStream out = new ByteArrayOutputStream();
+        out.write(tag);
+        int lengthBytes = Math.max((BigInteger.valueOf(length).bitLength() + Byte.SIZE - 1) / Byte.SIZE, 1);
+        if (length >= LONG_LENGTH) {
+            out.write(LONG_LENGTH + lengthBytes);
+        }
+        for (int i = lengthBytes - 1; i >= 0; i--) {
+            out.write(length >> (i * Byte.SIZE));
+        }
+        for (byte[] part : parts) {
+            out.writeBytes(part);
+        }
+        return out.toByteArray();
+    }
+
+    private static boolean arePair(PrivateKey key, PublicKey certified) throws GeneralSecurityException {
+        if (key instanceof RSAKey own && certified instanceof RSAKey other) {
+            return own.getModulus().equals(other.getModulus());
+        }
+        Signature signature =
+                Signature.getInstance(key.getAlgorithm().equals("EC") ? "SHA256withECDSA" : key.getAlgorithm());
+        signature.initSign(key);
+        signature.update((byte) 0);
+        byte[] signed = signature.sign();
+        signature.initVerify(certified);
+        signature.update((byte) 0);
+        return signature.verify(signed);
+    }
+}
