@@ -87,9 +87,9 @@ func (o options) check() error {
 	if err := o.caching.check(); err != nil {
 		return err
 	} else if o.maxWait < 0 {
-		return invalid("MaxWait must not be negative, as %v is", o.maxWait)
+		return negative("MaxWait", readable(o.maxWait))
 	} else if o.allowed&allowsUnknown != 0 {
-		return invalid(`Allow knows only the warnings "no-table" and "release-before-commit"`)
+		return invalid(`Allow accepts only "no-table" and "release-before-commit"`)
 	}
 	if err := checkOutageGrace(o.grace); err != nil {
 		return err
@@ -182,13 +182,13 @@ func (c *Client) acquireOne(ctx context.Context, name string, given []Option, o 
 
 func (c *Client) acquireSet(ctx context.Context, locks map[string]Mode, given []Option, o options) (*Guard, error) {
 	if len(locks) == 0 || len(locks) > wire.SetMax {
-		return nil, invalid("a lock set has 1 to %d locks, this one has %d", wire.SetMax, len(locks))
+		return nil, invalid("a lock set must contain 1 to %d locks, not %d", wire.SetMax, len(locks))
 	}
 	for _, option := range given {
 		if _, isMode := option.(Mode); isMode {
-			return nil, invalid("a lock set takes no Mode as an option, because its map has the modes")
+			return nil, invalid("a lock set does not take the Mode option; set each lock's mode in the map")
 		} else if _, isTicket := option.(Ticket); isTicket {
-			return nil, invalid("a ticket belongs to one lock, and not to a lock set")
+			return nil, invalid("a ticket can only be used with a single exclusive lock")
 		}
 	}
 	wanted := make([]wantedLock, 0, len(locks))
@@ -208,7 +208,7 @@ func (c *Client) acquire(ctx context.Context, wanted []wantedLock, o options) (*
 			return nil, err
 		}
 		if one.mode > Shared {
-			return nil, invalid("%d is not a value of Mode", one.mode)
+			return nil, invalid("%d is not a valid Mode", one.mode)
 		}
 	}
 	// A job always needs a request.
@@ -264,13 +264,22 @@ func (s *session) servesAtOnce(l *lock, mode Mode, caching Caching) bool {
 }
 
 func checkName(name string) error {
+	if name == "" {
+		return invalid("the name must not be empty")
+	}
+	return checkPrefix("the name", name)
+}
+
+// checkPrefix checks the start of a name. The error calls it what.
+func checkPrefix(what, text string) error {
 	switch {
-	case name == "" || len(name) > nameMaxBytes:
-		return invalid("a name has 1 to %d bytes, this one has %d", nameMaxBytes, len(name))
-	case !utf8.ValidString(name):
-		return invalid("the name %q is not UTF-8", name)
-	case strings.IndexFunc(name, unicode.IsControl) >= 0:
-		return invalid("the name %q has a control character", name)
+	case len(text) > nameMaxBytes:
+		return tooLong(what, text, nameMaxBytes)
+	case !utf8.ValidString(text):
+		return invalid("%s must be valid UTF-8, not %q", what, text)
+	case strings.IndexFunc(text, unicode.IsControl) >= 0:
+		return invalid("%s must not contain control characters, but there is one at byte %d",
+			what, strings.IndexFunc(text, unicode.IsControl))
 	}
 	return nil
 }
@@ -331,10 +340,10 @@ func (s *session) take(ctx context.Context, wanted []wantedLock, o options, flus
 		case l == nil:
 		case o.isTry && l.isUsedAgainst(one.mode) && (s.isLive || l.hasSuspendedUser()):
 			s.successfulTries.Store(0)
-			return nil, &Error{Name: one.name, Kind: ErrInUse, Reason: "this client uses it"}
+			return nil, &Error{Name: one.name, Kind: ErrInUse, Reason: "it is held elsewhere in this client"}
 		case !o.isTry && flushed != nil && l.waitsForHookOf(flushed, map[*lock]bool{}):
 			return nil, &Error{Name: one.name, Kind: ErrInvalid, Reason: fmt.Sprintf(
-				"the revoke hook of %q cannot acquire it, because this lock waits for that hook", flushed.name)}
+				"the revoke hook for %q cannot acquire it, because that would deadlock", flushed.name)}
 		}
 	}
 	w := &waiter{session: s, options: o, mayPass: mayPass, wait: newWait(o.isTry)}

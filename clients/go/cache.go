@@ -33,7 +33,7 @@ func (c Caching) apply(o options) options {
 
 func (c Caching) check() error {
 	if c < AdaptiveCache || c > HotCache {
-		return invalid("%d is not a value of Caching", c)
+		return invalid("%d is not a valid Caching value", c)
 	}
 	return nil
 }

@@ -194,5 +194,5 @@ func TestCloseFlushesEachUsedLockOnceAndReportsAFailure(t *testing.T) {
 	client = c.connect(t, Config{Lease: 2 * time.Second, FlushTimeout: time.Second,
 		OnRevoke: func(context.Context, *Revocation) error { return failure }})
 	use(t, client, name)
-	expect(t, client.Close(), failure, "was not flushed")
+	expect(t, client.Close(), failure, "the revoke hook did not succeed")
 }

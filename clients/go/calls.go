@@ -101,7 +101,7 @@ func refused(kind error, refusal *wire.Refusal) error {
 	return &Error{Kind: kind, Reason: refusal.Text}
 }
 
-var errInterrupted = errors.New("the call or its connection has ended")
+var errInterrupted = errors.New("the call was cancelled, or its connection closed")
 
 type result[T any] struct {
 	answer  T

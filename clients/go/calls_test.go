@@ -198,7 +198,7 @@ func TestC9ByDefaultOnlyFaultsGoToTheStandardLog(t *testing.T) {
 	client := must(Connect(limited(t), Config{Endpoints: c.endpoints, Dial: n.dial}))(t)
 	defer client.Close()
 	n.reset(false)
-	written.await(t, "leaves "+c.endpoints[0])
+	written.await(t, "is disconnected from "+c.endpoints[0])
 }
 
 func TestC9ALogThatBlocksDoesNotStopTheClient(t *testing.T) {
@@ -217,12 +217,12 @@ func TestABusySetNamesTheLockInUseOrAllItsLocks(t *testing.T) {
 	blocker := must(other.Acquire(ctx, b))(t)
 	expect(t, errorOf(one.TryAcquireAll(ctx, set)), ErrInUse, fmt.Sprintf("%q", []string{a, b}))
 	equal(t, errorOf(other.AcquireAllWith(ctx, set, MaxWait(time.Second))).(*Error).Name, b)
-	expect(t, errorOf(other.TryAcquireAll(ctx, set)), ErrInUse, "this client uses it")
+	expect(t, errorOf(other.TryAcquireAll(ctx, set)), ErrInUse, "held elsewhere in this client")
 	untilState(t, one, a, 0, 0)
 	check(t, blocker.Release())
 	untilState(t, one, b, 0, 0)
 	check(t, must(one.TryAcquireAll(ctx, set))(t).Release())
-	expect(t, errorOf(one.TryAcquireAll(ctx, set, Shared)), ErrInvalid, "no Mode")
+	expect(t, errorOf(one.TryAcquireAll(ctx, set, Shared)), ErrInvalid, "the Mode option")
 }
 
 func TestAMaximumHoldEndsEachKindOfUseBeforeTheNextOneBegins(t *testing.T) {
@@ -287,7 +287,7 @@ func TestAJobThatAnotherScheduleBlocksLogsAWarning(t *testing.T) {
 	equal(t, must(client.RunJob(ctx, later, work))(t).Ran, true)
 	equal(t, must(client.RunOnce(ctx, later.Name, Schedule{Period: time.Second}, work))(t).Ran, false)
 	equal(t, must(client.RunOnce(ctx, t.Name()+"loud", shifted, work))(t).Ran, false)
-	log.await(t, `loud" is skipped`)
+	log.await(t, `loud" was skipped`)
 	equal(t, log.count("quiet"), 0)
 }
 
@@ -300,7 +300,7 @@ func TestAJobRunsOncePerPeriodWithAnyStartAndEnd(t *testing.T) {
 	equal(t, must(run(month(2), month(3)))(t).Ran, true)
 	equal(t, must(run(month(2), month(4)))(t).Done.Period.End.Equal(month(3)), true)
 	equal(t, must(run(month(3), month(4)))(t).Ran, true)
-	expect(t, errorOf(run(month(5), month(5))), ErrInvalid, "1 ms to 366 days")
-	expect(t, errorOf(run(month(5), month(18))), ErrInvalid, "1 ms to 366 days")
+	expect(t, errorOf(run(month(5), month(5))), ErrInvalid, "1 ms and 366 days")
+	expect(t, errorOf(run(month(5), month(18))), ErrInvalid, "1 ms and 366 days")
 	equal(t, errors.Is(errorOf(run(time.Time{}, month(5))), ErrInvalid), true)
 }

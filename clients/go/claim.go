@@ -48,9 +48,9 @@ func (c *Client) claim(ctx context.Context, text string, o options) (*Guard, err
 	if err != nil {
 		return nil, invalid("%v", err)
 	} else if o.mode != Exclusive {
-		return nil, invalid("a claimed lock is always exclusive")
+		return nil, invalid("a claim cannot be Shared, because transferred locks are exclusive")
 	} else if o.ticket != nil {
-		return nil, invalid("a claim takes no Ticket as an option")
+		return nil, invalid("a claim does not take the Ticket option; pass the ticket as its argument")
 	}
 	return c.present(ctx, ticket, o)
 }
@@ -111,7 +111,7 @@ func (c *claim) finish(err error) {
 
 func (c *claim) refuse() {
 	c.finish(&Error{Name: c.lock.name, Kind: ErrTicketSpent,
-		Reason: "it was already used, has expired, or was ended by an operator"})
+		Reason: "it was already used, has expired, or was cancelled by an operator"})
 }
 
 // claims returns a copy, in the order of their arrival.

@@ -38,7 +38,8 @@ func (s *session) close() error {
 	if h := s.firstUser(isBlock); err == nil && h != nil && s.ended == nil {
 		s.releaseUnused()
 		err = &Error{Name: h.name, Kind: ErrInUse,
-			Reason: fmt.Sprintf("the client closes, and the work has not stopped within %v", waited)}
+			Reason: fmt.Sprintf("the client is closing, but a critical section did not stop within %v, so its lock "+
+				"stays held until the lease expires", readable(waited))}
 	}
 	s.mu.Unlock()
 	if err == nil {
@@ -158,7 +159,8 @@ func (s *session) flushAll() error {
 			if s.waitUntil(limit, func() bool { return l.grant != g }) {
 				continue
 			}
-			reason := "the client closes, and the lock was not flushed"
+			reason := "the revoke hook did not succeed before the client closed, so the lock stays held until the " +
+				"lease expires"
 			if s.flushError != nil {
 				reason += fmt.Sprint(": ", s.flushError)
 			}

@@ -23,7 +23,7 @@ type Config struct {
 	// Endpoints lists member addresses, as HOST:PORT or unix:PATH. Default: LOCK_ENDPOINTS, or else the addresses used
 	// by "lock-server dev".
 	Endpoints []string
-	// Name identifies the lock holder to operators. Default: the name of the executable.
+	// Name identifies the lock holder to operators, in at most 255 bytes. Default: the name of the executable.
 	Name string
 	// Lease is how long locks remain held if the process crashes, from 500 ms to 1 h. Without an [OutageGrace], a guard
 	// is only guaranteed to survive an outage of up to 65 % of the lease. Default: 15 s.
@@ -110,7 +110,7 @@ func (c *Config) complete() error {
 		c.Caching = AlwaysCache
 	}
 	if len(os.Args) > 0 {
-		setDefault(&c.Name, filepath.Base(os.Args[0]))
+		setDefault(&c.Name, cut(filepath.Base(os.Args[0])))
 	}
 	setDefault(&c.Caching, HotCache)
 	setDefault(&c.Lease, 15*time.Second)
@@ -133,11 +133,19 @@ func (c *Config) complete() error {
 	}
 	switch {
 	case c.Lease < leaseMin || c.Lease > leaseMax:
-		return invalid("Lease must be between %v and %v, not %v", leaseMin, leaseMax, c.Lease)
+		return outOfRange("Lease", c.Lease, leaseMin, leaseMax)
 	case c.LockDelay < 0 || c.LockDelay > lockDelayMax:
-		return invalid("LockDelay must be between 0 and %v, not %v", lockDelayMax, c.LockDelay)
-	case c.ConnectTimeout < 0 || c.FlushTimeout < 0 || c.CacheIdle < 0 || c.CacheLocks < 0:
-		return invalid("ConnectTimeout, FlushTimeout, CacheIdle and CacheLocks must not be negative")
+		return outOfRange("LockDelay", c.LockDelay, 0, lockDelayMax)
+	case c.ConnectTimeout < 0:
+		return negative("ConnectTimeout", readable(c.ConnectTimeout))
+	case c.FlushTimeout < 0:
+		return negative("FlushTimeout", readable(c.FlushTimeout))
+	case c.CacheIdle < 0:
+		return negative("CacheIdle", readable(c.CacheIdle))
+	case c.CacheLocks < 0:
+		return negative("CacheLocks", c.CacheLocks)
+	case len(c.Name) > nameMaxBytes:
+		return tooLong("the client name", c.Name, nameMaxBytes)
 	}
 	return c.Caching.check()
 }
@@ -170,7 +178,7 @@ func (c *Config) variable(name string) string {
 func (c *Config) completeCredentials() (err error) {
 	source, line := "Credentials", c.Credentials
 	if line == "" {
-		source, line = "the variable LOCK_CREDENTIALS", variable("LOCK_CREDENTIALS")
+		source, line = "LOCK_CREDENTIALS", variable("LOCK_CREDENTIALS")
 	}
 	if line == "" || c.Credentials == testhook.Credentials {
 		return nil
@@ -184,7 +192,7 @@ func (c *Config) completeCredentials() (err error) {
 func (c *Config) completeEndpoints() error {
 	source, list := "Endpoints", strings.Join(c.Endpoints, ",")
 	if len(c.Endpoints) == 0 {
-		source, list = "the variable LOCK_ENDPOINTS", c.variable("LOCK_ENDPOINTS")
+		source, list = "LOCK_ENDPOINTS", c.variable("LOCK_ENDPOINTS")
 		if list == "" && c.line.endpoints != "" {
 			source, list = "the credentials", c.line.endpoints
 		}
@@ -197,7 +205,7 @@ func (c *Config) completeEndpoints() error {
 			shown := strconv.Quote(c.Endpoints[i])
 			// A comma can be part of a password, so the wrong item alone may look harmless.
 			if canBeSecret(list) || canBeSecret(c.Endpoints[i]) {
-				shown, problem = hidden, "it has the form of a key, a token or a password"
+				shown, problem = hidden, "it looks like a key, a token or a password"
 			}
 			return invalid("%s: %s is not an address: %s; write HOST:PORT (127.0.0.1:7101) or unix:PATH",
 				source, shown, problem)
@@ -223,16 +231,16 @@ func endpointProblem(text string) string {
 		return "separate several addresses with commas"
 	case stray >= 0:
 		character, _ := utf8.DecodeRuneInString(text[stray:])
-		return fmt.Sprintf("it has the character %+q", character)
+		return fmt.Sprintf("it contains the character %+q", character)
 	case err != nil && strings.Count(text, ":") > 1 && text[0] != '[':
-		return "it has several colons; an IPv6 host stands in brackets, as in [::1]:7101"
+		return "it has several colons; an IPv6 address must be in brackets, as in [::1]:7101"
 	case err != nil:
 		return "the port is missing"
 	case host == "":
 		return "the host is missing"
 	}
 	if _, err := strconv.ParseUint(port, 10, 16); err != nil {
-		return "the port is a number from 0 to 65535"
+		return "the port must be a number from 0 to 65535"
 	}
 	return ""
 }
@@ -268,8 +276,10 @@ func (c *Config) readCertificates() (*certificates, error) {
 		return nil, nil
 	}
 	// The error of each handshake would repeat the name. A part of a DNS name has at most 63 bytes.
-	if canBeSecret(c.TLSCluster) && (len(c.TLSCluster) > 63 || strings.ContainsAny(c.TLSCluster, "+/=:")) {
-		return nil, invalid("TLSCluster (LOCK_TLS_CLUSTER): %s is not the name of a cluster", hidden)
+	if len(c.TLSCluster) > nameMaxBytes {
+		return nil, tooLong("TLSCluster (LOCK_TLS_CLUSTER)", c.TLSCluster, nameMaxBytes)
+	} else if canBeSecret(c.TLSCluster) && (len(c.TLSCluster) > 63 || strings.ContainsAny(c.TLSCluster, "+/=:")) {
+		return nil, invalid("TLSCluster (LOCK_TLS_CLUSTER): %s is not a valid cluster name", hidden)
 	}
 	files := &certificates{cert: c.TLSCert, key: c.TLSKey, ca: c.TLSCA, cluster: c.TLSCluster}
 	names := []string{"TLSCert (LOCK_TLS_CERT)", "TLSKey (LOCK_TLS_KEY)", "TLSCA (LOCK_TLS_CA)"}
@@ -289,7 +299,7 @@ func (c *Config) readCertificates() (*certificates, error) {
 			return nil, invalid("TLS needs a certificate, a key and a CA: %s is missing", names[i])
 		}
 		if _, err = os.Stat(*path); err != nil && canBeSecret(*path) {
-			return nil, invalid("%s: there is no such file; write the path of a file, not its content", names[i])
+			return nil, invalid("%s: there is no such file; give the file's path, not its contents", names[i])
 		}
 		// The program can change its working directory later.
 		if *path, err = filepath.Abs(*path); err != nil {
@@ -321,7 +331,7 @@ func (c *certificates) current(logf func(string, ...any)) *tls.Config {
 	}
 	if config, err := c.read(); err != nil {
 		if err.Error() != c.problem {
-			logf("plumeria: the client keeps its earlier TLS files: %v", err)
+			logf("plumeria: cannot reload the TLS files, so the client keeps using the previous ones: %v", err)
 		}
 		c.problem = err.Error()
 	} else {
@@ -359,14 +369,14 @@ func (c *certificates) read() (*tls.Config, error) {
 		pair.Leaf, err = x509.ParseCertificate(pair.Certificate[0])
 	}
 	if err != nil {
-		return nil, fmt.Errorf("the certificate %q with the key %q: %w", c.cert, c.key, err)
+		return nil, fmt.Errorf("cannot use the certificate %q with the key %q: %w", c.cert, c.key, err)
 	}
 	if time.Now().After(pair.Leaf.NotAfter) {
-		return nil, fmt.Errorf("the certificate %q has expired", c.cert)
+		return nil, fmt.Errorf("the certificate %q has expired; renew it", c.cert)
 	}
 	pem, err := c.pem(2, c.ca)
 	if err != nil {
-		return nil, fmt.Errorf("the CA: %w", err)
+		return nil, fmt.Errorf("cannot read the CA: %w", err)
 	}
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(pem) {

@@ -51,7 +51,7 @@ func TestWrongSettingsAreRefusedWithTheirCause(t *testing.T) {
 	}
 	t.Setenv("LOCK_ENDPOINTS", "")
 	missing := filepath.Join(t.TempDir(), "missing")
-	expect(t, refusal(Config{Lease: 15}), ErrInvalid, "not 15ns")
+	expect(t, refusal(Config{Lease: 15}), ErrInvalid, "not 15 ns")
 	expect(t, refusal(Config{LockDelay: 2 * time.Hour}), ErrInvalid, "LockDelay")
 	expect(t, refusal(Config{CacheLocks: -1}), ErrInvalid, "negative")
 	expect(t, refusal(Config{TLSCert: missing, TLSCA: missing}), ErrInvalid, "LOCK_TLS_KEY")
@@ -98,7 +98,7 @@ func TestAFailedSearchNamesTheAnswerOfEachServer(t *testing.T) {
 		answering(t, "HTTP/1.1 400"):                         "it does not speak Plumeria's protocol",
 		answering(t, ""):                                     "it does not answer",
 		answering(t, welcome("\x01", "no room")):             "it refused the connection: no room",
-		answering(t, "PLUMERIA\x02"+welcome("\x00", "")[9:]): "it speaks version 2",
+		answering(t, "PLUMERIA\x02"+welcome("\x00", "")[9:]): "it uses protocol version 2",
 		"unix:" + filepath.Join(t.TempDir(), "s"):            "connect: ",
 
 		answering(t, welcome("\x00", "\x0a\x00\x00\x00")+"\xff\xff\xff\xff"): "malformed message",
@@ -157,8 +157,8 @@ func TestTLSAndAccessRules(t *testing.T) {
 	otherCluster.TLSCluster = "west"
 	expect(t, errorOf(Connect(ctx, otherCluster)), ErrDenied, "member.west")
 	expect(t, errorOf(Connect(ctx, with(own, foreign))), ErrDenied, "unknown authority")
-	expect(t, errorOf(Connect(ctx, with(foreign, own))), ErrDenied, "refused the client's certificate")
-	expect(t, errorOf(Connect(ctx, Config{Endpoints: c.endpoints})), ErrDenied, "it speaks TLS")
+	expect(t, errorOf(Connect(ctx, with(foreign, own))), ErrDenied, "rejected the client's certificate")
+	expect(t, errorOf(Connect(ctx, Config{Endpoints: c.endpoints})), ErrDenied, "it accepts only TLS")
 
 	// A half-written file does not replace a working one.
 	check(t, os.WriteFile(own+"/app.crt", nil, 0o600))
@@ -187,7 +187,7 @@ func TestALockThatIsLostAfterAChangeOfTheCANamesTheRefusal(t *testing.T) {
 	}
 	check(t, c.start(0))
 	eventually(t, "the lock is lost", func() bool { return guard.Err() != nil })
-	expect(t, guard.Err(), ErrLost, "the last refusal: "+c.endpoints[0])
+	expect(t, guard.Err(), ErrLost, "last rejection: "+c.endpoints[0])
 	expect(t, guard.Err(), ErrLost, "OutageGrace")
 }
 
@@ -197,7 +197,7 @@ func TestAClientWithTLSNamesAServerWithout(t *testing.T) {
 	check(t, exec.Command(serverProgram(), "certs", directory, "--client=app").Run())
 	config := Config{Endpoints: c.endpoints, TLSCert: directory + "/app.crt", TLSKey: directory + "/app.key",
 		TLSCA: directory + "/ca.crt", ConnectTimeout: 2 * time.Second}
-	expect(t, errorOf(Connect(limited(t), config)), ErrUnavailable, "does it speak TLS?")
+	expect(t, errorOf(Connect(limited(t), config)), ErrUnavailable, "closed during the TLS handshake")
 }
 
 // This test is not parallel, so it sees only its own goroutines.
@@ -205,7 +205,7 @@ func TestAClosedClientLeavesNoGoroutine(t *testing.T) {
 	c := must(newCluster(1, nil))(t)
 	defer c.stop()
 	before := runtime.NumGoroutine()
-	client := c.connect(t, Config{Name: strings.Repeat("é", 200) + "\xff"})
+	client := c.connect(t, Config{Name: strings.Repeat("é", 127) + "\xff"})
 	watch := client.Watch("")
 	expectEvents(t, watch, EventState)
 	watch.Next(within(t, time.Millisecond))

@@ -72,7 +72,7 @@ func TestC4AClientMovesToARestoredClusterOnlyAfterItsLease(t *testing.T) {
 	clock.wall.Add(int64(time.Hour))
 	use(t, client, "other")
 	expect(t, guard.Err(), ErrLost, "")
-	log.await(t, "the client moves")
+	log.await(t, "the client has switched")
 	for must(watch.Next(limited(t)))(t).Kind != EventState {
 	}
 	equal(t, len(watch.Locks()), 0)
@@ -112,7 +112,7 @@ func TestC5CloseLeavesOnlyTheLockOfStuckWorkAsACrashWould(t *testing.T) {
 	ctx.Err()
 	clock.mono.Add(int64(15 * time.Second))
 	clock.wall.Add(int64(15 * time.Second))
-	expect(t, errorOf(closing.get()), ErrInUse, "has not stopped within 15s")
+	expect(t, errorOf(closing.get()), ErrInUse, "did not stop within 15 s")
 
 	use(t, other, name+"/cached")
 	must(other.Semaphore(name, 1).Acquire(limited(t)))(t)
@@ -266,13 +266,13 @@ func TestAHookThatWouldWaitForItselfIsRefusedAtOnce(t *testing.T) {
 	client := c.connect(t, Config{OnRevoke: hook, FlushTimeout: deadline / 2})
 	use(t, client, a, NeverCache)
 	ofA := next()
-	expect(t, errorOf(client.Acquire(ofA.ctx, a)), ErrInvalid, "waits for that hook")
+	expect(t, errorOf(client.Acquire(ofA.ctx, a)), ErrInvalid, "would deadlock")
 
 	use(t, client, b, NeverCache)
 	ofB := next()
 	waiting := start(func() (*Guard, error) { return client.Acquire(ofA.ctx, b) })
 	untilLocalWaiters(t, client, b, 1)
-	expect(t, errorOf(client.Acquire(ofB.ctx, a)), ErrInvalid, "waits for that hook")
+	expect(t, errorOf(client.Acquire(ofB.ctx, a)), ErrInvalid, "would deadlock")
 	ofB.result <- nil
 	check(t, must(waiting.get())(t).Release())
 }

@@ -11,7 +11,7 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-var errDialExited = errors.New("Config.Dial ended without a result")
+var errDialExited = errors.New("Config.Dial exited without returning")
 
 // dial opens one connection in the background.
 type dial struct {

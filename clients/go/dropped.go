@@ -41,7 +41,8 @@ func (h *hold) warnIfHeld() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if h.entry != nil && h.expiry == nil && s.ended == nil {
-		s.client.warn("plumeria: the program has dropped %q without a release, so it stays taken until the client closes",
+		s.client.warn("plumeria: the lock %q was garbage-collected without being released, so it stays held until "+
+			"the client is closed",
 			h.name)
 	}
 }

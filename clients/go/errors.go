@@ -13,7 +13,7 @@ var (
 	ErrInUse = errors.New("in use")
 	// ErrNotStarted means that [Client.Do] or a similar call failed before calling its work. The error also matches its
 	// cause. If work returns such an error from a nested call, the outer error does not match ErrNotStarted.
-	ErrNotStarted = errors.New("the work has not started")
+	ErrNotStarted = errors.New("the work did not start")
 	// ErrLost means that a guard became invalid while it was in use. See also [Guard.Err].
 	ErrLost = errors.New("lost")
 	// ErrReleased means that the application has released or transferred the guard.
@@ -21,7 +21,7 @@ var (
 	// ErrClosed means that the application has closed the client.
 	ErrClosed = errors.New("the client is closed")
 	// ErrUnavailable means that no primary responded.
-	ErrUnavailable = errors.New("no primary answers")
+	ErrUnavailable = errors.New("no primary is available")
 	// ErrDenied means that a certificate was rejected, or that the access rules forbid the call.
 	ErrDenied = errors.New("denied")
 	// ErrLimit means that a quota or cluster limit was reached. For a session or a watch, the error can also match
@@ -39,7 +39,7 @@ var (
 	// ErrUnsafeTransaction means that a fence cannot protect this transaction.
 	ErrUnsafeTransaction = errors.New("unsafe transaction")
 	// ErrTicketSpent means that the ticket was already used, has expired, or was invalidated by an operator.
-	ErrTicketSpent = errors.New("the ticket is spent")
+	ErrTicketSpent = errors.New("the ticket is no longer valid")
 	// ErrTransferUnknown means that a transfer got no response, so the lock may be parked. The error also matches
 	// ErrUnavailable.
 	ErrTransferUnknown = errors.New("the outcome of the transfer is unknown")
@@ -131,6 +131,14 @@ func invalid(format string, arguments ...any) error {
 	return &Error{Kind: ErrInvalid, Reason: fmt.Sprintf(format, arguments...)}
 }
 
+func negative(what string, value any) error {
+	return invalid("%s must not be negative, but it is %v", what, value)
+}
+
+func tooLong(what, text string, maxBytes int) error {
+	return invalid("%s must be at most %d bytes long, not %d", what, maxBytes, len(text))
+}
+
 // errSessionGone ends a wait or call whose session the cluster has ended. The caller goes on with a
 // new session, or reports a loss.
-var errSessionGone = errors.New("the cluster has ended the session")
+var errSessionGone = errors.New("its session expired or was terminated")

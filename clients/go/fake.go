@@ -28,7 +28,7 @@ func fakeGuard(name string, token uint64) (guard any, lose func(), err error) {
 		s.enter()
 		defer s.mu.Unlock()
 		if h.err == nil {
-			h.lose(nil, "the test has lost this fake guard")
+			h.lose(nil, "the test simulated a loss")
 		}
 	}, nil
 }

@@ -38,7 +38,7 @@ func TestL10GuardsEndWhileTheServerIsPausedAndTheSessionResumesWithItsCache(t *t
 	until(t, "a fresh lease", client, func(s *session) bool { return s.lease.start.mono > resumed })
 
 	equal(t, use(t, client, "cached"), cached)
-	expect(t, guard.Release(), ErrLost, "the lease ran out")
+	expect(t, guard.Release(), ErrLost, "its lease expired")
 	// The first flush has not ended within the lease, so it does not count.
 	first, second := next(), next()
 	equal(t, first.Token+second.Token, flush.Token+guard.Token())

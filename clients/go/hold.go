@@ -47,6 +47,8 @@ type hold struct {
 	transactions int32
 	// Outage grace, or 0. It never changes, so it needs no mutex.
 	grace time.Duration
+	// Length of the maximum hold, for the error.
+	maxHold time.Duration
 	// Monotonic time at which the maximum hold ends, and the timer for it. The timer is nil without one.
 	expires time.Duration
 	expiry  *time.Timer
@@ -332,7 +334,7 @@ func (h *hold) dismiss() {
 // force invalidates holds that an operator has ended. The server blocks their locks for the current
 // lease, so their users get that time to stop (L23).
 func (s *session) force(selects func(*hold) bool) {
-	s.lose("an operator took it by force", func(h *hold) bool {
+	s.lose("an operator released it by force", func(h *hold) bool {
 		isForced := selects(h)
 		if isForced {
 			h.promised = s.lease.deadline()

@@ -20,7 +20,7 @@ func (r *route) checkCluster(cluster wire.Cluster) error {
 		return errors.New("it has not joined a cluster yet (run 'lockctl init' for a new cluster, or restore one that lost its data)")
 	case r.cluster != none && cluster != r.cluster:
 		return &wire.Unwelcome{
-			Cluster: cluster, Cause: fmt.Errorf("it belongs to cluster %v, and this client to %v", cluster, r.cluster),
+			Cluster: cluster, Cause: fmt.Errorf("it belongs to cluster %v, but this client uses %v", cluster, r.cluster),
 		}
 	}
 	return nil
@@ -101,7 +101,7 @@ func (c *Client) moveIfReplaced(round census) bool {
 	if !isReplaced || r.cluster == (wire.Cluster{}) {
 		return false
 	}
-	c.warn("plumeria: cluster %v has replaced cluster %v at the configured addresses, so the client moves to it",
+	c.warn("plumeria: cluster %v has replaced cluster %v at the configured endpoints, so the client has switched to it",
 		cluster, r.cluster)
 	r.cluster, r.members = cluster, nil
 	return true

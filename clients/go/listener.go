@@ -156,13 +156,13 @@ func (c *Client) onUse(use Use) {
 // emit does not block.
 func (c *Client) emit(call func()) {
 	if isFirstDrop := c.events.add(call, eventsMax); isFirstDrop {
-		c.warn("plumeria: the listener is too slow, so the client drops events while %d are queued", eventsMax)
+		c.warn("plumeria: the listener is too slow, so the client is dropping events (%d are queued)", eventsMax)
 	}
 }
 
 // recoverListener must be deferred.
 func (c *Client) recoverListener() {
 	if value := recover(); value != nil && mayWarn(&c.events.lastPanic, panicInterval) {
-		c.warn("plumeria: the listener has panicked: %v\n%s", value, debug.Stack())
+		c.warn("plumeria: the listener panicked: %v\n%s", value, debug.Stack())
 	}
 }

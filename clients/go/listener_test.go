@@ -132,8 +132,8 @@ func TestC15AListenerThatPanicsOrBlocksBreaksNoUse(t *testing.T) {
 	}
 	check(t, client.Close())
 	log.await(t, "is closed")
-	equal(t, log.count("the listener has panicked: thrown"), 1)
-	equal(t, log.count("drops events"), 1)
+	equal(t, log.count("the listener panicked: thrown"), 1)
+	equal(t, log.count("dropping events"), 1)
 	close(unblock)
 	eventually(t, "the queued events", func() bool { return events.count("released") == eventsMax+1 })
 }

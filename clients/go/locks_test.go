@@ -101,7 +101,7 @@ func TestL19ASetHoldsNothingWhileItWaits(t *testing.T) {
 		holder := untilState(t, one, name, 1, 0).Holders[0]
 		equal(t, fmt.Sprint(holder.Mode, holder.Token), fmt.Sprint(mode, guard.Token()))
 	}
-	expect(t, guard.Publish(limited(t), "x"), ErrInvalid, "one lock")
+	expect(t, guard.Publish(limited(t), "x"), ErrInvalid, "cannot publish")
 	check(t, guard.Release())
 	use(t, other, a)
 	use(t, other, b)
@@ -135,8 +135,8 @@ func TestMoreAcquiresThanTheRequestWindowSucceed(t *testing.T) {
 func TestWrongArgumentsAreRefusedWithTheirCause(t *testing.T) {
 	client, ctx := commonCluster(t).connect(t, Config{}), limited(t)
 	for name, cause := range map[string]string{
-		"": "this one has 0", strings.Repeat("é", 128): "this one has 256", "a\nb": "control", "a\u0085": "control",
-		"\xff": "not UTF-8",
+		"": "empty", strings.Repeat("é", 128): "not 256", "a\nb": "control", "a\u0085": "control",
+		"\xff": "valid UTF-8",
 	} {
 		expect(t, errorOf(client.Acquire(ctx, name)), ErrInvalid, cause)
 		expect(t, errorOf(client.AcquireAll(ctx, map[string]Mode{"a": Shared, name: Shared})), ErrInvalid, cause)
@@ -144,6 +144,7 @@ func TestWrongArgumentsAreRefusedWithTheirCause(t *testing.T) {
 		expect(t, errorOf(client.WatchLock(name).Next(ctx)), ErrInvalid, cause)
 		expect(t, errorOf(client.Semaphore(name, 1).Acquire(ctx)), ErrInvalid, cause)
 	}
+	expect(t, errorOf(client.Watch(strings.Repeat("x", 256)).Next(ctx)), ErrInvalid, "the prefix must be at most 255")
 	set := map[string]Mode{}
 	expect(t, errorOf(client.AcquireAll(ctx, set)), ErrInvalid, "1 to 64 locks")
 	for i := 0; i < 64; i++ {
@@ -151,7 +152,7 @@ func TestWrongArgumentsAreRefusedWithTheirCause(t *testing.T) {
 	}
 	must(client.AcquireAll(ctx, set))(t)
 	set["65"] = Shared
-	expect(t, errorOf(client.AcquireAll(ctx, set)), ErrInvalid, "this one has 65")
+	expect(t, errorOf(client.AcquireAll(ctx, set)), ErrInvalid, "not 65")
 	expect(t, errorOf(client.Acquire(ctx, "a", Mode(2))), ErrInvalid, "Mode")
 	expect(t, errorOf(client.Acquire(ctx, "a", Caching(9))), ErrInvalid, "Caching")
 	guard := must(client.Acquire(ctx, t.Name()+strings.Repeat("x", 255-len(t.Name()))))(t)
@@ -195,7 +196,7 @@ func TestADroppedGuardOrPermitStaysTakenWithAWarning(t *testing.T) {
 	warnings := func(text string) int {
 		time.Sleep(50 * time.Millisecond)
 		runtime.GC()
-		return log.count(`dropped "` + name + text)
+		return log.count(`the lock "` + name + text)
 	}
 	eventually(t, "the warnings", func() bool { return warnings("/lock")+warnings("/permit") == 2 })
 	equal(t, warnings(""), 2)

@@ -32,7 +32,7 @@ func (c *Client) warnOfLongWait(kind UseKind, names []string) {
 	}
 	makeRoom(waits.logged, longWaitNamesMax)
 	waits.logged[name], waits.quietUntil = struct{}{}, now+longWaitInterval
-	c.warn("plumeria: '%s': a call has waited for %d s; %s", name, longWait/time.Second, cause)
+	c.warn("plumeria: '%s': still waiting after %s; %s", name, readable(longWait), cause)
 }
 
 // causeOfWait chooses the first name that another user of this client holds, or else the first one. It needs the mutex.
@@ -42,14 +42,14 @@ func (c *Client) causeOfWait(kind UseKind, names []string) (name, cause string) 
 		s.onEntered()
 	}
 	if s == nil || !s.isServed() {
-		return names[0], "no primary answers"
+		return names[0], "no primary is available"
 	}
 	for _, name := range names {
 		if s.isHeld(kind, name) {
-			return name, "another user of this client holds it"
+			return name, "it is held elsewhere in this client"
 		}
 	}
-	return names[0], "this client does not hold it"
+	return names[0], "another client holds it or is ahead in the queue"
 }
 
 // isHeld reports whether a user of this client has the lock or a permit with this name.

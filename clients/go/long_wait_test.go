@@ -11,7 +11,7 @@ func TestC15ALongWaitForAPermitIsLoggedWithoutAListener(t *testing.T) {
 	held := must(c.connect(t, Config{}).Semaphore(t.Name(), 1).Acquire(limited(t)))(t)
 	client, ctx := c.connect(t, Config{Logf: log.logf}), limited(t)
 	waiting := start(func() (*Permit, error) { return client.Semaphore(t.Name(), 1).Acquire(ctx) })
-	log.await(t, "a call has waited for 5 s; this client does not hold it")
+	log.await(t, "still waiting after 5 s; another client holds it")
 	check(t, held.Release())
 	check(t, must(waiting.get())(t).Release())
 }
@@ -23,7 +23,7 @@ func TestC15ANameIsLoggedAgainOnlyAfterTheClientHasObtainedIt(t *testing.T) {
 		client.clock.mono.Add(int64(pause))
 		client.warnOfLongWait(KindLock, []string{name})
 		client.log.drain()
-		return log.count("has waited")
+		return log.count("still waiting")
 	}
 	equal(t, linesAfter(0, name), 1)
 	equal(t, linesAfter(0, "other"), 1)
@@ -31,5 +31,5 @@ func TestC15ANameIsLoggedAgainOnlyAfterTheClientHasObtainedIt(t *testing.T) {
 	use(t, client.Client, name)
 	client.cut(t)
 	equal(t, linesAfter(0, name), 2)
-	equal(t, log.count("5 s; no primary answers"), 1)
+	equal(t, log.count("5 s; no primary is available"), 1)
 }

@@ -31,11 +31,11 @@ var (
 	errAgainstLostBlock = errors.New("a lost block has the lock in a conflicting mode")
 )
 
-const lostBlockReason = "in use by a block of this client that has lost the lock and still runs"
+const lostBlockReason = "in use by a critical section in this client that lost the lock but is still running"
 
-const stuckReason = "gave up waiting for a critical section of this client that has lost the lock and still runs, " +
-	"because it may be waiting for this call; make it stop when its context is cancelled and retry outside it, " +
-	"or set MaxWait to wait longer"
+const stuckReason = "gave up waiting for a critical section in this client that lost the lock but is still running, " +
+	"because it may be waiting for this call; make it stop when its context is cancelled and retry outside it, or " +
+	"set MaxWait to wait longer"
 
 // loseAll invalidates the selected holds at the end of the lease, of their grace period or of the session. Their users
 // can rely on the grants until the monotonic time promised.
@@ -122,7 +122,8 @@ func (l *lock) isUnderLostBlock() bool {
 func (l *lock) warnIfUnderLostBlock() {
 	if !l.grant.hasWarned && l.isUnderLostBlock() {
 		l.grant.hasWarned = true
-		l.session.client.warn("plumeria: %q: a new acquire makes the lock go back, although a block that has lost it still runs",
+		l.session.client.warn("plumeria: %q: a new acquire is returning the lock to the cluster, although a "+
+			"critical section that lost it is still running",
 			l.name)
 	}
 }

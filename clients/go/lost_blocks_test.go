@@ -59,7 +59,7 @@ func TestC11ABareAcquireAndANestedBlockPassOnlyAtTheirOwnLocksOfASet(t *testing.
 	for _, passed := range []string{"/bare", "/nested"} {
 		one.lines.await(t, passed+`": a new acquire`)
 	}
-	equal(t, one.lines.count("makes the lock go back"), 2)
+	equal(t, one.lines.count("is returning the lock"), 2)
 }
 
 func TestC11APossiblyNestedBlockWithoutADeadlineFailsAfterALease(t *testing.T) {

@@ -17,7 +17,7 @@ const maxHoldMax = 100 * 365 * 24 * time.Hour
 
 func (o options) checkMaxHold() error {
 	if o.hasMaxHold && o.maxHold <= 0 {
-		return invalid("MaxHold must be more than 0, not %v; omit it to hold without a limit", o.maxHold)
+		return invalid("MaxHold must be greater than 0, not %v; omit it to hold without a limit", readable(o.maxHold))
 	}
 	return nil
 }
@@ -26,7 +26,7 @@ func (o options) checkMaxHold() error {
 func (h *hold) limit(maxHold time.Duration) {
 	s := h.session
 	maxHold = shorter(maxHold, maxHoldMax)
-	h.expires = s.now.mono + maxHold
+	h.expires, h.maxHold = s.now.mono+maxHold, maxHold
 	h.expiry = s.after(maxHold, func() {
 		h.checkMaxHold()
 		// The user gets this time to stop.
@@ -36,6 +36,6 @@ func (h *hold) limit(maxHold time.Duration) {
 
 func (h *hold) checkMaxHold() {
 	if h.err == nil && h.session.now.mono >= h.expires {
-		h.lose(nil, "its maximum hold has passed")
+		h.lose(nil, "its maximum hold time of "+readable(h.maxHold)+" has expired")
 	}
 }

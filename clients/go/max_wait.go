@@ -35,6 +35,6 @@ func (o *options) nameMaxWait(name string, err error) error {
 	if own.Kind == context.DeadlineExceeded && own.also == nil {
 		named.Name, named.also = name, ErrUnavailable
 	}
-	named.Reason = strings.TrimPrefix(fmt.Sprint(own.Reason, "; MaxWait is ", o.maxWait), "; ")
+	named.Reason = strings.TrimPrefix(fmt.Sprint(own.Reason, "; MaxWait is ", readable(o.maxWait)), "; ")
 	return &named
 }

@@ -56,7 +56,7 @@ func TestMaxWaitLimitsTheWaitAndNotTheWork(t *testing.T) {
 					return errors.Is(err, ErrInUse)
 				})
 				tiny := block(5, nil)
-				expect(t, tiny, context.DeadlineExceeded, "MaxWait is 5ns")
+				expect(t, tiny, context.DeadlineExceeded, "MaxWait is 5 ns")
 				equal(t, errors.Is(tiny, ErrInUse) != errors.Is(tiny, ErrUnavailable), true)
 				return ctx.Err()
 			}))

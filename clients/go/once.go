@@ -100,8 +100,8 @@ func (c *Client) RunOnceWith(ctx context.Context, name string, schedule Schedule
 	// Two periods of one schedule are equal or do not overlap.
 	if mark := once.Done; mark != nil && mark.Period.Start.Before(period.End) &&
 		!(mark.Period.Start.Equal(period.Start) && mark.Period.End.Equal(period.End)) {
-		c.warn("plumeria: the job %q is skipped, because a run with another period or offset has marked this time; "+
-			"give each job its own name, or use 'lockctl delete-mark' after a change", name)
+		c.warn("plumeria: the job %q was skipped, because a run with another period or offset already covers this "+
+			"time; give each job its own name, or run 'lockctl delete-mark' after changing the schedule", name)
 	}
 	return once, err
 }
@@ -164,7 +164,7 @@ func (c *Client) runJob(ctx context.Context, job Job, work func(context.Context,
 		case OutageGrace, MaxHold, allowed:
 			o = option.apply(o)
 		default:
-			return once, invalid("the options of a job are OutageGrace, MaxHold and Allow, not %T", option)
+			return once, invalid("a job accepts only the options OutageGrace, MaxHold and Allow, not %T", option)
 		}
 	}
 	guard, err := c.acquireOne(ctx, job.Name, []Option{NeverCache}, o)
@@ -208,10 +208,13 @@ const periodMax = 366 * 24 * time.Hour
 
 func (p Period) check() error {
 	if p.Start.Unix() < 0 {
-		return invalid("a period cannot begin before 1970, as %v does", p.Start)
+		return invalid("the period must start and end after 1970, but Start is %s", p.Start.Format(time.RFC3339))
+	}
+	if p.End.Before(p.Start) {
+		return invalid("the period must end after it starts")
 	}
 	if length := p.End.Sub(p.Start); length > periodMax || p.End.UnixMilli() <= p.Start.UnixMilli() {
-		return invalid("a period lasts from 1 ms to 366 days, not %v", length)
+		return outOfRange("the period", length, time.Millisecond, periodMax)
 	}
 	return nil
 }
@@ -221,11 +224,14 @@ func (s Schedule) PeriodAt(now time.Time) (Period, error) {
 	length, offset, ms := s.Period.Milliseconds(), s.Offset.Milliseconds(), now.UnixMilli()
 	switch {
 	case length < 1 || s.Period > periodMax:
-		return Period{}, invalid("a period lasts from 1 ms to 366 days, not %v", s.Period)
-	case s.Offset < 0 || offset >= length:
-		return Period{}, invalid("the offset must be at least 0 and shorter than the period, not %v", s.Offset)
+		return Period{}, outOfRange("the period", s.Period, time.Millisecond, periodMax)
+	case s.Offset < 0:
+		return Period{}, negative("the offset", readable(s.Offset))
+	case offset >= length:
+		return Period{}, invalid("the offset must be shorter than the period (%s), not %s",
+			readable(s.Period), readable(s.Offset))
 	case ms < offset:
-		return Period{}, invalid("the period would begin before 1970: check the clock")
+		return Period{}, invalid("the period would start before 1970; check the system clock")
 	}
 	start := ms - (ms-offset)%length
 	return Period{time.UnixMilli(start), time.UnixMilli(start + length)}, nil
@@ -251,7 +257,8 @@ func (r *runRecord) begin(ctx context.Context) (done *Mark, err error) {
 	if err != nil {
 		return nil, err
 	} else if answer == nil {
-		return nil, &Error{Name: r.job.Name, Kind: ErrTooOld, Reason: "the cluster cannot record runs yet: start all members, or upgrade them"}
+		return nil, &Error{Name: r.job.Name, Kind: ErrTooOld, Reason: "the cluster does not support run-once jobs " +
+			"yet; upgrade all members, and make sure that they are running"}
 	}
 	r.isOpen = true
 	if taken := answer.Taken; taken != nil {

@@ -47,7 +47,7 @@ func (o *opener) nextRequest() (request wire.Session, first instant, err error) 
 	defer o.mu.Unlock()
 	if now := o.client.config.clock(); o.first == nil || now.mono-o.first.mono > o.request.Lease/2 {
 		if err := binary.Read(rand.Reader, binary.LittleEndian, &o.request.Nonce); err != nil {
-			return request, first, fmt.Errorf("plumeria: no random number for the session: %w", err)
+			return request, first, fmt.Errorf("plumeria: cannot generate a random number for the session: %w", err)
 		}
 		o.first = &now
 	}
@@ -89,14 +89,14 @@ func (o *opener) open(ctx context.Context, conn *wire.Conn) (opened, error) {
 		return opened{}, err
 	}
 	if answer.Lease < leaseMin || answer.Lease > leaseMax {
-		return opened{}, fmt.Errorf("it opened a session with a lease of %v", answer.Lease)
+		return opened{}, fmt.Errorf("it opened a session with a lease of %v", readable(answer.Lease))
 	}
 	alive, err := wire.Do(ctx, conn, wire.Attach(answer.Session, request.Nonce))
 	if err != nil {
 		return opened{}, err
 	} else if !alive {
 		o.discardNonce()
-		return opened{}, errors.New("it opened the session after the end of its lease")
+		return opened{}, errors.New("it took longer than the lease to open the session")
 	}
 	own := opened{answer.Session, request.Nonce, lease{length: answer.Lease, start: first}}
 	err = o.client.renewIfLate(ctx, conn, own.session, &own.lease)

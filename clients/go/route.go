@@ -184,11 +184,15 @@ func (r *route) lastRefusal() string {
 	defer r.mu.Unlock()
 	for endpoint, err := range r.failures {
 		if errors.Is(err, wire.ErrTLS) {
-			return fmt.Sprintf("; no grace helps if all members refuse this client; the last refusal: %s: %v", endpoint, err)
+			return fmt.Sprintf("; a grace period will not help if all members reject this client; last rejection: "+
+				"%s: %v", endpoint, err)
 		}
 	}
 	return ""
 }
+
+// connectRemedy is for a client that has never reached its cluster.
+const connectRemedy = "check that the cluster is running, and that the endpoints (LOCK_ENDPOINTS) are correct"
 
 // failure returns an error with the last answer of each server.
 func (r *route) failure(kind error) *Error {
@@ -196,13 +200,18 @@ func (r *route) failure(kind error) *Error {
 	defer r.mu.Unlock()
 	failure := &Error{Kind: kind}
 	var lines []string
+	mayBeOutage := kind == ErrUnavailable
 	for endpoint, err := range r.failures {
+		mayBeOutage = mayBeOutage && !errors.Is(err, wire.ErrTLS)
 		lines = append(lines, fmt.Sprintf("%s: %v", endpoint, err))
 		if refusal := new(wire.Refusal); errors.As(err, &refusal) && refusal.IsLimit() {
 			failure.Kind, failure.inner = ErrLimit, kind
 		}
 	}
 	sort.Strings(lines)
+	if mayBeOutage && failure.Kind != ErrLimit && r.cluster == (wire.Cluster{}) {
+		lines = append(lines, connectRemedy)
+	}
 	failure.Reason = strings.Join(lines, "; ")
 	return failure
 }

@@ -94,7 +94,7 @@ func TestC6AJobRepeatsTheReportOfItsSuccessUntilItsGuardIsLost(t *testing.T) {
 	}
 	one.suspend(t)
 	must(marked.call.get())(t)
-	expect(t, errorOf(unmarked.call.get()), ErrLost, "the lease ran out")
+	expect(t, errorOf(unmarked.call.get()), ErrLost, "its lease expired")
 	one.reconnect()
 	must(stored.call.get())(t)
 	c.expectOutcome(t, name, stored.token, succeeded)

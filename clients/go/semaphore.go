@@ -94,10 +94,10 @@ func (m Semaphore) acquire(ctx context.Context) (*Permit, error) {
 		return nil, err
 	}
 	if m.limit < 1 || int64(m.limit) > math.MaxUint32 {
-		return nil, invalid("the limit of a semaphore must be from 1 to %d, not %d", uint32(math.MaxUint32), m.limit)
+		return nil, invalid("the limit must be between 1 and %d, not %d", uint32(math.MaxUint32), m.limit)
 	}
 	if m.weight < 1 || m.weight > m.limit {
-		return nil, invalid("the weight of a permit must be from 1 to the limit of %d, not %d", m.limit, m.weight)
+		return nil, invalid("the weight must be between 1 and the limit (%d), not %d", m.limit, m.weight)
 	}
 	ctx, cancel := o.limitWait(ctx)
 	defer cancel()

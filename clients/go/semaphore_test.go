@@ -106,7 +106,7 @@ func TestWrongSizesAndSchedulesAreRefused(t *testing.T) {
 	expect(t, errorOf(client.Semaphore("a", 2).WithWeight(3).Acquire(ctx)), ErrInvalid, "weight")
 	expect(t, errorOf(client.Semaphore("a", 2).WithWeight(0).TryAcquire(ctx)), ErrInvalid, "weight")
 	for schedule, cause := range map[Schedule]string{
-		{}: "1 ms to 366 days", {Period: 367 * 24 * time.Hour}: "366 days",
+		{}: "1 ms and 366 days", {Period: 367 * 24 * time.Hour}: "366 days",
 		{Period: time.Hour, Offset: time.Hour}: "offset", {Period: time.Hour, Offset: -1}: "offset",
 	} {
 		expect(t, errorOf(client.RunOnce(ctx, "a", schedule, nil)), ErrInvalid, cause)

@@ -134,7 +134,7 @@ func (s *session) onEntered() {
 	if s.isLive && s.lease.left(s.now) == 0 {
 		s.isLive, s.pace.lastKeepAlive = false, 0
 		s.outage = &outage{lease: s.lease, ended: make(chan struct{})}
-		s.client.warn("plumeria: the lease of session %d ran out, and its guards are invalid", s.id)
+		s.client.warn("plumeria: session %d is suspended: its lease expired, so its locks are invalid", s.id)
 		s.client.onChange(ChangeSuspended)
 	}
 	if s.outage != nil {
@@ -231,7 +231,7 @@ func (s *session) renew(sent instant) {
 	// The renewal ends an outage, so users can start again.
 	close(s.outage.ended)
 	s.isLive, s.outage = true, nil
-	s.client.warn("plumeria: the lease of session %d is in force again", s.id)
+	s.client.warn("plumeria: session %d has renewed its lease", s.id)
 	s.client.onChange(ChangeResumed)
 	for _, l := range s.locks {
 		s.touch(l)

@@ -35,19 +35,18 @@ const outageGraceMax = 24 * time.Hour
 
 func checkOutageGrace(grace time.Duration) error {
 	if grace != 0 && (grace < time.Second || grace > outageGraceMax) {
-		return invalid("OutageGrace must be 0, or between 1s and %v, not %v", outageGraceMax, grace)
+		return outOfRange("OutageGrace", grace, time.Second, outageGraceMax)
 	}
 	return nil
 }
 
 const (
-	leaseEndedReason = "the lease ran out before a primary renewed it; " +
-		"the option OutageGrace lets work wait for the end of an outage"
-	graceEndedReason = "no primary has renewed its lease within its outage grace"
-	incompleteReason = "the program has seen it invalid during an outage and has not confirmed it since, " +
-		"so its work may be incomplete"
-	suspendedReason      = "it is suspended until a primary renews its lease"
-	endedSuspendedReason = "its use has ended while it was suspended in an outage"
+	leaseEndedReason = "its lease expired before it could be renewed; set OutageGrace to wait out outages"
+	graceEndedReason = "no primary renewed its lease within its outage grace period"
+	incompleteReason = "the application found it invalid during an outage and has not confirmed it since, so its " +
+		"work may be incomplete"
+	suspendedReason      = "it is suspended until a primary renews its lease; call Confirm to wait for that"
+	endedSuspendedReason = "it was released while it was suspended; call Confirm before releasing it"
 )
 
 // errSuspended marks the error of a call that needs a valid hold and has not waited for it.

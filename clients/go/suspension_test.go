@@ -249,7 +249,7 @@ var _, _ = Schedule{0, 0, false}, Job{"", Period{}, false, 0}
 func TestC14AGraceOutOfRangeIsInvalid(t *testing.T) {
 	client, name, ctx := commonCluster(t).connect(t, Config{}), t.Name(), limited(t)
 	job := Job{Name: name, Period: Period{time.Now(), time.Now().Add(time.Hour)}}
-	expect(t, errorOf(client.RunJobWith(ctx, job, nil, Shared)), ErrInvalid, "options of a job")
+	expect(t, errorOf(client.RunJobWith(ctx, job, nil, Shared)), ErrInvalid, "a job accepts only")
 	for _, grace := range []time.Duration{-1, 300, outageGraceMax + 1} {
 		expect(t, errorOf(client.Acquire(ctx, name, OutageGrace(grace))), ErrInvalid, "OutageGrace")
 		expect(t, errorOf(client.Semaphore(name, 1).WithOutageGrace(grace).Acquire(ctx)), ErrInvalid, "OutageGrace")

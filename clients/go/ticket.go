@@ -52,7 +52,7 @@ func (c *Client) acquireWithTicket(ctx context.Context, name string, o options) 
 	case ticket.Name != name:
 		return nil, invalid("the ticket is for another lock, '%s'", ticket.Name)
 	case o.mode != Exclusive:
-		return nil, invalid("a ticket needs an exclusive lock")
+		return nil, invalid("a ticket can only be used with a single exclusive lock")
 	}
 	return c.present(ctx, ticket, o)
 }

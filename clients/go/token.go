@@ -38,8 +38,8 @@ func (h *hold) readTokenLate() {
 		}
 	}
 	if h.isTokenReused {
-		s.client.warn("plumeria: the token of %q was first read after its use had ended, and a later use had the same "+
-			"grant; it gets token 0, which each fence refuses; read the token before the release", h.name)
+		s.client.warn("plumeria: the token of %q was first read after the lock was released and reused, so you get "+
+			"token 0, which every fence rejects; read it while you hold the lock", h.name)
 	} else if isExclusive {
 		s.onEntered()
 		h.reserveToken()

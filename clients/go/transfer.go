@@ -14,7 +14,7 @@ import (
 // Longest time for which the cluster parks a lock.
 const transferMax = time.Hour
 
-var errTransferred error = &Error{Kind: ErrReleased, Reason: "the program has called Transfer"}
+var errTransferred error = &Error{Kind: ErrReleased, Reason: "it was given up for a transfer"}
 
 // transfer replaces the release of one grant. So the guard has ended and the hook has run before it is sent (C13).
 type transfer struct {
@@ -43,7 +43,7 @@ func (g *Guard) Transfer(within time.Duration) (ticket string, err error) {
 	s, l := g.session, g.locks[0]
 	t := &transfer{TicketUse: wire.TicketUse{Within: within}, token: g.token, wait: newWait(false)}
 	if _, err := rand.Read(t.Secret[:]); err != nil {
-		return "", fmt.Errorf("plumeria: no random number for the ticket: %w", err)
+		return "", fmt.Errorf("plumeria: cannot generate a random number for the ticket: %w", err)
 	}
 	ticket = wire.Ticket{Cluster: s.cluster, Secret: t.Secret, Name: g.name}.Text()
 	g.enter()
@@ -84,11 +84,12 @@ func (g *Guard) Transfer(within time.Duration) (ticket string, err error) {
 		return ticket, nil
 	case t.isSent:
 		return ticket, &Error{Name: g.name, Kind: ErrTransferUnknown, also: ErrUnavailable,
-			Reason: "no primary has answered; if the lock is parked, the ticket works"}
+			Reason: "no primary answered; claim the returned ticket to get the lock back"}
 	case s.ended != nil:
-		return "", &Error{Name: g.name, Kind: ErrLost, Reason: "the session has ended before the transfer", also: s.ended}
+		return "", &Error{Name: g.name, Kind: ErrLost, Reason: "the session was lost before the transfer", also: s.ended}
 	case l.grant == grant && l.isFlushing:
-		return "", &Error{Name: g.name, Kind: ErrLost, Reason: "it is not transferred, because the revoke hook has not succeeded"}
+		return "", &Error{Name: g.name, Kind: ErrLost, Reason: "it was not transferred, because the revoke hook did " +
+			"not succeed in time"}
 	}
 	return "", s.client.unavailable(g.name, nil)
 }
@@ -96,13 +97,13 @@ func (g *Guard) Transfer(within time.Duration) (ticket string, err error) {
 func (h *hold) checkTransfer(within time.Duration) error {
 	switch {
 	case within < time.Millisecond || within > transferMax:
-		return invalid("a lock can be parked for 1 ms to 1 h, not for %v", within)
+		return outOfRange("within", within, time.Millisecond, transferMax)
 	case len(h.locks) > 1 || h.mode(0) == Shared:
 		return invalid("only a single exclusive lock can be transferred, not a shared lock or a set")
 	case h.session.isFake:
-		return invalid("a fake guard cannot be transferred; use a cluster of plumeriatest.Start")
+		return invalid("a fake guard cannot be transferred; use a cluster from plumeriatest.Start")
 	case h.isJob:
-		return invalid("the lock of a run-once job cannot be transferred")
+		return invalid("a run-once job's lock cannot be transferred")
 	}
 	return h.usability(false)
 }
@@ -130,7 +131,7 @@ func (l *lock) transfer(t *transfer) *request {
 		err := refusalIn(l.name, outcome)
 		if err == nil {
 			if l.onReleased(t.token); outcome.Kind != wire.Released {
-				err = &Error{Name: l.name, Kind: ErrLost, Reason: "an operator took it by force"}
+				err = &Error{Name: l.name, Kind: ErrLost, Reason: "an operator released it by force"}
 			}
 		}
 		t.end(err)

@@ -133,7 +133,8 @@ func (u *upkeep) onDialled(current *wire.Conn, d *dial, err error) {
 	if errors.Is(err, wire.ErrTLS) && !u.hasWarned {
 		// No call would show this fault before it matters.
 		u.hasWarned = true
-		u.pool.client.warn("plumeria: TLS fails on the spare connection, and so would a failover: %s: %v", d.endpoint, err)
+		u.pool.client.warn("plumeria: TLS failed on the connection to another member, so a failover would fail too: "+
+			"%s: %v", d.endpoint, err)
 	} else if err == nil && d.conn.Member == current.Member {
 		d.discard()
 	} else if err == nil {

@@ -18,11 +18,11 @@ const valueMaxBytes = 1024
 func (g *Guard) Publish(ctx context.Context, value string) error {
 	switch {
 	case len(g.locks) > 1:
-		return invalid("a value belongs to one lock, and this guard has %d", len(g.locks))
+		return invalid("a lock set cannot publish a value; acquire the lock on its own")
 	case len(value) > valueMaxBytes:
-		return invalid("a value has at most %d bytes, this one has %d", valueMaxBytes, len(value))
+		return tooLong("the value", value, valueMaxBytes)
 	case !utf8.ValidString(value):
-		return invalid("the value is not UTF-8")
+		return invalid("the value must be valid UTF-8")
 	}
 	if err := g.awaitValid(ctx, false, true); err != nil {
 		return err

@@ -86,7 +86,7 @@ func (s *session) reasonToGiveUp(name string, w *wait, hasSeenUse func() bool, e
 	case hasSeenUse() && ended == nil:
 		return &Error{Name: name, Kind: ErrInUse}
 	case hasSeenUse():
-		return endedInUse(name, ended, "it is in use, or others were first in its queue")
+		return endedInUse(name, ended, "it is in use; retry later, or wait longer")
 	case ended == context.Canceled:
 		return &Error{Name: name, Kind: ended}
 	}

@@ -84,7 +84,7 @@ func (w *waiter) explain(err error) error {
 	explained := *own
 	for _, want := range w.wants {
 		if want.lock.isUsedAgainst(want.mode) {
-			explained.Name, explained.Reason = want.lock.name, "this client uses it"
+			explained.Name, explained.Reason = want.lock.name, "it is held elsewhere in this client"
 			return &explained
 		}
 	}
@@ -108,7 +108,7 @@ func (e *Error) nameSet(wanted []wantedLock) {
 	for i, one := range wanted {
 		names[i] = one.name
 	}
-	e.set, e.Reason = fmt.Sprintf("%q", names), "one of these locks has a holder or an earlier waiter"
+	e.set, e.Reason = fmt.Sprintf("%q", names), "at least one of these locks is in use"
 }
 
 // isGathered reports whether the request for the set can be sent.

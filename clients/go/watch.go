@@ -141,10 +141,12 @@ func (w *Watch) Locks() []LockState {
 
 // Next waits for the next event. No event is lost if ctx is cancelled or times out.
 func (w *Watch) Next(ctx context.Context) (Event, error) {
-	if w.isExact || w.prefix != "" {
+	if w.isExact {
 		if err := checkName(w.prefix); err != nil {
 			return Event{}, err
 		}
+	} else if err := checkPrefix("the prefix", w.prefix); err != nil {
+		return Event{}, err
 	}
 	for {
 		if len(w.changes) > 0 {

@@ -25,7 +25,7 @@ export interface ConnectOptions {
    * `LOCK_ENDPOINTS` environment variable, or the ports of `lock-server dev`.
    */
   endpoints?: string | readonly string[];
-  /** The holder name that operators see. Default: the script's name. */
+  /** The holder name that operators see, of at most 255 bytes. Default: the script's name. */
   name?: string;
   /** How long a dead or unreachable client keeps its locks, from 500 ms to one hour. Default: 15,000. */
   lease?: number;

@@ -42,7 +42,7 @@ async function startCluster(options = {}) {
   try {
     await once(server, 'spawn');
   } catch (cause) {
-    const problem = /** @type {NodeJS.ErrnoException} */ (cause).code === 'ENOENT' ? 'was not found' : 'does not start';
+    const problem = /** @type {NodeJS.ErrnoException} */ (cause).code === 'ENOENT' ? 'was not found' : 'could not be started';
     const remedy = 'install the package plumeria-server, or pass the path of lock-server as the option program';
     throw new PlumeriaError(`'${program}' ${problem}; ${remedy}`, { cause });
   }
@@ -91,7 +91,7 @@ async function startCluster(options = {}) {
   async function command(verb, id) {
     check('the member', id, [`a whole number from 1 to ${members}`, () => Number.isInteger(id) && id >= 1 && id <= members]);
     server.stdin.write(`${verb} ${id}\n`);
-    const { value: answer = 'the cluster has ended' } = await keptAlive(lines.next());
+    const { value: answer = 'the test cluster has exited' } = await keptAlive(lines.next());
     if (answer !== 'ok') throw new PlumeriaError(`member ${id} did not ${verb}: ${answer.replace(/^error /, '')}`);
   }
 

@@ -5,8 +5,8 @@ use std::io;
 use std::time::Duration;
 
 use lock_protocol::{LockSetError, NameError, Ticket, TicketError, ValueError};
-use wire::EndpointError;
 use wire::balancer::{NO_OWN_PORT, may_be_own_port};
+use wire::{EndpointError, readable};
 
 use crate::fork;
 pub use wire::route::{Cause, Tried};
@@ -25,12 +25,29 @@ pub(crate) fn list(tried: &[Tried]) -> String {
     answers.into_iter().map(line).chain(remedy).collect::<Vec<_>>().join("; ")
 }
 
+/// Describes a failed search for a primary. It mentions the time only if a longer search might have helped.
+fn describe_search(waited: Duration, tried: &[Tried]) -> String {
+    if is_outage(tried) {
+        format!("no primary was available within {}; {}", readable(waited), list(tried))
+    } else {
+        format!("cannot connect to the cluster; {}", list(tried))
+    }
+}
+
+/// See [`ConnectError::is_outage`].
+fn is_outage(tried: &[Tried]) -> bool {
+    let count = |cause| tried.iter().filter(|tried| tried.cause == cause).count();
+    // The other members can serve without a minority of outdated ones.
+    let is_outdated = count(Cause::Outdated) > tried.len() / 2;
+    !is_outdated && count(Cause::TlsMismatch) == 0 && count(Cause::DataLost) == 0
+}
+
 /// Why a member cannot be reached; see [`crate::check_connection`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConnectionFault {
     /// The member accepts only TLS, and the client has no certificate.
-    #[error("the server accepts only TLS, and this client has no certificate")]
+    #[error("the server accepts only TLS, but this client has no certificate")]
     CertificateMissing,
     /// One side rejected the other's certificate, or the member does not speak TLS.
     #[error("{0}")]
@@ -53,7 +70,7 @@ pub enum ConnectError {
     #[error("no endpoint was given")]
     NoEndpoint,
     /// No server opened the session.
-    #[error("no primary opened a session within {waited:?}; {}", list(tried))]
+    #[error("{}", describe_search(*waited, tried))]
     NoPrimary {
         /// How long the client searched.
         waited: Duration,
@@ -64,13 +81,13 @@ pub enum ConnectError {
     #[error("{0}")]
     Refused(Tried),
     /// The recovery group's name is invalid.
-    #[error("the name of the recovery group: {0}")]
+    #[error("invalid recovery group: {0}")]
     Group(NameError),
     /// The client's threads could not be started.
     #[error("the client's background thread could not be started: {0}")]
     Thread(#[from] io::Error),
     /// The client's thread exited before responding. This is a bug.
-    #[error("the client's background thread ended before it answered")]
+    #[error("the client's background thread exited unexpectedly")]
     ThreadEnded,
 }
 
@@ -79,11 +96,7 @@ impl ConnectError {
     /// server rejected the request or a certificate, only one side speaks TLS, most servers are too old, or the
     /// cluster has lost data.
     pub fn is_outage(&self) -> bool {
-        let ConnectError::NoPrimary { tried, .. } = self else { return false };
-        let count = |cause| tried.iter().filter(|tried| tried.cause == cause).count();
-        // The other members can serve without a minority of outdated ones.
-        let is_outdated = count(Cause::Outdated) > tried.len() / 2;
-        !is_outdated && count(Cause::TlsMismatch) == 0 && count(Cause::DataLost) == 0
+        matches!(self, ConnectError::NoPrimary { tried, .. } if is_outage(tried))
     }
 }
 
@@ -91,7 +104,7 @@ impl ConnectError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AcquireError {
     /// The lock remained in use, or no primary responded. See [`AcquireError::is_unavailable`].
-    #[error("the lock was not acquired within {waited:?}: {reason}")]
+    #[error("the lock was not acquired within {}: {reason}", readable(*waited))]
     Timeout {
         /// How long the client waited.
         waited: Duration,
@@ -100,10 +113,10 @@ pub enum AcquireError {
     },
     /// The server terminated the session and all its locks are lost, or the client was inherited through
     /// `fork()`. Reconnect to continue.
-    #[error("the session is lost, and its locks with it: connect again{}", fork::hint())]
+    #[error("the session and all its locks are lost; connect again{}", fork::hint())]
     SessionLost,
     /// The client was closed or abandoned.
-    #[error("the lock client is closed")]
+    #[error("the client is closed")]
     Closed,
     /// The name is not a valid lock name.
     #[error(transparent)]
@@ -112,7 +125,7 @@ pub enum AcquireError {
     #[error(transparent)]
     Set(#[from] LockSetError),
     /// A server or client limit was reached.
-    #[error("a limit is reached: {0}")]
+    #[error("limit reached: {0}")]
     Limit(String),
     /// The server's access rules do not allow this client to acquire the lock.
     #[error("{0}")]
@@ -120,7 +133,7 @@ pub enum AcquireError {
 }
 
 /// The reason of an [`AcquireError::Timeout`] if the server or a local user has reported that.
-pub(crate) const IN_USE: &str = "it is in use in this or another client, or others were first in its queue";
+pub(crate) const IN_USE: &str = "it is in use; retry later, or wait longer";
 
 impl AcquireError {
     /// Returns whether this timeout was caused by an outage or an unanswered request, in which case the
@@ -134,7 +147,11 @@ impl AcquireError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QueryError {
     /// No primary responded in time.
-    #[error("no primary answered within {waited:?}{}", last.as_ref().map(|last| format!("; last answer: {last}")).unwrap_or_default())]
+    #[error(
+        "no primary answered within {}{}",
+        readable(*waited),
+        last.as_ref().map(|last| format!("; last answer: {last}")).unwrap_or_default()
+    )]
     NoPrimary {
         /// How long the client tried.
         waited: Duration,
@@ -151,7 +168,7 @@ pub enum QueryError {
     #[error(transparent)]
     Name(#[from] NameError),
     /// The session is lost, or the client is closed or was inherited through `fork()`.
-    #[error("the lock client is closed or has lost its session{}", fork::hint())]
+    #[error("the client is closed or has lost its session{}", fork::hint())]
     Closed,
 }
 
@@ -159,7 +176,10 @@ impl QueryError {
     /// The error if the cluster has not enabled a feature. It has no variant of its own, because programs match this
     /// enum exhaustively. The client makes it, so it does not depend on a server's wording.
     pub(crate) fn unsupported() -> Self {
-        QueryError::Refused("the cluster cannot record runs yet: start all members, or upgrade them".to_owned())
+        QueryError::Refused(
+            "the cluster does not support run-once jobs yet; upgrade all members, and make sure that they are running"
+                .to_owned(),
+        )
     }
 
     /// Returns whether the cluster does not support the call until its members are upgraded.
@@ -179,7 +199,7 @@ pub enum PublishError {
     #[error("the lock is no longer held{}", fork::hint())]
     NotHeld,
     /// A cluster limit was reached.
-    #[error("a limit is reached: {0}")]
+    #[error("limit reached: {0}")]
     Limit(String),
     /// The request failed. If the primary did not respond, it may still have published the value.
     #[error(transparent)]
@@ -200,14 +220,17 @@ pub enum TransferError {
     #[error("{0}")]
     Denied(String),
     /// A quota or cluster limit was reached.
-    #[error("a limit is reached: {0}")]
+    #[error("limit reached: {0}")]
     Limit(String),
     /// The client could not send the request in time.
     #[error("the lock was not transferred, because no primary was reached or the revoke hook did not succeed in time")]
     Unsent,
     /// The request went unanswered. If the lock was parked, the same client can claim it back; another
     /// client's claim could arrive before the transfer does.
-    #[error("no primary answered the transfer, so the lock may be parked; this error carries the ticket")]
+    #[error(
+        "no primary answered, so the transfer may or may not have happened; claim the ticket in this error to get \
+        the lock back"
+    )]
     Unknown(Ticket),
 }
 
@@ -219,7 +242,7 @@ pub enum ClaimError {
     #[error(transparent)]
     Ticket(#[from] TicketError),
     /// The lock is not parked under this ticket.
-    #[error("the ticket was already used, has expired, or was ended by an operator")]
+    #[error("the ticket was already used, has expired, or was cancelled by an operator")]
     Spent,
     /// The claim failed with an acquire error. If it hit a limit or was denied, the ticket stays valid.
     #[error(transparent)]
@@ -235,7 +258,7 @@ pub enum CloseError {
     SessionLost,
     /// The revoke hook did not succeed for some locks, which the session still holds. Retry the close, or
     /// abandon the session.
-    #[error("{count} locks could not be flushed, '{first}' among them: the revoke hook has not succeeded; close again")]
+    #[error("the revoke hook has not succeeded for '{first}' ({count} unflushed in total); call close again to retry")]
     Unflushed {
         /// The number of unflushed locks.
         count: usize,
@@ -244,7 +267,7 @@ pub enum CloseError {
     },
     /// No primary confirmed the end of the session, so the locks remain held until the lease expires. If
     /// `close` returned this error, everything was flushed.
-    #[error("no primary confirmed the close ({0}); the locks are free when the lease ends")]
+    #[error("no primary confirmed the close ({0}); the locks will be freed when the lease expires")]
     Unconfirmed(QueryError),
 }
 

@@ -221,7 +221,7 @@ pub use lock_protocol::{
 };
 pub use lock_protocol::{Level, ParkedLock, TRANSFER_MAX, Ticket, TicketError};
 #[doc(hidden)]
-#[doc(hidden)]
-pub use wire::readable;
 pub use wire::{ClientSettings, Listener, Pem, TlsSource, credentials, input, secret};
 pub use wire::{Endpoint, EndpointError, Tls, TlsError, TlsFiles};
+#[doc(hidden)]
+pub use {lock_protocol::out_of_range, wire::readable};

@@ -40,7 +40,7 @@ class Block:
         for mode, timeout_ms in [("exclusive", 0), ("exclusive", 300), ("shared", 0)]:
             assert kinds(self.client.ask("enter", "a", mode, timeout_ms)) == {"in-use"}
         assert self.client.ask("once", "a", 86_400_000) == ["skipped"]
-        wait_until("a warning", lambda: self.client.has_logged("still runs"))
+        wait_until("a warning", lambda: self.client.has_logged("still running"))
 
     def check_end_serves(self, client: Driver, waiter: int) -> None:
         assert not client.has_answered(waiter)
@@ -86,7 +86,7 @@ def test_c11_a_block_that_waits_since_before_the_loss_is_logged(stage: Stage) ->
     calls.touch()
     waiter = block.client.send("enter", "a", "exclusive", -1)
     block.lose_lease()
-    wait_until("a warning", lambda: block.client.has_logged("still runs"))
+    wait_until("a warning", lambda: block.client.has_logged("still running"))
     assert "a" not in calls.read_text().split()
     block.check_end_serves(block.client, waiter)
 
@@ -95,7 +95,7 @@ def test_c11_a_bare_acquire_passes_a_lost_block_with_a_new_token(stage: Stage) -
     block = Block(stage).lose_lease()
     held, token = block.client.acquire("a")
     assert token > block.token
-    wait_until("a warning", lambda: block.client.has_logged("makes the lock go back"))
+    wait_until("a warning", lambda: block.client.has_logged("is returning the lock"))
     block.client.release(held)
     block.check_excludes_blocks()
 

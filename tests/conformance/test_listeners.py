@@ -10,7 +10,7 @@ from stage import SHORT_LEASE_MS, Stage
 from test_outages import YEAR_MS
 from test_transfers import claim, park
 
-LONG_WAIT = "a call has waited for 5 s; "
+LONG_WAIT = "still waiting after 5 s; "
 
 
 def events(client: Driver) -> list[list[str]]:
@@ -111,8 +111,8 @@ def test_c15_a_long_wait_is_logged_once_with_the_place_of_its_holder(
     for _ in range(3):
         assert kinds(candidate.ask("acquire", "a", "exclusive", 5_500)) == {"in-use"}
     for client, cause in [
-        (holder, "another user of this client holds it"),
-        (candidate, "this client does not hold it"),
+        (holder, "it is held elsewhere in this client"),
+        (candidate, "another client holds it or is ahead in the queue"),
     ]:
         lines = [line for line in client.logged() if LONG_WAIT in line]
         assert len(lines) == 1 and f"'a': {LONG_WAIT}{cause}" in lines[0], lines

@@ -172,7 +172,7 @@ def test_c14_each_kind_of_use_survives_an_outage_with_its_token(stage: Stage) ->
 
     stage.cluster.pause()
     holder.wait_for_signal(witness)
-    assert re.search(r"option.* outage.?grace", holder.loss(witness, "confirm"), re.I)
+    assert re.search(r"set outage.?grace", holder.loss(witness, "confirm"), re.I)
     for name in ("bare", "block"):
         waiters.append((client, client.send("acquire", name, "exclusive", -1)))
     for key in keys:

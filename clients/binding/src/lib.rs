@@ -23,7 +23,7 @@ mod watch;
 
 pub use plumeria::engine::{
     Error, ErrorKind, Event, EventKind, Held, Job, Loss, Mutex, Options, ProcessLocal, Purpose, Request, Settings,
-    State, Wait, duration,
+    State, Wait, duration, duration_between,
 };
 pub use plumeria::{engine::CurrentUses, engine::Queue, engine::outage_grace, listener};
 

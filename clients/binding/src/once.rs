@@ -19,7 +19,7 @@ const ROUNDING: Duration = Duration::from_micros(1);
 /// The length is out of range.
 pub fn every(length: Duration, offset: Duration) -> Result<Period, Error> {
     period_of_call(SystemTime::now(), length.saturating_add(ROUNDING), offset.saturating_add(ROUNDING))
-        .map_err(Error::invalid)
+        .map_err(|error| Error::invalid_period(error, length, offset))
 }
 
 /// The period between two times in seconds since 1970, rounded to whole ms.
@@ -29,9 +29,9 @@ pub fn every(length: Duration, offset: Duration) -> Result<Period, Error> {
 pub fn between(start_s: f64, end_s: f64) -> Result<Period, Error> {
     let ms = |seconds: f64| match seconds.is_finite() && seconds >= 0.0 {
         true => Ok((seconds * 1000.0).round() as u64),
-        false => Err(Error::invalid(format!("a period begins and ends after 1970, not at {seconds} s"))),
+        false => Err(Error::invalid("the period must start and end after 1970")),
     };
-    Period::new(ms(start_s)?, ms(end_s)?).map_err(Error::invalid)
+    engine::period_between(ms(start_s)?, ms(end_s)?)
 }
 
 /// Whether the caller runs a job.

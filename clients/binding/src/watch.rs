@@ -59,7 +59,12 @@ impl Watch {
     pub fn next(&self) -> impl Future<Output = Result<Update, Error>> + use<> {
         let watching = self.0.get().cloned();
         async move {
-            let forked = || Error::new(ErrorKind::Closed, "the watch belongs to the process that forked this one");
+            let forked = || {
+                Error::new(
+                    ErrorKind::Closed,
+                    "the watch belongs to the process that forked this one; create a new watch after the fork",
+                )
+            };
             let watching = watching.ok_or_else(forked)?;
             let mut watching = watching.lock().await;
             Ok(match watching.next().await? {

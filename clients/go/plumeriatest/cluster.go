@@ -102,7 +102,7 @@ func (c *Cluster) Connect(t testing.TB, config plumeria.Config) *plumeria.Client
 func (c *Cluster) StopMember(t testing.TB, member int) {
 	t.Helper()
 	if err := c.control("stop", member); err != nil {
-		t.Fatalf("plumeriatest: member %d does not stop: %v", member, err)
+		t.Fatalf("plumeriatest: cannot stop member %d: %v", member, err)
 	}
 }
 
@@ -111,7 +111,7 @@ func (c *Cluster) StopMember(t testing.TB, member int) {
 func (c *Cluster) StartMember(t testing.TB, member int) {
 	t.Helper()
 	if err := c.control("start", member); err != nil {
-		t.Fatalf("plumeriatest: member %d does not start: %v", member, err)
+		t.Fatalf("plumeriatest: cannot start member %d: %v", member, err)
 	}
 }
 
@@ -119,11 +119,11 @@ func (c *Cluster) control(command string, member int) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if _, err := fmt.Fprintln(c.input, command, member); err != nil {
-		return fmt.Errorf("the cluster has ended: %w", err)
+		return fmt.Errorf("the test cluster has exited: %w", err)
 	}
 	answer, err := c.answers.ReadString('\n')
 	if err != nil {
-		return fmt.Errorf("the cluster has ended: %w", err)
+		return fmt.Errorf("the test cluster has exited: %w", err)
 	}
 	if answer = strings.TrimSpace(answer); answer != "ok" {
 		return errors.New(strings.TrimPrefix(answer, "error "))
@@ -139,7 +139,7 @@ func (c *Cluster) LoseLocks(t testing.TB, client *plumeria.Client) {
 	ctx, cancel := context.WithTimeout(context.Background(), loseTimeout)
 	defer cancel()
 	if err := testhook.LoseSession(ctx, client); err != nil {
-		t.Fatal("plumeriatest: the cluster has not ended the session: ", err)
+		t.Fatal("plumeriatest: the cluster did not terminate the session: ", err)
 	}
 }
 

@@ -120,7 +120,7 @@ func TestAStoppedMemberCausesAnOutageAndReturnsWithItsLocks(t *testing.T) {
 		t.Fatal(state, err, guard.Err())
 	}
 	failing := &failures{TB: t}
-	if cluster.StopMember(failing, 2); !strings.Contains(failing.text, "member 2 does not stop") {
+	if cluster.StopMember(failing, 2); !strings.Contains(failing.text, "cannot stop member 2") {
 		t.Fatal(failing.text)
 	}
 }

@@ -23,7 +23,7 @@ func RolledBack[Tx any](t testing.TB, database plumeria.Database[Tx]) (plumeria.
 	t.Helper()
 	handle, outer, err := database.Begin(context.Background())
 	if err != nil {
-		t.Fatal("plumeriatest: the transaction of the test does not begin: ", err)
+		t.Fatal("plumeriatest: cannot begin the test's transaction: ", err)
 	}
 	t.Cleanup(outer.Close)
 	var isOpen atomic.Bool

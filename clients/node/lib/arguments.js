@@ -36,12 +36,12 @@ const testMembers = new Set();
 
 /** @satisfies {Record<string, Rule>} */
 const RULES = {
-  text: ['a string without lone surrogates', isText],
+  text: ['a string', isText],
   texts: ['an array of strings', isTexts],
   textOrTexts: ['a string or an array of strings', (value) => isText(value) || isTexts(value)],
   flag: ['true or false', (value) => typeof value === 'boolean'],
-  time: ['a number of 0 or more ms', (value) => typeof value === 'number' && value >= 0],
-  date: ['a Date or a whole number of ms since 1970', (value) => isTimestamp(types.isDate(value) ? +value : value)],
+  time: ['a non-negative number of milliseconds', (value) => typeof value === 'number' && value >= 0],
+  date: ['a Date or a whole number of milliseconds since 1970', (value) => isTimestamp(types.isDate(value) ? +value : value)],
   count: ['a whole number from 1 to 4294967295', (value) => typeof value === 'number' && value > 0 && value >>> 0 === value],
   mode: ["'exclusive' or 'shared'", (value) => value === 'exclusive' || value === 'shared'],
   signal: ['an AbortSignal', (value) => value instanceof AbortSignal],
@@ -69,7 +69,10 @@ function check(what, value, [expected, test]) {
  * @returns {string}
  */
 function shown(value) {
-  if (Array.isArray(value) && value.length <= ITEMS_MAX && isTexts(value)) return `[${value.map(shown).join(', ')}]`;
+  if (Array.isArray(value) && value.length <= ITEMS_MAX && [...value].every((item) => typeof item === 'string')) {
+    return `[${value.map(shown).join(', ')}]`;
+  }
+  if (typeof value === 'string' && !value.isWellFormed()) return 'invalid Unicode with an unpaired surrogate';
   if (typeof value === 'string') return value.length <= SHOWN_MAX ? inspect(value) : `a string of ${value.length} characters`;
   return Object(value) === value ? `an instance of ${Object(value).constructor?.name ?? 'Object'}` : inspect(value);
 }
@@ -85,7 +88,7 @@ function checkOptions(options, rules) {
     const value = Reflect.get(options, key);
     if (value === undefined) continue;
     if (!Object.hasOwn(rules, key)) {
-      throw new InvalidArgumentError(`the option ${inspect(key)} is unknown; use ${Object.keys(rules).join(', ')}`);
+      throw new InvalidArgumentError(`unknown option ${inspect(key)}; the options are ${Object.keys(rules).join(', ')}`);
     }
     check(key, value, rules[key]);
   }
@@ -102,7 +105,7 @@ function checkTicket(ticket) {
 /** @param {unknown[]} values The arguments of `acquire` after the name. */
 function rejectCallback(...values) {
   if (values.some((value) => typeof value === 'function')) {
-    throw new InvalidArgumentError('acquire takes no callback; call request instead, which runs it and then releases the lock');
+    throw new InvalidArgumentError('acquire does not take a callback; use request, which runs it and then releases the lock');
   }
 }
 
@@ -187,7 +190,7 @@ function notSupported(message) {
  */
 function timeoutOf({ ifAvailable, timeout, signal }) {
   if (ifAvailable && (signal || timeout !== undefined)) {
-    throw notSupported('ifAvailable does not wait, so it cannot have a signal or a timeout');
+    throw notSupported('ifAvailable does not wait, so it cannot be combined with signal or timeout');
   }
   return ifAvailable ? 0 : timeout;
 }

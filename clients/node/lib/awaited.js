@@ -37,7 +37,7 @@ function mustBeAwaited(promise, call) {
     isChecked = true;
     setImmediate(() => {
       isChecked = unawaited > 0;
-      const message = `${call} was not awaited, so the work goes on without its lock in an outage`;
+      const message = `${call} was not awaited, so the work would continue without its lock during an outage; add await`;
       if (isChecked) process.emitWarning(message, 'PlumeriaWarning');
     });
   }

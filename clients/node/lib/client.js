@@ -84,6 +84,11 @@ async function connect(options = {}) {
   return wrap(client, options);
 }
 
+/** The default client name. The limit of 255 bytes leaves room for the replacement of a split character. */
+function scriptName() {
+  return Buffer.from(basename(process.argv[1] ?? 'node')).toString('utf8', 0, 253);
+}
+
 /** @param {api.ConnectOptions} options */
 function nativeClient(options) {
   const { endpoints, name, lease, lockDelay, connectTimeout, tls = {}, cache, onRevoke, listener } = options;
@@ -92,7 +97,7 @@ function nativeClient(options) {
   const isOfTest = String(endpoints).split(',').every((member) => testMembers.has(member));
   const settings = {
     endpoints: typeof endpoints === 'string' ? endpoints : endpoints?.join(','),
-    name: name ?? basename(process.argv[1] ?? 'node'),
+    name: name ?? scriptName(),
     lease,
     lockDelay,
     connectTimeout,

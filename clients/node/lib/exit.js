@@ -18,7 +18,7 @@ function onBeforeExit() {
   for (const [client, hasHook] of clients) {
     if (hasHook && !client.holdsLocks()) {
       wait(() => client.endSession()).catch((/** @type {Error} */ error) => {
-        process.emitWarning(`the locks were not given back: ${error.message}`, 'PlumeriaWarning');
+        process.emitWarning(`could not release the locks at exit: ${error.message}`, 'PlumeriaWarning');
       });
     }
   }

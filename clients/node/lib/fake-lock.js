@@ -10,7 +10,7 @@ const VALID_FOR_MS = 15_000;
 /** @type {typeof import('../testing.js').fakeLock} */
 const fakeLock = (name, options = {}) => {
   check('the name', name, RULES.text);
-  checkOptions(options, { token: ['a whole number from 1', (token) => Number.isSafeInteger(token) && Number(token) > 0], mode: RULES.mode });
+  checkOptions(options, { token: ['a positive whole number', (token) => Number.isSafeInteger(token) && Number(token) > 0], mode: RULES.mode });
   const loss = new AbortController();
   let isReleased = false;
   let end = () => {};
@@ -38,10 +38,10 @@ const fakeLock = (name, options = {}) => {
       lock.check();
       lock.value = value;
     },
-    transfer: () => Promise.reject(new InvalidArgumentError('a fake lock has no ticket; use a test cluster')),
+    transfer: () => Promise.reject(new InvalidArgumentError('a fake lock cannot be transferred; use a test cluster')),
     lost: () => ended,
     lose() {
-      if (!isReleased) loss.abort(lostError({ message: `'${name}' is lost, because a test has ended it`, reason: 'session_lost' }));
+      if (!isReleased) loss.abort(lostError({ message: `'${name}' is lost, because the test simulated a loss`, reason: 'session_lost' }));
       end();
     },
     release() {

@@ -31,7 +31,9 @@ class Hook {
   /** Throws if the running hook is the caller. Its call could wait for a lock that waits for the hook. */
   refuseInside() {
     if (this.#running && this.#context.getStore() === this.#running) {
-      throw new InvalidArgumentError('a revoke hook must not request locks of its client, or close it');
+      throw new InvalidArgumentError(
+        'a revoke hook must not acquire locks with its own client or close it, because that can deadlock',
+      );
     }
   }
 

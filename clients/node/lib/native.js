@@ -48,8 +48,8 @@ function load() {
   } catch (error) {
     if (cause) {
       throw new Error(
-        `plumeria: the native module does not load on ${name}. Install the optional dependency plumeria-${name}, in the ` +
-          'version of plumeria, if plumeria comes from a registry. ' +
+        `plumeria: cannot load the native module for ${name}. Install the optional dependency plumeria-${name} at the same ` +
+          'version as plumeria, if you installed that from a registry. ' +
           'A bundler must copy the file plumeria.node, or treat the package as external.',
         { cause: new AggregateError([cause, error]) },
       );

@@ -66,8 +66,8 @@ class Uses {
     return () => {
       if (counter.uses === number && this.#client.endGrant(name, token)) return token;
       this.#events.warn(
-        `the token of '${name}' was first read after its use had ended, and a later use had the same grant; ` +
-          'it gets token 0, which each fence refuses; read the token before the release',
+        `the token of '${name}' was first read after the lock was released and reused, so you get token 0, ` +
+          'which every fence rejects; read it while you hold the lock',
       );
       return 0;
     };
@@ -89,7 +89,9 @@ class Uses {
     const { name } = lock;
     guards.register(lock, () => {
       if (this.#client.loss(key)) return;
-      this.#events.warn(`the lock '${name}' was dropped without a release; it stays held until the client is closed`);
+      this.#events.warn(
+        `the lock '${name}' was garbage-collected without being released, so it stays held until the client is closed`,
+      );
     });
   }
 }

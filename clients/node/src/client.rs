@@ -331,7 +331,7 @@ impl Client {
     #[napi]
     pub fn next_change(&self, key: Key) -> napi::Result<Key, Code> {
         let next = self.watches.with(key, |watch| watch.next().map_ok(Change::from));
-        self.try_start(|| next.ok_or_else(|| Error::new(ErrorKind::Closed, "the watch has ended")))
+        self.try_start(|| next.ok_or_else(|| Error::new(ErrorKind::Closed, "the watch is closed")))
     }
 
     #[napi]

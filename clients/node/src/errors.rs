@@ -40,7 +40,7 @@ fn kind_in_code(error: &Error) -> &'static str {
     }
 }
 
-/// The message with this library's spelling of the option that it names.
+/// The message with this library's spelling of the options that it names.
 pub(crate) fn message(error: &Error) -> String {
-    error.message().replace("; the option outage_grace ", "; the option outageGrace ")
+    error.message().replace("; set outage_grace ", "; set outageGrace ").replace("max_hold must ", "maxHold must ")
 }

@@ -67,7 +67,7 @@ impl Operations {
         let waker = Waker::from(Arc::new(Ring { doorbell: Arc::clone(&self.doorbell), key }));
         let polled = self.pending.with(key, |future| future.poll_unpin(&mut Context::from_waker(&waker)));
         let failed = |message: String| thrown(Error::new(ErrorKind::Other, message));
-        let Poll::Ready(result) = polled.ok_or_else(|| failed("this wait has ended".to_owned()))? else {
+        let Poll::Ready(result) = polled.ok_or_else(|| failed("this wait has already finished".to_owned()))? else {
             return Ok(None);
         };
         self.pending.remove(key);

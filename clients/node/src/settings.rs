@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lock_binding::{Error, Options, Settings, between, duration, every};
+use lock_binding::{Error, Options, Settings, between, duration, duration_between, every};
 use lock_client::{LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX, OUTAGE_GRACE_MAX, OUTAGE_GRACE_MIN, Period};
 use napi_derive::napi;
 
@@ -67,19 +67,13 @@ pub(crate) fn outage_grace(ms: Option<f64>) -> Result<Duration, Error> {
         .map_or(Duration::ZERO, Duration::from_secs_f64))
 }
 
-/// The engine checks the same range, but its error would state it in seconds.
+/// The engine checks the same range, but its error would spell the option differently.
 fn seconds_within(option: &str, ms: Option<f64>, min: Duration, max: Duration) -> Result<Option<f64>, Error> {
-    let (min_ms, max_ms) = (to_ms(min), to_ms(max));
-    match ms {
-        Some(ms) if !(min_ms..=max_ms).contains(&ms) => {
-            Err(Error::invalid(format!("{option} must be between {min_ms} and {max_ms} ms, not {ms}")))
-        }
-        _ => Ok(ms.map(|ms| ms / 1000.0)),
-    }
+    ms.map(|ms| Ok(duration_between(option, ms / 1000.0, min, max)?.as_secs_f64())).transpose()
 }
 
 pub(crate) fn from_ms(ms: Option<f64>) -> Result<Option<Duration>, Error> {
-    ms.map(|ms| duration("a time", ms / 1000.0)).transpose()
+    ms.map(|ms| duration("a duration", ms / 1000.0)).transpose()
 }
 
 /// Rounds down, because Node's timers and `AbortSignal.timeout` take only whole numbers.

@@ -165,7 +165,7 @@ test('a request that a lost callback awaits out of sight fails instead of hangin
   });
   await assert.rejects(outer, LockLostError);
   assert.ok(failure instanceof LockTimeoutError && !failure.unavailable, String(failure));
-  assert.match(failure.message, /has lost the lock and still runs/);
+  assert.match(failure.message, /lost the lock but is still running/);
 });
 
 test('an unrelated request never runs beside a lost callback', async ({ open, name }) => {
@@ -200,7 +200,7 @@ test('a loss names its cause', async ({ locks, name }) => {
     assert.throws(() => lock.check(), { name: LockLostError.name, reason });
   }
   assert.match(forced.signal.reason.message, /operator/);
-  assert.doesNotMatch(forced.signal.reason.message, /lease|session/);
+  assert.doesNotMatch(forced.signal.reason.message, /\blease|session/);
 });
 
 test('return ends a watch that waits for an event', async ({ locks, name }) => {

@@ -124,20 +124,20 @@ test('a late read of a token that a waiter has got gives 0', async ({ open, name
 
 test('a dropped lock causes a warning, and a released one does not', async ({ name, defer }) => {
   const text = `import { connect } from 'plumeria';
-    const warn = (message) => message.includes('dropped') && (console.log(message), clearInterval(timer));
+    const warn = (message) => message.includes('garbage-collected') && (console.log(message), clearInterval(timer));
     const locks = await connect({ logger: { info() {}, warn } });
     const timer = setInterval(gc, 100);
     await locks.acquire('${name}/released').then((lock) => lock.release());
     await locks.acquire('${name}/kept').then(() => {});`;
   const program = new Program(text, ['--expose-gc']);
   defer(() => program.process.kill('SIGKILL'));
-  assert.match((await program.finish()).join('\n'), /^.*kept' was dropped.*$/);
+  assert.match((await program.finish()).join('\n'), /^.*kept' was garbage-collected.*$/);
 });
 
 test('a callback for acquire is rejected, and takes no lock', async ({ locks, name }) => {
   const [client, semaphore] = /** @type {any[]} */ ([locks, locks.semaphore(name, 1)]);
   const calls = [() => client.acquire(name, never), () => client.acquire(name, {}, never), () => semaphore.acquire(never), () => semaphore.acquire({}, never)];
-  for (const call of calls) await assert.rejects(call, { name: 'InvalidArgumentError', message: /call request instead/ });
+  for (const call of calls) await assert.rejects(call, { name: 'InvalidArgumentError', message: /use request/ });
   assert.ok(await isFree(locks, name));
 });
 
@@ -204,7 +204,7 @@ test('a callback can return a socket, or an HTTP request or response', async ({ 
 });
 
 test('a maximum hold of zero is rejected before it takes a lock, a ticket or a period', async ({ locks, name }) => {
-  const [options, error] = [{ maxHold: 0 }, { name: 'InvalidArgumentError', message: /maximum hold time must be more than 0/ }];
+  const [options, error] = [{ maxHold: 0 }, { name: 'InvalidArgumentError', message: /maxHold must be greater than 0/ }];
   await assert.rejects(locks.acquire(name, options), error);
   await assert.rejects(locks.requestAll([name], options, never), error);
   await assert.rejects(locks.semaphore(name, 1).request(options, never), error);

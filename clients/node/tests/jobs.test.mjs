@@ -27,7 +27,7 @@ test('a permit that does not fit fails a try and a timeout, and an abort leaves 
   const fits = () => semaphore.request({ ifAvailable: true }, (permit) => permit !== null);
   await semaphore.acquire({ weight: 2 });
   assert.equal(await semaphore.acquire({ weight: 2, ifAvailable: true }), null);
-  await assert.rejects(semaphore.request({ weight: 2, timeout: 2000 }, never), /no permit was acquired within 2s/);
+  await assert.rejects(semaphore.request({ weight: 2, timeout: 2000 }, never), /no permit was acquired within 2 s/);
   await until(fits);
   const controller = new AbortController();
   const large = semaphore.request({ weight: 3, signal: controller.signal }, never);

@@ -29,7 +29,7 @@ test('a cached lock keeps its token until another client takes it', async ({ ope
 
 test('a timeout names the lock and the cause, and leaves the queue', async ({ locks, other, name }) => {
   await other.acquire(name);
-  for (const [timeout, cause] of Object.entries({ 0: 'in use', 200: 'within 200ms: it is in use in this or another client' })) {
+  for (const [timeout, cause] of Object.entries({ 0: 'in use', 200: 'within 200 ms: it is in use; retry later' })) {
     await assert.rejects(locks.request(name, { timeout: Number(timeout) }, never), (error) => {
       assert(error instanceof LockTimeoutError && error instanceof PlumeriaError);
       assert.equal(error.code, 'ERR_PLUMERIA_LOCK_TIMEOUT');
@@ -186,24 +186,26 @@ test('a wrong argument is named', async ({ locks }) => {
     [locks.request('', never), /empty/],
     [locks.request('x'.repeat(256), never), /255/],
     [locks.request('a\0', never), /control/],
-    [locks.request('\ud800', never), /lone surrogates/],
+    [locks.request('\ud800', never), /the name must be a string, not invalid Unicode/],
     // @ts-expect-error: The name is a number.
-    [locks.request(42, never), /the name must be a string.*not 42/],
+    [locks.request(42, never), /^the name must be a string, not 42$/],
     // @ts-expect-error: The callback is missing.
     [locks.request('a', {}), /the callback must be a function/],
     // @ts-expect-error: The option is misspelt.
-    [locks.request('a', { timeOut: 5 }, never), /'timeOut' is unknown; use .*timeout/],
+    [locks.request('a', { timeOut: 5 }, never), /unknown option 'timeOut'; the options are .*timeout/],
     // @ts-expect-error: The mode does not exist.
     [locks.request('a', { mode: 'read' }, never), /mode must be 'exclusive' or 'shared'/],
-    [locks.request('a', { timeout: -1 }, never), /timeout must be a number of 0 or more ms/],
+    [locks.request('a', { timeout: -1 }, never), /timeout must be a non-negative number of milliseconds/],
     [locks.request('a', { maxHold: NaN }, never), /maxHold/],
     [locks.requestAll([], never), /not 0/],
     // @ts-expect-error: A string is no list of names.
     [locks.requestAll('abc', never), /array of strings/],
     [locks.watch('').next(), /empty/],
+    [locks.watch('x'.repeat(256), { prefix: true }).next(), /^the prefix must be at most 255 bytes long, not 256$/],
+    [connect({ name: 'x'.repeat(100_000) }), /^the client name must be at most 255 bytes long, not 100000$/],
     [connect({ endpoints: [] }), /empty/],
     [connect({ endpoints: 'localhost:x' }), /localhost:x/],
-    [connect({ lease: 15 }), /lease must be between 500 and 3600000 ms, not 15/],
+    [connect({ lease: 15 }), /lease must be between 500 ms and 1 h, not 15 ms/],
     // @ts-expect-error: A method is missing.
     [connect({ logger: { warn() {} } }), /logger must be an object with the methods info and warn/],
     [connect({ credentials: 'plc1_AABH' }), /is cut off/],

@@ -20,7 +20,7 @@ async function outage(locks, { name, defer }) {
   const end = () => (started ??= cluster.startMember(1));
   defer(end);
   await witness.lost();
-  assert.throws(() => witness.release(), /the option outageGrace /);
+  assert.throws(() => witness.release(), /set outageGrace /);
   return end;
 }
 
@@ -77,10 +77,10 @@ test('confirm and the end of a callback keep the process alive until the outage 
   await locks.request(name, { timeout: TIMEOUT }, () => {});
 });
 
-test('a grace out of range is refused in ms', async ({ locks, name }) => {
+test('a grace period out of range is rejected', async ({ locks, name }) => {
   await assert.rejects(locks.request(name, { outageGrace: 300 }, never), InvalidArgumentError);
   await assert.rejects(locks.request(name, { outageGrace: -1 }, never), InvalidArgumentError);
-  await assert.rejects(locks.request(name, { outageGrace: Infinity }, never), /outageGrace .* 86400000 ms/);
+  await assert.rejects(locks.request(name, { outageGrace: Infinity }, never), /outageGrace must be between 1 s and 1 day/);
 });
 
 test('a confirmation that is not awaited causes a warning', async ({ name, program }) => {

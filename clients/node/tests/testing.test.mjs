@@ -47,7 +47,7 @@ test('a stopped member starts again with its locks', async ({ open, defer, name 
   await assert.rejects(stopMember(2), { name: 'InvalidArgumentError', message: /from 1 to 1, not 2/ });
   await Promise.all([locks.close(), other.close()]);
   await stop();
-  await assert.rejects(startMember(1), /member 1 did not start: the cluster has ended/);
+  await assert.rejects(startMember(1), /member 1 did not start: the test cluster has exited/);
 });
 
 test('a member that dies starts again, and ends with its cluster', async ({ open, defer }) => {

@@ -35,7 +35,7 @@ test('a refused transfer keeps the lock', async ({ locks, name }) => {
   for (const within of [0, -1, NaN, Infinity]) await locks.request(name, (lock) => refuse(lock, /within/, { within }));
   await locks.request(name, { mode: 'shared' }, (lock) => refuse(lock, /shared/));
   await locks.requestAll([name, `${name}/2`], (set) => refuse([...set.values()][0], /set/));
-  assert.equal((await locks.runOnce(`${name}/job`, ONCE, (run) => refuse(run, /the run of a job/))).status, 'ran');
+  assert.equal((await locks.runOnce(`${name}/job`, ONCE, (run) => refuse(run, /run-once job/))).status, 'ran');
 });
 
 test('a wrong call of claim neither spends nor shows the ticket', async ({ locks, name }) => {

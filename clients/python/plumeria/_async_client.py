@@ -155,7 +155,11 @@ class AsyncClient(BaseClient):
     ) -> AsyncSemaphore:
         """Async version of `Client.semaphore`."""
         options = (timeout, False, max_hold, outage_grace, allow)
-        return AsyncSemaphore(self._session, name, limit, weight, options)
+        try:
+            return AsyncSemaphore(self._session, name, limit, weight, options)
+        except TypeError:
+            check_options(options)
+            raise
 
     async def run_once(
         self,

@@ -250,7 +250,11 @@ class Client(BaseClient):
             weight: Number of units in each permit acquired through this object.
         """
         options = (timeout, False, max_hold, outage_grace, allow)
-        return Semaphore(self._session, name, limit, weight, options)
+        try:
+            return Semaphore(self._session, name, limit, weight, options)
+        except TypeError:
+            check_options(options)
+            raise
 
     def run_once(
         self,

@@ -78,5 +78,7 @@ def _name_of(
 ) -> str:
     result = name(*args, **kwargs)
     if not isinstance(result, str):
-        raise TypeError(f"the lock's name for {function!r} must be a str: {result!r}")
+        raise TypeError(
+            f"the lock's name for {function!r} must be a str, not {result!r}"
+        )
     return result

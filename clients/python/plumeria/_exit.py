@@ -70,7 +70,7 @@ def _end_unless_in_use(session: Session) -> bool:
         ending = session.end_session(flush=has_thread or session.hook is None)
         wait_at_most(ending, None if has_thread else _CONFIRM_MAX_MS / 1000)
     except PlumeriaError as error:
-        _log.warning("the locks were not given back: %s", error)
+        _log.warning("could not release the locks at exit: %s", error)
     return True
 
 

@@ -37,7 +37,9 @@ class _Fake(_native.Held):
         self._passes_each_fence = token is None
         token = 1 if token is None else token
         if not (isinstance(name, str) and isinstance(token, int) and token > 0):
-            raise InvalidArgument("a fake lock needs a name, and a token of at least 1")
+            raise InvalidArgument(
+                "a fake lock needs a non-empty name and a token of at least 1"
+            )
         self.name, self.token, self.shared = name, token, shared
         self._is_lost = threading.Event()
 
@@ -58,13 +60,15 @@ class _Fake(_native.Held):
     def check(self) -> None:
         """Raises `LockLost` after `lose`."""
         if not self.valid:
-            error = LockLost(f"'{self.name}' is lost, because a test has ended it")
+            error = LockLost(
+                f"'{self.name}' is lost, because the test simulated a loss"
+            )
             error.name = self.name
             raise error
 
     def transfer(self, within: float) -> NoReturn:
         """Raises `InvalidArgument`."""
-        raise InvalidArgument("a fake lock has no ticket; use a test cluster")
+        raise InvalidArgument("a fake lock cannot be transferred; use a test cluster")
 
     def __repr__(self) -> str:
         return f"<fake lock {self.name!r} with token {self.token}>"

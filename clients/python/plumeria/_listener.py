@@ -77,7 +77,9 @@ class Delivery:
 
     def __init__(self, listener: Listener) -> None:
         if inspect.iscoroutinefunction(listener):
-            raise TypeError("the listener runs on a thread, so it must not be async")
+            raise TypeError(
+                "the listener runs on a thread, so it must not be a coroutine function"
+            )
         if isinstance(listener, type):
             raise TypeError(f"pass an instance as the listener: {listener.__name__}()")
         self.listener = listener

@@ -86,7 +86,7 @@ def timeout_of(
     """Reads the arguments of `acquire` as `threading.Lock` does. 0 means a try."""
     if not blocking:
         if timeout not in (None, -1):
-            raise InvalidArgument("a call that does not block cannot have a timeout")
+            raise InvalidArgument("timeout cannot be combined with blocking=False")
         return 0
     if timeout is None:
         return request._timeout

@@ -42,8 +42,8 @@ UNFINISHED_WORK = Kind("unfinished-work", 16)
 _BITS = dict([NO_TABLE, _BEFORE_COMMIT, _EVENT_LOOP, _LITERAL_NAME, UNFINISHED_WORK])
 
 _BLOCKED_LOOP = (
-    "a blocking call of Client has stopped all tasks of an event loop for {:.1f} s; "
-    "use AsyncClient and `async with`"
+    "a blocking Client call stalled the event loop for {}; use AsyncClient and "
+    "`async with`"
 )
 _SHARED_THREAD = (
     "another request or task holds this rlock on the same thread, so both would be "
@@ -87,9 +87,9 @@ class UnsafeTransaction(PlumeriaError):
 def bits_of(names: Collection[str]) -> int:
     """The native module calls this for the argument `allow`."""
     if isinstance(names, str) or not isinstance(names, Collection):
-        raise InvalidArgument('allow takes a list of names, such as ["no-table"]')
+        raise InvalidArgument('allow must be a list of names, such as ["no-table"]')
     if not all(isinstance(name, str) and name in _BITS for name in names):
-        raise InvalidArgument(f"allow takes only the names {', '.join(_BITS)}")
+        raise InvalidArgument(f"allow accepts only {', '.join(_BITS)}")
     return sum(_BITS[name] for name in set(names))
 
 
@@ -141,7 +141,7 @@ def _timed(name: str) -> Iterator[None]:
         yield
     finally:
         if (seconds := time.monotonic() - began) >= _BLOCKED_LOOP_MIN_S:
-            _warn(_EVENT_LOOP, _BLOCKED_LOOP.format(seconds), name)
+            _warn(_EVENT_LOOP, _BLOCKED_LOOP.format(_native.readable(seconds)), name)
 
 
 def reject_shared_thread(request: _native.Request) -> None:

@@ -111,7 +111,9 @@ def periods_of(
     if period is not None and start is None and end is None:
         for what, value in (("period", period), ("offset", offset)):
             if not isinstance(value, (SupportsFloat, SupportsIndex)):
-                raise TypeError(f"the {what} must be in seconds, not {value!r}")
+                raise TypeError(
+                    f"the {what} must be a number of seconds, not {value!r}"
+                )
         return Every(period, offset)
     if period is not None or offset or start is None or end is None:
         raise TypeError("run_once() takes either period and offset, or start and end")

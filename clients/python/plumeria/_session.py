@@ -26,6 +26,7 @@ _JOIN_POLL_S = 0.001
 _LISTENER_JOIN_MAX_S = 1.0
 # Longest text that an error repeats. The shortest token has one character more.
 _SHOWN_MAX = 15
+_NAME_MAX_BYTES = 255
 _UNOBSERVED = contextlib.nullcontext()
 _PICKLED_KEY = (
     "a client that was given credentials= cannot be pickled, because the pickle would "
@@ -33,8 +34,8 @@ _PICKLED_KEY = (
     "process that uses the client"
 )
 _OTHER_CLUSTER = (
-    "this client was made before the fixture plumeria_cluster, so it would use another "
-    "cluster; make it and its decorators in the test, or pass it endpoints"
+    "this client was created before the plumeria_cluster fixture, so it would use "
+    "another cluster; create it and its decorators in the test, or pass it endpoints"
 )
 
 
@@ -121,7 +122,8 @@ class Session(_native.Client):
         """Refuses a call of the revoke hook that could wait for the hook itself."""
         if self.hook is not None and self.hook.is_caller():
             raise InvalidArgument(
-                "a revoke hook must not acquire locks of its own client, or close it"
+                "a revoke hook must not acquire locks with its own client or close "
+                "it, because that can deadlock"
             )
 
     def join_threads(self) -> None:
@@ -188,7 +190,8 @@ class BaseClient:
             endpoints: Member addresses (`HOST:PORT` or `unix:PATH`), as a list or a
                 comma-separated string. Default: the `LOCK_ENDPOINTS` environment
                 variable, or the ports of `lock-server dev`.
-            name: The holder name that operators see. Default: the script's name.
+            name: The holder name that operators see, of at most 255 bytes. Default: the
+                script's name.
             lease: Seconds for which a dead or unreachable client keeps its locks, from
                 0.5 to 3600. Default: 15.
             lock_delay: Extra seconds after the lease expires before the client's
@@ -258,13 +261,17 @@ class BaseClient:
             _check_times(lease=lease, lock_delay=lock_delay)
             _check_times(connect_timeout=connect_timeout)
             _check_cache(cache)
+            _check_types("a str", str, credentials=credentials, tls_cluster=tls_cluster)
+            paths = {"tls_cert": tls_cert, "tls_key": tls_key, "tls_ca": tls_ca}
+            _check_types("a path", (str, os.PathLike), **paths)
             raise
 
     def _warn_if_closed(self) -> None:
         """Entering a closed client is allowed, because the block may take no lock."""
         if self.state == "closed":
             logging.getLogger("plumeria").warning(
-                "a with statement entered a closed client; make a new client to lock"
+                "the client in this with statement is closed; create a new client to "
+                "acquire locks"
             )
 
     @property
@@ -302,7 +309,8 @@ def _script_name() -> str:
     if script in ("", "-", "-c", "__main__.py"):
         spec = getattr(sys.modules.get("__main__"), "__spec__", None)
         script = (spec and spec.parent) or "python"
-    return script.encode(errors="replace").decode()
+    # The application has not chosen this name, so its length must not be an error.
+    return script.encode(errors="replace")[:_NAME_MAX_BYTES].decode(errors="ignore")
 
 
 def check_options(options: _native.RequestOptions) -> None:
@@ -331,9 +339,15 @@ def _shown(value: object) -> str:
 
 
 def _check_times(**times: object) -> None:
-    for key, value in times.items():
-        if value is not None and not isinstance(value, SupportsFloat):
-            problem = f"{key} must be a number or None, not {_shown(value)}"
+    _check_types("a number of seconds", SupportsFloat, **times)
+
+
+def _check_types(
+    expected: str, types: type | tuple[type, ...], **values: object
+) -> None:
+    for key, value in values.items():
+        if value is not None and not isinstance(value, types):
+            problem = f"{key} must be {expected} or None, not {_shown(value)}"
             raise TypeError(problem) from None
 
 

@@ -75,7 +75,10 @@ def _plumeria_sharing(request: pytest.FixtureRequest) -> Iterator[None]:
     if marked and scope != "function":
         owner = request.node.getparent(shared.get(scope, pytest.Session))
         if owner and marked[0] not in owner.listchain():
-            pytest.fail(f"the {scope} shares the cluster, so a test cannot mark it")
+            pytest.fail(
+                f"the cluster is shared by the whole {scope}, so a test cannot set "
+                "the plumeria marker"
+            )
     if scope == "function" or "plumeria_cluster" not in request.fixturenames:
         yield
         return

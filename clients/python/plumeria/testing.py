@@ -38,7 +38,9 @@ def rolled_back(connection: Any, /) -> None:
     """
     connection = getattr(connection, "sync_connection", connection)
     if not (hasattr(connection, "exec_driver_sql") and connection.in_transaction()):
-        raise InvalidArgument("pass a connection of SQLAlchemy, after its begin()")
+        raise InvalidArgument(
+            "pass a SQLAlchemy connection on which begin() has been called"
+        )
     test_transactions.add(connection.get_transaction())
 
 
@@ -55,7 +57,7 @@ def find_program(name: str | os.PathLike[str]) -> str:
     if path is None:
         raise PlumeriaError(
             f"{os.fspath(name)!r} was not found; install the package plumeria-server, "
-            "or add the program's folder to PATH"
+            "or add its directory to PATH"
         )
     return path
 
@@ -143,7 +145,7 @@ class Cluster:
                 print(line, file=self._process.stdin, flush=True)
                 answer = self._process.stdout.readline().strip()
         if answer != "ok":
-            cause = answer.removeprefix("error ") or "the cluster has ended"
+            cause = answer.removeprefix("error ") or "the test cluster has exited"
             raise PlumeriaError(f"'{line}' failed: {cause}")
 
     def stop(self) -> None:

@@ -236,7 +236,10 @@ fn warn_of_dropped(this: &Bound<'_, Request>) -> PyResult<()> {
             let remedy = "it stays held until the client is closed; use a with statement";
             warn(
                 py,
-                &format!("'{name}' was acquired through a lock object that was dropped without a release; {remedy}"),
+                &format!(
+                    "'{name}' was acquired through a lock object that was garbage-collected without being \
+                    released; {remedy}"
+                ),
             )?;
         }
     }
@@ -315,7 +318,9 @@ fn reenter(this: &Bound<'_, Request>, caller: Caller) -> PyResult<Option<Py<Held
         return Err(exception(outer.lock().loss()));
     }
     if *mode == Mode::Exclusive && outer.lock().mode() == Mode::Shared {
-        let message = format!("'{name}' is held shared here, so it cannot be acquired exclusively");
+        let message = format!(
+            "'{name}' is already held here in shared mode, so it cannot be acquired exclusively; release it first"
+        );
         return Err(about(name, Class::Deadlock.new_err(message)));
     }
     check_is_nested(this, &outer)?;
@@ -450,7 +455,7 @@ fn describe_conflict(kind: Kind, mode: Mode, holds: &[Hold]) -> Option<String> {
         let used: u64 = holds.iter().map(|hold| weight(hold.kind)).sum();
         let limit = size.limit();
         if used + weight(kind) > u64::from(limit) {
-            return Some(format!("because its enclosing with blocks use {used} of {limit}"));
+            return Some(format!("because its enclosing with blocks already use {used} of the {limit} units"));
         }
         return None;
     }

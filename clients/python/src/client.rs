@@ -9,6 +9,7 @@ use lock_binding::{Mutex, Options, ProcessLocal, Settings};
 use lock_client::LockName;
 use pyo3::prelude::*;
 
+use crate::arguments::text;
 use crate::errors::{exception, invalid};
 use crate::events::{Events, Observed};
 use crate::holds::{Hold, Holds};
@@ -38,7 +39,7 @@ pub(crate) struct Client {
 #[derive(FromPyObject)]
 struct Arguments {
     endpoints: Option<String>,
-    name: String,
+    name: Py<PyAny>,
     lease: Option<f64>,
     lock_delay: Option<f64>,
     connect_timeout: Option<f64>,
@@ -59,7 +60,7 @@ impl Client {
     fn new(py: Python<'_>, arguments: Arguments) -> PyResult<Self> {
         let options = Options {
             endpoints: arguments.endpoints,
-            name: arguments.name,
+            name: text("the client name", arguments.name.bind(py))?.to_owned(),
             lease_s: arguments.lease,
             lock_delay_s: arguments.lock_delay,
             connect_timeout_s: arguments.connect_timeout,
@@ -91,11 +92,13 @@ impl Client {
         Ok(Operation::new(self.client.with_grace(Duration::ZERO).cancel_ticket(ticket.parse().map_err(invalid)?)))
     }
 
-    fn inspect(&self, name: &str) -> PyResult<Operation> {
+    fn inspect(&self, name: &Bound<'_, PyAny>) -> PyResult<Operation> {
+        let name = text("the name", name)?;
         Ok(Operation::new(self.client.inspect(LockName::new(name).map_err(invalid)?).map_ok(lock_row)))
     }
 
-    fn watch(&self, name: String, is_prefix: bool) -> PyResult<Watch> {
+    fn watch(&self, name: &Bound<'_, PyAny>, is_prefix: bool) -> PyResult<Watch> {
+        let name = text("the name", name)?.to_owned();
         Ok(Watch::new(self.client.watch(name, is_prefix).map_err(exception)?)?)
     }
 

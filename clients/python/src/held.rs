@@ -8,6 +8,7 @@ use lock_binding::{self as binding, Error};
 use lock_client::Mode;
 use pyo3::prelude::*;
 
+use crate::arguments::text;
 use crate::confirm;
 use crate::errors::{Class, exception, warn};
 use crate::operation::Operation;
@@ -36,7 +37,9 @@ impl Held {
     }
 
     pub(crate) fn get(&self) -> PyResult<&binding::Held> {
-        self.filled().ok_or_else(|| Class::NotHeld.new_err("only an acquire makes a held lock"))
+        self.filled().ok_or_else(|| {
+            Class::NotHeld.new_err("this object holds no lock; get one from acquire() or a with statement")
+        })
     }
 }
 
@@ -62,8 +65,8 @@ impl Held {
         let (name, token) = (self.get()?.name(), self.get()?.token());
         if token == 0 && !self.has_warned.swap(true, Ordering::Relaxed) {
             let message = format!(
-                "the token of '{name}' was first read after its use had ended, and a later use had the same grant; \
-                 it gets token 0, which each fence refuses; read the token before the release"
+                "the token of '{name}' was first read after the lock was released and reused, so you get token 0, \
+                    which every fence rejects; read it while you hold the lock"
             );
             warn(py, &message)?;
         }
@@ -133,7 +136,8 @@ impl Held {
         held.confirm_step().now_or_never().unwrap_or_else(|| Err(Error::in_transaction(held.name()))).map_err(exception)
     }
 
-    fn _publish(&self, py: Python<'_>, value: String) -> PyResult<Operation> {
+    fn _publish(&self, py: Python<'_>, value: &Bound<'_, PyAny>) -> PyResult<Operation> {
+        let value = text("the value", value)?.to_owned();
         // The publication waits by itself. This refuses that wait inside a fenced transaction.
         self._confirm_step(py)?;
         let published = self.get()?.publish(value);

@@ -10,6 +10,7 @@
 //!   that only Python threads use is locked at a fork, and the interpreter can end at any time.
 
 mod acquire;
+mod arguments;
 mod client;
 mod confirm;
 mod confirm_request;
@@ -54,5 +55,12 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<revocation::Revocations>()?;
     module.add_class::<watch::Watch>()?;
     module.add_function(wrap_pyfunction!(transfer::begin_transfer, module)?)?;
+    module.add_function(wrap_pyfunction!(readable, module)?)?;
     module.add("VERSION", env!("CARGO_PKG_VERSION"))
+}
+
+/// Returns a duration in the form that messages use.
+#[pyfunction]
+fn readable(seconds: f64) -> PyResult<String> {
+    lock_binding::duration("seconds", seconds).map(lock_client::readable).map_err(errors::exception)
 }

@@ -9,6 +9,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 
 use crate::acquire::{self, Periods};
+use crate::arguments::{text, units};
 use crate::client::Client;
 use crate::confirm_request::{self, Ending};
 use crate::errors::{exception, invalid};
@@ -28,11 +29,11 @@ impl LockRequest {
     #[new]
     fn new(
         client: Py<Client>,
-        name: &str,
+        name: &Bound<'_, PyAny>,
         shared: bool,
         options: RequestOptions,
     ) -> PyResult<PyClassInitializer<Self>> {
-        let lock = binding::Request::lock(name, shared).map_err(exception)?;
+        let lock = binding::Request::lock(text("the name", name)?, shared).map_err(exception)?;
         Ok(Request::base(client, vec![lock], Kind::Locks, options)?.add_subclass(LockRequest))
     }
 }
@@ -45,11 +46,11 @@ impl ReentrantRequest {
     #[new]
     fn new(
         client: Py<Client>,
-        name: &str,
+        name: &Bound<'_, PyAny>,
         shared: bool,
         options: RequestOptions,
     ) -> PyResult<PyClassInitializer<Self>> {
-        let lock = binding::Request::lock(name, shared).map_err(exception)?;
+        let lock = binding::Request::lock(text("the name", name)?, shared).map_err(exception)?;
         Ok(Request::base(client, vec![lock], Kind::Reentrant, options)?.add_subclass(LockRequest).add_subclass(Self))
     }
 }
@@ -76,13 +77,15 @@ impl TicketRequest {
     #[new]
     fn new(
         client: Py<Client>,
-        name: &str,
+        name: &Bound<'_, PyAny>,
         shared: bool,
         options: RequestOptions,
         ticket: &str,
     ) -> PyResult<PyClassInitializer<Self>> {
-        let (lock, ticket) =
-            (binding::Request::lock(name, shared).map_err(exception)?, ticket.parse().map_err(invalid)?);
+        let (lock, ticket) = (
+            binding::Request::lock(text("the name", name)?, shared).map_err(exception)?,
+            ticket.parse().map_err(invalid)?,
+        );
         let mut request = Request::new(client, vec![lock], Kind::Locks, options)?;
         request.request.check_ticket(&ticket).map_err(exception)?;
         request.ticket = Some(Box::new(ticket));
@@ -99,10 +102,11 @@ impl SetRequest {
     #[new]
     fn new(
         client: Py<Client>,
-        names: Vec<(String, bool)>,
+        names: Vec<(Bound<'_, PyAny>, bool)>,
         options: RequestOptions,
     ) -> PyResult<PyClassInitializer<Self>> {
-        let locks = binding::Request::set(&names).map_err(exception)?;
+        let names = names.iter().map(|(name, is_shared)| Ok((text("each name", name)?.to_owned(), *is_shared)));
+        let locks = binding::Request::set(&names.collect::<PyResult<Vec<_>>>()?).map_err(exception)?;
         Ok(Request::base(client, locks, Kind::Locks, options)?.add_subclass(SetRequest))
     }
 }
@@ -115,16 +119,13 @@ impl PermitRequest {
     #[new]
     fn new(
         client: Py<Client>,
-        name: &str,
-        limit: i128,
-        weight: i128,
+        name: &Bound<'_, PyAny>,
+        limit: &Bound<'_, PyAny>,
+        weight: &Bound<'_, PyAny>,
         options: RequestOptions,
     ) -> PyResult<PyClassInitializer<Self>> {
-        let count = |what: &str, value: i128| {
-            u32::try_from(value).map_err(|_| invalid(format!("the {what} must be from 1 to {}, not {value}", u32::MAX)))
-        };
-        let size = PermitSize::new(count("limit", limit)?, count("weight", weight)?).map_err(invalid)?;
-        let name = binding::Request::lock(name, true).map_err(exception)?;
+        let size = PermitSize::new(units("the limit", limit)?, units("the weight", weight)?).map_err(invalid)?;
+        let name = binding::Request::lock(text("the name", name)?, true).map_err(exception)?;
         Ok(Request::base(client, vec![name], Kind::Permit(size), options)?.add_subclass(PermitRequest))
     }
 }

@@ -45,7 +45,7 @@ impl Operation {
     }
 
     fn poll_with(&self, waker: &Waker) -> PyResult<Option<Conversion>> {
-        let ended = || PyRuntimeError::new_err("this wait has ended");
+        let ended = || PyRuntimeError::new_err("this wait has already finished");
         let mut future = self.0.get().ok_or_else(ended)?.lock();
         let polled = future.as_mut().ok_or_else(ended)?.poll_unpin(&mut Context::from_waker(waker));
         drop(future);

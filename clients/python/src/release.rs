@@ -127,7 +127,7 @@ impl Released {
 
 pub(crate) fn not_held(request: &Request, name: &LockName) -> PyErr {
     let message = match request.kind {
-        Kind::Permit(_) => format!("no permit of '{name}' is held here; pass the permit to release()"),
+        Kind::Permit(_) => format!("no permit for '{name}' is held here; pass the permit to release()"),
         Kind::Locks | Kind::Reentrant => format!("the lock '{name}' is not held here"),
     };
     about(name, Class::NotHeld.new_err(message))
@@ -140,7 +140,8 @@ pub(crate) fn of_objects(request: &Request, objects: &[Py<Held>]) -> Released {
         match released.end_by_key(request, name, object) {
             Some(true) => request.has_released_block.store(true, Ordering::Relaxed),
             Some(false) => {}
-            None => released.fail(about(name, Class::NotHeld.new_err(format!("this is no held permit of '{name}'")))),
+            None => released
+                .fail(about(name, Class::NotHeld.new_err(format!("this is not a currently held permit for '{name}'")))),
         }
     }
     released
@@ -198,8 +199,11 @@ fn end_hold_of_call(this: &Bound<'_, Request>, name: &LockName, caller: Caller, 
     // guess would free a lock that is still in use.
     let may_mean_transfer = !request.transferred.lock().is_empty();
     if may_mean_transfer && handed_over(request.holds().of(name), this).is_some() {
-        let advice = "the lock is still held, so give each use its own lock object";
-        let message = format!("this release may mean a transferred use of '{name}' or a later one; {advice}");
+        let advice = "the lock is still held; use a separate lock object for each acquisition";
+        let message = format!(
+            "cannot tell whether this release is for the transferred acquisition of '{name}' or a \
+            later one, so {advice}"
+        );
         released.fail(about(name, Class::NotHeld.new_err(message)));
         return;
     }

@@ -69,7 +69,7 @@ impl Request {
         timeout_s.map(|seconds| duration("the timeout", seconds)).transpose().map_err(exception)?;
         let max_hold = max_hold_s.map(|seconds| duration("max_hold", seconds)).transpose().map_err(exception)?;
         if max_hold == Some(Duration::ZERO) {
-            return Err(invalid("max_hold must be more than 0 seconds; for no limit, leave it out or pass None"));
+            return Err(invalid("max_hold must be greater than 0; omit it to hold without a limit"));
         }
         let request = binding::Request { locks, cache, max_hold };
         let grace = grace_s.map(|seconds| duration("outage_grace", seconds).and_then(outage_grace));

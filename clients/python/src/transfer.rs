@@ -19,7 +19,7 @@ pub(crate) fn begin_transfer(held: &Bound<'_, Held>, within: f64, clients: Vec<P
     let lock = held.get().get()?;
     let name = lock.name();
     if has_reentrant_hold(&clients, name, held) {
-        let problem = "a reentrant lock cannot be transferred, because an outer use may rely on it";
+        let problem = "a reentrant lock cannot be transferred, because an outer acquisition may still rely on it";
         return Err(about(name, invalid(format!("'{name}': {problem}"))));
     }
 

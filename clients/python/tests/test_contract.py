@@ -381,7 +381,7 @@ def test_a_job_runs_once_between_any_start_and_end(client, name):
 def test_entering_a_closed_client_logs_a_warning(client, caplog):
     client.close()
     with client:
-        assert "entered a closed client" in caplog.text
+        assert "with statement is closed" in caplog.text
 
 
 @pytest.mark.parametrize("kind", [plumeria.Client, plumeria.AsyncClient])

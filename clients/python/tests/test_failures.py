@@ -234,9 +234,9 @@ def test_an_acquire_warns_of_a_dropped_lock_object(
 ) -> None:
     lock = client.lock(name)
     assert lock.acquire() and not client.lock(name).acquire(blocking=False)
-    assert "dropped" not in caplog.text
+    assert "garbage-collected" not in caplog.text
     lock = client.lock(name)
-    assert not lock.acquire(blocking=False) and "dropped" in caplog.text
+    assert not lock.acquire(blocking=False) and "garbage-collected" in caplog.text
 
 
 def test_a_late_read_of_a_token_that_a_waiter_has_got_gives_zero(

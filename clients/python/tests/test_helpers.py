@@ -31,7 +31,7 @@ def test_a_stopped_member_comes_back_with_its_locks(name):
                 assert other.inspect(name).holders[0].token == held.token
         with pytest.raises(plumeria.PlumeriaError, match="'stop 2' failed"):
             cluster.stop_member(2)
-    with pytest.raises(plumeria.PlumeriaError, match="has ended"):
+    with pytest.raises(plumeria.PlumeriaError, match="has exited"):
         cluster.start_member(1)
 
 
@@ -47,7 +47,7 @@ def test_a_lost_session_stays_the_cause_after_the_client_has_dropped_it(
     cluster, client, name
 ):
     lock = client.lock(name)
-    with pytest.raises(plumeria.LockLost, match="session has ended"), lock:
+    with pytest.raises(plumeria.LockLost, match="session expired"), lock:
         for _ in range(3):
             cluster.lose_locks(client)
             with client.lock(f"{name}/next"):
@@ -144,7 +144,9 @@ def test_three(): pass
 def test_four(plumeria_cluster): pass
 """
     output = run_pytest(tmp_path, text, "-o", "plumeria_scope=module")
-    assert "3 passed, 1 error" in output and "cannot mark it" in output, output
+    assert (
+        "3 passed, 1 error" in output and "cannot set the plumeria marker" in output
+    ), output
 
 
 def test_a_decorator_from_the_import_reaches_no_other_cluster(tmp_path):

@@ -46,7 +46,7 @@ def test_a_permit_that_does_not_fit_fails_a_try_and_a_timeout(client, name):
         stack.enter_context(client.lock(name))
         stack.enter_context(client.semaphore(name, 3, weight=2))
         assert not semaphore.acquire(blocking=False)
-        with pytest.raises(plumeria.LockTimeout, match="no permit.*2s"), semaphore:
+        with pytest.raises(plumeria.LockTimeout, match="no permit.*2 s"), semaphore:
             pass
         with client.semaphore(name, 3) as permit:
             assert permit.slot == 1
@@ -163,7 +163,7 @@ def test_tasks_share_a_semaphore_and_a_cancelled_job_runs_again(name):
     [
         (lambda client: client.semaphore("", 1), "empty"),
         (lambda client: client.semaphore("a", 0), "at least 1"),
-        (lambda client: client.semaphore("a", -1), "limit must be from 1"),
+        (lambda client: client.semaphore("a", -1), "limit must be between 1"),
         (lambda client: client.semaphore("a", 2, weight=3), "weight"),
         (lambda client: client.run_once("a", never, period=2 * YEAR), "366 days"),
         (lambda client: client.run_once("a", never, period=1, offset=1), "offset"),
@@ -217,10 +217,10 @@ def test_a_job_that_another_schedule_blocks_logs_a_warning(client, name, caplog)
     client.run_once(f"{quiet}/later", repr, start=start, end=end)
     client.run_once(f"{quiet}/later", never, period=1)
     client.run_once(loud, never, period=YEAR, offset=(ONCE["offset"] - 3600) % YEAR)
-    until(lambda: f"'{loud}': the job is skipped" in caplog.text)
+    until(lambda: f"'{loud}': the job was skipped" in caplog.text)
     assert quiet not in caplog.text
 
 
 def test_a_period_that_is_no_number_is_named(client):
-    with pytest.raises(TypeError, match="the period must be in seconds, not '1h'"):
+    with pytest.raises(TypeError, match="the period must be a number of seconds"):
         client.run_once("a", never, period="1h")

@@ -7,6 +7,7 @@ import subprocess
 import threading
 import time
 import traceback
+import uuid
 from copy import deepcopy
 
 import cloudpickle
@@ -34,7 +35,7 @@ def test_a_lock_in_use_fails_a_try_and_a_timeout(client, other, name):
         assert not other.lock(name).acquire(blocking=False)
         assert not other.lock(name).acquire(timeout=BRIEF)
         assert not other.lock(name, timeout=BRIEF).acquire()
-        for timeout, cause in [(0, "in use"), (BRIEF, "within 2s: it is in use")]:
+        for timeout, cause in [(0, "in use"), (BRIEF, "within 2 s: it is in use")]:
             with pytest.raises(TimeoutError, match=f"'{name}'.*{cause}"):
                 with other.lock(name, timeout=timeout):
                     pytest.fail("two holders")
@@ -333,9 +334,16 @@ def test_a_pickled_function_keeps_its_lock_and_shares_its_client(client, name):
         (lambda client: client.lock("a", max_hold=float("nan")), "max_hold"),
         (lambda client: client.lock_all([]), "not 0"),
         (lambda client: client.watch(""), "empty"),
+        (lambda client: client.watch("x" * 256, prefix=True), "prefix .* 255 bytes"),
+        (lambda client: client.lock("\ud800"), "the name must be valid Unicode"),
+        (lambda client: client.semaphore("a", -1), "the limit must be between 1 and"),
+        (lambda _: plumeria.Client(name="x" * 100_000), "client name .* 255 bytes"),
         (lambda _: plumeria.Client([]), "empty"),
         (lambda _: plumeria.Client(["localhost:x"]), "localhost:x"),
-        (lambda _: plumeria.Client(lease=15_000), "between 0.5 and 3600 seconds"),
+        (
+            lambda _: plumeria.Client(lease=15_000),
+            "between 500 ms and 1 h, not 4 h 10 min",
+        ),
         (lambda _: plumeria.Client(credentials="plc1_AABH"), "is cut off"),
         (lambda _: plumeria.Client(tls_cert="me.crt"), "LOCK_TLS_KEY"),
     ],
@@ -343,6 +351,39 @@ def test_a_pickled_function_keeps_its_lock_and_shares_its_client(client, name):
 def test_a_wrong_argument_is_named(client, call, cause):
     with pytest.raises(plumeria.InvalidArgument, match=cause):
         call(client)
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda client, name: client.lock(name),
+        lambda client, name: client.rlock(name),
+        lambda client, name: client.lock_all([name]),
+        lambda client, name: client.semaphore(name, 2),
+        lambda client, name: client.run_once(name, lambda _: None, period=60),
+        lambda client, name: client.inspect(name),
+        lambda client, name: client.watch(name),
+        lambda _, name: plumeria.Client(name=name),
+    ],
+)
+def test_a_name_of_another_type_is_named(client, call):
+    with pytest.raises(TypeError, match=r"name must be a str, not UUID$"):
+        call(client, uuid.uuid4())
+
+
+def test_durations_read_as_in_the_shared_table():
+    table = pathlib.Path(__file__).parents[3] / "spec/durations.txt"
+    lines = table.read_text(encoding="utf-8").splitlines()
+    rows = [line.split(" ", 1) for line in lines if line and line[0] != "#"]
+    assert rows
+    for nanoseconds, text in rows:
+        assert plumeria._native.readable(int(nanoseconds) / 1e9) == text
+
+
+def test_without_a_server_the_error_says_what_to_check():
+    cause = r"no primary was available within [0-9.]{1,5} m?s; .*LOCK_ENDPOINTS"
+    with pytest.raises(plumeria.Unavailable, match=cause):
+        plumeria.Client("127.0.0.1:1", connect_timeout=0.2).connect()
 
 
 def test_an_error_repeats_a_mistyped_path_but_no_secret():

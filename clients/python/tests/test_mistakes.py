@@ -202,5 +202,5 @@ def test_a_maximum_hold_of_zero_is_rejected(client, name, zero):
         lambda: client.run_once(name, print, period=60, max_hold=zero),
         lambda: plumeria.AsyncClient().lock(name, max_hold=zero),
     ):
-        with pytest.raises(plumeria.InvalidArgument, match="max_hold.*pass None"):
+        with pytest.raises(plumeria.InvalidArgument, match="max_hold.*omit it"):
             call()

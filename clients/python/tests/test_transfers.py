@@ -75,7 +75,7 @@ def test_a_release_for_others_does_not_choose_between_a_transfer_and_a_later_use
         lock.acquire()
 
     in_thread(use_twice).result(TIMEOUT)
-    with pytest.raises(plumeria.NotHeld, match="its own lock object"):
+    with pytest.raises(plumeria.NotHeld, match="a separate lock object"):
         lock.release()
     assert lock.locked()
 

@@ -29,7 +29,11 @@ pub struct Builder {
 impl Builder {
     pub(crate) fn new() -> Self {
         let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
-        let name = program.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let mut name = program.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        // The application has not chosen this name, so its length must not be an error.
+        while name.len() > lock_client::LockName::MAX_BYTES {
+            name.pop();
+        }
         Builder {
             options: Options { name, ..Options::default() },
             credentials: None,
@@ -47,7 +51,7 @@ impl Builder {
         self
     }
 
-    /// Sets the holder name that operators see. Default: the binary's name.
+    /// Sets the holder name that operators see, of at most 255 bytes. Default: the binary's name.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.options.name = name.into();
         self

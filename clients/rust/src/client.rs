@@ -67,9 +67,12 @@ impl Client {
 
     #[inline]
     fn inner(&self) -> Result<&Inner, Error> {
-        self.0
-            .get()
-            .ok_or_else(|| Error::new(ErrorKind::Closed, "the client belongs to the process that forked this one"))
+        self.0.get().ok_or_else(|| {
+            Error::new(
+                ErrorKind::Closed,
+                "the client belongs to the process that forked this one; create a new client after the fork",
+            )
+        })
     }
 
     #[inline]

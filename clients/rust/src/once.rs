@@ -78,16 +78,17 @@ impl Job {
     fn current_period(&self) -> Result<Period, Error> {
         let ms = |time: SystemTime| match time.duration_since(UNIX_EPOCH) {
             Ok(since) => Ok(u64::try_from(since.as_millis()).unwrap_or(u64::MAX)),
-            Err(_) => Err(Error::invalid("a period begins and ends after 1970")),
+            Err(_) => Err(Error::invalid("the period must start and end after 1970")),
         };
-        let period = match (self.periods, self.offset) {
-            (Periods::Every(length), offset) => period_of_call(SystemTime::now(), length, offset.unwrap_or_default()),
-            (Periods::Between(start, end), None) => Period::new(ms(start)?, ms(end)?),
-            (Periods::Between(..), Some(_)) => {
-                return Err(Error::invalid("a job with a start and an end has no offset"));
+        match (self.periods, self.offset) {
+            (Periods::Every(length), offset) => {
+                let offset = offset.unwrap_or_default();
+                period_of_call(SystemTime::now(), length, offset)
+                    .map_err(|error| Error::invalid_period(error, length, offset))
             }
-        };
-        period.map_err(Error::invalid)
+            (Periods::Between(start, end), None) => engine::period_between(ms(start)?, ms(end)?),
+            (Periods::Between(..), Some(_)) => Err(Error::invalid("offset cannot be combined with a start and an end")),
+        }
     }
 }
 

@@ -131,7 +131,7 @@ impl Process {
             return Ok(line.trim().to_owned());
         }
         drop(self.child.stderr.take().map(|mut messages| messages.read_to_string(&mut line)));
-        Err(failure(format!("the test cluster has ended: {}", line.trim())))
+        Err(failure(format!("the test cluster has exited: {}", line.trim())))
     }
 }
 

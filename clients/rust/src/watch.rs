@@ -60,7 +60,12 @@ impl Watch {
     }
 
     fn watching(&mut self) -> Result<&mut Watching, Error> {
-        let forked = || Error::new(ErrorKind::Closed, "the watch belongs to the process that forked this one");
+        let forked = || {
+            Error::new(
+                ErrorKind::Closed,
+                "the watch belongs to the process that forked this one; create a new watch after the fork",
+            )
+        };
         self.watching.get_mut().ok_or_else(forked)
     }
 
@@ -71,7 +76,7 @@ impl Watch {
     /// See [`Watch::next`]. Also fails for a prefix watch, which has no single value.
     pub async fn next_value(&mut self) -> Result<Option<String>, Error> {
         if self.is_prefix {
-            return Err(Error::invalid("a watch of a prefix has no single value; call next()"));
+            return Err(Error::invalid("a prefix watch has no single value; call next() instead"));
         }
         loop {
             let watching = self.watching()?;

@@ -84,7 +84,10 @@ pub enum BackupError {
     #[error("the file is not a backup of a Plumeria cluster")]
     Foreign,
     /// The file was written by a newer version.
-    #[error("the backup has format {found}, this program reads formats up to {}: use a newer program", MAGIC[NAME_BYTES])]
+    #[error(
+        "the backup uses format {found}, but this version reads only formats up to {}; use a newer version",
+        MAGIC[NAME_BYTES]
+    )]
     Version {
         /// Version of the file.
         found: u8,
@@ -152,7 +155,7 @@ impl BackupHeader {
         let is_intact = crc32c::crc32c(bytes) == u32::from_le_bytes(*checksum);
         let (header, view) = match postcard::take_from_bytes::<BackupHeader>(bytes) {
             Ok((header, view)) if is_intact && *version == version_with(view) => (header, view),
-            _ => return Err(BackupError::Damaged("the checksum of the header is wrong")),
+            _ => return Err(BackupError::Damaged("the header's checksum is wrong")),
         };
 
         match header.check(state) {
@@ -169,7 +172,7 @@ impl BackupHeader {
             std::cmp::Ordering::Less => Err(BackupError::Cut { found, expected: self.state_bytes }),
             std::cmp::Ordering::Greater => Err(BackupError::Damaged("the file has extra bytes at the end")),
             std::cmp::Ordering::Equal if crc32c::crc32c(state) != self.state_crc32c => {
-                Err(BackupError::Damaged("the checksum of the state is wrong"))
+                Err(BackupError::Damaged("the state's checksum is wrong"))
             }
             std::cmp::Ordering::Equal => Ok(()),
         }
@@ -303,10 +306,10 @@ mod tests {
         for (bytes, expected) in [
             (&b""[..], "not a backup of a Plumeria cluster"),
             (b"#!/bin/sh\n", "not a backup of a Plumeria cluster"),
-            (&newer, "format 3, this program reads formats up to 2: use a newer program"),
+            (&newer, "format 3, but this version reads only formats up to 2; use a newer version"),
             (&file[..file.len() - 2], "incomplete: it has 40 of 42 bytes"),
             (&file[..20], "incomplete: it has 20 of 37 bytes"),
-            (&damaged, "damaged: the checksum of the state"),
+            (&damaged, "damaged: the state's checksum"),
             (&long, "damaged: the header is too long"),
         ] {
             let line = BackupHeader::read(bytes).expect_err("refused").to_string();

@@ -16,16 +16,16 @@ pub struct LockName(Arc<str>);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum NameError {
     /// The string is empty.
-    #[error("a lock name has 1 to {} bytes, this one is empty", LockName::MAX_BYTES)]
+    #[error("the name must not be empty")]
     Empty,
     /// The string is too long.
-    #[error("a lock name has 1 to {} bytes, this one has {bytes}", LockName::MAX_BYTES)]
+    #[error("the name must be at most {} bytes long, not {bytes}", LockName::MAX_BYTES)]
     TooLong {
         /// Length of the string in bytes.
         bytes: usize,
     },
     /// The string contains a control character, which would garble terminal output and lists.
-    #[error("a lock name must not have control characters, this one has one at byte {at}")]
+    #[error("the name must not contain control characters, but there is one at byte {at}")]
     ControlCharacter {
         /// Byte offset of the character.
         at: usize,
@@ -175,7 +175,7 @@ mod tests {
     fn a_lock_name_has_1_to_255_bytes_and_no_control_characters() {
         assert!(LockName::new("x".repeat(255)).is_ok());
         let error = LockName::new("x".repeat(256)).expect_err("too long");
-        assert_eq!(error.to_string(), "a lock name has 1 to 255 bytes, this one has 256");
+        assert_eq!(error.to_string(), "the name must be at most 255 bytes long, not 256");
         assert_eq!(LockName::new(""), Err(NameError::Empty));
         assert_eq!(LockName::new("a\nb"), Err(NameError::ControlCharacter { at: 1 }));
     }

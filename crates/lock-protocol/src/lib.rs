@@ -173,6 +173,7 @@ mod permit;
 pub mod phrases;
 mod query;
 mod question;
+mod range;
 mod recovery;
 pub mod reservation;
 mod service;
@@ -202,6 +203,8 @@ pub use notice::{NOTICES_MAX, Notice};
 pub use permit::{PermitChange, PermitChanges, PermitEntry, PermitEvent, PermitSize, PermitSizeError};
 pub use query::{Activity, Holder, LockEntry, PAGE_MAX_ENTRIES, Query, QueryAnswer, RetainedLocks, Waiter};
 pub use question::{Mail, QUESTIONS_MAX, QUESTIONS_REVISION, Question};
+#[doc(hidden)]
+pub use range::out_of_range;
 pub use recovery::{
     DeadSession, GroupName, PendingRecovery, RECOVERIES_MAX, RECOVERY_TIMEOUT, Recoverer, RecoveryAnswer,
     RecoveryGroup, RecoveryReport, RecoveryStep, RecoveryToken,

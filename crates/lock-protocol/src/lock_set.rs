@@ -16,10 +16,10 @@ pub struct LockSet(Vec<(LockName, Mode)>);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LockSetError {
     /// The list is empty.
-    #[error("a lock set needs at least one lock")]
+    #[error("a lock set must contain 1 to {LOCK_SET_MAX} locks, not 0")]
     Empty,
     /// The list has too many locks.
-    #[error("a lock set has at most {LOCK_SET_MAX} locks, this one has {0}: use fewer, or one lock for all of them")]
+    #[error("a lock set must contain 1 to {LOCK_SET_MAX} locks, not {0}; use fewer, or one lock that covers them all")]
     TooMany(usize),
     /// The names in a received lock set are not in ascending order.
     #[error("the names of a lock set must be in ascending order")]

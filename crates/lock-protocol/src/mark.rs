@@ -34,13 +34,13 @@ struct UncheckedPeriod {
 #[non_exhaustive]
 pub enum PeriodError {
     /// The period is too short or too long.
-    #[error("a period lasts from 1 ms to 366 days")]
+    #[error("the period must be between 1 ms and 366 days")]
     Length,
     /// The offset is not shorter than the period.
     #[error("the offset must be shorter than the period")]
     Offset,
     /// The period would begin before 1970.
-    #[error("the period would begin before 1970: check the clock")]
+    #[error("the period would start before 1970; check the system clock")]
     Clock,
 }
 

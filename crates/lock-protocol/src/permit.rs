@@ -31,10 +31,10 @@ struct UncheckedSize {
 #[non_exhaustive]
 pub enum PermitSizeError {
     /// The limit is 0.
-    #[error("the limit of a semaphore must be at least 1")]
+    #[error("the limit must be at least 1, not 0")]
     NoLimit,
     /// The weight is 0 or above the limit.
-    #[error("the weight of a permit must be from 1 to the limit of {limit}, this one is {weight}")]
+    #[error("the weight must be between 1 and the limit ({limit}), not {weight}")]
     Weight {
         /// Limit of the request.
         limit: u32,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::range::out_of_range;
 use crate::{FencingToken, IDENTITY_MAX_BYTES, LockName, PermitSize, Resource, SessionId};
 
 /// Shortest term.
@@ -210,11 +211,14 @@ impl Take {
     /// One line that names the wrong part.
     pub fn check(&self) -> Result<(), String> {
         check_holder(&self.holder)?;
-        check_size("a note", &self.note, NOTE_MAX_BYTES)?;
-        check_size("the name of a host", &self.host, IDENTITY_MAX_BYTES)?;
+        check_size("the note", &self.note, NOTE_MAX_BYTES)?;
+        check_size("the host name", &self.host, IDENTITY_MAX_BYTES)?;
         match (self.names.len(), self.permit, self.take_over) {
             (1, None, _) | (1, _, TakeOver::Never) | (1.., None, TakeOver::Never) => self.term.check(),
-            _ => Err("a reservation needs a name, a permit exactly one, and a take-over exactly one lock".into()),
+            _ => Err(
+                "a reservation needs at least one name; give exactly one to reserve a permit or to take over a lock"
+                    .into(),
+            ),
         }
     }
 }
@@ -235,8 +239,10 @@ impl Term {
     }
 
     fn check(self) -> Result<(), String> {
-        let is_allowed = self == Term::Forever || (TERM_MIN..=TERM_MAX).contains(&self.duration());
-        if is_allowed { Ok(()) } else { Err("a term lasts from 1 s to 366 days".into()) }
+        if self == Term::Forever || (TERM_MIN..=TERM_MAX).contains(&self.duration()) {
+            return Ok(());
+        }
+        Err(out_of_range("a reservation's duration", self.duration(), TERM_MIN, TERM_MAX))
     }
 }
 
@@ -245,11 +251,11 @@ impl Term {
 /// # Errors
 /// One line with the cause.
 pub fn check_holder(holder: &str) -> Result<(), String> {
-    check_size("a holder", holder, HOLDER_MAX_BYTES)?;
+    check_size("the holder", holder, HOLDER_MAX_BYTES)?;
     match holder.chars().find(|character| character.is_control()) {
-        _ if holder.is_empty() => Err("the holder is empty".into()),
-        Some(control) => Err(format!("the holder has the control character U+{:04X}", u32::from(control))),
-        None if holder.trim() != holder => Err("the holder begins or ends with a space".into()),
+        _ if holder.is_empty() => Err("the holder must not be empty".into()),
+        Some(control) => Err(format!("the holder must not contain the control character U+{:04X}", u32::from(control))),
+        None if holder.trim() != holder => Err("the holder must not start or end with a space".into()),
         None => Ok(()),
     }
 }
@@ -257,6 +263,6 @@ pub fn check_holder(holder: &str) -> Result<(), String> {
 fn check_size(what: &str, text: &str, most_bytes: usize) -> Result<(), String> {
     match text.len() <= most_bytes {
         true => Ok(()),
-        false => Err(format!("{what} has at most {most_bytes} bytes, but this one has {}", text.len())),
+        false => Err(format!("{what} must be at most {most_bytes} bytes long, not {}", text.len())),
     }
 }

@@ -35,7 +35,7 @@ pub enum Refusal {
     #[error("busy: {0}")]
     Busy(String),
     /// The member stopped being primary while executing the request, which may or may not take effect.
-    #[error("the primary changed while the request was under way")]
+    #[error("the primary changed during the request, so its outcome is unknown")]
     Unknown,
     /// The session has ended.
     #[error("the session has ended")]
@@ -52,7 +52,7 @@ pub enum Refusal {
 impl Refusal {
     /// The answer to a call that only unsupported clients make.
     pub fn retired() -> Refusal {
-        Refusal::Invalid("this client is too old for the cluster: upgrade it to the members' version".into())
+        Refusal::Invalid("this client is too old for the cluster; upgrade it to the members' version".into())
     }
 }
 

@@ -15,7 +15,7 @@ pub struct LockValue(Arc<str>);
 
 /// The string is too long to be a lock value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a value has at most {} bytes, this one has {bytes}", LockValue::MAX_BYTES)]
+#[error("the value must be at most {} bytes long, not {bytes}", LockValue::MAX_BYTES)]
 pub struct ValueError {
     /// Length of the string in bytes.
     pub bytes: usize,
@@ -102,7 +102,7 @@ mod tests {
         assert_eq!(LockValue::new("").expect("an empty value").as_str(), "");
         assert!(LockValue::new("é".repeat(512)).is_ok());
         let error = LockValue::new("x".repeat(1025)).expect_err("too long");
-        assert_eq!(error.to_string(), "a value has at most 1024 bytes, this one has 1025");
+        assert_eq!(error.to_string(), "the value must be at most 1024 bytes long, not 1025");
         let bytes = postcard::to_stdvec(&"x".repeat(1025)).expect("encoding to memory succeeds");
         assert!(postcard::from_bytes::<LockValue>(&bytes).is_err());
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use lock_protocol::{AuxiliaryAnswer, AuxiliaryCall, BackupAnswer, BackupHeader, BackupRequest, BackupWriter, Refusal};
 use tarpc::client::RpcError;
-use wire::Tls;
+use wire::{Tls, readable};
 
 use crate::api::members::dial_member;
 use crate::error::QueryError;
@@ -46,7 +46,7 @@ pub async fn fetch_backup<W: Write>(
     let connected = dial_member(endpoint, tls).await?;
     let service = &connected.server.service;
     let ask = async |request, limit| answer_within(limit, endpoint, service.backup(context(), request)).await;
-    let other = || failed(endpoint, "it answered another question");
+    let other = || failed(endpoint, "it sent an unexpected response");
     let BackupAnswer::Begun(header) = ask(BackupRequest::Begin, BEGIN_TIMEOUT).await? else {
         return Err(other());
     };
@@ -76,7 +76,7 @@ async fn answer_within<T>(
     match tokio::time::timeout(limit, call).await {
         Ok(Ok(answer)) => answer.map_err(BackupFailure::from),
         Ok(Err(error)) => Err(failed(endpoint, &format!("the connection broke: {error}"))),
-        Err(_) => Err(failed(endpoint, &format!("no answer within {limit:?}"))),
+        Err(_) => Err(failed(endpoint, &format!("no answer within {}", readable(limit)))),
     }
 }
 

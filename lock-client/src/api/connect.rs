@@ -86,7 +86,8 @@ impl Builder {
         }
     }
 
-    /// Sets the holder name that operators see, such as "indexer-7". Default: the binary's name.
+    /// Sets the holder name that operators see, such as "indexer-7". It is truncated to 255 bytes. Default: the
+    /// binary's name.
     #[must_use]
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = name.into();

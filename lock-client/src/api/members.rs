@@ -7,7 +7,7 @@ use lock_protocol::{
     About, Activity, MemberChange, MemberStatus, PAGE_MAX_ENTRIES, Query, QueryAnswer, Refusal, RetainedLocks, Role,
 };
 use tarpc::client::RpcError;
-use wire::{DialError, Endpoint, EndpointError, Tls};
+use wire::{DialError, Endpoint, EndpointError, Tls, readable};
 
 use crate::api::operator::Operator;
 use crate::error::{ConnectionFault, QueryError};
@@ -104,9 +104,9 @@ fn check_not_awaited(member: u64, status: &MemberStatus) -> Result<(), Refusal> 
     }
     if Condition::AwaitsOldMembers.is_reported_by(status) {
         return Err(Refusal::Invalid(format!(
-            "member {member} has not joined the restored cluster, and could re-form the old one, which would grant the \
-             same locks: start it with an empty data directory or, if it can never start with its old data again, pass \
-             --data-destroyed to lockctl"
+            "member {member} has not joined the restored cluster, and could revive the old one, which would grant the \
+                same locks; start it with an empty data directory or, if it can never start with its old data again, \
+                pass --data-destroyed to lockctl"
         )));
     }
     Ok(())
@@ -148,7 +148,7 @@ pub async fn member_kept(endpoint: &str, tls: Option<&Tls>) -> Result<(Vec<Retai
     let query = Query::Kept { after: None, limit };
     match ask_member(endpoint, tls, |service| async move { service.query(context(), query).await }).await? {
         Ok(QueryAnswer::Kept { entries, more }) => Ok((entries, more)),
-        Ok(_) => Err(QueryError::Refused("the server answered another question".into())),
+        Ok(_) => Err(QueryError::Refused("it sent an unexpected response".into())),
         Err(refusal) => Err(QueryError::Refused(refusal.to_string())),
     }
 }
@@ -179,7 +179,7 @@ pub(super) async fn answer_of<R>(
     match tokio::time::timeout(QUERY_TIMEOUT, call).await {
         Ok(Ok(answer)) => Ok(answer),
         Ok(Err(error)) => Err(refused(format!("the connection broke: {error}"))),
-        Err(_) => Err(refused(format!("no answer within {QUERY_TIMEOUT:?}"))),
+        Err(_) => Err(refused(format!("no answer within {}", readable(QUERY_TIMEOUT)))),
     }
 }
 

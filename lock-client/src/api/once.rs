@@ -104,7 +104,7 @@ pub enum OnceError {
     #[error("the job's lock is not held exclusively, or was lost")]
     NotHeld,
     /// A cluster limit was reached.
-    #[error("a limit is reached: {0}")]
+    #[error("limit reached: {0}")]
     Limit(String),
     /// The request failed. If the primary did not respond, it may still have marked the period.
     #[error(transparent)]

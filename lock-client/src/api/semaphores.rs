@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lock_protocol::{FencingToken, LockName, NameError, PermitSize, PermitSizeError};
+use wire::readable;
 
 use crate::api::client::LockClient;
 use crate::api::releasing::Releasing;
@@ -39,7 +40,9 @@ impl PermitError {
 
 fn describe(error: &AcquireError) -> String {
     match error {
-        AcquireError::Timeout { waited, reason } => format!("no permit was acquired within {waited:?}: {reason}"),
+        AcquireError::Timeout { waited, reason } => {
+            format!("no permit was acquired within {}: {reason}", readable(*waited))
+        }
         other => other.to_string(),
     }
 }

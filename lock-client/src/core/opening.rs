@@ -110,12 +110,12 @@ impl Opening {
 
     /// The session of an answer, if its lease is valid.
     fn session_of(&self, opened: Opened, now: Clocks) -> Result<Session, String> {
-        let Some(first_sent) = self.first_sent else { return Err("it answered before it was asked".to_owned()) };
+        let Some(first_sent) = self.first_sent else { return Err("it sent an unexpected response".to_owned()) };
         let Some(mut session) = Session::opened(opened, first_sent) else {
             return Err(format!("it opened a session with a lease of {} ms", opened.lease_ms));
         };
         if session.deadline_ns() <= now.boot_ns {
-            return Err("it opened the session after the end of its lease".to_owned());
+            return Err("it took longer than the lease to open the session".to_owned());
         }
         session.on_answered(now.boot_ns.saturating_sub(self.last_sent_ns));
         Ok(session)

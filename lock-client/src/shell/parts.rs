@@ -105,9 +105,11 @@ impl SharedSession for SessionParts {
 
     fn tell(&self, event: SessionEvent) {
         match event {
-            SessionEvent::Suspended => tracing::warn!("the lease ran out before it was renewed: guards are invalid"),
+            SessionEvent::Suspended => {
+                tracing::warn!("the lease expired before it was renewed, so the session's locks are invalid")
+            }
             SessionEvent::Resumed => {}
-            SessionEvent::Lost => tracing::error!("the session is lost, and its locks with it"),
+            SessionEvent::Lost => tracing::error!("the session and all its locks are lost"),
         }
         self.releaser.tell(event);
     }

@@ -73,8 +73,8 @@ impl Observer {
                 SessionState::Connected if before.is_none() => "is open",
                 SessionState::Connected => "is connected again",
                 SessionState::Disconnected => "is disconnected",
-                SessionState::Suspended => "is suspended, because its lease ran out, and its locks are invalid",
-                SessionState::Lost => "is lost, and its locks with it",
+                SessionState::Suspended => "is suspended: its lease expired, so its locks are invalid",
+                SessionState::Lost => "is lost, with all its locks",
                 SessionState::Closed => "is closed",
             };
             let message = match state {
@@ -82,7 +82,7 @@ impl Observer {
                 _ => format!("session {session} {change} ({})", connection()),
             };
             if catch_unwind(AssertUnwindSafe(|| (self.call)(&StateChange { session, state, message }))).is_err() {
-                tracing::error!(%state, "the function for changes of the state panicked");
+                tracing::error!(%state, "the on_state_change callback panicked");
             }
         }
     }

@@ -168,10 +168,10 @@ impl Loss {
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Loss::LeaseEnded => "the lease ran out before it was renewed",
+            Loss::LeaseEnded => "the lease expired before it was renewed",
             Loss::SessionLost => "the session is lost",
             Loss::Closed => "the client is closed",
-            Loss::Forced => "an operator took it by force",
+            Loss::Forced => "an operator released it by force",
             Loss::Inherited => "it belongs to the process that forked this one",
         })
     }

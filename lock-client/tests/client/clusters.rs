@@ -62,7 +62,8 @@ async fn c4_a_client_moves_to_a_cluster_that_has_replaced_its_own_when_its_lease
     drop(next.acquire("l", Exclusive).await.expect("the lock"));
     assert_eq!(new.control.holders("l"), 1);
     until("the loss of the session", || client.state() == SessionState::Lost).await;
-    let has_moved = || log.lock().expect("no panic").iter().any(|change| change.message.contains("moved to cluster"));
+    let has_moved =
+        || log.lock().expect("no panic").iter().any(|change| change.message.contains("switched to cluster"));
     until("the line in the log", has_moved).await;
 }
 

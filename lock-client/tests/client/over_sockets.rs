@@ -110,7 +110,7 @@ async fn guards_survive_a_restart_of_the_server_within_the_lease() {
     let late = client.clone();
     let waiting = tokio::spawn(async move { late.acquire("b", Exclusive).await.map(|guard| guard.is_valid()) });
     let error = client.acquire_timeout("c", Exclusive, Duration::from_millis(50)).await.expect_err("it is refused");
-    assert!(error.to_string().starts_with("the lock was not acquired within 50ms"), "{error}");
+    assert!(error.to_string().starts_with("the lock was not acquired within 50 ms"), "{error}");
     cluster.restart(0).await;
     assert!(soon("the lock", waiting).await.expect("the task ends").expect("what it waited for"));
     assert!(guard.is_valid());

@@ -255,7 +255,7 @@ func (c *Conn) read() error {
 func readFrame(reader io.Reader) ([]byte, error) {
 	var header [4]byte
 	if _, err := io.ReadFull(reader, header[:]); err != nil {
-		return nil, fmt.Errorf("the connection has ended: %w", err)
+		return nil, fmt.Errorf("the connection closed: %w", err)
 	}
 	length := binary.BigEndian.Uint32(header[:])
 	if length > frameMaxBytes {
@@ -263,7 +263,7 @@ func readFrame(reader io.Reader) ([]byte, error) {
 	}
 	frame := make([]byte, length)
 	if _, err := io.ReadFull(reader, frame); err != nil {
-		return nil, fmt.Errorf("the connection has ended within a frame: %w", err)
+		return nil, fmt.Errorf("the connection closed in the middle of a message: %w", err)
 	}
 	return frame, nil
 }

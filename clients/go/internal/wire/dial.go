@@ -103,9 +103,9 @@ func (c *Conn) greet(wanted MemberSet, config *tls.Config) (err error) {
 	}
 	// In TLS 1.3, a refusal of the client's certificate arrives with the first read.
 	if alert := new(net.OpError); errors.As(err, &alert) && alert.Op == "remote error" {
-		return fmt.Errorf("%w: it refused the client's certificate (%v)", ErrTLS, alert.Err)
+		return fmt.Errorf("%w: it rejected the client's certificate (%v)", ErrTLS, alert.Err)
 	} else if config != nil && errors.Is(err, ErrTLS) {
-		return fmt.Errorf("%w: the member got the hello without TLS; %s", ErrTLS, noTermination)
+		return fmt.Errorf("%w: the member received unencrypted data; %s", ErrTLS, noTermination)
 	} else if config != nil && isEnd(err) {
 		return fmt.Errorf("%w; %s", err, passThrough)
 	}
@@ -124,7 +124,8 @@ func handshakeError(err error) error {
 		// A member without TLS does not answer at all.
 		return fmt.Errorf("%w: it does not speak TLS; %s", ErrTLS, noHTTP)
 	case isEnd(err):
-		return errors.New("the connection ended within the TLS handshake: does it speak TLS?")
+		return errors.New("the connection closed during the TLS handshake; check that the member uses TLS, and that " +
+			"any load balancer has a healthy member and is not full")
 	case strings.HasSuffix(err.Error(), "error decoding message"):
 		// The member has read other bytes before those of the client. The type of alerts is not exported.
 		return fmt.Errorf("%w: %v; %s", ErrTLS, err, noProxy)
@@ -146,22 +147,23 @@ func readWelcome(reader io.Reader) (Welcome, error) {
 	_, err := io.ReadFull(reader, head[:2])
 	switch {
 	case err == nil && (head[0] == 0x15 || head[0] == 0x16) && head[1] == 3:
-		return Welcome{}, fmt.Errorf("%w: it speaks TLS, but this client has no certificate", ErrTLS)
+		return Welcome{}, fmt.Errorf("%w: it accepts only TLS, but this client has no certificate; set "+
+			"LOCK_CREDENTIALS, or LOCK_TLS_CERT, LOCK_TLS_KEY and LOCK_TLS_CA", ErrTLS)
 	case err == nil && head[0] == magic[0]:
 		_, err = io.ReadFull(reader, head[2:])
 	}
 	if err != nil {
-		return Welcome{}, fmt.Errorf("the connection ended before the welcome: %w", err)
+		return Welcome{}, fmt.Errorf("the connection closed before the member answered: %w", err)
 	}
 	if !bytes.HasPrefix(head[:], []byte(magic)) {
 		return Welcome{}, errors.New("it does not speak Plumeria's protocol; " + noHTTP)
 	}
 	if theirs := binary.LittleEndian.Uint16(head[8:]); theirs != version {
-		return Welcome{}, fmt.Errorf("it speaks version %d of the protocol, this client %d; upgrade the older one", theirs, version)
+		return Welcome{}, fmt.Errorf("it uses protocol version %d, but this client uses %d; upgrade the older one", theirs, version)
 	}
 	rest := make([]byte, binary.LittleEndian.Uint16(head[35:]))
 	if _, err := io.ReadFull(reader, rest); err != nil {
-		return Welcome{}, fmt.Errorf("the connection ended within the welcome: %w", err)
+		return Welcome{}, fmt.Errorf("the connection closed during the handshake: %w", err)
 	}
 	cluster := Cluster{binary.LittleEndian.Uint64(head[19:]), binary.LittleEndian.Uint64(head[11:])}
 	if head[10] != 0 {

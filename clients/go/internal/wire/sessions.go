@@ -70,7 +70,7 @@ func (r *Refusal) Error() string {
 	case RefusedBusy:
 		return "busy: " + r.Text
 	case RefusedUnknown:
-		return "the primary changed while the request was under way"
+		return "the primary changed during the request, so its outcome is unknown"
 	case RefusedSessionGone:
 		return "the session has ended"
 	}

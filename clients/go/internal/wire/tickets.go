@@ -40,7 +40,7 @@ func ParseTicket(text string, checkName func(string) error) (t Ticket, err error
 	if text = strings.Trim(text, " \t\r\n"); text == "" {
 		return t, errors.New("the ticket is empty")
 	} else if !strings.HasPrefix(text, ticketPrefix) {
-		return t, errors.New("this is not a ticket: a ticket begins with " + ticketPrefix)
+		return t, errors.New("this is not a ticket: tickets start with " + ticketPrefix)
 	}
 	body, err := base64.RawURLEncoding.DecodeString(text[len(ticketPrefix):])
 	if err == nil && len(body) > clusterBytes+secretBytes+checksumBytes {
@@ -52,7 +52,8 @@ func ParseTicket(text string, checkName func(string) error) (t Ticket, err error
 			return t, nil
 		}
 	}
-	return Ticket{}, errors.New("the ticket is damaged: it was cut short or changed")
+	return Ticket{}, errors.New("the ticket is damaged: it was truncated or altered; pass it exactly as the " +
+		"transfer returned it")
 }
 
 // TicketUse makes a transfer of a Release, or a claim of an exclusive Acquire.

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use lock_client::cores::RefusalClass;
 use lock_client::{
-    AcquireError, Cause, ClaimError, CloseError, ClusterIdentity, ConnectError, LockName, OnceError, PublishError,
-    QueryError, Ticket, TransferError,
+    AcquireError, Cause, ClaimError, CloseError, ClusterIdentity, ConnectError, LockName, OnceError, PERIOD_MAX,
+    PeriodError, PublishError, QueryError, Ticket, TransferError, out_of_range, readable,
 };
 
-const OUTAGE_REMEDY: &str = "; the option outage_grace lets work wait for the end of an outage";
+const OUTAGE_REMEDY: &str = "; set outage_grace to wait out outages";
+const CONNECT_REMEDY: &str = "check that the cluster is running, and that the endpoints (LOCK_ENDPOINTS) are correct";
 
 /// The category of an error, for deciding how to handle it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,13 +65,13 @@ impl Loss {
     fn words(self) -> (&'static str, &'static str) {
         match self {
             Loss::Released => ("released", "it was released"),
-            Loss::MaxHold => ("max_hold", "its maximum hold has passed"),
+            Loss::MaxHold => ("max_hold", "its maximum hold time has expired"),
             Loss::Forked => ("forked", "it belongs to the process that forked this one"),
-            Loss::Closed => ("closed", "its client is closed"),
-            Loss::SessionLost => ("session_lost", "its session has ended"),
-            Loss::LeaseEnded => ("lease_ended", "its lease has ended before a primary renewed it"),
-            Loss::Forced => ("forced", "an operator took it by force"),
-            Loss::Transferred => ("transferred", "a call of transfer has ended its use"),
+            Loss::Closed => ("closed", "the client is closed"),
+            Loss::SessionLost => ("session_lost", "its session expired or was terminated"),
+            Loss::LeaseEnded => ("lease_ended", "its lease expired before it could be renewed"),
+            Loss::Forced => ("forced", "an operator released it by force"),
+            Loss::Transferred => ("transferred", "it was given up for a transfer"),
         }
     }
 }
@@ -174,10 +175,22 @@ impl Error {
         Error::new(ErrorKind::Invalid, message)
     }
 
+    /// A job's period has this `length` and `offset`, which are invalid.
+    #[doc(hidden)]
+    pub fn invalid_period(error: PeriodError, length: Duration, offset: Duration) -> Self {
+        Error::invalid(match error {
+            PeriodError::Length => out_of_range("the period", length, Duration::from_millis(1), PERIOD_MAX),
+            PeriodError::Offset => format!("{error} ({}), not {}", readable(length), readable(offset)),
+            _ => error.to_string(),
+        })
+    }
+
     /// A revoke hook has called its own client. The call could wait for that hook.
     #[doc(hidden)]
     pub fn in_hook() -> Self {
-        Error::invalid("a revoke hook must not take locks of its own client or close it, because that can deadlock")
+        Error::invalid(
+            "a revoke hook must not acquire locks with its own client or close it, because that can deadlock",
+        )
     }
 
     pub(crate) fn timeout(waited: Duration, reason: &'static str, is_outage: bool) -> Self {
@@ -190,19 +203,35 @@ impl Error {
         Error::invalid_use(name, is_permit, loss, format_args!("is lost: {}{remedy}", loss.words().1))
     }
 
+    /// The error of a use that has lasted longer than `max_hold`.
+    pub(super) fn held_too_long(name: &LockName, is_permit: bool, max_hold: Duration) -> Self {
+        let state = format!("is lost: its maximum hold time of {} has expired", readable(max_hold));
+        Error::invalid_use(name, is_permit, Loss::MaxHold, state)
+    }
+
+    /// Adds what to check if the client cannot open a session.
+    pub(super) fn with_connect_remedy(self) -> Self {
+        self.followed_by(CONNECT_REMEDY)
+    }
+
+    /// Appends a clause to the message.
+    pub(super) fn followed_by(self, clause: impl fmt::Display) -> Self {
+        Error { message: format!("{self}; {clause}"), ..self }
+    }
+
     /// Adds the client's last refusal, if there is one, to the error of a use whose lease has ended.
-    pub(crate) fn with_last_refusal(mut self, cluster: Option<&ClusterIdentity>) -> Self {
+    pub(crate) fn with_last_refusal(self, cluster: Option<&ClusterIdentity>) -> Self {
         if self.loss == Some(Loss::LeaseEnded)
             && let Some(refusal) = cluster.and_then(ClusterIdentity::last_refusal)
         {
-            self.message = format!("{}; {refusal}", self.message);
+            return self.followed_by(refusal);
         }
         self
     }
 
     /// `state` continues the message after the name.
     pub(super) fn invalid_use(name: &LockName, is_permit: bool, loss: Loss, state: impl fmt::Display) -> Self {
-        let message = format!("the {} '{name}' {state}", if is_permit { "permit of" } else { "lock" });
+        let message = format!("the {} '{name}' {state}", if is_permit { "permit for" } else { "lock" });
         Error { name: Some(name.clone()), loss: Some(loss), ..Error::new(ErrorKind::Lost, message) }
     }
 
@@ -264,7 +293,8 @@ impl From<ConnectError> for Error {
         };
         let is_data_lost = matches!(&error, ConnectError::NoPrimary { tried, .. } if tried.iter().any(|it| it.cause == Cause::DataLost));
         let (is_outage, error) = (error.is_outage(), Error::new(kind, error).or_limit(is_limit));
-        Error { may_pass: is_outage && error.kind == ErrorKind::Unavailable, is_data_lost, ..error }
+        let error = Error { may_pass: is_outage && error.kind == ErrorKind::Unavailable, is_data_lost, ..error };
+        if error.may_pass { error.with_connect_remedy() } else { error }
     }
 }
 

@@ -13,11 +13,12 @@ use lock_client::{LockName, Mode};
 
 use super::{Error, ErrorKind, EventKind, Mutex, Session, Sessions, Wait};
 
-const IN_USE: &str = "it is in use by a block of this client that has lost the lock and still runs";
-const STUCK: &str = "gave up waiting for a critical section of this client that has lost the lock and still runs, \
-    because it may be waiting for this call; make it stop when its lock is lost and retry outside it, or set a timeout \
-    to wait longer";
-const GOES_BACK: &str = "a new acquire makes the lock go back, although a block that has lost it still runs";
+const IN_USE: &str = "it is in use by a critical section in this client that lost the lock but is still running";
+const STUCK: &str = "gave up waiting for a critical section in this client that lost the lock but is still running, \
+    because it may be waiting for this call; make it stop when its lock is lost and retry outside it, or set a \
+    timeout to wait longer";
+const GOES_BACK: &str = "a new acquire is returning the lock to the cluster, although a critical section that lost it \
+    is still running";
 
 /// What a lock is acquired for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -163,11 +163,11 @@ impl Sessions {
             Some(session) if session.client.state() == SessionState::Connected => {
                 cause_of_wait(&session.client, locks, kind)
             }
-            _ => (&locks[0].0, "no primary answers"),
+            _ => (&locks[0].0, "no primary is available"),
         };
         let may_warn = self.long_waits.lock().admit_warning(name);
         if may_warn {
-            let message = format!("'{name}': a call has waited for {} s; {cause}", LONG_WAIT.as_secs());
+            let message = format!("'{name}': still waiting after {}; {cause}", lock_client::readable(LONG_WAIT));
             self.reporter.report(EventKind::Blocked, message);
         }
         call.await
@@ -182,8 +182,8 @@ fn cause_of_wait<'a>(client: &LockClient, locks: &'a [(LockName, Mode)], kind: K
             Kind::Lock | Kind::Run => has_lock(client, name.as_str()),
         };
         if is_held_here {
-            return (name, "another user of this client holds it");
+            return (name, "it is held elsewhere in this client");
         }
     }
-    (&locks[0].0, "this client does not hold it")
+    (&locks[0].0, "another client holds it or is ahead in the queue")
 }

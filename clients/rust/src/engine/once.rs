@@ -19,8 +19,19 @@ use super::{Error, EventKind, Held, Purpose, Sessions, Wait, WaitLimits};
 use crate::listener::Kind;
 
 /// Warning for a job that another schedule blocks.
-const OTHER_SCHEDULE: &str = "the job is skipped, because a run with another period or offset has marked this time; \
-    give each job its own name, or use 'lockctl delete-mark' after a change";
+const OTHER_SCHEDULE: &str = "the job was skipped, because a run with another period or offset already covers this \
+    time; give each job its own name, or run 'lockctl delete-mark' after changing the schedule";
+
+/// Returns the period between two times in ms since 1970.
+///
+/// # Errors
+/// The period is empty or too long.
+pub fn period_between(start_ms: u64, end_ms: u64) -> Result<Period, Error> {
+    let Some(length) = end_ms.checked_sub(start_ms).map(Duration::from_millis) else {
+        return Err(Error::invalid("the period must end after it starts"));
+    };
+    Period::new(start_ms, end_ms).map_err(|error| Error::invalid_period(error, length, Duration::ZERO))
+}
 
 /// A job in one period.
 #[derive(Clone, Debug)]

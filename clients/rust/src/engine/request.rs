@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use lock_client::{
     AcquireError, LOCK_SET_MAX, LockName, Mode, OUTAGE_GRACE_MAX, OUTAGE_GRACE_MIN, PermitError, TRANSFER_MAX, Ticket,
+    out_of_range,
 };
 
 use super::settings::DURATION_MAX;
@@ -40,7 +41,7 @@ impl Request {
         locks.dedup_by(|later, earlier| later.0 == earlier.0);
         match locks.len() {
             1..=LOCK_SET_MAX => Ok(locks),
-            count => Err(Error::invalid(format!("a set has 1 to {LOCK_SET_MAX} locks, not {count}"))),
+            count => Err(Error::invalid(format!("a lock set must contain 1 to {LOCK_SET_MAX} locks, not {count}"))),
         }
     }
 
@@ -53,7 +54,7 @@ impl Request {
         let problem = match self.locks.as_slice() {
             [(name, Mode::Exclusive)] if name == ticket.name() => return Ok(()),
             [(_, Mode::Exclusive)] => format!("the ticket is for another lock, '{}'", ticket.name()),
-            _ => "a ticket needs an exclusive lock".to_owned(),
+            _ => "a ticket can only be used with a single exclusive lock".to_owned(),
         };
         Err(self.named(Error::invalid(problem)))
     }
@@ -109,14 +110,14 @@ pub fn outage_grace(grace: Duration) -> Result<Duration, Error> {
     if grace.is_zero() || (OUTAGE_GRACE_MIN..=OUTAGE_GRACE_MAX).contains(&grace) {
         return Ok(grace);
     }
-    Err(Error::invalid(format!("the outage grace must be 0, or from 1 s to 24 hours, not {grace:?}")))
+    Err(Error::invalid(out_of_range("outage_grace", grace, OUTAGE_GRACE_MIN, OUTAGE_GRACE_MAX)))
 }
 
 /// Rejects a maximum hold time of zero, which would give the caller a lock that is already lost. In other libraries,
 /// zero means no limit.
 pub(super) fn check_max_hold(max_hold: Option<Duration>) -> Result<(), Error> {
     if max_hold == Some(Duration::ZERO) {
-        return Err(Error::invalid("the maximum hold time must be more than 0; omit it to hold without a limit"));
+        return Err(Error::invalid("max_hold must be greater than 0; omit it to hold without a limit"));
     }
     Ok(())
 }

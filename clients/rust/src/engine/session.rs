@@ -52,7 +52,7 @@ impl Session {
 
     /// Ends the session as if it had expired.
     pub(super) async fn lose(&self) -> Result<(), CloseError> {
-        let message = format!("session {} is lost, because a test has ended it", self.client.session());
+        let message = format!("session {} is lost, because the test simulated a loss", self.client.session());
         // The first poll of the call makes the guards invalid, so the report comes after that.
         futures::future::join(self.client.abandon_now(), async { self.history.on_lost(&message) }).await.0
     }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
-use lock_client::{AcquireError, CloseError, LockClient, SessionState};
+use lock_client::{AcquireError, CloseError, LockClient, SessionState, readable};
 use tokio::sync::watch;
 
 use super::blocks::{Block, Blocks};
@@ -251,7 +251,8 @@ impl Sessions {
             match self.timer()?.within(limit.saturating_sub(began.elapsed()), self.open()).await {
                 Some(next) => opened = next,
                 None => {
-                    return Err(error.clone().with_message(format_args!("the outage has lasted {limit:.0?}: {error}")));
+                    let message = format!("the outage has lasted {}: {error}", readable(limit));
+                    return Err(error.clone().with_message(message));
                 }
             }
         }
@@ -268,12 +269,14 @@ impl Sessions {
                 opened => return opened,
             }
         }
-        let mut timeout = Error::timeout(limit, "no primary has opened a session yet", true);
-        let cause = failure.unwrap_or_else(|| self.answers.borrow().clone());
-        if !cause.is_empty() {
-            let message = format!("{timeout}; {cause}");
-            timeout = timeout.with_message(message);
-        }
+        let timeout = Error::timeout(limit, "no primary is available", true);
+        let answers = self.answers.borrow().clone();
+        let timeout = match failure {
+            // It already says what to check.
+            Some(failure) => timeout.followed_by(failure),
+            None if answers.is_empty() => timeout.with_connect_remedy(),
+            None => timeout.followed_by(answers).with_connect_remedy(),
+        };
         self.report_outage(&timeout);
         Err(timeout)
     }
@@ -329,8 +332,12 @@ impl Sessions {
         if blocks.running() == 0 || self.timer()?.within(limit, blocks.all_ended()).await.is_some() {
             return Ok(client.close().await);
         }
-        let message = "still use their locks, which stay taken until the lease ends";
-        self.reporter.report(EventKind::Abandoned, format_args!("{limit:?} after the close began, blocks {message}"));
+        let message = format!(
+            "a critical section is still running {} after the client began to close, so its lock stays held until the \
+             lease expires",
+            readable(limit)
+        );
+        self.reporter.report(EventKind::Abandoned, message);
         Ok(client.close_unused().await)
     }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use lock_client::secret::check_file;
 use lock_client::{
-    Builder, CacheMode, ClientSettings, ClusterIdentity, LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX, LockClient, Pem,
-    TlsSource,
+    Builder, CacheMode, ClientSettings, ClusterIdentity, LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX, LockClient, LockName,
+    Pem, TlsSource, out_of_range,
 };
 
 use super::Error;
@@ -22,7 +22,7 @@ pub(crate) const OF_TEST_CLUSTER: &str = "test-cluster";
 pub struct Options {
     /// Addresses of the members, separated by commas. Default: `LOCK_ENDPOINTS`.
     pub endpoints: Option<String>,
-    /// Name that operators see as the holder.
+    /// Name that operators see as the holder, of at most 255 bytes.
     pub name: String,
     /// See [`Builder::lease`].
     pub lease_s: Option<f64>,
@@ -70,18 +70,19 @@ impl Settings {
     /// Like [`Settings::new`]. A line with credentials replaces the variables.
     #[doc(hidden)]
     pub fn with_credentials(options: &Options, credentials: Option<&str>) -> Result<Self, Error> {
+        check_length("the client name", &options.name)?;
         let (endpoints, tls) = endpoints_and_tls(options, credentials).map_err(Error::invalid)?;
         // All sessions share the identity, also those of a forked child (C4).
         let cluster = ClusterIdentity::default();
         let mut builder = LockClient::builder(endpoints).name(&options.name).cluster(&cluster);
         if let Some(lease_s) = options.lease_s {
-            builder = builder.lease(within("the lease", lease_s, LEASE_MIN, LEASE_MAX)?);
+            builder = builder.lease(duration_between("lease", lease_s, LEASE_MIN, LEASE_MAX)?);
         }
         if let Some(delay_s) = options.lock_delay_s {
-            builder = builder.lock_delay(within("the lock delay", delay_s, Duration::ZERO, LOCK_DELAY_MAX)?);
+            builder = builder.lock_delay(duration_between("lock_delay", delay_s, Duration::ZERO, LOCK_DELAY_MAX)?);
         }
         if let Some(timeout_s) = options.connect_timeout_s {
-            builder = builder.connect_timeout(duration("the connect timeout", timeout_s)?);
+            builder = builder.connect_timeout(duration("connect_timeout", timeout_s)?);
         }
         let cache = match (options.cache, options.has_revoke_hook) {
             (Some(false), _) => CacheMode::Never,
@@ -123,12 +124,27 @@ pub fn duration(what: &str, seconds: f64) -> Result<Duration, Error> {
     Ok(Duration::from_secs_f64(seconds.min(DURATION_MAX.as_secs_f64())))
 }
 
-fn within(what: &str, seconds: f64, min: Duration, max: Duration) -> Result<Duration, Error> {
-    let (min_s, max_s) = (min.as_secs_f64(), max.as_secs_f64());
-    if !(min_s..=max_s).contains(&seconds) {
-        return Err(Error::invalid(format!("{what} must be between {min_s} and {max_s} seconds, not {seconds}")));
+/// Like [`duration`], for a time with limits.
+///
+/// # Errors
+/// The time is not between `min` and `max`.
+pub fn duration_between(what: &str, seconds: f64, min: Duration, max: Duration) -> Result<Duration, Error> {
+    let value = duration(what, seconds)?;
+    if !(min..=max).contains(&value) {
+        // `value` may have been cut to `DURATION_MAX`. The message omits a value that equals `max`.
+        let given = Duration::try_from_secs_f64(seconds).unwrap_or(max);
+        return Err(Error::invalid(out_of_range(what, given, min, max)));
     }
-    duration(what, seconds)
+    Ok(value)
+}
+
+/// Rejects a client name or a prefix that is longer than a lock name may be. `what` names it in the error.
+pub(super) fn check_length(what: &str, text: &str) -> Result<(), Error> {
+    let (bytes, max) = (text.len(), LockName::MAX_BYTES);
+    if bytes > max {
+        return Err(Error::invalid(format!("{what} must be at most {max} bytes long, not {bytes}")));
+    }
+    Ok(())
 }
 
 /// Returns the addresses of the members, and the TLS settings if there are any. The line with credentials, or else the

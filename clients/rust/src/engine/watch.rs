@@ -6,6 +6,7 @@ use lock_client::{LockEvent, LockName, SessionId, WatchEvent, WatchedLock, Watch
 
 use super::session::Session;
 use super::sessions::is_end_of_session;
+use super::settings::check_length;
 use super::{Error, Sessions};
 
 /// What a watch has to report. It copies no lock, because that would take longer with each waiter.
@@ -66,9 +67,11 @@ impl Watching {
     /// Watches one lock, or all locks whose names begin with `name`.
     ///
     /// # Errors
-    /// The name of the one lock is not valid.
+    /// The name or the prefix is not valid.
     pub fn new(sessions: Arc<Sessions>, name: String, is_prefix: bool) -> Result<Self, Error> {
-        if !is_prefix {
+        if is_prefix {
+            check_length("the prefix", &name)?;
+        } else {
             LockName::new(&name).map_err(Error::invalid)?;
         }
         let (current, state) = (None, WatchedState::default());

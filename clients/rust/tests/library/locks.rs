@@ -121,12 +121,13 @@ async fn wrong_settings_and_requests_are_invalid() {
         builder.clone().lease(Duration::MAX),
         builder.clone().lock_delay(Duration::MAX),
         builder.clone().endpoints([""; 0]),
+        builder.clone().name("x".repeat(100_000)),
         builder.clone().credentials("plc1_AABH"),
         builder.clone().tls_cert("only.pem"),
     ] {
         assert_eq!(wrong.build().expect_err("refused").kind(), ErrorKind::Invalid);
     }
-    let (client, now) = (builder.build().expect("it needs no cluster"), SystemTime::now());
+    let (client, now) = (builder.name("x".repeat(255)).build().expect("it needs no cluster"), SystemTime::now());
     let run = async |job: Job| client.run_once(&job, async |_| Ok::<_, Error>(())).await.map(drop);
     for refused in [
         client.lock("").await.map(drop),
@@ -140,6 +141,7 @@ async fn wrong_settings_and_requests_are_invalid() {
         run(Job::between("a", now, now - DEADLINE)).await,
         run(Job::between("a", now, now + DEADLINE).offset(DEADLINE)).await,
         client.watch("").map(drop),
+        client.watch_prefix("x".repeat(256)).map(drop),
         client.watch_prefix("").expect("all locks").next_value().await.map(drop),
     ] {
         assert_eq!(refused.expect_err("refused").kind(), ErrorKind::Invalid);

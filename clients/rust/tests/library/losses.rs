@@ -64,7 +64,8 @@ async fn a_block_reports_a_forced_release_and_a_maximum_hold() {
     let overdue = blocking::Client::from(client).with_lock(limited, |guard| {
         assert!(guard.lost_within(DEADLINE).is_some() && guard.valid_for().is_zero());
     });
-    assert_eq!(overdue.expect_err("lost").to_string(), "the lock 'a' is lost: its maximum hold has passed");
+    let message = overdue.expect_err("lost").to_string();
+    assert_eq!(message, "the lock 'a' is lost: its maximum hold time of 100 ms has expired");
 }
 
 async fn an_outage_ends_the_lease_and_is_not_reported_as_a_holder() {
@@ -126,7 +127,7 @@ async fn a_lock_that_is_lost_after_a_change_of_the_ca_names_the_refusal() {
     for (guard, on_grace) in [(lock, "outage_grace"), (permit, "outage_grace"), (with_grace, "within its outage grace")]
     {
         let error = guard.lost().await;
-        let names_refusal = error.message().contains(&format!("the last refusal: {endpoint}"));
+        let names_refusal = error.message().contains(&format!("last rejection: {endpoint}"));
         assert!(names_refusal && error.message().contains(on_grace), "{error}");
     }
 }

@@ -68,7 +68,7 @@ async fn a_refused_transfer_names_its_cause_and_releases_the_lock() {
     let client = client(&cluster);
     for (guard, within, cause) in [
         (client.lock(Lock::shared("a")).await, HOUR, "shared"),
-        (client.lock("b").await, 2 * HOUR, "1 hour"),
+        (client.lock("b").await, 2 * HOUR, "1 h, not 2 h"),
         (client.lock(Semaphore::new("c", 1)).await, HOUR, "permit"),
     ] {
         let error = guard.expect("a guard").transfer(within).await.expect_err("it is refused");

@@ -157,7 +157,7 @@ fn why_no_history(errors: &[HistoryError], unanswered: &[String], has_members: b
         return HistoryError::Unsupported("the history is off: the members have history-mib = 0".into());
     }
     // A member that is unreachable or busy may have a history, so a later attempt can succeed.
-    HistoryError::Unavailable(format!("no member gave its history ({})", unanswered.join("; ")))
+    HistoryError::Unavailable(format!("no member returned its history ({})", unanswered.join("; ")))
 }
 
 /// A member's page, outages and identities.
@@ -177,7 +177,7 @@ impl Member {
             Ok(Ok(AuxiliaryAnswer::HistoryWithIdentities(page, outages, identities))) => {
                 Ok((page, outages, identities))
             }
-            Ok(Ok(_)) => Err(HistoryError::Unavailable(format!("{address}: it answered another question"))),
+            Ok(Ok(_)) => Err(HistoryError::Unavailable(format!("{address}: it sent an unexpected response"))),
             Ok(Err(Refusal::Denied(reason))) => Err(HistoryError::Denied(format!("{address}: {reason}"))),
             Ok(Err(refusal)) => Err(HistoryError::Unavailable(format!("{address}: {refusal}"))),
             Err(error) => Err(HistoryError::Unavailable(error.to_string())),

@@ -233,7 +233,7 @@ impl<L: SharedSession> Clerk<L> {
         for entry in self.sessions.all() {
             entry.locks.end(Stage::Lost);
         }
-        self.depart(now_ns, Departure::failed("another cluster has replaced its own"));
+        self.depart(now_ns, Departure::failed("its cluster was replaced"));
         self.pool.close_spares(|_| true);
         self.pool.addresses.members.clear();
         self.search = Some(Search::begin(&mut self.pool, now_ns, None));

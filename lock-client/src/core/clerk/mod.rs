@@ -323,7 +323,7 @@ impl<L: SharedSession> Clerk<L> {
         let Some(connection) = &mut self.connection else { return Ok(()) };
         let (sessions, begins_to_serve) = connection.on_attached();
         if sessions.len() != live.len() {
-            return Err(Departure::failed("it answered for another number of sessions than it was asked"));
+            return Err(Departure::failed("it sent a response for the wrong number of sessions"));
         }
         for (session, is_live) in sessions.into_iter().zip(live) {
             let Some(Entry { locks, exchange, .. }) = self.sessions.wake(session) else { continue };

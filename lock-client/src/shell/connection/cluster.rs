@@ -141,8 +141,8 @@ impl Cluster {
         if let Err(error) = &dialled
             && Cause::from(error) == Cause::TlsMismatch
         {
-            let limit = "no grace helps if all members refuse this client";
-            self.identity.set_refusal(Some(format!("{limit}; the last refusal: {endpoint}: {error}")));
+            let caveat = "a grace period will not help if all members reject this client";
+            self.identity.set_refusal(Some(format!("{caveat}; last rejection: {endpoint}: {error}")));
         }
         let connected = Connected::new(endpoint, dialled?);
 
@@ -172,7 +172,7 @@ impl Cluster {
             return;
         }
         self.identity.set_view(None);
-        let moved = format!("the client has moved to cluster {cluster:032x}, which has replaced its former one");
+        let moved = format!("the client has switched to cluster {cluster:032x}, which replaced its previous cluster");
         tracing::warn!(%endpoint, "{moved}");
         *unpoisoned(self.moved.lock()) = Some(moved);
     }
@@ -185,7 +185,10 @@ impl Cluster {
             None => warned_of.retain(|failed| failed != endpoint),
             Some(error @ DialError::Tls(_)) if !warned_of.contains(endpoint) => {
                 warned_of.push(endpoint.clone());
-                tracing::warn!(%endpoint, %error, "TLS fails with another member, and so would a failover");
+                tracing::warn!(
+                    %endpoint, %error,
+                    "TLS failed on the connection to another member, so a failover would fail too"
+                );
             }
             Some(_) => {}
         }
@@ -194,11 +197,11 @@ impl Cluster {
     /// Returns an error if the client must not believe a server with this cluster id.
     pub(crate) fn check(&self, cluster: u128) -> Result<(), String> {
         match (Fingerprint::of(cluster), self.identity.id()) {
-            (None, _) => Err("it belongs to no cluster yet (run 'lockctl init' for a new cluster, or restore one \
-                 that lost its data)"
+            (None, _) => Err("it has not joined a cluster yet (run 'lockctl init' for a new cluster, or restore one \
+                that lost its data)"
                 .to_owned()),
             (Some(other), Some(own)) if other != own => {
-                Err(format!("it belongs to another cluster ({cluster:032x}) than this client"))
+                Err(format!("it belongs to another cluster ({cluster:032x}), not the one that this client uses"))
             }
             (Some(_), _) => Ok(()),
         }
@@ -219,8 +222,8 @@ impl Cluster {
             return Ok(());
         }
         let answer = format!(
-            "the cluster has lost data, because its tokens are at {session} and this client has seen {seen}; \
-             restore the cluster with `lock-server restore --token-floor {seen}`, or restart this program"
+            "the cluster has lost data: its tokens are at {session}, but this client has seen {seen}; restore the \
+                cluster with 'lock-server restore --token-floor {seen}', or restart this program"
         );
         Err(self
             .endpoints

@@ -187,7 +187,7 @@ impl Line {
     /// See [`wire::Connection::limit_unacknowledged`].
     pub(super) fn limit_unacknowledged(&self, limit: Duration) {
         if let Some(Err(error)) = self.with_open(|open| open.transport.get_ref().limit_unacknowledged(limit)) {
-            tracing::debug!(%error, "the system keeps its own timeout for unacknowledged data");
+            tracing::debug!(%error, "cannot set the TCP user timeout, so the system default applies");
         }
     }
 
@@ -234,7 +234,7 @@ impl Stub for Line {
 }
 
 fn wrong_answer() -> RpcError {
-    ServerError::new(io::ErrorKind::InvalidData, "the answer does not fit the call".to_owned()).into()
+    ServerError::new(io::ErrorKind::InvalidData, "it sent an unexpected response".to_owned()).into()
 }
 
 impl Line {

@@ -109,7 +109,7 @@ impl Releaser {
             OptionFuture::from(work.map(|work| work.run())).await;
         };
         if let Err(error) = runtime().and_then(|runtime| spawn(runtime, run(Arc::clone(&work)))) {
-            tracing::error!(%error, "the thread for hooks cannot be started: a hook that blocks delays the lease's renewal");
+            tracing::error!(%error, "cannot start the thread for hooks, so a hook that blocks will delay lease renewals");
             drop(shared.handle.spawn(run(work)));
         }
     }
@@ -231,7 +231,10 @@ async fn until_flushed(flush: &Flush, hooks: &RwLock<Hooks>, permits: &Semaphore
         };
         drop(permit);
         let name = flush.local.name();
-        tracing::warn!(%name, token = %flush.token, %error, ?pause, "the revoke hook failed, the session keeps the lock");
+        tracing::warn!(
+            %name, token = %flush.token, %error, pause = %wire::readable(pause),
+            "the revoke hook failed; the client keeps the lock and tries again"
+        );
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(RETRY_MAX);
     }
@@ -245,6 +248,6 @@ async fn attempt(flush: &Flush, hooks: &RwLock<Hooks>, limit: Duration) -> Resul
     match tokio::time::timeout(limit, call).await {
         Ok(Ok(result)) => result,
         Ok(Err(_)) => Err(FlushError::new("the hook panicked")),
-        Err(_) => Err(FlushError(format!("the hook took longer than {limit:?}"))),
+        Err(_) => Err(FlushError(format!("the hook took longer than {}", wire::readable(limit)))),
     }
 }

@@ -26,7 +26,7 @@ const ANSWER_WAIT: Duration = Duration::from_millis(250);
 /// How often such a wait looks for that answer.
 const ANSWER_CHECK: Duration = Duration::from_millis(1);
 /// The reason of a timeout without an answer and without a known outage.
-const NO_REPORT: &str = "no primary reported whether it is in use";
+const NO_REPORT: &str = "the primary did not answer in time";
 
 /// Removes a lock from the table when an acquire ends without it (C7).
 pub(crate) struct Wanted<'a> {
@@ -172,7 +172,7 @@ pub(crate) fn timeout_reason(shared: &Shared, is_in_use: bool) -> &'static str {
 /// Why no server can report whether a lock is in use; `None` if one can.
 pub(super) fn outage(shared: &Shared) -> Option<&'static str> {
     match (shared.lease.live_term(), shared.calls.is_disconnected()) {
-        (None, _) => Some("the session is suspended, no primary answers its keep-alives"),
+        (None, _) => Some("the session is suspended, because no primary has renewed its lease"),
         (Some(_), true) => Some("there is no connection to a primary"),
         (Some(_), false) => None,
     }

@@ -262,7 +262,7 @@ impl LockGuard {
 #[derive(Debug, thiserror::Error)]
 pub enum UpgradeError {
     /// The lock has other holders or waiters, or the guard was invalid. Contains the unchanged guard.
-    #[error("others hold '{}' or wait for it", .0.name())]
+    #[error("cannot upgrade '{}', because others hold it or are waiting for it", .0.name())]
     NotAlone(LockGuard),
     /// The session ended during the upgrade, so the guard is gone.
     #[error(transparent)]

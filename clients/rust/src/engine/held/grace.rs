@@ -8,10 +8,10 @@ use std::sync::Arc;
 use super::{Held, State};
 use crate::engine::{Error, Loss};
 
-const SUSPENDED: &str = "is suspended: its lease has ended, and no primary has renewed it yet; confirm waits for that";
-const RELEASED: &str = "is lost: it was released while it was suspended; confirm it before the release";
-const GRACE_IS_OVER: &str = "is lost: no primary has renewed its lease within its outage grace";
-const UNCONFIRMED: &str = "is lost: the program has seen it invalid during an outage and has not confirmed it since, \
+const SUSPENDED: &str = "is suspended until a primary renews its lease; call confirm to wait for that";
+const RELEASED: &str = "is lost: it was released while it was suspended; call confirm before releasing it";
+const GRACE_IS_OVER: &str = "is lost: no primary renewed its lease within its outage grace period";
+const UNCONFIRMED: &str = "is lost: the application found it invalid during an outage and has not confirmed it since, \
     so its work may be incomplete";
 
 /// What the library knows of the work under a use with a grace period.
@@ -136,10 +136,12 @@ impl Held {
     /// Returns the function that makes the error for a loss.
     pub(super) fn errors(&self) -> impl Fn(Loss) -> Error + Send + use<> {
         let (name, is_permit, has_grace) = (self.name.clone(), self.slot.is_some(), self.has_grace);
-        let cluster = self.cluster.clone();
+        let (cluster, max_hold) = (self.cluster.clone(), self.max_hold);
         move |loss| {
             let error = if loss == Loss::LeaseEnded && has_grace {
                 Error::invalid_use(&name, is_permit, loss, GRACE_IS_OVER)
+            } else if loss == Loss::MaxHold {
+                Error::held_too_long(&name, is_permit, max_hold)
             } else {
                 Error::lost(&name, is_permit, loss)
             };

@@ -29,6 +29,8 @@ pub struct Held {
     period: Option<Period>,
     /// End of the maximum hold.
     deadline: Option<Instant>,
+    /// Length of the maximum hold, for error messages.
+    max_hold: Duration,
     has_grace: bool,
     is_claimed: bool,
     /// Explains a loss, also after the release.
@@ -84,7 +86,19 @@ impl Held {
         let state =
             State { guard, blocks, is_block, work, running, receipt, is_read_late, releasing, calls, expiry, record };
         let state = ProcessLocal::new(Arc::new(Mutex::new(state)));
-        Held { name, token: token.0, mode, slot, period, deadline: None, has_grace, is_claimed: false, cluster, state }
+        Held {
+            name,
+            token: token.0,
+            mode,
+            slot,
+            period,
+            deadline: None,
+            max_hold: Duration::MAX,
+            has_grace,
+            is_claimed: false,
+            cluster,
+            state,
+        }
     }
 
     pub(super) fn report_to(&self, mut record: Record) {
@@ -109,6 +123,7 @@ impl Held {
         let (Some(state), Some(deadline)) = (self.state.get(), Instant::now().checked_add(max_hold)) else { return };
         let Some(end) = deadline.checked_add(lease_margin(lease)) else { return };
         self.deadline = Some(deadline);
+        self.max_hold = max_hold;
         let weak = Arc::downgrade(state);
         let expiry = timer.spawn(async move {
             tokio::time::sleep_until(end.into()).await;

@@ -65,7 +65,7 @@ public final class Builder {
      * @return this builder
      */
     public Builder name(String name) {
-        this.name = Names.checkText("the name of a client", name, Names.NAME_MAX_BYTES);
+        this.name = Names.checkText("the client name", name, Names.NAME_MAX_BYTES);
         return this;
     }
 
@@ -77,7 +77,7 @@ public final class Builder {
      * @return this builder
      */
     public Builder lease(Duration lease) {
-        this.lease = within("the lease", lease, Duration.ofMillis(500), HOUR);
+        this.lease = Durations.between("lease", lease, Duration.ofMillis(500), HOUR);
         return this;
     }
 
@@ -88,7 +88,7 @@ public final class Builder {
      * @return this builder
      */
     public Builder lockDelay(Duration delay) {
-        lockDelay = within("the lock delay", delay, Duration.ZERO, HOUR);
+        lockDelay = Durations.between("lockDelay", delay, Duration.ZERO, HOUR);
         return this;
     }
 
@@ -102,7 +102,7 @@ public final class Builder {
      * @return this builder
      */
     public Builder connectTimeout(Duration timeout) {
-        connectTimeout = bounded("the connect timeout", timeout);
+        connectTimeout = bounded("connectTimeout", timeout);
         isConnectTimeoutSet = true;
         return this;
     }
@@ -127,7 +127,7 @@ public final class Builder {
      */
     public Builder cacheLimits(int locks, Duration idle) {
         if (locks < 0) {
-            throw new IllegalArgumentException("the size of the cache must not be negative: " + locks);
+            throw new IllegalArgumentException("the cache size must not be negative, but it is " + locks);
         }
         cacheLocks = locks;
         cacheIdle = bounded("the idle time", idle);
@@ -151,7 +151,7 @@ public final class Builder {
      * connection. The defaults are {@code LOCK_TLS_CERT}, {@code LOCK_TLS_KEY} and {@code LOCK_TLS_CA}.
      *
      * @param certificate the client's certificate
-     * @param key its private key, in PKCS #8 format
+     * @param key its unencrypted private key, in PKCS #8, PKCS #1 or SEC1 format
      * @param authority the CA that issued the members' certificates
      * @return this builder
      */
@@ -296,7 +296,7 @@ public final class Builder {
     /** A test's cluster replaces the one of the variable. */
     private @Nullable Credentials line() {
         String line = TestHooks.hasCluster() ? "" : variable("LOCK_CREDENTIALS", "");
-        return line.isEmpty() ? credentials : Credentials.parse("the variable LOCK_CREDENTIALS", line);
+        return line.isEmpty() ? credentials : Credentials.parse("LOCK_CREDENTIALS", line);
     }
 
     private @Nullable Tls tlsSettings() {
@@ -368,17 +368,10 @@ public final class Builder {
         return value.isEmpty() ? fallback : value;
     }
 
-    static Duration within(String what, Duration value, Duration min, Duration max) {
-        if (value.compareTo(min) < 0 || value.compareTo(max) > 0) {
-            throw new IllegalArgumentException(what + " must be between " + min + " and " + max + ", not " + value);
-        }
-        return value;
-    }
-
     /** Refuses a negative time, and cuts one above 30 years, so that no deadline overflows. */
     static Duration bounded(String what, Duration time) {
         if (time.isNegative()) {
-            throw new IllegalArgumentException(what + " must not be negative: " + time);
+            throw new IllegalArgumentException(what + " must not be negative, but it is " + Durations.readable(time));
         }
         return time.compareTo(LONGEST) > 0 ? LONGEST : time;
     }
@@ -386,9 +379,9 @@ public final class Builder {
     /** Like {@link #bounded}, but rejects zero, with which the caller would get a lock that is already lost. */
     static Duration maxHold(Duration time) {
         if (time.isZero()) {
-            throw new IllegalArgumentException(
-                    "the maximum hold time (maxHold, or ShedLock's lockAtMostFor) must be more than 0; omit maxHold to hold without a limit");
+            throw new IllegalArgumentException("maxHold (or ShedLock's lockAtMostFor) must be greater than 0; "
+                    + "omit maxHold to hold without a limit");
         }
-        return bounded("the maximum hold", time);
+        return bounded("maxHold", time);
     }
 }

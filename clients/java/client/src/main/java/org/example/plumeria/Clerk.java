@@ -230,7 +230,10 @@ final class Clerk {
                 hold.promised = Math.max(hold.promised, current.lease.deadline());
                 hold.onLeaseEnded(-left);
             }
-            log(Level.WARNING, "the lease of session " + current.id + " has ended, and its guards are invalid", null);
+            log(
+                    Level.WARNING,
+                    "session " + current.id + " is suspended: its lease expired, so its locks are invalid",
+                    null);
         }
     }
 
@@ -298,7 +301,7 @@ final class Clerk {
     /** The error of a call that no primary has served. If the cluster is full, its cause names the limit. */
     PlumeriaException unavailable(String name, boolean isTimeout) {
         String failures = keeper.route.failures();
-        UnavailableException failure = new UnavailableException(name, failures, isTimeout);
+        UnavailableException failure = new UnavailableException(name, failures, isTimeout, keeper.route.remedy());
         if (keeper.route.hasMetLimit()) {
             failure.initCause(new LimitException(name, failures));
         }
@@ -497,7 +500,8 @@ final class Clerk {
         locks.values().forEach(LocalLock::onSessionEnded);
         List.copyOf(permits).forEach(PermitWaiter::onSessionEnded);
         onProgress();
-        log(isClosing ? Level.INFO : Level.WARNING, "session " + ended.id + " has ended: " + why, null);
+        String change = isClosing ? " is closed" : " is lost: " + why;
+        log(isClosing ? Level.INFO : Level.WARNING, "session " + ended.id + change, null);
         if (!isClosing) {
             callbacks.execute(settings.onSessionLost());
         }

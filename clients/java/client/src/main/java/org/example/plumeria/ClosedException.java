@@ -16,7 +16,9 @@ public final class ClosedException extends PlumeriaException {
     }
 
     ClosedException(String name, @Nullable Throwable failure) {
-        super(name, "the client is closed" + (failure == null ? "" : " after an error; make a new client: " + failure));
+        super(
+                name,
+                "the client is closed" + (failure == null ? "" : " after an error; create a new client: " + failure));
         if (failure != null) {
             initCause(failure);
         }

@@ -64,7 +64,7 @@ final class Closing {
             try {
                 closeWhen(clerk, Long.MAX_VALUE, () -> !clerk.blocks.needSession());
             } catch (PlumeriaException e) {
-                clerk.log(Level.WARNING, "the client has not closed cleanly", e);
+                clerk.log(Level.WARNING, "the client did not close cleanly", e);
             }
         });
     }
@@ -97,7 +97,9 @@ final class Closing {
             if (!clerk.await(session.lease.length(), () -> idle.stream().allMatch(lock -> lock.grant == null))
                     || (needsHook && clerk.session != session)) {
                 PlumeriaException failure = new PlumeriaException(
-                        "", "the revoke hook has not succeeded, so locks stay taken until the lease ends");
+                        "",
+                        "the revoke hook did not succeed before the client closed, "
+                                + "so locks stay held until the lease expires");
                 failure.initCause(clerk.hooks.lastFailure);
                 throw failure;
             }
@@ -106,7 +108,7 @@ final class Closing {
             // The session ends with its lease, so each promise holds and the lock delay applies.
             clerk.log(
                     Level.WARNING,
-                    "the client closes while guards are open, so their locks stay taken until the lease ends",
+                    "the client is closing while guards are open, so their locks stay held until the lease expires",
                     null);
             clerk.await(clerk.get(clerk::answerTimeout), () -> idle.stream().allMatch(LocalLock::isBlank));
         } else if (!tellCluster(clerk, session)) {
@@ -155,7 +157,10 @@ final class Closing {
             waiter.result.fail(clerk.closed(waiter.name));
             waiter.report(Listener.Outcome.ERROR);
         }
-        clerk.log(Level.ERROR, "an error has closed the client, and its locks end with the lease", clerk.failure);
+        clerk.log(
+                Level.ERROR,
+                "an internal error closed the client; its locks will be freed when the lease expires",
+                clerk.failure);
         clerk.stop();
         clerk.callbacks.execute(clerk.settings.onSessionLost());
     }
@@ -176,7 +181,7 @@ final class Closing {
             tellCluster(clerk, session);
             clerk.step(() -> {
                 if (clerk.session == session) {
-                    clerk.endSession("a test has ended it");
+                    clerk.endSession("the test simulated a loss");
                 }
             });
         });

@@ -59,7 +59,7 @@ final class Dial {
             } catch (IOException e) {
                 failure = e;
             } catch (UnsupportedAddressTypeException e) {
-                failure = new IOException("this JVM cannot dial " + address, e);
+                failure = new IOException("this JVM cannot connect to " + address, e);
             }
         }
         throw failure;

@@ -65,7 +65,7 @@ final class Events {
             }
         } else if (!hasDropped) {
             hasDropped = true;
-            clerk.log(Level.WARNING, "the listener is too slow, so the client drops events", null);
+            clerk.log(Level.WARNING, "the listener is too slow, so the client is dropping events", null);
         }
     }
 
@@ -99,7 +99,7 @@ final class Events {
             } catch (Throwable e) {
                 if (Clerk.mono() >= nextWarning) {
                     nextWarning = Clerk.mono() + WARNING_INTERVAL;
-                    clerk.log(Level.WARNING, "the listener has failed", e);
+                    clerk.log(Level.WARNING, "the listener failed", e);
                 }
             }
         }

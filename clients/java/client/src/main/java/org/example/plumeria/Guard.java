@@ -67,8 +67,8 @@ public final class Guard extends Hold implements AutoCloseable {
             state.clerk.log(
                     Level.WARNING,
                     "the token of '" + name()
-                            + "' was first read after its use had ended, and a later use had the same grant; "
-                            + "it gets token 0, which each fence refuses; read the token before the release",
+                            + "' was first read after the lock was released and reused, so you get token 0, "
+                            + "which every fence rejects; read it while you hold the lock",
                     null);
         }
         return readToken;
@@ -83,9 +83,9 @@ public final class Guard extends Hold implements AutoCloseable {
      * @throws InterruptedException if the thread is interrupted
      */
     public void publish(String value) throws InterruptedException {
-        Names.checkText("a value", value, VALUE_MAX_BYTES);
+        Names.checkText("the value", value, VALUE_MAX_BYTES);
         if (state.locks.size() > 1) {
-            throw new IllegalArgumentException("a value belongs to one lock, and this guard has " + state.locks.size());
+            throw new IllegalArgumentException("a lock set cannot publish a value; acquire the lock on its own");
         }
         state.confirm();
         if (!isFake()) {

@@ -2,6 +2,7 @@ package org.example.plumeria;
 
 import java.lang.System.Logger.Level;
 import java.lang.ref.WeakReference;
+import java.time.Duration;
 import java.util.List;
 import org.jspecify.annotations.Nullable;
 
@@ -19,7 +20,7 @@ import org.jspecify.annotations.Nullable;
  * </ul>
  */
 final class HoldState {
-    private static final String REMEDY = "; the option outageGrace lets work wait for the end of an outage";
+    private static final String REMEDY = "; set outageGrace to wait out outages";
 
     final Clerk clerk;
     final String name;
@@ -65,6 +66,8 @@ final class HoldState {
     HoldState next;
     /** Monotonic time at which the maximum hold ends. */
     private volatile long deadline = Long.MAX_VALUE;
+    /** The maximum hold that the application has asked for, for error messages. */
+    private volatile Duration maxHold = Duration.ZERO;
     /** Time that the user gets to stop after its maximum hold. */
     private long timeToStop;
 
@@ -116,8 +119,8 @@ final class HoldState {
             watched = null;
             clerk.log(
                     Level.WARNING,
-                    "the program has dropped '" + name
-                            + "' without closing it, so it stays taken until the client closes",
+                    "the lock '" + name
+                            + "' was garbage-collected without being released, so it stays held until the client is closed",
                     null);
         }
     }
@@ -193,13 +196,13 @@ final class HoldState {
     }
 
     LockLostException error(Loss lost, String detail) {
-        return lost == Loss.LEASE_ENDED
-                ? LockLostException.inOutage(name, describe(lost) + detail)
-                : new LockLostException(name, lost, detail);
+        return LockLostException.withCause(name, lost, describe(lost) + detail);
     }
 
     String describe(Loss lost) {
-        if (lost != Loss.LEASE_ENDED || isOfHook()) {
+        if (lost == Loss.MAX_HOLD && !maxHold.isZero()) {
+            return "its maximum hold time of " + Durations.readable(maxHold) + " has expired";
+        } else if (lost != Loss.LEASE_ENDED || isOfHook()) {
             return lost.text;
         }
         String reason = outage != null ? outage.cause : lost.text + REMEDY;
@@ -260,12 +263,13 @@ final class HoldState {
         return clerk.now - deadline >= timeToStop;
     }
 
-    /** Sets or replaces the maximum hold of a hold that is not lost. */
-    void limit(long maxHold, long toStop) {
+    /** Sets or replaces the maximum hold of a hold that is not lost. The hold stays valid for {@code validFor} ns. */
+    void limit(Duration maxHold, long validFor, long toStop) {
         cancelTimer();
-        deadline = clerk.now + maxHold;
+        this.maxHold = maxHold;
+        deadline = clerk.now + validFor;
         timeToStop = toStop;
-        timer = clerk.after(maxHold, this::updatedLoss);
+        timer = clerk.after(validFor, this::updatedLoss);
     }
 
     /** Records the first loss, and wakes the calls that wait on this hold. The hold still counts as a user. */

@@ -38,7 +38,8 @@ final class Hooks {
     /** A hook that waits for its own client can wait for itself. */
     void refuseInHook() {
         if (hook != null && Thread.currentThread() instanceof HookThread thread && thread.owner == this) {
-            throw new IllegalStateException("a revoke hook must not acquire locks of its own client, or close it");
+            throw new IllegalStateException(
+                    "a revoke hook must not acquire locks with its own client or close it, because that can deadlock");
         }
     }
 
@@ -62,7 +63,10 @@ final class Hooks {
             chosen.beforeRelease(new Hold(hold));
             clerk.step(() -> end(hold, lock, null));
         } catch (Throwable failure) {
-            clerk.log(Level.WARNING, "the revoke hook of '" + lock.name + "' failed", failure);
+            clerk.log(
+                    Level.WARNING,
+                    "the revoke hook for '" + lock.name + "' failed; the client keeps the lock and tries again",
+                    failure);
             clerk.step(() -> end(hold, lock, failure));
         }
     }

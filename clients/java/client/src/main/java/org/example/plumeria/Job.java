@@ -92,9 +92,9 @@ public final class Job {
     /** Returns the job of the period that a call at this moment counts towards. */
     static Job regular(Plumeria client, String name, Duration period, Duration offset, Periods periods) {
         checkLength(period);
-        if (offset.isNegative() || offset.compareTo(period) >= 0) {
-            throw new IllegalArgumentException(
-                    "the offset must be at least 0 and shorter than the period, not " + offset);
+        if (Builder.bounded("the offset", offset).compareTo(period) >= 0) {
+            throw new IllegalArgumentException("the offset must be shorter than the period ("
+                    + Durations.readable(period) + "), not " + Durations.readable(offset));
         }
         long dueMs =
                 client.clerk.settings.timeOfDayMs().getAsLong() + Math.min(period.toMillis() / 10, EARLY_CALL_MAX_MS);
@@ -105,14 +105,12 @@ public final class Job {
     static void checkPeriod(Instant start, Duration length) {
         checkLength(length);
         if (start.isBefore(Instant.EPOCH)) {
-            throw new IllegalArgumentException("a period must not begin before 1970");
+            throw new IllegalArgumentException("the period must start and end after 1970");
         }
     }
 
     private static void checkLength(Duration period) {
-        if (period.compareTo(Duration.ofMillis(1)) < 0 || period.compareTo(PERIOD_MAX) > 0) {
-            throw new IllegalArgumentException("a period lasts from 1 ms to 366 days, not " + period);
-        }
+        Durations.between("the period", period, Duration.ofMillis(1), PERIOD_MAX);
     }
 
     /** {@return the job for the current period if this job is recurring, or else this job} */
@@ -330,8 +328,8 @@ public final class Job {
         boolean isSame = mark.fromMs() == start.toEpochMilli() && mark.untilMs() == end.toEpochMilli();
         // Two regular periods of one job are equal or do not overlap. Chosen periods can overlap on purpose.
         if (periods == Periods.REGULAR && !isSame && mark.fromMs() < end.toEpochMilli()) {
-            String cause = "' is skipped, because a run with another period or offset has marked this time; ";
-            String remedy = "give each job its own name, or use 'lockctl delete-mark' after a change";
+            String cause = "' was skipped, because a run with another period or offset already covers this time; ";
+            String remedy = "give each job its own name, or run 'lockctl delete-mark' after changing the schedule";
             client.clerk.log(Level.WARNING, "the job '" + name + cause + remedy, null);
         }
         return new Turn(Turn.Status.DONE, Party.of(mark.by()), null);

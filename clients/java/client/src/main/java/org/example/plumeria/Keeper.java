@@ -244,7 +244,7 @@ final class Keeper {
 
     private void onRefusal(Spare spare, Refusal refusal) {
         if (refusal.kind == Refusal.Kind.SESSION_GONE) {
-            clerk.endSession("the cluster does not know it any more");
+            clerk.endSession("it expired or was terminated");
         } else if (refusal.isFinal() && clerk.session == null) {
             clerk.refuseWithoutSession(name -> RefusedException.of(name, refusal));
             // The next attempt reads the certificate again, and takes no place of a full member meanwhile.
@@ -289,7 +289,7 @@ final class Keeper {
         if (!hasWarned && !clerk.isClosing) {
             hasWarned = true;
             clerk.events.onChange(Listener.Change.DISCONNECTED);
-            clerk.log(Level.WARNING, "no primary answers: " + route.failures(), null);
+            clerk.log(Level.WARNING, "no primary is available: " + route.failures(), null);
         }
     }
 
@@ -298,7 +298,7 @@ final class Keeper {
             isDisconnected = true;
             route.onFailure(left, why);
             clerk.events.onChange(Listener.Change.DISCONNECTED);
-            String what = " looks for the primary, because of " + left + ": " + why.getMessage();
+            String what = " is disconnected from " + left + ", and is looking for the primary: " + why.getMessage();
             clerk.log(Level.INFO, "session " + clerk.openSession().id + what, null);
         }
     }

@@ -121,8 +121,8 @@ final class Link {
             clerk.step(() -> end(e));
         } catch (RuntimeException | Error e) {
             // Outside a step, a lack of memory damages only the connection.
-            clerk.step(() -> end(new IOException("the client has failed to use it: " + e, e)));
-            clerk.log(Level.WARNING, "the connection to the cluster has failed", e);
+            clerk.step(() -> end(new IOException("an internal error occurred in the client: " + e, e)));
+            clerk.log(Level.WARNING, "the connection to the cluster failed", e);
         }
     }
 
@@ -295,7 +295,7 @@ final class Link {
     }
 
     private void onSessionGone() {
-        clerk.endSession("the cluster does not know it any more");
+        clerk.endSession("it expired or was terminated");
     }
 
     private void submit() {
@@ -324,7 +324,7 @@ final class Link {
     private void onOutcomes(List<Outbox.Entry> batch, List<Outcome> outcomes, long sent) {
         clerk.pace.onAnswered(clerk.now - sent);
         if (outcomes.size() != batch.size()) {
-            end(new ProtocolException("malformed answer: it has another number of outcomes"));
+            end(new ProtocolException("malformed answer: it has the wrong number of outcomes"));
         } else if (outcomes.stream().anyMatch(outcome -> outcome.kind() == Outcome.Kind.SESSION_GONE)) {
             onSessionGone();
         } else {

@@ -361,8 +361,8 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         if (isUnderLostBlock() && held.failures == 0) {
             clerk.log(
                     Level.WARNING,
-                    "'" + name
-                            + "': a new acquire makes the lock go back, although a block that has lost it still runs",
+                    "'" + name + "': a new acquire is returning the lock to the cluster, "
+                            + "although a critical section that lost it is still running",
                     null);
         }
         held.isSpent = true;

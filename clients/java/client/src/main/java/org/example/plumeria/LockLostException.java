@@ -28,12 +28,16 @@ public final class LockLostException extends PlumeriaException {
         this.loss = loss;
     }
 
+    static LockLostException withCause(String name, Loss loss, String cause) {
+        return new LockLostException(name, LOST + cause, loss);
+    }
+
     static LockLostException inOutage(String name, String cause) {
-        return new LockLostException(name, LOST + cause, Loss.LEASE_ENDED);
+        return withCause(name, Loss.LEASE_ENDED, cause);
     }
 
     static LockLostException suspended(String name) {
-        String message = "the lock is suspended: " + Loss.LEASE_ENDED.text + "; confirm() waits for the renewal";
+        String message = "the lock is suspended until a primary renews its lease; call confirm to wait for that";
         return new LockLostException(name, message, Loss.LEASE_ENDED);
     }
 

@@ -59,7 +59,7 @@ public final class LockRequest extends Request<Guard> {
                 Objects.requireNonNull(mode, "mode"),
                 (first, second) -> first == second ? first : Mode.EXCLUSIVE);
         if (more.size() > SET_MAX) {
-            throw new IllegalArgumentException("a set has at most " + SET_MAX + " locks");
+            throw new IllegalArgumentException("a lock set must contain 1 to " + SET_MAX + " locks");
         }
         return copy(more, caching, maxHold, outageGrace, null);
     }
@@ -76,7 +76,7 @@ public final class LockRequest extends Request<Guard> {
     public LockRequest ticket(String text) {
         Ticket parsed = Ticket.parse(text);
         if (locks.size() > 1 || locks.containsValue(Mode.SHARED)) {
-            throw new IllegalArgumentException("a ticket needs an exclusive lock, and no set");
+            throw new IllegalArgumentException("a ticket can only be used with a single exclusive lock");
         } else if (!locks.containsKey(parsed.name)) {
             throw new IllegalArgumentException("the ticket is for another lock, '" + parsed.name + "'");
         }

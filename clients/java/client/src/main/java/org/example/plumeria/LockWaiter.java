@@ -18,7 +18,9 @@ import org.jspecify.annotations.Nullable;
  */
 sealed class LockWaiter extends Waiter<Guard> permits Claim {
     private static final String STUCK =
-            "gave up waiting for a critical section of this client that has lost the lock and still runs, because it may be waiting for this call; make it stop when its lock is lost and retry outside it, or set a timeout to wait longer";
+            "gave up waiting for a critical section in this client that lost the lock but is still "
+                    + "running, because it may be waiting for this call; make it stop when its lock is "
+                    + "lost and retry outside it, or set a timeout to wait longer";
 
     final Caching caching;
     private final SortedMap<String, Mode> modes;
@@ -48,10 +50,12 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
     InUseException inUse() {
         for (LocalLock lock : locks) {
             if (lock.isUsedAgainst(mode(lock))) {
-                return new InUseException(lock.name, "it is in use in this client");
+                return new InUseException(lock.name, "it is held elsewhere in this client");
             }
         }
-        return isSet() ? new InUseException(name, "one lock of its set " + names() + " is in use") : super.inUse();
+        return isSet()
+                ? new InUseException(name, "at least one of the locks " + names() + " is in use")
+                : super.inUse();
     }
 
     boolean isSet() {
@@ -113,7 +117,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
             clerk.log(
                     Level.WARNING,
                     "'" + lock.name + "': the thread '" + Thread.currentThread().getName()
-                            + "' waits for its own block without a timeout; only the Lock views are reentrant",
+                            + "' would wait forever for a lock that it already holds; use client.lock(name), which is reentrant",
                     null);
         }
     }
@@ -158,7 +162,8 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
             hasWarnedOfLostBlock = true;
             clerk.log(
                     Level.WARNING,
-                    "'" + name + "' is in use by a block of this client that has lost the lock and still runs",
+                    "'" + name
+                            + "' is in use by a critical section in this client that lost the lock but is still running",
                     null);
         }
     }

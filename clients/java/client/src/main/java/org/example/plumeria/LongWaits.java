@@ -75,11 +75,13 @@ final class LongWaits {
                 .findFirst()
                 .orElse(null);
         String cause = !clerk.isServed()
-                ? "no primary answers"
-                : held != null ? "another user of this client holds it" : "this client does not hold it";
+                ? "no primary is available"
+                : held != null
+                        ? "it is held elsewhere in this client"
+                        : "another client holds it or is ahead in the queue";
         clerk.log(
                 Level.WARNING,
-                "'" + (held != null ? held : waiter.name) + "': a call has waited for 5 s; " + cause,
+                "'" + (held != null ? held : waiter.name) + "': still waiting after 5 s; " + cause,
                 null);
     }
 

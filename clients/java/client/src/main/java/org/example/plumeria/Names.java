@@ -16,23 +16,27 @@ final class Names {
 
     static String check(String name) {
         if (name.isEmpty()) {
-            throw new IllegalArgumentException("a name must not be empty");
+            throw new IllegalArgumentException("the name must not be empty");
         }
-        return checkPrefix(name);
+        return checkStart("the name", name);
     }
 
-    static String checkPrefix(String name) {
-        if (name.chars().anyMatch(Character::isISOControl)) {
-            throw new IllegalArgumentException("a name must not have control characters");
+    static String checkPrefix(String prefix) {
+        return checkStart("the prefix", prefix);
+    }
+
+    private static String checkStart(String what, String text) {
+        if (text.chars().anyMatch(Character::isISOControl)) {
+            throw new IllegalArgumentException(what + " must not contain control characters");
         }
-        return checkText("a name", name, NAME_MAX_BYTES);
+        return checkText(what, text, NAME_MAX_BYTES);
     }
 
     static String checkText(String what, String text, int maxBytes) {
         byte[] bytes = text.getBytes(UTF_8);
         if (bytes.length > maxBytes) {
             throw new IllegalArgumentException(
-                    what + " has at most " + maxBytes + " bytes, this one has " + bytes.length);
+                    what + " must be at most " + maxBytes + " bytes long, not " + bytes.length);
         }
         // The encoder replaces half a surrogate pair by '?', which would make two names equal.
         if (!new String(bytes, UTF_8).equals(text)) {

@@ -7,6 +7,7 @@ import java.net.InetAddress;
 import java.net.ProtocolException;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.time.Duration;
 import org.example.plumeria.wire.Answers.Opened;
 import org.example.plumeria.wire.Call;
 import org.example.plumeria.wire.Connection;
@@ -54,7 +55,8 @@ final class Opener {
                 ProcessHandle.current().pid(),
                 settings.lockDelay().toMillis()));
         if (opened.leaseMs() != settings.lease().toMillis()) {
-            throw new ProtocolException("it opened a session with a lease of " + opened.leaseMs() + " ms");
+            throw new ProtocolException(
+                    "it opened a session with a lease of " + Durations.readable(Duration.ofMillis(opened.leaseMs())));
         }
         if (!connection.ask(Call.attach(opened.session(), own.nonce))) {
             discardNonce();

@@ -22,10 +22,12 @@ import org.jspecify.annotations.Nullable;
 final class OutageGrace {
     private static final Duration MAX = Duration.ofHours(24);
 
-    private static final String OVER = "no primary has renewed its lease within its outage grace";
+    private static final String OVER = "no primary renewed its lease within its outage grace period";
     private static final String INCOMPLETE =
-            "the program has seen it invalid during an outage and has not confirmed it since, so its work may be incomplete";
-    private static final String UNCONFIRMED = "its use has ended during an outage, before a primary renewed its lease";
+            "the application found it invalid during an outage and has not confirmed it since, "
+                    + "so its work may be incomplete";
+    private static final String UNCONFIRMED =
+            "it was released while it was suspended; call confirm before releasing it";
 
     /** Whether the program has seen the hold suspended, and has not confirmed it since. */
     volatile boolean wasSeenInvalid;
@@ -53,7 +55,7 @@ final class OutageGrace {
 
     static long checked(Duration grace) {
         Duration least = grace.isZero() ? Duration.ZERO : Duration.ofSeconds(1);
-        return Builder.within("the outage grace", grace, least, MAX).toNanos();
+        return Durations.between("outageGrace", grace, least, MAX).toNanos();
     }
 
     boolean isSuspended() {

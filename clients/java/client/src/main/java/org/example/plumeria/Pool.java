@@ -91,7 +91,7 @@ final class Pool {
                 report = () -> onFailure.accept(e);
             } catch (RuntimeException | Error e) {
                 // Outside a step, a lack of memory damages only the connection.
-                report = () -> onFailure.accept(new IOException("the client has failed to use it: " + e, e));
+                report = () -> onFailure.accept(new IOException("an internal error occurred in the client: " + e, e));
             }
             clerk.keeper.onEvent(report);
         });

@@ -50,11 +50,11 @@ final class Route {
     void checkCluster(Connection connection) throws IOException {
         UUID own = cluster;
         if (connection.cluster().equals(Connection.NO_CLUSTER)) {
-            throw new IOException("it belongs to no cluster yet"
-                    + " (run 'lockctl init' for a new cluster, or restore one that lost its data)");
+            throw new IOException("it has not joined a cluster yet (run 'lockctl init' for a new cluster, "
+                    + "or restore one that lost its data)");
         }
         if (!own.equals(Connection.NO_CLUSTER) && !own.equals(connection.cluster())) {
-            throw new IOException("it belongs to cluster " + connection.cluster() + ", and this client to " + own);
+            throw new IOException("it belongs to cluster " + connection.cluster() + ", but this client uses " + own);
         }
     }
 
@@ -154,6 +154,13 @@ final class Route {
                 .collect(Collectors.joining("; "));
     }
 
+    /** Words that follow the failures if the client has never reached its cluster, and they show no other cause. */
+    String remedy() {
+        return !cluster.equals(Connection.NO_CLUSTER) || hasMetLimit() || hasFailedInTls()
+                ? ""
+                : "; check that the cluster is running, and that the endpoints (LOCK_ENDPOINTS) are correct";
+    }
+
     boolean hasMetLimit() {
         return failures.values().stream().anyMatch(last -> last instanceof Refusal refusal && refusal.isLimit());
     }
@@ -175,7 +182,8 @@ final class Route {
         return failures.entrySet().stream()
                 .filter(last -> isOfTls(last.getValue()))
                 .map(last -> last.getKey() + ": " + last.getValue().getMessage())
-                .map(refusal -> "; no grace helps if all members refuse this client; the last refusal: " + refusal)
+                .map(refusal ->
+                        "; a grace period will not help if all members reject this client; last rejection: " + refusal)
                 .findFirst();
     }
 

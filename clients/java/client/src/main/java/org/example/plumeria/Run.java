@@ -37,7 +37,9 @@ final class Run {
     Answers.@Nullable Mark begin() throws InterruptedException {
         Written written = guard.ask(Call.beginRun(write, fromMs, untilMs, startedMs, marksOnSuccess))
                 .orElseThrow(() -> new RefusedException(
-                        write.name(), "the cluster cannot record runs yet; upgrade all members, and start them"));
+                        write.name(),
+                        "the cluster does not support run-once jobs yet; "
+                                + "upgrade all members, and make sure that they are running"));
         isOpen.set(true);
         Answers.Mark other = guard.checked(written).taken();
         // After an outage, this answer can come before the renewal.

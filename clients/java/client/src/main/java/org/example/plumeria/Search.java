@@ -206,7 +206,10 @@ final class Search {
                 .toList();
         for (UUID other : named) {
             if (2 * Collections.frequency(named, other) > configured.size()) {
-                clerk.log(Level.WARNING, "the client moves from cluster " + own + " to its replacement " + other, null);
+                clerk.log(
+                        Level.WARNING,
+                        "the client has switched from cluster " + own + " to its replacement " + other,
+                        null);
                 route.onMoved(other);
                 clerk.endSession("its cluster was replaced");
                 clerk.keeper.startOver();

@@ -12,8 +12,11 @@ public final class Semaphore extends Request<Permit> {
 
     Semaphore(Clerk clerk, String name, int limit, int weight, @Nullable Duration maxHold, long outageGrace) {
         super(clerk, outageGrace);
-        if (weight < 1 || weight > limit) {
-            throw new IllegalArgumentException("the weight " + weight + " must be between 1 and the limit " + limit);
+        if (limit < 1) {
+            throw new IllegalArgumentException("the limit must be at least 1, not " + limit);
+        } else if (weight < 1 || weight > limit) {
+            throw new IllegalArgumentException(
+                    "the weight must be between 1 and the limit (" + limit + "), not " + weight);
         }
         this.name = Names.check(name);
         kind = Listener.Kind.PERMIT;

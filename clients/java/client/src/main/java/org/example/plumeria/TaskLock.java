@@ -147,7 +147,8 @@ public final class TaskLock implements AutoCloseable {
         if (loss == null && wasInUse) {
             guard.state.clerk.mistakes.onReleased(guard.state);
         } else if (loss != null) {
-            String text = "the task '" + guard.name() + "' has outlasted its lock: " + guard.state.describe(loss);
+            String text =
+                    "the task '" + guard.name() + "' lost its lock before it finished: " + guard.state.describe(loss);
             guard.state.clerk.log(Level.WARNING, text, null);
         }
     }
@@ -171,7 +172,7 @@ public final class TaskLock implements AutoCloseable {
         guard.state.clerk.step(() -> {
             guard.state.checkNotLost("");
             long toStop = Math.min(atMost.toNanos() / 10, guard.state.clerk.margin());
-            guard.state.limit(atMost.toNanos() - toStop, toStop);
+            guard.state.limit(atMost, atMost.toNanos() - toStop, toStop);
         });
     }
 
@@ -183,7 +184,8 @@ public final class TaskLock implements AutoCloseable {
             return answer.limit() != null || guard.checked(answer).taken() == null;
         } catch (RefusedException e) {
             // This task needs no mark of its own, so a wrong clock must not stop it.
-            guard.state.clerk.log(Level.WARNING, "'" + guard.name() + "' runs without a check of its mark", e);
+            guard.state.clerk.log(
+                    Level.WARNING, "'" + guard.name() + "' runs without checking whether it has already run", e);
             return true;
         }
     }

@@ -121,8 +121,8 @@ public final class TestHooks {
     static @Nullable List<Endpoint> defaultEndpoints() {
         List<List<Endpoint>> active = List.copyOf(CLUSTERS).stream().distinct().toList();
         if (active.size() > 1) {
-            throw new IllegalStateException(
-                    "several test clusters are active, so a client needs endpoints; make it with PlumeriaCluster.builder()");
+            throw new IllegalStateException("several test clusters are active, so the client needs endpoints; "
+                    + "create it with PlumeriaCluster.builder()");
         }
         return active.isEmpty() ? null : active.get(0);
     }
@@ -132,8 +132,8 @@ public final class TestHooks {
         if (hasCluster() && settings.hasDefaultEndpoints() && !CLUSTERS.contains(settings.endpoints())) {
             throw new PlumeriaException(
                     name,
-                    "a test cluster is active, but this client was made before it and would use " + settings.endpoints()
-                            + "; make the client inside the test, or give it endpoints");
+                    "a test cluster is active, but this client was created before it and would use "
+                            + settings.endpoints() + "; create the client inside the test, or give it endpoints");
         }
     }
 }

@@ -229,7 +229,7 @@ public final class ThreadLock implements Lock {
 
     @Override
     public Condition newCondition() {
-        throw new UnsupportedOperationException("a distributed lock has no conditions");
+        throw new UnsupportedOperationException("a distributed lock does not support conditions");
     }
 
     private boolean reenters(boolean isTry) {
@@ -253,8 +253,8 @@ public final class ThreadLock implements Lock {
             state.confirmUnlessInterrupted();
         }
         if (mode == Mode.EXCLUSIVE && owned.mode == Mode.SHARED) {
-            throw new IllegalStateException(
-                    "'" + name + "': this thread has the read lock, so it would wait for itself");
+            throw new IllegalStateException("'" + name
+                    + "': this thread holds the read lock, so it would wait for itself; release the read lock first");
         }
         owned.add(mode, 1);
         return true;
@@ -298,7 +298,7 @@ public final class ThreadLock implements Lock {
         owned.guard.state.release(false);
         request.clerk.log(
                 Level.WARNING,
-                "the lost hold of '" + name + "' ends without an unlock, because tryLock has returned false",
+                "the lost lock '" + name + "' was released without an unlock, because tryLock returned false",
                 null);
     }
 

@@ -40,7 +40,7 @@ final class Ticket {
         }
         String text = trimmed.group(1);
         if (!text.startsWith(PREFIX)) {
-            throw new IllegalArgumentException("this is not a ticket: a ticket begins with " + PREFIX);
+            throw new IllegalArgumentException("this is not a ticket: tickets start with " + PREFIX);
         }
         RuntimeException cause = null;
         try {
@@ -56,7 +56,9 @@ final class Ticket {
         } catch (IllegalArgumentException | IndexOutOfBoundsException e) {
             cause = e;
         }
-        throw new IllegalArgumentException("the ticket is damaged: it was cut short or changed", cause);
+        throw new IllegalArgumentException(
+                "the ticket is damaged: it was truncated or altered; pass it exactly as the transfer returned it",
+                cause);
     }
 
     String text() {

@@ -10,6 +10,6 @@ public final class TicketSpentException extends PlumeriaException {
      * @param name the lock name
      */
     public TicketSpentException(String name) {
-        super(name, "the ticket was already used, has expired, or was ended by an operator");
+        super(name, "the ticket was already used, has expired, or was cancelled by an operator");
     }
 }

@@ -22,14 +22,13 @@ final class Transfer {
         this.guard = guard;
         clerk = guard.state.clerk;
         lock = guard.state.locks.get(0);
-        if (within.compareTo(Duration.ofMillis(1)) < 0 || within.compareTo(Duration.ofHours(1)) > 0) {
-            throw new IllegalArgumentException("a lock can be parked for 1 ms to 1 h, not for " + within);
-        } else if (guard.state.locks.size() > 1 || guard.state.mode(lock) == Mode.SHARED) {
+        Durations.between("within", within, Duration.ofMillis(1), Duration.ofHours(1));
+        if (guard.state.locks.size() > 1 || guard.state.mode(lock) == Mode.SHARED) {
             throw new IllegalArgumentException(
                     "only a single exclusive lock can be transferred, not a shared lock or a set");
         } else if (guard.isManaged) {
             throw new IllegalArgumentException(
-                    "the lock of a run-once job, a task or a reentrant view cannot be transferred");
+                    "a reentrant lock, or the lock of a run-once job or ShedLock task, cannot be transferred");
         }
         withinMs = within.toMillis();
         Keeper.SECRETS.nextBytes(secret);
@@ -103,7 +102,8 @@ final class Transfer {
             return new LockLostException(lock.name, clerk.isClosing ? Loss.CLOSED : Loss.SESSION_LOST, "");
         }
         return lock.isInHook
-                ? new PlumeriaException(lock.name, "it is not transferred, because the revoke hook has not succeeded")
+                ? new PlumeriaException(
+                        lock.name, "it was not transferred, because the revoke hook did not succeed in time")
                 : clerk.unavailable(lock.name, false);
     }
 }

@@ -17,7 +17,10 @@ public final class TransferUnknownException extends UnavailableException {
      * @param ticket the transfer's ticket
      */
     public TransferUnknownException(String name, String ticket) {
-        super(name, "the outcome of the transfer is unknown, because no primary has answered");
+        super(
+                name,
+                "no primary answered, so the transfer may or may not have happened; "
+                        + "claim the ticket in this error to get the lock back");
         this.ticket = ticket;
     }
 

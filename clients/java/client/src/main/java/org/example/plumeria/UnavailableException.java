@@ -19,10 +19,15 @@ public sealed class UnavailableException extends PlumeriaException permits Trans
      * @param isTimeout whether the caller's timeout has expired
      */
     public UnavailableException(String name, String answers, boolean isTimeout) {
+        this(name, answers, isTimeout, "");
+    }
+
+    UnavailableException(String name, String answers, boolean isTimeout, String remedy) {
         super(
                 name,
-                "no primary has answered" + (isTimeout ? " within the timeout" : "")
-                        + (answers.isEmpty() ? "" : ": " + Balancer.withOwnPortRemedy(answers)));
+                (isTimeout ? "no primary was available within the timeout" : "no primary is available")
+                        + (answers.isEmpty() ? "" : ": " + Balancer.withOwnPortRemedy(answers))
+                        + remedy);
         this.isTimeout = isTimeout;
     }
 

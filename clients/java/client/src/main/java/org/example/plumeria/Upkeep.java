@@ -155,7 +155,7 @@ final class Upkeep {
         // No call would show this fault before it matters.
         if (Route.isOfTls(failure) && !hasWarned) {
             hasWarned = true;
-            String text = "TLS fails on the spare connection, and so would a failover: " + endpoint;
+            String text = "TLS failed on the connection to another member, so a failover would fail too: " + endpoint;
             clerk.log(Level.WARNING, text, failure);
         }
     }

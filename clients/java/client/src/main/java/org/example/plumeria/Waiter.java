@@ -182,7 +182,7 @@ abstract class Waiter<T extends Hold> {
             hold.state.outage = new OutageGrace(hold.state, outageGrace);
         }
         if (maxHold != null) {
-            hold.state.limit(maxHold.toNanos(), clerk.margin());
+            hold.state.limit(maxHold, maxHold.toNanos(), clerk.margin());
         }
         result.complete(hold.state);
         end();

@@ -188,7 +188,7 @@ class ClusterTest {
             Path wrong = tls.resolve("me.crt");
             assertTrue(assertThrows(IllegalArgumentException.class, () -> builder.tls(wrong, wrong, wrong))
                     .getMessage()
-                    .contains("PKCS #8"));
+                    .contains("no private key"));
         } finally {
             member.destroyForcibly().waitFor();
         }
@@ -217,7 +217,7 @@ class ClusterTest {
             member = startWithRules(dir, address, "plumeria");
             waitUntil(() -> !guard.isValid());
             String text = assertThrows(LockLostException.class, guard::close).getMessage();
-            assertTrue(text.contains("the last refusal: " + address) && text.contains("outageGrace"), text);
+            assertTrue(text.contains("last rejection: " + address) && text.contains("outageGrace"), text);
         } finally {
             member.destroyForcibly().waitFor();
             try {

@@ -195,8 +195,8 @@ class ListenerTest {
             }
         }
         end.complete(true);
-        waitUntil(() -> calls.get() == 10_002 && !linesWith("drops events").isEmpty());
-        assertEquals(1, linesWith("drops events").size());
-        assertEquals(1, linesWith("the listener has failed").size());
+        waitUntil(() -> calls.get() == 10_002 && !linesWith("dropping events").isEmpty());
+        assertEquals(1, linesWith("dropping events").size());
+        assertEquals(1, linesWith("the listener failed").size());
     }
 }

@@ -67,7 +67,7 @@ class MistakesTest {
                         .lock(new LockConfiguration(Instant.now(), "zero", zero, zero)));
         for (Executable call : calls) {
             String message = assertThrows(IllegalArgumentException.class, call).getMessage();
-            assertTrue(message.contains("more than 0"), message);
+            assertTrue(message.contains("greater than 0"), message);
         }
     }
 }

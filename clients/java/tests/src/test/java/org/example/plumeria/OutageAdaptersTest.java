@@ -180,7 +180,7 @@ class OutageAdaptersTest {
 
             assertFalse(tried.tryLock());
             Thread.currentThread().interrupt();
-            assertLost("ended during an outage", interrupted::unlock);
+            assertLost("released while it was suspended", interrupted::unlock);
             assertTrue(Thread.interrupted());
             assertWaits(owner);
             outage.end();

@@ -195,7 +195,7 @@ class OutageTest {
             end.complete(true);
 
             assertInstanceOf(IllegalStateException.class, failureOf(failed));
-            assertLost("ended during an outage", bare::close);
+            assertLost("released while it was suspended", bare::close);
             assertWaits(successes.toArray(Future<?>[]::new));
             cancelled.cancel(false);
             waitUntil(() -> outage.client.clerk.get(outage.client.clerk::holds).size() == successes.size());

@@ -88,7 +88,7 @@ class SecretsTest {
             assertHides(secret, "LOCK_TLS_CA", () -> Plumeria.builder().tls(EMPTY, EMPTY, path));
             assertHides(secret, "not an address", () -> Plumeria.builder().endpoints(secret));
             if (secret.length() > 63) {
-                assertHides(secret, "the cluster's name", () -> new Tls(() -> context, secret));
+                assertHides(secret, "LOCK_TLS_CLUSTER", () -> new Tls(() -> context, secret));
                 assertHides(secret, "not its content", () -> startSpring(secret));
             }
         }

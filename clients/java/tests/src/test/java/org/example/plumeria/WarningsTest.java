@@ -89,7 +89,7 @@ class WarningsTest {
                     client.clerk.step(client.clerk.ticker::soon);
                     System.gc();
                     Thread.sleep(500);
-                    return count("dropped/" + kind, "has dropped") == 1;
+                    return count("dropped/" + kind, "garbage-collected") == 1;
                 });
             }
             assertEquals(0, count("kept", "") + count("limited", ""));
@@ -109,12 +109,12 @@ class WarningsTest {
                     blocks.add(block.apply(Mode.SHARED));
                     client.clerk.step(() -> guard.state.lose(Loss.LEASE_ENDED));
                     get(inThread(() -> blocks.add(block.apply(Mode.SHARED))));
-                    waitUntil(() -> count("behind", "still runs") == blocks.size());
+                    waitUntil(() -> count("behind", "still running") == blocks.size());
                 }));
         for (Future<Integer> waiting : blocks) {
             get(waiting);
         }
-        assertEquals(blocks.size(), count("behind", "still runs"));
+        assertEquals(blocks.size(), count("behind", "still running"));
     }
 
     @Test
@@ -125,7 +125,7 @@ class WarningsTest {
                 client.request(name, mode).use(outer -> client.request(name).use(inner -> {}));
                 return true;
             });
-            awaitLine(name, "waits for its own block");
+            awaitLine(name, "a lock that it already holds");
             assertTrue(nested.cancel(true));
         }
     }
@@ -138,7 +138,7 @@ class WarningsTest {
                     client.clerk.step(() -> guard.state.lose(Loss.LEASE_ENDED));
                     get(inThread(() -> client.acquire("passed", DEADLINE))).close();
                 }));
-        awaitLine("passed", "makes the lock go back");
+        awaitLine("passed", "is returning the lock");
     }
 
     @Test
@@ -155,6 +155,6 @@ class WarningsTest {
         assertThrows(LockLostException.class, lock::unlock);
         assertThrows(LockLostException.class, lock::unlock);
         assertThrows(IllegalMonitorStateException.class, lock::unlock);
-        awaitLine("retried", "ends without an unlock");
+        awaitLine("retried", "released without an unlock");
     }
 }

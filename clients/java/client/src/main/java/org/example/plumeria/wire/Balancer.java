@@ -6,12 +6,12 @@ import javax.net.ssl.SSLException;
 /** Remedies for the errors that a load balancer with a wrong configuration causes. */
 public final class Balancer {
     static final String NO_HTTP = "use a member's port, usually 7101; "
-            + "a load balancer must not speak HTTP, and must lead to port 7121 (forward-listen), not 7111";
+            + "a load balancer must forward TCP, not HTTP, to port 7121 (forward-listen), not 7111";
     static final String NO_TERMINATION = "a load balancer must not terminate TLS";
     static final String PASS_THROUGH = "a load balancer must pass TCP through";
     private static final String NO_PROXY = "a load balancer must not send the PROXY protocol";
     private static final String NO_OWN_PORT =
-            "a load balancer or tunnel must lead to port 7121 (forward-listen), not 7101";
+            "a load balancer or tunnel must point to port 7121 (forward-listen), not 7101";
 
     private Balancer() {}
 

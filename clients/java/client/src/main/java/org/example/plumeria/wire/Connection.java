@@ -88,7 +88,8 @@ public final class Connection {
         }
         if (tls != null) {
             if (endpoint.isUnix()) {
-                throw new SSLException("this client has no TLS over Unix sockets");
+                throw new SSLException(
+                        "the Java client does not support TLS over Unix sockets; use a HOST:PORT address");
             }
             SSLSocket secured = tls.secure(channel.socket(), endpoint.port(), wanted);
             input = secured.getInputStream();
@@ -107,12 +108,13 @@ public final class Connection {
         byte[] start = in.readNBytes(WELCOME_BYTES);
         if (start.length >= 2 && start[0] == 0x15 && start[1] == 3) {
             if (hasTls) {
-                throw new SSLException("the member got the hello without TLS; " + Balancer.NO_TERMINATION);
+                throw new SSLException("the member received unencrypted data; " + Balancer.NO_TERMINATION);
             }
-            throw new SSLException("the cluster accepts only TLS: set LOCK_TLS_CERT, LOCK_TLS_KEY and LOCK_TLS_CA");
+            throw new SSLException("it accepts only TLS, but this client has no certificate; "
+                    + "set LOCK_CREDENTIALS, or LOCK_TLS_CERT, LOCK_TLS_KEY and LOCK_TLS_CA");
         }
         if (start.length < WELCOME_BYTES || !Arrays.equals(start, 0, START.length, START, 0, START.length)) {
-            throw new ProtocolException("it does not answer as a member of Plumeria with protocol version 1; "
+            throw new ProtocolException("it does not speak Plumeria's protocol; "
                     + (start.length == 0 ? Balancer.PASS_THROUGH : Balancer.NO_HTTP));
         }
         ByteBuffer welcome = ByteBuffer.wrap(start).order(ByteOrder.LITTLE_ENDIAN);
@@ -206,7 +208,7 @@ public final class Connection {
     public IOException close(IOException because) {
         IOException first = closedBecause;
         if (first == null) {
-            first = because instanceof EOFException ? new EOFException("it has closed the connection") : because;
+            first = because instanceof EOFException ? new EOFException("it closed the connection") : because;
             closedBecause = first;
         }
         try {

@@ -27,10 +27,10 @@ public final class Refusal extends IOException {
     public Refusal(Kind kind, String text) {
         super(
                 switch (kind) {
-                    case NOT_PRIMARY -> "it is not the primary" + (text.isEmpty() ? "" : " (ask " + text + ")");
+                    case NOT_PRIMARY -> "not the primary" + (text.isEmpty() ? "" : " (ask " + text + ")");
                     case VIEW_CHANGING -> "a view change is under way";
                     case BUSY -> "busy: " + text;
-                    case UNKNOWN -> "the result is unknown";
+                    case UNKNOWN -> "the primary changed during the request, so its outcome is unknown";
                     case SESSION_GONE -> "the session has ended";
                     case INVALID, DENIED -> text;
                 });

@@ -24,8 +24,8 @@ public record Tls(Supplier<SSLContext> contexts, String cluster) {
     public Tls {
         if (!cluster.matches("[\\p{L}\\p{N}_-]{1,63}(\\.[\\p{L}\\p{N}_-]{1,63})*")
                 || cluster.matches("(.*\\.)?-.*|.*-(\\..*)?")) {
-            throw new IllegalArgumentException("the cluster's name " + Secrets.quoted(cluster)
-                    + " is not possible in a certificate; use a DNS name");
+            throw new IllegalArgumentException(
+                    "tlsCluster (LOCK_TLS_CLUSTER) must be a DNS name, not " + Secrets.quoted(cluster));
         }
         cluster = IDN.toASCII(cluster);
     }
@@ -49,7 +49,7 @@ public record Tls(Supplier<SSLContext> contexts, String cluster) {
         } catch (SSLException e) {
             // The JDK has no types for alerts.
             if (String.valueOf(e.getMessage()).contains("no_application_protocol")) {
-                throw new IOException("it has declined the spare connection", e);
+                throw new IOException("it declined the spare connection", e);
             }
             throw Balancer.explain(e);
         }

@@ -24,7 +24,7 @@ public final class RolledBackTransaction {
     private static final class Declaration implements TransactionSynchronization {
         @Override
         public void beforeCommit(boolean isReadOnly) {
-            throw new IllegalStateException("a transaction that is declared as rolled back must not commit");
+            throw new IllegalStateException("a transaction that was declared as rolled back must not be committed");
         }
     }
 }

@@ -85,9 +85,9 @@ record JpaContext(EntityManagerFactory factory, JpaDialect dialect, DataSource d
         for (Loaded loaded : detached) {
             // JPA would ignore this change, or merge it together with stale values.
             if (loaded.isChanged(session)) {
-                throw new IllegalTransactionStateException("the fenced transaction has changed a "
-                        + loaded.persister().getEntityName()
-                        + " that was loaded before it; load the entity again inside the transaction");
+                throw new IllegalTransactionStateException(
+                        "the fenced transaction changed a " + loaded.persister().getEntityName()
+                                + " that was loaded before it; load the entity again inside the transaction");
             }
         }
         flush();

@@ -63,7 +63,7 @@ public final class PlumeriaLockProvider implements ExtensibleLockProvider {
         return OPEN.get().stream()
                 .findFirst()
                 .orElseThrow(() -> new IllegalStateException(
-                        "this thread has no lock of ShedLock; call this in a @SchedulerLock method, through its bean"))
+                        "this thread holds no ShedLock lock; call this in a @SchedulerLock method, through its bean"))
                 .guard();
     }
 
@@ -133,7 +133,7 @@ public final class PlumeriaLockProvider implements ExtensibleLockProvider {
 
         private void checkUnused() {
             if (isUsed) {
-                throw new IllegalStateException("'" + lock.guard().name() + "' was unlocked or extended before");
+                throw new IllegalStateException("'" + lock.guard().name() + "' was already unlocked or extended");
             }
         }
     }

@@ -46,7 +46,7 @@ public final class PlumeriaLockRegistry implements LockRegistry<Lock> {
     public ThreadLock obtain(Object key) {
         if (!(key instanceof String name)) {
             throw new IllegalArgumentException(
-                    "the key of a lock must be a String, not " + key.getClass().getName());
+                    "the lock key must be a String, not " + key.getClass().getName());
         }
         return client.lock(prefix + name).outageGrace(outageGrace);
     }

@@ -1,0 +1,31 @@
+//! Conversions of arguments whose errors name the argument. Those of PyO3 do not.
+
+use pyo3::exceptions::PyTypeError;
+use pyo3::prelude::*;
+use pyo3::types::PyString;
+
+use crate::errors::invalid;
+
+/// Returns the text of the argument `what`. An error shows only the type, because the value may contain a secret.
+pub(crate) fn text<'a>(what: &str, value: &'a Bound<'_, PyAny>) -> PyResult<&'a str> {
+    let Ok(string) = value.cast::<PyString>() else { return Err(wrong_type(what, "a str", value)) };
+    string.to_str().map_err(|_| invalid(format!("{what} must be valid Unicode")))
+}
+
+/// Returns the value of the argument `what`, which counts a semaphore's units.
+pub(crate) fn units(what: &str, value: &Bound<'_, PyAny>) -> PyResult<u32> {
+    value.extract().map_err(|error: PyErr| {
+        if error.is_instance_of::<PyTypeError>(value.py()) {
+            wrong_type(what, "an int", value)
+        } else {
+            invalid(format!("{what} must be between 1 and {}, not {value}", u32::MAX))
+        }
+    })
+}
+
+fn wrong_type(what: &str, expected: &str, value: &Bound<'_, PyAny>) -> PyErr {
+    match value.get_type().name() {
+        Ok(actual) => PyTypeError::new_err(format!("{what} must be {expected}, not {actual}")),
+        Err(error) => error,
+    }
+}
