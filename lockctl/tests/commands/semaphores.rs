@@ -145,7 +145,7 @@ fn options_that_contradict_each_other_are_refused_in_one_line() {
     let server = Server::start();
     for (arguments, expected) in [
         ("--limit 0 a", "a whole number from 1"),
-        ("--limit 2 --weight 3 a", "from 1 to the limit of 2"),
+        ("--limit 2 --weight 3 a", "between 1 and the limit (2)"),
         ("--weight 2 a", "--limit"),
         ("--weight 2 --shared a", "cannot be used with"),
         ("--limit 2 --shared a", "cannot be used with"),

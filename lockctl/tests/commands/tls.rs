@@ -213,7 +213,7 @@ fn a_run_that_loses_its_lock_after_a_change_of_the_ca_names_the_refusal() {
     cluster.extra[0] = other.extra[0].clone();
     cluster.spawn(1);
     let (exit, text) = run.join().expect("it ends");
-    let refusal = format!("the last refusal: {}: ", cluster.endpoints[0]);
+    let refusal = format!("last rejection: {}: ", cluster.endpoints[0]);
     assert!(exit == Some(76) && text.contains(&refusal) && text.contains("--outage-grace"), "{exit:?} {text}");
 }
 

@@ -187,10 +187,10 @@ fn a_backup_lists_held_locks_and_a_damaged_one_is_refused_with_one_line() {
         damaged[last] ^= 1;
         let newer = [b"PLUMBAK\x03", &good[8..]].concat();
         let cases = [
-            (&damaged[..], "damaged: the checksum of the state is wrong"),
+            (&damaged[..], "damaged: the state's checksum is wrong"),
             (&good[..last], "the backup is incomplete"),
             (b"id = 1\n", "not a backup of a Plumeria cluster"),
-            (&newer, "use a newer program"),
+            (&newer, "use a newer version"),
         ];
         for (bytes, expected) in cases {
             std::fs::write(&file, bytes)?;

@@ -71,7 +71,7 @@ fn l33_permits_are_granted_in_order_with_the_lowest_free_slot_also_after_a_fail_
         assert!(encode.try_acquire().await.expect("an answer").is_none(), "it fits, but must not overtake");
         let small = queued(&one, 3, 1, 2).await;
         let error = encode.acquire_timeout(Duration::from_millis(50)).await.expect_err("others wait");
-        assert!(error.to_string().starts_with("no permit was acquired within 50ms"), "{error}");
+        assert!(error.to_string().starts_with("no permit was acquired within 50 ms"), "{error}");
 
         let primary = cluster.agree_on_any_view().await.expect("a view").primary;
         cluster.stop(primary, Blow::Kill).await.expect("it runs");

@@ -175,7 +175,7 @@ fn a_wrong_take_is_refused_with_the_reason() {
         ("for=1h&holder=x%0A", "control character"),
         ("holder=x", "'for' is missing"),
         ("holder=x&for=30", "unit"),
-        ("holder=x&for=999ms", "from 1 s"),
+        ("holder=x&for=999ms", "between 1 s"),
         ("holder=x&for=367d", "366 days"),
         ("holder=x&for=1h&weight=2", "'limit' is missing"),
         ("holder=x&for=1h&name=b", "twice"),
