@@ -17,7 +17,7 @@ pub fn readable(duration: Duration) -> String {
     {
         let tenths = (duration.as_nanos() * 10 + unit_ns / 2) / unit_ns;
         if tenths < limit * 10 {
-            let decimal = if tenths % 10 == 0 { String::new() } else { format!(".{}", tenths % 10) };
+            let decimal = if tenths.is_multiple_of(10) { String::new() } else { format!(".{}", tenths % 10) };
             return format!("{}{decimal} {unit}", tenths / 10);
         }
     }

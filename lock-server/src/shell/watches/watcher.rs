@@ -77,7 +77,7 @@ impl Drop for Watcher {
 
 impl Drop for WatchCall<'_> {
     fn drop(&mut self) {
-        let Watcher { watches, id } = self.watcher;
+        let Watcher { watches, id, .. } = self.watcher;
         watches.with_places(|places, now| places.end_call(*id, &self.topic, self.has_fetched, now));
     }
 }
