@@ -31,12 +31,12 @@ pub(crate) async fn run(options: Serve, mut common: Common) -> Result<u8, Failur
         end_with_parent(parent)?;
     }
     let lease = options.lease;
+    let no_signals = |error| Failure::system(format!("cannot listen for signals: {error}"));
+    // A reload must not kill a service that is still starting.
+    let mut hangup = signal(SignalKind::hangup()).map_err(no_signals)?;
     let server = bind(options, &common).await?;
-    let [Ok(mut terminate), Ok(mut interrupt), Ok(mut hangup)] =
-        [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::hangup()].map(signal)
-    else {
-        return Err(Failure::system("cannot listen for signals"));
-    };
+    let mut terminate = signal(SignalKind::terminate()).map_err(no_signals)?;
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(no_signals)?;
 
     let url = server.url();
     // Standard output of a service is its log, which may be a full pipe. This kind of output never blocks.
