@@ -27,8 +27,7 @@ pub(crate) async fn no_cluster(what: &str, waited: Duration, tried: &[(String, S
         // These answers already say what to do.
         Some(ConnectionFault::Outdated(_)) => return Failure::new(exit::UNAVAILABLE, by_reason(tried).join("; ")),
         Some(ConnectionFault::Tls(problem)) if problem.starts_with(wire::HANDSHAKE_ENDED) => {
-            "check that the members use TLS, and that any load balancer in front of them has a healthy member and is \
-             not full"
+            "check the load balancer, if you use one, and the members' TLS settings"
         }
         Some(ConnectionFault::Tls(problem)) if !problem.contains("certificate") => {
             "check that a Plumeria member is listening at that address"

@@ -124,8 +124,8 @@ func handshakeError(err error) error {
 		// A member without TLS does not answer at all.
 		return fmt.Errorf("%w: it does not speak TLS; %s", ErrTLS, noHTTP)
 	case isEnd(err):
-		return errors.New("the connection closed during the TLS handshake; check that the member uses TLS, and that " +
-			"any load balancer has a healthy member and is not full")
+		return errors.New("the connection closed during the TLS handshake: a load balancer may be full or have no " +
+			"healthy member, or the member may be stopping or not use TLS")
 	case strings.HasSuffix(err.Error(), "error decoding message"):
 		// The member has read other bytes before those of the client. The type of alerts is not exported.
 		return fmt.Errorf("%w: %v; %s", ErrTLS, err, noProxy)
