@@ -43,8 +43,8 @@ mod tests {
     fn durations_read_as_in_the_shared_table() {
         let rows = include_str!("../../../spec/durations.txt").lines();
         for row in rows.filter(|row| !row.is_empty() && !row.starts_with('#')) {
-            let (nanoseconds, text) = row.split_once(' ').unwrap();
-            assert_eq!(readable(Duration::from_nanos(nanoseconds.parse().unwrap())), text);
+            let (nanoseconds, text) = row.split_once(' ').expect("two columns");
+            assert_eq!(readable(Duration::from_nanos(nanoseconds.parse().expect("a number"))), text);
         }
     }
 }

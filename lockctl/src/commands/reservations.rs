@@ -56,7 +56,7 @@ pub(crate) fn reserve(options: &Reserve, common: &Common) -> Result<u8, Failure>
     signals::block()?;
     with_signals(async |signals: &mut Signals| {
         let reserved = reservation_request::reserve(&take, &request, common, async || signals.interruption().await);
-        let Reserved { reservation, replaced, .. } = *change.make(reserved).await?;
+        let Reserved { reservation, replaced, .. } = *Box::pin(change.make(reserved)).await?;
         if let Some(old) = &replaced {
             say(&format!("replaced this reservation, which will not be restored: {}", sentence(old)));
         }
