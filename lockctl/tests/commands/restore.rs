@@ -163,5 +163,5 @@ fn the_members_in_the_backup_file_of_another_cluster_count_in_a_restore() {
     let mut restore = grown.cluster.program.command(1, &[&flags[..], &grown.cluster.arguments(1)].concat());
     let output = restore.output().expect("it runs");
     let warnings = String::from_utf8(output.stderr).expect("text");
-    assert!(output.status.success() && !warnings.contains("has the members"), "{warnings}");
+    assert!(output.status.success() && !warnings.contains("lists the members"), "{warnings}");
 }

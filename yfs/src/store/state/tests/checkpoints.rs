@@ -141,14 +141,14 @@ fn a_huge_file_is_removed_in_steps() {
 #[test]
 fn the_check_reports_wrong_counts_and_parts_without_an_inode() {
     let (mut script, mount) = with_file();
-    assert_eq!(problems(&script.store), ["inode 2 has 0 names, but counts 1"]);
+    assert_eq!(problems(&script.store), ["inode 2: the link count is 1, should be 0"]);
     let changes = vec![Change::Entry(Ino::ROOT, name("a"), Some(entry(FILE))), write(FILE, b"x")];
     script.commit(mount, 2, vec![record(&[(Ino::ROOT, 5), (FILE, 5)], changes)]).expect("named");
-    assert_eq!(problems(&script.store), ["directory 1 has 1 entries, but counts 0"]);
+    assert_eq!(problems(&script.store), ["directory 1: the entry count is 0, should be 1"]);
     script.store.image.set(Key::new(FILE, Part::Inode), None);
     let found = problems(&script.store);
-    assert_eq!(found[0], "inode 2 does not exist, but a part of it does");
-    assert_eq!(found[2], "directory 1: an entry has no inode 2");
+    assert_eq!(found[0], "inode 2 does not exist, but still has rows in the database");
+    assert_eq!(found[2], "directory 1: an entry refers to missing inode 2");
 }
 
 proptest! {
