@@ -115,9 +115,7 @@ async fn bind_local(addresses: impl Iterator<Item = SocketAddr>) -> io::Result<V
     for address in addresses.filter(|address| seen.insert(*address)) {
         let socket = match TcpListener::bind(address).await {
             Ok(socket) => socket,
-            Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::ADDRNOTAVAIL | Errno::AFNOSUPPORT)) => {
-                continue;
-            }
+            Err(error) if is_not_local(&error) => continue,
             Err(error) => return Err(error),
         };
         SockRef::from(&socket).listen(WAITING_MAX)?;
@@ -128,6 +126,11 @@ async fn bind_local(addresses: impl Iterator<Item = SocketAddr>) -> io::Result<V
         }
     }
     if sockets.is_empty() { Err(Errno::ADDRNOTAVAIL.into()) } else { Ok(sockets) }
+}
+
+/// Linux reports a link-local IPv6 address without an interface as invalid.
+fn is_not_local(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::ADDRNOTAVAIL | Errno::AFNOSUPPORT | Errno::INVAL))
 }
 
 async fn remove_dead_socket(path: &Path) -> io::Result<()> {

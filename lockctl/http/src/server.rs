@@ -111,10 +111,13 @@ impl Server {
         umask(Mode::RWXG | Mode::RWXO);
         let Settings { listen: address, token_file, https, .. } = settings.clone();
         let is_public = matches!(&address, Endpoint::Tcp(host) if !is_this_host(host));
-        if is_public && (https.is_none() || token_file.is_none()) {
-            return Err(StartError::Settings(format!(
+        let unprotected = || {
+            StartError::Settings(format!(
                 "other hosts can reach {address}: use --https-cert, --https-key and --token-file, or listen on 127.0.0.1"
-            )));
+            ))
+        };
+        if is_public && (https.is_none() || token_file.is_none()) {
+            return Err(unprotected());
         }
         // Any user can connect to a TCP port, including those who cannot read the certificate's key.
         let lends_certificate = settings.cluster_tls.is_some() && matches!(address, Endpoint::Tcp(_));
@@ -134,8 +137,13 @@ impl Server {
             Some(address) => Some(bind(address).await?),
             None => None,
         };
+        let listener = bind(&address).await?;
+        // The hosts file can also give `localhost` an address that other hosts can reach.
+        if !is_public && listener.addresses().any(|bound| !bound.ip().is_loopback()) {
+            return Err(unprotected());
+        }
         let protection = Protection { always: needs_token };
-        Ok(Server { listener: bind(&address).await?, address, probe_listener, secrets, protection, settings })
+        Ok(Server { listener, address, probe_listener, secrets, protection, settings })
     }
 
     /// The URL of the service, or `unix:PATH`.
