@@ -51,7 +51,11 @@ impl Service {
                 sleep(TICK).await;
             }
         };
-        timeout_at(end + REPORT_WAIT, attempts).await.map_err(|_| Change::RESERVE.unknown())?
+        // A rejection can answer the repetition of a take that was executed.
+        match Operator::track(timeout_at(end + REPORT_WAIT, Box::pin(attempts))).await {
+            (Ok(answer), delivery) if answer.is_ok() || !delivery.is_in_doubt => answer,
+            _ => Err(Change::RESERVE.unknown()),
+        }
     }
 
     /// `end` is the end of the wait, if the caller waits.
