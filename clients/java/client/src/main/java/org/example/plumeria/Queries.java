@@ -31,9 +31,14 @@ final class Queries {
         return query.answer;
     }
 
+    /** Number of calls that are not answered yet. */
+    int size() {
+        return unsent.size() + sent.size();
+    }
+
     /** Whether a further fetch would have to wait for its turn. */
     boolean isFull() {
-        return clerk.link != null && unsent.size() + sent.size() >= clerk.link.connection.fetchesMax();
+        return clerk.link != null && size() >= clerk.link.connection.fetchesMax();
     }
 
     void send(Link link) {
