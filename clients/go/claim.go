@@ -74,7 +74,8 @@ func (c *Client) present(ctx context.Context, ticket wire.Ticket, o options) (*G
 		secret := &ticket.Secret
 		if ticket.Cluster != s.cluster {
 			if o.ticket == nil || !ticket.Cluster.HasNameOf(s.cluster) {
-				return nil, invalid("the ticket belongs to another cluster: %v, but this client uses %v", ticket.Cluster, s.cluster)
+				return nil, invalid("the ticket belongs to another cluster (%v), not this client's (%v)",
+					ticket.Cluster, s.cluster)
 			}
 			secret = nil // For an acquire, a ticket from before a restore is spent.
 		}

@@ -101,7 +101,8 @@ func (c *Client) Close() error {
 		}
 		if s := c.current.Load(); s != nil {
 			if c.closeError = s.close(); c.closeError != nil {
-				c.warn("plumeria: session %d is closed, but keeps locks until its lease expires: %v", s.id, c.closeError)
+				c.warn("plumeria: session %d is closed, but its locks will not be freed until its lease expires: %v",
+					s.id, c.closeError)
 			} else {
 				c.inform("plumeria: session %d is closed", s.id)
 			}

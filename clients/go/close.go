@@ -38,8 +38,8 @@ func (s *session) close() error {
 	if h := s.firstUser(isBlock); err == nil && h != nil && s.ended == nil {
 		s.releaseUnused()
 		err = &Error{Name: h.name, Kind: ErrInUse,
-			Reason: fmt.Sprintf("the client is closing, but a critical section did not stop within %v, so its lock "+
-				"stays held until the lease expires", readable(waited))}
+			Reason: fmt.Sprintf("a critical section was still running %v after Close was called; its lock will be "+
+				"freed when the lease expires", readable(waited))}
 	}
 	s.mu.Unlock()
 	if err == nil {

@@ -207,7 +207,7 @@ func (c *Config) completeEndpoints() error {
 			if canBeSecret(list) || canBeSecret(c.Endpoints[i]) {
 				shown, problem = hidden, "it looks like a key, a token or a password"
 			}
-			return invalid("%s: %s is not an address: %s; write HOST:PORT (127.0.0.1:7101) or unix:PATH",
+			return invalid("%s: %s is not an address: %s; use HOST:PORT (127.0.0.1:7101) or unix:PATH",
 				source, shown, problem)
 		}
 	}
@@ -299,7 +299,7 @@ func (c *Config) readCertificates() (*certificates, error) {
 			return nil, invalid("TLS needs a certificate, a key and a CA: %s is missing", names[i])
 		}
 		if _, err = os.Stat(*path); err != nil && canBeSecret(*path) {
-			return nil, invalid("%s: there is no such file; give the file's path, not its contents", names[i])
+			return nil, invalid("%s: there is no such file; pass the path of a file, not its content", names[i])
 		}
 		// The program can change its working directory later.
 		if *path, err = filepath.Abs(*path); err != nil {

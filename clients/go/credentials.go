@@ -24,13 +24,14 @@ func parseCredentials(text string) (credentials, error) {
 		lengthBytes, checksumBytes = 3, 4
 	)
 	wrong := func(problem string, arguments ...any) (credentials, error) {
-		return credentials{}, fmt.Errorf("the line "+problem+"; copy all of the file 'credentials'", arguments...)
+		return credentials{}, fmt.Errorf("the line "+problem+"; copy the whole 'credentials' file", arguments...)
 	}
 	line := strings.Trim(strings.NewReplacer(" ", "", "\t", "", "\r", "", "\n", "", "\ufeff", "").Replace(text), `"'`)
 	encoded := strings.TrimPrefix(line, prefix)
 	switch {
 	case encoded == line:
-		return credentials{}, errors.New("it does not begin with " + prefix + "; give the content of the file 'credentials'")
+		return credentials{}, errors.New("it does not begin with " + prefix + "; use the contents of the " +
+			"'credentials' file")
 	case strings.Trim(encoded, alphabet) != "":
 		return wrong("has a character other than letters, digits, '-' and '_'")
 	case len(encoded) < 4:

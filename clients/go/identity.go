@@ -36,8 +36,9 @@ func refuseSmallerTokens(ctx context.Context, conn *wire.Conn, session, seen uin
 	// The session holds nothing, so it may expire if this call fails.
 	wire.Do(ctx, conn, wire.Close(session))
 	conn.Close(errClosed)
-	return &Error{Kind: ErrUnavailable, also: errSmallerTokens, Reason: fmt.Sprintf("%v: its tokens are at %d, but this "+
-		`client has seen %d; restore the cluster with "lock-server restore --token-floor %d", or restart this program`,
+	return &Error{Kind: ErrUnavailable, also: errSmallerTokens, Reason: fmt.Sprintf("%v: its latest fencing token "+
+		`is %d, but this client has seen %d; restore the cluster with "lock-server restore --token-floor %d", or `+
+		"restart this program",
 		errSmallerTokens, session, seen, seen)}
 }
 

@@ -34,8 +34,8 @@ var (
 const lostBlockReason = "in use by a critical section in this client that lost the lock but is still running"
 
 const stuckReason = "gave up waiting for a critical section in this client that lost the lock but is still running, " +
-	"because it may be waiting for this call; make it stop when its context is cancelled and retry outside it, or " +
-	"set MaxWait to wait longer"
+	"to avoid a possible deadlock. Make that code stop when its context is cancelled, and retry from outside it. To " +
+	"wait longer, set MaxWait"
 
 // loseAll invalidates the selected holds at the end of the lease, of their grace period or of the session. Their users
 // can rely on the grants until the monotonic time promised.
@@ -122,8 +122,8 @@ func (l *lock) isUnderLostBlock() bool {
 func (l *lock) warnIfUnderLostBlock() {
 	if !l.grant.hasWarned && l.isUnderLostBlock() {
 		l.grant.hasWarned = true
-		l.session.client.warn("plumeria: %q: a new acquire is returning the lock to the cluster, although a "+
-			"critical section that lost it is still running",
+		l.session.client.warn("plumeria: %q: a critical section that lost the lock is still running, and may "+
+			"overlap with the next holder; make it stop when the lock is lost",
 			l.name)
 	}
 }

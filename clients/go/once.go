@@ -100,8 +100,9 @@ func (c *Client) RunOnceWith(ctx context.Context, name string, schedule Schedule
 	// Two periods of one schedule are equal or do not overlap.
 	if mark := once.Done; mark != nil && mark.Period.Start.Before(period.End) &&
 		!(mark.Period.Start.Equal(period.Start) && mark.Period.End.Equal(period.End)) {
-		c.warn("plumeria: the job %q was skipped, because a run with another period or offset already covers this "+
-			"time; give each job its own name, or run 'lockctl delete-mark' after changing the schedule", name)
+		c.warn("plumeria: the job %q was skipped, because a run with another period or offset already covers the "+
+			"current period; give each job its own name, or run 'lockctl delete-mark' after changing the schedule",
+			name)
 	}
 	return once, err
 }

@@ -134,7 +134,8 @@ func (s *session) onEntered() {
 	if s.isLive && s.lease.left(s.now) == 0 {
 		s.isLive, s.pace.lastKeepAlive = false, 0
 		s.outage = &outage{lease: s.lease, ended: make(chan struct{})}
-		s.client.warn("plumeria: session %d is suspended: its lease expired, so its locks are invalid", s.id)
+		s.client.warn("plumeria: session %d is suspended because its lease expired; do not rely on its locks while "+
+			"the client tries to renew the lease", s.id)
 		s.client.onChange(ChangeSuspended)
 	}
 	if s.outage != nil {
@@ -293,7 +294,7 @@ func (s *session) end(cause error) {
 		s.link = nil
 	}
 	if isLoss {
-		s.client.warn("plumeria: session %d is lost, with all its locks", s.id)
+		s.client.warn("plumeria: session %d is lost, along with all its locks; stop any work that relies on them", s.id)
 		s.client.onChange(ChangeLost)
 		if s.config.OnSessionLost != nil {
 			go s.config.OnSessionLost()

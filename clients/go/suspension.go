@@ -42,11 +42,13 @@ func checkOutageGrace(grace time.Duration) error {
 
 const (
 	leaseEndedReason = "its lease expired before it could be renewed; set OutageGrace to wait out outages"
-	graceEndedReason = "no primary renewed its lease within its outage grace period"
-	incompleteReason = "the application found it invalid during an outage and has not confirmed it since, so its " +
-		"work may be incomplete"
-	suspendedReason      = "it is suspended until a primary renews its lease; call Confirm to wait for that"
-	endedSuspendedReason = "it was released while it was suspended; call Confirm before releasing it"
+	graceEndedReason = "its lease could not be renewed within its outage grace period; stop the work and reacquire " +
+		"the lock"
+	incompleteReason = "the work may be incomplete, because the application saw the lock as invalid during an " +
+		"outage; next time, call Confirm before continuing"
+	suspendedReason      = "it is suspended until a primary renews its lease; call Confirm to wait for the renewal"
+	endedSuspendedReason = "it was released while it was suspended by an outage, so the work may not have been " +
+		"protected; next time, call Confirm before releasing it"
 )
 
 // errSuspended marks the error of a call that needs a valid hold and has not waited for it.

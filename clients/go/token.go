@@ -39,7 +39,7 @@ func (h *hold) readTokenLate() {
 	}
 	if h.isTokenReused {
 		s.client.warn("plumeria: the token of %q was first read after the lock was released and reused, so you get "+
-			"token 0, which every fence rejects; read it while you hold the lock", h.name)
+			"token 0, which every fence rejects; read the token while you hold the lock", h.name)
 	} else if isExclusive {
 		s.onEntered()
 		h.reserveToken()

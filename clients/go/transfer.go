@@ -14,7 +14,7 @@ import (
 // Longest time for which the cluster parks a lock.
 const transferMax = time.Hour
 
-var errTransferred error = &Error{Kind: ErrReleased, Reason: "it was given up for a transfer"}
+var errTransferred error = &Error{Kind: ErrReleased, Reason: "it was handed over with a transfer ticket"}
 
 // transfer replaces the release of one grant. So the guard has ended and the hook has run before it is sent (C13).
 type transfer struct {
@@ -84,7 +84,7 @@ func (g *Guard) Transfer(within time.Duration) (ticket string, err error) {
 		return ticket, nil
 	case t.isSent:
 		return ticket, &Error{Name: g.name, Kind: ErrTransferUnknown, also: ErrUnavailable,
-			Reason: "no primary answered; claim the returned ticket to get the lock back"}
+			Reason: "no primary responded; claim the returned ticket to get the lock back"}
 	case s.ended != nil:
 		return "", &Error{Name: g.name, Kind: ErrLost, Reason: "the session was lost before the transfer", also: s.ended}
 	case l.grant == grant && l.isFlushing:

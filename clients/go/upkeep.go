@@ -133,8 +133,8 @@ func (u *upkeep) onDialled(current *wire.Conn, d *dial, err error) {
 	if errors.Is(err, wire.ErrTLS) && !u.hasWarned {
 		// No call would show this fault before it matters.
 		u.hasWarned = true
-		u.pool.client.warn("plumeria: TLS failed on the connection to another member, so a failover would fail too: "+
-			"%s: %v", d.endpoint, err)
+		u.pool.client.warn("plumeria: TLS failed on the connection to another member, so a failover would fail too; "+
+			"check the certificates of this client and of %s: %v", d.endpoint, err)
 	} else if err == nil && d.conn.Member == current.Member {
 		d.discard()
 	} else if err == nil {

@@ -113,7 +113,7 @@ pub enum AcquireError {
     },
     /// The server terminated the session and all its locks are lost, or the client was inherited through
     /// `fork()`. Reconnect to continue.
-    #[error("the session and all its locks are lost; connect again{}", fork::hint())]
+    #[error("the session and all its locks are lost; create a new client{}", fork::hint())]
     SessionLost,
     /// The client was closed or abandoned.
     #[error("the client is closed")]
@@ -228,7 +228,7 @@ pub enum TransferError {
     /// The request went unanswered. If the lock was parked, the same client can claim it back; another
     /// client's claim could arrive before the transfer does.
     #[error(
-        "no primary answered, so the transfer may or may not have happened; claim the ticket in this error to get \
+        "no primary responded, so the transfer may or may not have happened; claim the ticket in this error to get \
         the lock back"
     )]
     Unknown(Ticket),
@@ -258,7 +258,7 @@ pub enum CloseError {
     SessionLost,
     /// The revoke hook did not succeed for some locks, which the session still holds. Retry the close, or
     /// abandon the session.
-    #[error("the revoke hook has not succeeded for '{first}' ({count} unflushed in total); call close again to retry")]
+    #[error("cannot close until the revoke hook succeeds for '{first}' ({count} pending in total); call close again")]
     Unflushed {
         /// The number of unflushed locks.
         count: usize,
@@ -267,7 +267,7 @@ pub enum CloseError {
     },
     /// No primary confirmed the end of the session, so the locks remain held until the lease expires. If
     /// `close` returned this error, everything was flushed.
-    #[error("no primary confirmed the close ({0}); the locks will be freed when the lease expires")]
+    #[error("closing the session was not confirmed ({0}); the locks will be freed when the lease expires")]
     Unconfirmed(QueryError),
 }
 

@@ -62,7 +62,7 @@ impl Watch {
             let forked = || {
                 Error::new(
                     ErrorKind::Closed,
-                    "the watch belongs to the process that forked this one; create a new watch after the fork",
+                    "the watch belongs to the parent process; create a new watch after the fork",
                 )
             };
             let watching = watching.ok_or_else(forked)?;

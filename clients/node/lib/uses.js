@@ -67,7 +67,7 @@ class Uses {
       if (counter.uses === number && this.#client.endGrant(name, token)) return token;
       this.#events.warn(
         `the token of '${name}' was first read after the lock was released and reused, so you get token 0, ` +
-          'which every fence rejects; read it while you hold the lock',
+          'which every fence rejects; read the token while you hold the lock',
       );
       return 0;
     };

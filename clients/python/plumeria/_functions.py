@@ -46,7 +46,7 @@ def check_can_decorate(function: Callable[..., object]) -> None:
     if packages & _TASK_QUEUES:
         raise TypeError(
             "workers would run this task without the lock; "
-            "write the lock's decorator below the task's decorator"
+            "put the lock's decorator below the task's decorator"
         )
     check_runs_at_once(function)
 

@@ -267,7 +267,7 @@ class RLock(_native.ReentrantRequest, Lock):
         thread = threading.get_ident()
         while (waiting := self._confirm_outer(thread)) is not None:
             if wait_at_most(waiting, timeout) is None:
-                message = f"'{self.name}' is suspended, and no primary has answered"
+                message = f"'{self.name}' is suspended, and no primary has responded"
                 error = UnavailableTimeout(message)
                 error.name = self.name
                 raise error

@@ -46,9 +46,10 @@ _BLOCKED_LOOP = (
     "`async with`"
 )
 _SHARED_THREAD = (
-    "another request or task holds this rlock on the same thread, so both would be "
-    "inside it; use lock() instead of rlock() in a FastAPI dependency and wherever "
-    "requests share a thread, or use AsyncClient and `async with` on an event loop"
+    "another request or task holds this rlock on the same thread, so the lock cannot "
+    "keep them apart; use lock() instead of rlock() in a FastAPI dependency and "
+    "wherever requests share a thread, or use AsyncClient and `async with` on an "
+    "event loop"
 )
 _BLOCK_IN_ATOMIC = (
     "the lock is acquired inside a Django transaction, so it would be released before "
@@ -62,7 +63,7 @@ _RELEASE_IN_ATOMIC = (
     "with ATOMIC_REQUESTS also decorate the view with @transaction.non_atomic_requests"
 )
 _TEMPLATE = (
-    "the name is not a template, so all calls would take this one lock; for one lock "
+    "the name is not a template, so all calls would share one lock; for one lock "
     "per {}, pass a function that builds the name from the call's arguments"
 )
 

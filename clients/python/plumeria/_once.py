@@ -97,7 +97,7 @@ def check_job(job: object) -> None:
             inspect.signature(job, follow_wrapped=False).bind(None)
         except (TypeError, ValueError):
             raise TypeError(
-                f"the job {job!r} must take one argument, the run"
+                f"the job {job!r} must take one argument (the Run object)"
             ) from None
 
 

@@ -319,7 +319,8 @@ fn reenter(this: &Bound<'_, Request>, caller: Caller) -> PyResult<Option<Py<Held
     }
     if *mode == Mode::Exclusive && outer.lock().mode() == Mode::Shared {
         let message = format!(
-            "'{name}' is already held here in shared mode, so it cannot be acquired exclusively; release it first"
+            "'{name}' is already held by this thread or task in shared mode, so it cannot be acquired exclusively; \
+             release it first"
         );
         return Err(about(name, Class::Deadlock.new_err(message)));
     }
@@ -455,7 +456,7 @@ fn describe_conflict(kind: Kind, mode: Mode, holds: &[Hold]) -> Option<String> {
         let used: u64 = holds.iter().map(|hold| weight(hold.kind)).sum();
         let limit = size.limit();
         if used + weight(kind) > u64::from(limit) {
-            return Some(format!("because its enclosing with blocks already use {used} of the {limit} units"));
+            return Some(format!("because its enclosing with blocks already hold {used} of the {limit} permits"));
         }
         return None;
     }

@@ -42,7 +42,9 @@ impl Wake for Ring {
 
 impl Doorbell {
     fn bell(&self) -> PyResult<&Arc<Bell>> {
-        self.0.get().ok_or_else(|| PyRuntimeError::new_err("this wait belongs to the process that forked this one"))
+        self.0.get().ok_or_else(|| {
+            PyRuntimeError::new_err("this call was started in the parent process, and cannot continue after a fork")
+        })
     }
 
     pub(crate) fn waker(&self, key: usize) -> PyResult<Waker> {

@@ -66,7 +66,7 @@ impl Held {
         if token == 0 && !self.has_warned.swap(true, Ordering::Relaxed) {
             let message = format!(
                 "the token of '{name}' was first read after the lock was released and reused, so you get token 0, \
-                    which every fence rejects; read it while you hold the lock"
+                 which every fence rejects; read the token while you hold the lock"
             );
             warn(py, &message)?;
         }

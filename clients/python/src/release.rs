@@ -127,8 +127,10 @@ impl Released {
 
 pub(crate) fn not_held(request: &Request, name: &LockName) -> PyErr {
     let message = match request.kind {
-        Kind::Permit(_) => format!("no permit for '{name}' is held here; pass the permit to release()"),
-        Kind::Locks | Kind::Reentrant => format!("the lock '{name}' is not held here"),
+        Kind::Permit(_) => format!("this thread or task holds no permit for '{name}'; pass the permit to release()"),
+        Kind::Locks | Kind::Reentrant => {
+            format!("the lock '{name}' is not held here; call release() once per acquire(), on the same lock object")
+        }
     };
     about(name, Class::NotHeld.new_err(message))
 }
@@ -199,7 +201,7 @@ fn end_hold_of_call(this: &Bound<'_, Request>, name: &LockName, caller: Caller, 
     // guess would free a lock that is still in use.
     let may_mean_transfer = !request.transferred.lock().is_empty();
     if may_mean_transfer && handed_over(request.holds().of(name), this).is_some() {
-        let advice = "the lock is still held; use a separate lock object for each acquisition";
+        let advice = "nothing was released; use a separate lock object for each acquisition";
         let message = format!(
             "cannot tell whether this release is for the transferred acquisition of '{name}' or a \
             later one, so {advice}"

@@ -38,10 +38,8 @@ impl Watch {
 impl Watch {
     /// The result is the number of the update, its kind, the locks of a state, and the edits of a change.
     fn next(&self) -> PyResult<Operation> {
-        let forked = || {
-            Class::Closed
-                .new_err("the watch belongs to the process that forked this one; create a new watch after the fork")
-        };
+        let forked =
+            || Class::Closed.new_err("the watch belongs to the parent process; create a new watch after the fork");
         let updates = Arc::clone(self.0.get().ok_or_else(forked)?);
         Ok(Operation::new(async move {
             let (number, update) = updates.next().await?;

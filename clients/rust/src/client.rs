@@ -70,7 +70,7 @@ impl Client {
         self.0.get().ok_or_else(|| {
             Error::new(
                 ErrorKind::Closed,
-                "the client belongs to the process that forked this one; create a new client after the fork",
+                "the client belongs to the parent process; create a new client after the fork",
             )
         })
     }

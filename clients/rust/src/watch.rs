@@ -61,10 +61,7 @@ impl Watch {
 
     fn watching(&mut self) -> Result<&mut Watching, Error> {
         let forked = || {
-            Error::new(
-                ErrorKind::Closed,
-                "the watch belongs to the process that forked this one; create a new watch after the fork",
-            )
+            Error::new(ErrorKind::Closed, "the watch belongs to the parent process; create a new watch after the fork")
         };
         self.watching.get_mut().ok_or_else(forked)
     }

@@ -215,10 +215,7 @@ impl Take {
         check_size("the host name", &self.host, IDENTITY_MAX_BYTES)?;
         match (self.names.len(), self.permit, self.take_over) {
             (1, None, _) | (1, _, TakeOver::Never) | (1.., None, TakeOver::Never) => self.term.check(),
-            _ => Err(
-                "a reservation needs at least one name; give exactly one to reserve a permit or to take over a lock"
-                    .into(),
-            ),
+            _ => Err("a reservation needs at least one name, and exactly one for a permit or a takeover".into()),
         }
     }
 }

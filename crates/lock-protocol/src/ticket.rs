@@ -47,7 +47,7 @@ pub enum TicketError {
     #[error("the ticket is damaged: it was truncated or altered; pass it exactly as the transfer returned it")]
     Damaged,
     /// The lock was parked in another cluster, or before a restore from a backup.
-    #[error("the ticket belongs to another cluster: {ticket:032x}, but this client uses {client:032x}")]
+    #[error("the ticket belongs to another cluster ({ticket:032x}), not this client's ({client:032x})")]
     OtherCluster {
         /// Id of the ticket's cluster.
         ticket: u128,

@@ -106,7 +106,9 @@ impl SharedSession for SessionParts {
     fn tell(&self, event: SessionEvent) {
         match event {
             SessionEvent::Suspended => {
-                tracing::warn!("the lease expired before it was renewed, so the session's locks are invalid")
+                tracing::warn!(
+                    "the lease expired before it was renewed; do not rely on any locks while the client retries"
+                )
             }
             SessionEvent::Resumed => {}
             SessionEvent::Lost => tracing::error!("the session and all its locks are lost"),

@@ -73,8 +73,11 @@ impl Observer {
                 SessionState::Connected if before.is_none() => "is open",
                 SessionState::Connected => "is connected again",
                 SessionState::Disconnected => "is disconnected",
-                SessionState::Suspended => "is suspended: its lease expired, so its locks are invalid",
-                SessionState::Lost => "is lost, with all its locks",
+                SessionState::Suspended => {
+                    "is suspended because its lease expired; do not rely on its locks while the client tries to \
+                     renew the lease"
+                }
+                SessionState::Lost => "is lost, along with all its locks; stop any work that relies on them",
                 SessionState::Closed => "is closed",
             };
             let message = match state {

@@ -172,7 +172,7 @@ impl fmt::Display for Loss {
             Loss::SessionLost => "the session is lost",
             Loss::Closed => "the client is closed",
             Loss::Forced => "an operator released it by force",
-            Loss::Inherited => "it belongs to the process that forked this one",
+            Loss::Inherited => "it belongs to the parent process, and locks are not inherited across a fork",
         })
     }
 }

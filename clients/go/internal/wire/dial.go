@@ -153,7 +153,7 @@ func readWelcome(reader io.Reader) (Welcome, error) {
 		_, err = io.ReadFull(reader, head[2:])
 	}
 	if err != nil {
-		return Welcome{}, fmt.Errorf("the connection closed before the member answered: %w", err)
+		return Welcome{}, fmt.Errorf("the connection closed before the member responded: %w", err)
 	}
 	if !bytes.HasPrefix(head[:], []byte(magic)) {
 		return Welcome{}, errors.New("it does not speak Plumeria's protocol; " + noHTTP)
@@ -174,7 +174,8 @@ func readWelcome(reader io.Reader) (Welcome, error) {
 		revision = binary.LittleEndian.Uint32(rest)
 	}
 	if revision < revisionMin {
-		return Welcome{}, &Unwelcome{cluster, fmt.Errorf("it runs a version older than 0.1.7 (wire revision %d, needed %d): %w",
+		return Welcome{}, &Unwelcome{cluster, fmt.Errorf("it runs a version older than 0.1.7 (protocol revision %d, "+
+			"but %d is required); %w",
 			revision, revisionMin, ErrTooOld)}
 	}
 	return Welcome{cluster, binary.LittleEndian.Uint64(head[27:]), revision}, nil

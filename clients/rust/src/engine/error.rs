@@ -66,12 +66,12 @@ impl Loss {
         match self {
             Loss::Released => ("released", "it was released"),
             Loss::MaxHold => ("max_hold", "its maximum hold time has expired"),
-            Loss::Forked => ("forked", "it belongs to the process that forked this one"),
+            Loss::Forked => ("forked", "it belongs to the parent process, and locks are not inherited across a fork"),
             Loss::Closed => ("closed", "the client is closed"),
             Loss::SessionLost => ("session_lost", "its session expired or was terminated"),
             Loss::LeaseEnded => ("lease_ended", "its lease expired before it could be renewed"),
             Loss::Forced => ("forced", "an operator released it by force"),
-            Loss::Transferred => ("transferred", "it was given up for a transfer"),
+            Loss::Transferred => ("transferred", "it was handed over with a transfer ticket"),
         }
     }
 }

@@ -15,10 +15,10 @@ use super::{Error, ErrorKind, EventKind, Mutex, Session, Sessions, Wait};
 
 const IN_USE: &str = "it is in use by a critical section in this client that lost the lock but is still running";
 const STUCK: &str = "gave up waiting for a critical section in this client that lost the lock but is still running, \
-    because it may be waiting for this call; make it stop when its lock is lost and retry outside it, or set a \
-    timeout to wait longer";
-const GOES_BACK: &str = "a new acquire is returning the lock to the cluster, although a critical section that lost it \
-    is still running";
+    to avoid a possible deadlock. Make that code stop when the lock is lost, and retry from outside it. To wait \
+    longer, set a timeout";
+const GOES_BACK: &str = "a critical section that lost the lock is still running, and may overlap with the next \
+    holder; make it stop when the lock is lost";
 
 /// What a lock is acquired for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

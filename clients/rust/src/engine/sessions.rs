@@ -159,7 +159,7 @@ impl Sessions {
 
     fn report_outage(&self, error: &Error) {
         if error.is_unavailable() {
-            self.reporter.report(EventKind::Disconnected, format_args!("the client has no session: {error}"));
+            self.reporter.report(EventKind::Disconnected, format_args!("cannot open a session: {error}"));
         }
     }
 
@@ -333,7 +333,7 @@ impl Sessions {
             return Ok(client.close().await);
         }
         let message = format!(
-            "a critical section is still running {} after the client began to close, so its lock stays held until the \
+            "a critical section is still running {} after the client began to close; its lock will be freed when the \
              lease expires",
             readable(limit)
         );

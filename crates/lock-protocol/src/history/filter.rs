@@ -77,6 +77,6 @@ impl FromStr for Position {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        Position::parse(text).ok_or("this is not a position in the history")
+        Position::parse(text).ok_or("this is not a valid position in the history")
     }
 }

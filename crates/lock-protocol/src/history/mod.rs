@@ -180,12 +180,12 @@ pub enum GapCause {
 impl fmt::Display for GapCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            GapCause::Off => "the history is off",
-            GapCause::NotKept => "the history begins later",
+            GapCause::Off => "history recording was disabled",
+            GapCause::NotKept => "the history does not go back this far",
             GapCause::Down => "no member was recording",
-            GapCause::Disk => "a disk was full, or a file is damaged",
+            GapCause::Disk => "a disk was full, or a history file is damaged",
             GapCause::Dropped => "there were too many records, and some were dropped",
-            GapCause::Unread => "the query timed out; ask for a shorter span or a longer prefix",
+            GapCause::Unread => "the query timed out; use a shorter time range or a more specific prefix",
         })
     }
 }

@@ -46,13 +46,14 @@ impl Outage {
 impl fmt::Display for Impact {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Impact::NoSessions => "no lease was in use",
-            Impact::Harmless => "all leases in use were long enough",
+            Impact::NoSessions => "no sessions were open, so no locks were lost",
+            Impact::Harmless => "short enough that no leases expired",
             Impact::LeaseAtRisk => {
-                "possibly too long for the shortest lease in use, so holders without an outage grace may have lost locks"
+                "the shortest lease may have expired, so clients without an outage grace period may have lost locks"
             }
             Impact::LeaseExceeded => {
-                "longer than the shortest lease in use, so holders with that lease and no outage grace lost their locks"
+                "longer than the shortest lease in use, so clients with that lease lost their locks unless they had \
+                 an outage grace period"
             }
         })
     }

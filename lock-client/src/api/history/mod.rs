@@ -154,7 +154,9 @@ fn why_no_history(errors: &[HistoryError], unanswered: &[String], has_members: b
     }
 
     if has_members && unanswered.is_empty() {
-        return HistoryError::Unsupported("the history is off: the members have history-mib = 0".into());
+        return HistoryError::Unsupported(
+            "history recording is disabled; to enable it, set history-mib above 0 on the members".into(),
+        );
     }
     // A member that is unreachable or busy may have a history, so a later attempt can succeed.
     HistoryError::Unavailable(format!("no member returned its history ({})", unanswered.join("; ")))
@@ -201,7 +203,8 @@ async fn find_members(endpoints: &[Endpoint], tls: Option<&Tls>) -> (Vec<Member>
         }
     }
     if !hidden.is_empty() {
-        unanswered.push(format!("member {}: this address leads only to one member", hidden.join(" and member ")));
+        let ids = hidden.join(" and member ");
+        unanswered.push(format!("member {ids}: unreachable, because this address leads only to one member"));
     }
 
     // Two addresses can lead to one member. Members of different clusters stay, so that the caller notices them.

@@ -85,7 +85,7 @@ impl<L: SharedSession> Clerk<L> {
         search.is_left_live = health == Health::Late;
         self.search = Some(search);
         if health == Health::Silent {
-            self.report_disconnected("it does not answer");
+            self.report_disconnected("it does not respond");
         }
     }
 
@@ -210,7 +210,7 @@ impl<L: SharedSession> Clerk<L> {
     /// Makes this spare connection the current one. Sessions that were not offered are attached next (L30).
     fn adopt(&mut self, now_ns: u64, socket: SocketId, offered: Vec<SessionId>) {
         let peer = self.pool.take(socket).expect("a connection that has answered is in the pool").peer;
-        self.report_disconnected("it does not answer, and another member has become the primary");
+        self.report_disconnected("it does not respond, and another member has become the primary");
         if let Some(former) = self.leave() {
             self.pool.add(former, self.peer.clone());
         }

@@ -187,7 +187,8 @@ impl Cluster {
                 warned_of.push(endpoint.clone());
                 tracing::warn!(
                     %endpoint, %error,
-                    "TLS failed on the connection to another member, so a failover would fail too"
+                    "TLS failed on the connection to another member, so a failover would fail too; check the \
+                     certificates of this client and of that member"
                 );
             }
             Some(_) => {}
@@ -222,8 +223,8 @@ impl Cluster {
             return Ok(());
         }
         let answer = format!(
-            "the cluster has lost data: its tokens are at {session}, but this client has seen {seen}; restore the \
-                cluster with 'lock-server restore --token-floor {seen}', or restart this program"
+            "the cluster has lost data: its latest fencing token is {session}, but this client has seen {seen}; \
+             restore the cluster with 'lock-server restore --token-floor {seen}', or restart this program"
         );
         Err(self
             .endpoints

@@ -112,7 +112,7 @@ impl Recoverer {
     ) {
         match ended {
             Ok(()) => tracing::info!(%session, %token, "recovered a dead session"),
-            Err(error) => tracing::error!(%session, %token, %error, "a dead session could not be recovered here"),
+            Err(error) => tracing::error!(%session, %token, %error, "this client could not recover a dead session"),
         }
         self.running.lock().remove(&(session, token));
         core.on_hook_ended(session, token, ended.is_ok());

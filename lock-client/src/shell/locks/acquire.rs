@@ -26,7 +26,7 @@ const ANSWER_WAIT: Duration = Duration::from_millis(250);
 /// How often such a wait looks for that answer.
 const ANSWER_CHECK: Duration = Duration::from_millis(1);
 /// The reason of a timeout without an answer and without a known outage.
-const NO_REPORT: &str = "the primary did not answer in time";
+const NO_REPORT: &str = "the primary did not respond in time";
 
 /// Removes a lock from the table when an acquire ends without it (C7).
 pub(crate) struct Wanted<'a> {

@@ -55,7 +55,7 @@ impl LockGuard {
         }
 
         let problem = if !(Duration::from_millis(1)..=TRANSFER_MAX).contains(&within) {
-            "within must be between 1 ms and 1 h"
+            "the argument 'within' must be between 1 ms and 1 h"
         } else if self.is_in_set {
             "only a single exclusive lock can be transferred, and this one belongs to a set"
         } else if self.mode() == Mode::Shared {

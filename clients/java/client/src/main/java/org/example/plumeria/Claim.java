@@ -105,8 +105,8 @@ final class Claim extends LockWaiter implements Outbox.Handler {
             if (waits && session.cluster.getLeastSignificantBits() == ticket.cluster.getLeastSignificantBits()) {
                 endClaim(); // For an acquire, a ticket from before a restore is spent.
             } else {
-                String ids = (ticket.cluster + ", but this client uses " + session.cluster).replace("-", "");
-                fail(new IllegalArgumentException("the ticket belongs to another cluster: " + ids));
+                String ids = (ticket.cluster + "), not this client's (" + session.cluster).replace("-", "");
+                fail(new IllegalArgumentException("the ticket belongs to another cluster (" + ids + ")"));
             }
         } else if (lock.grant != null && !lock.isForced() && clerk.isLive) {
             if (lock.grant == own) {

@@ -232,7 +232,8 @@ final class Clerk {
             }
             log(
                     Level.WARNING,
-                    "session " + current.id + " is suspended: its lease expired, so its locks are invalid",
+                    "session " + current.id + " is suspended because its lease expired; "
+                            + "do not rely on its locks while the client tries to renew the lease",
                     null);
         }
     }

@@ -68,7 +68,7 @@ public final class Guard extends Hold implements AutoCloseable {
                     Level.WARNING,
                     "the token of '" + name()
                             + "' was first read after the lock was released and reused, so you get token 0, "
-                            + "which every fence rejects; read it while you hold the lock",
+                            + "which every fence rejects; read the token while you hold the lock",
                     null);
         }
         return readToken;

@@ -28,7 +28,7 @@ public final class Job {
     private static final long CLOSE_CHECK_MS = 20;
 
     private static final String REUSED =
-            "this job belongs to a period that has ended, so it would never run for the current one; create it with client.recurringJob instead of client.job; to retry the past period, add .allow(Warning.PAST_PERIOD) to the job";
+            "this job belongs to a period that has ended, so it would never run for the current one; create it with client.recurringJob instead of client.job. To retry the past period, add .allow(Warning.PAST_PERIOD) to the job";
 
     /**
      * The work that a job performs.
@@ -328,7 +328,8 @@ public final class Job {
         boolean isSame = mark.fromMs() == start.toEpochMilli() && mark.untilMs() == end.toEpochMilli();
         // Two regular periods of one job are equal or do not overlap. Chosen periods can overlap on purpose.
         if (periods == Periods.REGULAR && !isSame && mark.fromMs() < end.toEpochMilli()) {
-            String cause = "' was skipped, because a run with another period or offset already covers this time; ";
+            String cause =
+                    "' was skipped, because a run with another period or offset already covers the current period; ";
             String remedy = "give each job its own name, or run 'lockctl delete-mark' after changing the schedule";
             client.clerk.log(Level.WARNING, "the job '" + name + cause + remedy, null);
         }

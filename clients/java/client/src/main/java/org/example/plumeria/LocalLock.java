@@ -361,8 +361,8 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         if (isUnderLostBlock() && held.failures == 0) {
             clerk.log(
                     Level.WARNING,
-                    "'" + name + "': a new acquire is returning the lock to the cluster, "
-                            + "although a critical section that lost it is still running",
+                    "'" + name + "': a critical section that lost the lock is still running, "
+                            + "and may overlap with the next holder; make it stop when the lock is lost",
                     null);
         }
         held.isSpent = true;

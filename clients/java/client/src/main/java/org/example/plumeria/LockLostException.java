@@ -37,7 +37,8 @@ public final class LockLostException extends PlumeriaException {
     }
 
     static LockLostException suspended(String name) {
-        String message = "the lock is suspended until a primary renews its lease; call confirm to wait for that";
+        String message =
+                "the lock is suspended until a primary renews its lease; call confirm() to wait for the renewal";
         return new LockLostException(name, message, Loss.LEASE_ENDED);
     }
 

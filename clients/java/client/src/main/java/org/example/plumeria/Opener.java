@@ -91,8 +91,9 @@ final class Opener {
         if (session > seen) {
             return;
         }
-        String reason = "the cluster has lost data: its tokens are at " + session + ", but this client has seen "
-                + seen + "; restore the cluster with 'lock-server restore --token-floor " + seen
+        String reason = "the cluster has lost data: its latest fencing token is " + session
+                + ", but this client has seen " + seen
+                + "; restore the cluster with 'lock-server restore --token-floor " + seen
                 + "', or restart this program";
         regression = reason;
         discardNonce();

@@ -22,12 +22,12 @@ import org.jspecify.annotations.Nullable;
 final class OutageGrace {
     private static final Duration MAX = Duration.ofHours(24);
 
-    private static final String OVER = "no primary renewed its lease within its outage grace period";
+    private static final String OVER =
+            "its lease could not be renewed within its outage grace period; stop the work and reacquire the lock";
     private static final String INCOMPLETE =
-            "the application found it invalid during an outage and has not confirmed it since, "
-                    + "so its work may be incomplete";
+            "the work may be incomplete, because the application saw the lock as invalid during an outage; next time, call confirm() before continuing";
     private static final String UNCONFIRMED =
-            "it was released while it was suspended; call confirm before releasing it";
+            "it was released while it was suspended by an outage, so the work may not have been protected; next time, call confirm() before releasing it";
 
     /** Whether the program has seen the hold suspended, and has not confirmed it since. */
     volatile boolean wasSeenInvalid;

@@ -40,7 +40,7 @@ final class Route {
     }
 
     static IOException silence() {
-        return new SocketTimeoutException("it does not answer");
+        return new SocketTimeoutException("it does not respond");
     }
 
     static IOException unused() {

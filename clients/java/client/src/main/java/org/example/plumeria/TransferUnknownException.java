@@ -19,7 +19,7 @@ public final class TransferUnknownException extends UnavailableException {
     public TransferUnknownException(String name, String ticket) {
         super(
                 name,
-                "no primary answered, so the transfer may or may not have happened; "
+                "no primary responded, so the transfer may or may not have happened; "
                         + "claim the ticket in this error to get the lock back");
         this.ticket = ticket;
     }

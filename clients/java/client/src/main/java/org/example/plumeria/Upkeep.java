@@ -155,7 +155,8 @@ final class Upkeep {
         // No call would show this fault before it matters.
         if (Route.isOfTls(failure) && !hasWarned) {
             hasWarned = true;
-            String text = "TLS failed on the connection to another member, so a failover would fail too: " + endpoint;
+            String text = "TLS failed on the connection to another member, so a failover would fail too; "
+                    + "check the certificates of this client and of " + endpoint;
             clerk.log(Level.WARNING, text, failure);
         }
     }

@@ -19,7 +19,7 @@ public record Credentials(String endpoints, String cluster, String authority, St
         String line = text.replaceAll("[ \t\r\n\\x{FEFF}]", "").replaceAll("^[\"']+|[\"']+$", "");
         if (!line.startsWith(PREFIX)) {
             throw new IllegalArgumentException(
-                    source + ": it does not begin with " + PREFIX + "; give the content of the file 'credentials'");
+                    source + ": it does not begin with " + PREFIX + "; use the contents of the 'credentials' file");
         }
         String encoded = line.substring(PREFIX.length());
         if (!encoded.matches("[A-Za-z0-9_-]*")) {
@@ -53,7 +53,7 @@ public record Credentials(String endpoints, String cluster, String authority, St
     }
 
     private static IllegalArgumentException wrong(String source, String problem) {
-        return new IllegalArgumentException(source + ": the line " + problem + "; copy all of the file 'credentials'");
+        return new IllegalArgumentException(source + ": the line " + problem + "; copy the whole 'credentials' file");
     }
 
     private static byte[] sha256(byte[] bytes) {

@@ -24,7 +24,7 @@ public record Endpoint(String host, int port) {
         if (!parts.matches() || Integer.parseInt(parts.group(3)) > 0xffff) {
             throw new IllegalArgumentException(
                     Secrets.quoted(Secrets.canBeSecret(list) ? list : text)
-                            + " is not an address: write HOST:PORT, [IPV6]:PORT or unix:PATH, and separate several with commas");
+                            + " is not an address; use HOST:PORT, [IPV6]:PORT or unix:PATH, with commas between addresses");
         }
         return new Endpoint(parts.group(parts.group(1) == null ? 2 : 1), Integer.parseInt(parts.group(3)));
     }

@@ -61,7 +61,7 @@ public final class PemFiles implements Supplier<SSLContext> {
             Path path = parts.get(i).path();
             if (Secrets.canBeSecret(path.toString()) && !Files.exists(path)) {
                 throw new IllegalArgumentException(
-                        NAMES.get(i) + ": there is no such file; give the file's path, not its contents");
+                        NAMES.get(i) + ": there is no such file; pass the path of a file, not its content");
             }
         }
         last = read(parts);

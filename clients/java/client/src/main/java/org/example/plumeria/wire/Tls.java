@@ -54,7 +54,7 @@ public record Tls(Supplier<SSLContext> contexts, String cluster) {
             throw Balancer.explain(e);
         }
         if (!isHostName && !hasName((X509Certificate) secured.getSession().getPeerCertificates()[0], name)) {
-            throw new SSLPeerUnverifiedException("its certificate lacks the name " + name);
+            throw new SSLPeerUnverifiedException("its certificate is not valid for " + name);
         }
         return secured;
     }

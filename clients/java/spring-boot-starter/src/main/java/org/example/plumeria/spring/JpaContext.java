@@ -49,7 +49,7 @@ record JpaContext(EntityManagerFactory factory, JpaDialect dialect, DataSource d
         if (session != null && !getsOwnSession) {
             if (session.isDirty()) {
                 throw new IllegalTransactionStateException(
-                        "the persistence context has unsaved changes, and the fenced transaction must be the outermost one; save them first, or make them inside it");
+                        "the persistence context has unsaved changes, and the fenced transaction must be the outermost one; save them first, or make them inside the fenced transaction");
             }
             for (var entry : session.getPersistenceContext().reentrantSafeEntityEntries()) {
                 // A read-only entity has no such state.
@@ -87,7 +87,7 @@ record JpaContext(EntityManagerFactory factory, JpaDialect dialect, DataSource d
             if (loaded.isChanged(session)) {
                 throw new IllegalTransactionStateException(
                         "the fenced transaction changed a " + loaded.persister().getEntityName()
-                                + " that was loaded before it; load the entity again inside the transaction");
+                                + " that was loaded before the transaction began; load the entity again inside the transaction");
             }
         }
         flush();

@@ -74,7 +74,7 @@ public final class PlumeriaAutoConfiguration {
                     .log(
                             System.Logger.Level.WARNING,
                             "plumeria.prefix is not set, so this application shares its jobs and its leader with all others on the cluster; "
-                                    + "set it, for example to 'shop/', while no instance runs, or set it to '' to keep the names");
+                                    + "stop all instances and set it, for example to 'shop/', or set it to '' to keep the current names");
         }
         return prefix == null ? "" : prefix;
     }
