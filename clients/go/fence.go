@@ -98,7 +98,8 @@ func (h *hold) claims() ([]fenceRow, error) {
 		return nil, err
 	} else if token == 0 {
 		return nil, &Error{Name: h.name, Kind: ErrLost,
-			Reason: "the token 0 belongs to no grant; run the fenced transaction before you release the lock"}
+			Reason: "the lock was released before its fencing token was read; " +
+				"run the fenced transaction before you release the lock"}
 	}
 	if h.permit != nil {
 		return []fenceRow{{h.name, int(h.permit.slot), token, token}}, nil
@@ -132,7 +133,8 @@ func (h *hold) passInPostgreSQL(ctx context.Context, tx Transaction, claims []fe
 	rows, err := raisePostgreSQLRows(ctx, tx, claims)
 	if sqlState(err) == cardinalityViolation || err == nil && len(rows) != len(claims) {
 		return "", &Error{Name: h.name, Kind: ErrUnsafeTransaction, inner: err,
-			Reason: "plumeria_fences treats different names as equal; its name column must compare them byte by byte"}
+			Reason: "the plumeria_fences table treats different lock names as equal; " +
+				"its name column must compare names byte by byte"}
 	} else if err != nil {
 		return "", err
 	}
@@ -169,7 +171,8 @@ func (h *hold) passRowByRow(ctx context.Context, tx Transaction, dialect Dialect
 func (h *hold) judge(claim, stored fenceRow) error {
 	if stored.name != claim.name {
 		return &Error{Name: claim.name, Kind: ErrUnsafeTransaction, Reason: fmt.Sprintf(
-			"plumeria_fences treats this name and %q as equal; its name column must compare them byte by byte", stored.name)}
+			"the plumeria_fences table treats this lock name and %q as equal; "+
+				"its name column must compare names byte by byte", stored.name)}
 	}
 
 	// A writer conflicts with all later holders, and a reader only with later writers.
@@ -188,14 +191,15 @@ func (h *hold) judge(claim, stored fenceRow) error {
 func (h *hold) refusal(name string, numbers *FenceError) error {
 	loss := h.check()
 	if errors.Is(loss, errSuspended) {
-		loss = &Error{Name: h.name, Kind: ErrLost, Reason: "a later holder has passed the fence during its suspension"}
+		loss = &Error{Name: h.name, Kind: ErrLost, Reason: "another client acquired the lock during an outage"}
 	}
 	if loss != nil {
-		return &Error{Name: name, Kind: ErrStaleToken, Reason: numbers.Error(), also: loss, inner: numbers}
+		return &Error{Name: name, Kind: ErrStaleToken, also: loss, inner: numbers,
+			Reason: "the transaction was rejected because the lock has a newer holder (" + numbers.Error() + ")"}
 	} else if h.session.isFake {
 		return &Error{Name: name, Kind: ErrTokenRegressed, inner: numbers, Reason: fmt.Sprintf(
-			"the fence has token %d from an earlier use, and this fake lock has token %d; "+
-				"use plumeriatest.AnyToken, or choose a higher one", numbers.Greatest, numbers.Token)}
+			"the fence has token %d from an earlier transaction, but this fake lock has token %d; "+
+				"create the fake lock with plumeriatest.AnyToken, or with a higher token", numbers.Greatest, numbers.Token)}
 	}
 	return &Error{Name: name, Kind: ErrTokenRegressed, inner: numbers, Reason: fmt.Sprintf(
 		`the fence has token %d, but this lock is valid and has token %d. If the cluster has lost its data, restore `+
@@ -259,7 +263,7 @@ func (d Dialect) raise(ctx context.Context, tx Transaction, claim fenceRow) (sto
 func raiseMySQLRow(ctx context.Context, tx Transaction, claim fenceRow) (stored fenceRow, err error) {
 	oldSnapshot := &Error{Name: claim.name, Kind: ErrUnsafeTransaction,
 		Reason: "the transaction's snapshot is missing the previous holder's writes; " +
-			"acquire all locks before calling Fenced, or acquire them as one set"}
+			"acquire all locks before calling Fenced, or acquire them together as a lock set"}
 	var uses int64
 	var isInnoDB bool
 	err = tx.Query(ctx, mysqlRead, []any{claim.name, claim.slot},

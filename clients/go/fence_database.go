@@ -250,12 +250,13 @@ var errMarkGone = errors.New("the fenced transaction is no longer open")
 const (
 	inFailedTransaction = "25P02"
 
-	transactionEnclosed = "a transaction is already open, so the lock could be released before its commit; " +
-		"the fenced transaction must be the outermost one: end the other one first, or in a test use plumeriatest.RolledBack"
-	transactionUnfenced = "Fence only adds a second lock to a fenced transaction, and this transaction is not one; " +
-		"run it with plumeria.SQL(db, dialect, nil).Fenced(ctx, guard, work) instead of Begin, Fence and Commit"
-	transactionEnded = "the fenced transaction ended inside its block, so the statements after that point had no " +
-		"fence and may have been committed; remove the commit, rollback or (in MySQL) DDL statement from the block, " +
+	transactionEnclosed = "the fenced transaction must be the outermost one, but a transaction is already open " +
+		"and could commit after the lock is released; commit or roll back the open transaction first, " +
+		"or use plumeriatest.RolledBack in a test"
+	transactionUnfenced = "Fence only adds a second lock to a transaction that is already fenced; " +
+		"use plumeria.SQL(db, dialect, nil).Fenced(ctx, guard, work) instead of Begin, Fence and Commit"
+	transactionEnded = "the fenced transaction ended early, so later statements were not " +
+		"fenced and may have been committed; remove the commit, rollback or (in MySQL) DDL statement from the callback, " +
 		"and let database errors propagate"
 	transactionAborted = "a statement failed inside the fenced transaction, so nothing was committed; " +
 		"let the error propagate, or wrap the statement in a savepoint"

@@ -201,8 +201,17 @@ function checkLock({ held, name, token }) {
   let confirm;
   if (Reflect.has(held, CHECK_STEP)) confirm = Reflect.get(held, CHECK_STEP).call(held);
   else if ('check' in held) held.check();
-  else if (held.validFor === 0) throw new LockLostError(`'${name}': the lock of this revoke hook is lost`);
-  if (token === 0) throw new LockLostError(`'${name}': the token 0 belongs to no grant; run the fenced transaction before you release the lock`);
+  else if (held.validFor === 0) {
+    throw new LockLostError(
+      `'${name}': the lock was lost before its revoke hook finished; discard your in-memory data, which may be stale`,
+    );
+  }
+  if (token === 0) {
+    throw new LockLostError(
+      `'${name}': the lock was released before its fencing token was read; ` +
+        'run the fenced transaction before you release the lock',
+    );
+  }
   return confirm;
 }
 
@@ -305,8 +314,8 @@ function refuse(claim, greatest) {
   checkLock(claim);
   if (PASSES_EACH_FENCE in claim.held) {
     throw new TokenRegressedError(
-      `'${claim.name}': the fence has token ${greatest} from an earlier use, and this fake lock has token ${claim.token}; ` +
-        'leave out its token, or choose a higher one',
+      `'${claim.name}': the fence has token ${greatest} from an earlier transaction, but this fake lock has token ` +
+        `${claim.token}; create the fake lock without a token, or with a higher one`,
     );
   }
   throw new TokenRegressedError(

@@ -93,7 +93,7 @@ func (t *gatedTx) Commit(ctx context.Context) error {
 		return read(t.gate, func() error { return t.Tx.Commit(ctx) })
 	}
 	return &plumeria.Error{Kind: plumeria.ErrUnsafeTransaction,
-		Reason: "Fenced commits the transaction itself; remove the commit from the block"}
+		Reason: "Fenced commits the transaction itself; remove the commit from the callback"}
 }
 
 func (t *gatedTx) Rollback(ctx context.Context) error {

@@ -45,7 +45,8 @@ async function cancelOn(connection) {
 
   // An error event makes each pool drop the connection.
   connection.on('error', ignore);
-  await new Promise((closed) => wire.stream.destroy(new Error('the fenced block has failed during a statement')).once('close', closed));
+  const reason = 'the connection was closed because the fenced callback failed while a statement was running';
+  await new Promise((closed) => wire.stream.destroy(new Error(reason)).once('close', closed));
 }
 
 /**

@@ -18,32 +18,33 @@ const IN_FAILED_TRANSACTION = '25P02';
 
 const MESSAGES = {
   enclosed:
-    'a transaction is already open, so the lock could be released before its commit; the fenced transaction must be ' +
-    'the outermost one: end the other one first, and use a pool for concurrent transactions',
+    'the fenced transaction must be the outermost one, but a transaction is already open and could commit after the ' +
+    'lock is released; commit or roll back the open transaction first, and use a pool for concurrent transactions',
   ended:
-    'the fenced transaction ended inside its block, so the statements after that point had no fence and may have been ' +
-    'committed; remove the commit, rollback or (in MySQL) DDL statement from the block, and let database errors propagate',
+    'the fenced transaction ended early, so later statements were not fenced and may have been committed; remove the ' +
+    'commit, rollback or (in MySQL) DDL statement from the callback, and let database errors propagate',
   aborted:
     'a statement failed inside the fenced transaction, so nothing was committed; let the error propagate, or wrap ' +
     'the statement in a savepoint',
-  late: 'the fenced transaction is over; await each statement inside its callback',
-  commit: 'the fenced transaction commits at the end of its callback; remove the commit or begin from the callback',
-  nested: 'a nested transaction was open at the end of the callback, so nothing was committed; await it inside the callback',
+  late: 'the fenced transaction has already ended; await every statement before the callback returns',
+  commit: 'the fenced transaction commits automatically; remove the commit or begin statement from the callback',
+  nested: 'a nested transaction was still open when the callback returned, so nothing was committed; await the ' +
+    'nested transaction inside the callback',
   released: 'the fenced transaction releases its connection itself; remove the call to release()',
   asynchronous:
     'the callback must be synchronous with better-sqlite3, because other code would share its transaction; statements ' +
     'after an await are not fenced',
   unused:
-    'the fenced block has used no table in its transaction, so the fence has protected nothing; run its statements on ' +
+    'the fenced transaction did not access any table, so the fence protected nothing; run your statements on ' +
     "the callback's argument, not on the pool or another connection. If this is intended, pass " +
     "{ allow: ['no-table'] } when you request the lock",
   noTransaction: "the adapter runs its statements outside a transaction; its 'transaction' method must begin one, and 'run' must use it",
   notAwaited: "the adapter's 'transaction' method must call its first argument and await the result",
   oldPostgresJs: 'postgres.js before 3.4.2 can continue a broken transaction on a new connection, without a fence; use 3.4.12 or newer',
   otherTransaction:
-    "a query in the fenced block belongs to another transaction, as happens with Prisma's row-level security extension; pass " +
+    "a query in the callback belongs to another transaction, as happens with Prisma's row-level security extension; pass " +
     "the client without that extension, and run all statements, including the one that sets the tenant, on the callback's argument",
-  oldSnapshot: 'the transaction read data before the fence, so its snapshot is out of date; the adapter must begin a new transaction',
+  oldSnapshot: 'the transaction read data before the fence check, so its snapshot is out of date; the adapter must begin a new transaction',
   wrongTable:
     'the plumeria_fences table must compare names byte by byte, have the primary key (name, slot), and use InnoDB ' +
     'in MySQL; match the definition in createTable',

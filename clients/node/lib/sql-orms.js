@@ -244,7 +244,7 @@ function kysely(db, gate) {
         // A wrapper can begin the transaction with another executor.
         requireInternals('Kysely', hasGuard);
         // Kysely omits the rollback after some of its errors, even if they belong to another transaction.
-        return await body(tx).catch(() => Promise.reject(new Error('the block has failed')));
+        return await body(tx).catch(() => Promise.reject(new Error('the callback failed')));
       };
       return (isolationLevel ? own.transaction().setIsolationLevel(isolationLevel) : own.transaction()).execute(work);
     },

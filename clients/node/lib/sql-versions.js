@@ -25,9 +25,9 @@ const HIGHEST = {
  */
 function requireInternals(library, hasInternals) {
   if (hasInternals) return;
-  const mistake = library === 'postgres.js' ? 'Bun.SQL is not supported' : 'pass it without a wrapper or extension that replaces its transactions';
+  const mistake = library === 'postgres.js' ? 'Bun.SQL is not supported' : 'pass the client without any wrapper or extension that replaces its transactions';
   throw new UnsafeTransactionError(
-    'the fence cannot guard the statements of this client, so a failed block could commit; ' +
+    'the fence cannot guard the statements of this database client, so a failed callback could still commit; ' +
       `use ${library} up to version ${HIGHEST[library]} (${mistake})`,
   );
 }

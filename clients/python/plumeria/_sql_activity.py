@@ -13,8 +13,8 @@ from plumeria._sql_fence import Claim, Dialect, Steps
 # process, and then once in each interval.
 _FIRST, _INTERVAL = 100, 101
 _UNUSED = (
-    "the fenced block has used no table in its transaction, so the fence has protected "
-    "nothing; run its statements on the connection that you pass to fenced(). With "
+    "the fenced transaction did not access any table, so the fence protected "
+    "nothing; run your statements on the connection that you pass to fenced(). With "
     "`async with` or an Adapter, use the tx from `fenced(db, held) as tx` instead"
 )
 

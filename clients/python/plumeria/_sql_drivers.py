@@ -18,8 +18,8 @@ from plumeria._sql_cleanup import free_psycopg
 from plumeria._sql_fence import Dialect, Passage, Result, Steps, T, UnsafeTransaction
 
 END_IT_FIRST = (
-    "call commit() or rollback() first, even after a read; inside another fenced "
-    "block, pass all the locks to that block instead"
+    "call commit() or rollback() first, even after a read. If fenced() calls are "
+    "nested, pass all the locks to the outer call instead"
 )
 # Values of libpq's PQtransactionStatus: active, in a transaction, and in a failed one.
 OPEN_IN_LIBPQ = (1, 2, 3)

@@ -77,21 +77,21 @@ EXCEPTION WHEN unique_violation OR duplicate_table OR duplicate_object THEN NULL
 END $$"""
 
 ENCLOSED = (
-    "a transaction is already open, so the lock could be released before its commit; "
-    "the fenced transaction must be the outermost one: "
+    "the fenced transaction must be the outermost one, but a transaction is already "
+    "open and could commit after the lock is released; "
 )
 ENDED = (
-    "the fenced transaction ended inside its block, so the statements after that point "
-    "had no fence and may have been committed; remove the commit, rollback or (in "
-    "MySQL) DDL statement from the block, and let database errors propagate"
+    "the fenced transaction ended early, so later statements were not "
+    "fenced and may have been committed; remove the commit, rollback or (in "
+    "MySQL) DDL statement from the `with` block, and let database errors propagate"
 )
 ABORTED = (
     "a statement failed inside the fenced transaction, so nothing was committed; let "
     "the error propagate, or wrap the statement in a savepoint"
 )
 _OLD_SNAPSHOT = (
-    "this transaction read data before the fence, so its snapshot is missing changes "
-    "made under the lock; roll back, and begin a new transaction with fenced()"
+    "this transaction read data before the fence check, so its snapshot is missing "
+    "changes made under the lock; roll back, and begin a new transaction with fenced()"
 )
 _CREATE_IT = "create it with plumeria.sql.create_table() or in a migration"
 _WRONG_TABLE = (
@@ -148,7 +148,7 @@ def _claim(held: Held | Revocation) -> Claim:
     if token == 0:
         raise _lost(
             held,
-            "has token 0 because the program read its token too late; call fenced() "
+            "was released before its fencing token was read; call fenced() "
             "before you release the lock",
         )
     return Claim(held, held.name, slot, token, slot == _NO_SLOT and held.shared)
@@ -203,7 +203,11 @@ def present(dialect: Dialect, claims: list[Claim]) -> Steps[Passage]:
         if not isinstance(claim.held, Revocation):
             _check(claim.held)
         elif claim.held.valid_for <= 0:
-            raise _lost(claim.held, "ended before its revoke hook passed the fence")
+            raise _lost(
+                claim.held,
+                "was lost before its revoke hook finished; discard your in-memory "
+                "data, which may be stale",
+            )
     return passage
 
 
@@ -306,8 +310,8 @@ def _judge(claim: Claim, seen: int, written: int) -> None:
     error: StaleToken | TokenRegressed
     if is_valid and hasattr(held, "_passes_each_fence"):
         error = TokenRegressed(
-            f"{start} from an earlier use, and this fake lock has token {token}; leave "
-            "out its token, or choose a higher one"
+            f"{start} from an earlier transaction, but this fake lock has token "
+            f"{token}; create the fake lock without a token, or with a higher one"
         )
     elif is_valid:
         error = TokenRegressed(
@@ -319,8 +323,9 @@ def _judge(claim: Claim, seen: int, written: int) -> None:
         )
     else:
         error = StaleToken(
-            f"{start}, so the lock has passed on to a later holder (this holder has "
-            f"token {token})"
+            f'lock "{name}": the transaction was rejected because the lock has a newer '
+            f"holder (the fence has token {greatest}, and this holder has token "
+            f"{token})"
         )
     error.name, error.token, error.greatest = name, token, greatest
     raise error

@@ -21,7 +21,7 @@ from plumeria._sql_fence import (
 )
 
 _ENCLOSED_IN_DJANGO = ENCLOSED + (
-    "remove the enclosing atomic(), and leave AUTOCOMMIT on; with ATOMIC_REQUESTS, "
+    "remove the enclosing atomic(), and keep AUTOCOMMIT enabled. With ATOMIC_REQUESTS, "
     "decorate the view with @transaction.non_atomic_requests"
 )
 _MARKED_FOR_ROLLBACK = (
@@ -29,12 +29,12 @@ _MARKED_FOR_ROLLBACK = (
     "rollback; let the error propagate, or wrap the statement in a nested atomic()"
 )
 _AUTOCOMMIT = (
-    "the connection commits each statement immediately, so a fence would protect "
+    "the connection is in autocommit mode, so a fence would protect "
     "nothing; use an engine whose isolation_level is not AUTOCOMMIT"
 )
 _CHANGED_OBJECTS = (
-    "the session has modified objects that were loaded before the fence; load and "
-    "modify them inside the fenced block"
+    "the session has modified objects that were loaded before fenced(); load and "
+    "modify them inside the `with fenced(...)` block"
 )
 _SEVERAL_BINDS = (
     "the session has several binds, but a fence covers only one database; call "

@@ -21,8 +21,14 @@ from plumeria._sql_cleanup import (
     uninterrupted,
 )
 
-_LATE = "the fenced transaction is over; await each statement inside its block"
-_COMMIT = "the fenced transaction commits at the end of its block; remove the commit"
+_LATE = (
+    "the fenced transaction has already ended; await every statement inside the "
+    "`async with` block"
+)
+_COMMIT = (
+    "the fenced transaction commits automatically; remove the commit from the "
+    "`async with` block"
+)
 
 
 def _cancellations(task: asyncio.Task[Any] | None) -> int:

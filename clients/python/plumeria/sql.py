@@ -111,7 +111,7 @@ class fenced:
         # On a second connection of its pool, it would wait for its caller's row.
         db = self._connection
         if isinstance(db, Adapter) and is_in_transaction_of(db):
-            raise UnsafeTransaction(steps.ENCLOSED + "use the open one instead")
+            raise UnsafeTransaction(steps.ENCLOSED + "use the open transaction instead")
         return steps.claims_of(self._locks)
 
     def __enter__(self) -> Any:
@@ -154,7 +154,10 @@ class fenced:
 
     def __del__(self) -> None:
         if self._is_unused:
-            message = "fenced() has protected nothing; write `with fenced(db, held):`"
+            message = (
+                "fenced() was called without `with`, so it protected nothing; use "
+                "`with fenced(db, held):`"
+            )
             warnings.warn(message, RuntimeWarning, stacklevel=2)
 
 

@@ -12,8 +12,8 @@ const DEADLOCKS = 'plumeria-deadlocks';
 function lease(holder) {
   if (holder.reservation) return term(holder.reservation);
   if (holder.lease_left_ms === undefined) return '';
-  if (holder.blocked_ms !== null) return pill('bad', `taken by force, free within ${age(holder.blocked_ms)}`);
-  if (holder.lease_left_ms === null) return pill('bad', 'dead, its locks are retained');
+  if (holder.blocked_ms !== null) return pill('bad', `taken by force, available within ${age(holder.blocked_ms)}`);
+  if (holder.lease_left_ms === null) return pill('bad', 'lease expired, but its locks are not released yet');
   return quiet(`· lease left: ${age(holder.lease_left_ms)}`);
 }
 
@@ -31,7 +31,7 @@ function tree(chain) {
 const waitingSessions = (step) => (step.waiter ? [step.waiter.session, ...step.outer_sessions] : []);
 
 function showWait(step, session) {
-  const inner = step.waiter.session === session ? [] : ['its inner run ', who(step.waiter), ' '];
+  const inner = step.waiter.session === session ? [] : ['its nested command ', who(step.waiter), ' '];
   const note = step.cycle ? [' ', pill('bad', 'possible deadlock')] : step.repeated ? [' ', quiet('(see above)')] : [];
   return element('li', {}, ...inner, `has waited ${age(step.waiter.since_ms)} for the ${step.kind} `, nameLink(step), ...note,
     ...(step.repeated ? [] : [showHolders(step)]));
@@ -47,7 +47,7 @@ function showHolders(step) {
   const others = step.holder_count - step.holders.length;
   return element('ul', { className: 'chain' }, ...holders,
     ...(others > 0 ? [element('li', {}, quiet(`and ${number(others)} more`))] : []),
-    ...[...ahead.values()].map((it) => item(it.session, 'ahead in its queue is ', who(it))));
+    ...[...ahead.values()].map((it) => item(it.session, 'queued behind ', who(it))));
 }
 
 /** The holders in the chain that wait for nothing. The others can go on only after them. */
@@ -74,16 +74,16 @@ export function showChain({ chain, more }, holders) {
   const verdict = (kind, ...text) => element('p', { className: `notice ${kind}` }, ...text);
   return [
     element('h3', {}, `Who is blocking the ${hasWaiters ? 'waiters' : 'holder'}`),
-    ...(last.length > 0 ? [verdict('', 'The chain ends at ', ...named, last.length > 3 ? ` and ${last.length - 3} more` : '', '.')] : []),
+    ...(last.length > 0 ? [verdict('', 'Ultimately blocked by ', ...named, last.length > 3 ? ` and ${last.length - 3} more` : '', '.')] : []),
     ...(chain.some((step) => step.cycle) ? [verdict('bad', 'Sessions in this chain are waiting for each other.')] : []),
     ...(hasWaiters ? [element('p', {}, `${count(root.waiter_count, 'waiter')} for the ${root.kind} `, nameLink(root))] : []),
     showHolders(root),
-    ...(more ? [element('p', { className: 'quiet' }, 'The chain continues. Open one of its locks to follow it.')] : []),
+    ...(more ? [element('p', { className: 'quiet' }, 'The chain of waits is too long to show in full. Select one of its locks to see more.')] : []),
   ];
 }
 
 function showDeadlock({ links }) {
-  const inside = (waiter, outer) => (waiter.session === outer.session ? [] : [', inside the run of ', who(outer), ',']);
+  const inside = (waiter, outer) => (waiter.session === outer.session ? [] : [', started by ', who(outer), ',']);
   const showLink = (link, index) => element('li', {}, who(link.waiter), ...inside(link.waiter, links.at(index - 1).blocker),
     ` has waited ${age(link.waiter.since_ms)} for `, nameLink(link),
     link.blocker_holds ? ', held by ' : ', behind ', element('span', { className: 'client' }, link.blocker.client), ...showValue(link.blocker.value));
@@ -91,14 +91,14 @@ function showDeadlock({ links }) {
 }
 
 function listDeadlocks(deadlocks, ...notes) {
-  const rest = element('p', { className: 'notice' }, 'There are more. Run ', element('code', {}, 'lockctl deadlocks'), ' to list them all.');
+  const rest = element('p', { className: 'notice' }, 'There are more possible deadlocks. Run ', element('code', {}, 'lockctl deadlocks'), ' to list them all.');
   patch($('deadlocks'), [...deadlocks.slice(0, DEADLOCKS_SHOWN).map(showDeadlock), ...(deadlocks.length > DEADLOCKS_SHOWN ? [rest] : []), ...notes]);
 }
 
 /** Shows the result of the last successful check with its time, since it may no longer be true. */
 export function showLastDeadlocks(reason) {
   const { deadlocks = [], checkedMs } = JSON.parse(sessionStorage.getItem(DEADLOCKS)) ?? {};
-  const text = [reason, deadlocks.length > 0 && `This is the result from ${moment(checkedMs)}.`].filter(Boolean).join(' ');
+  const text = [reason, deadlocks.length > 0 && `Showing the last result, from ${moment(checkedMs)}.`].filter(Boolean).join(' ');
   listDeadlocks(deadlocks, element('p', { className: 'quiet note' }, text));
 }
 

@@ -61,7 +61,7 @@ function showHistory({ changes, watched_ms: watchedMs }) {
   const items = changes.map((it) => element('li', {},
     element('span', { className: 'ago' }, `${age(it.ago_ms)} ago`), `${CHANGES[it.change] ?? it.change} `, who(it.by)));
   if (items.length === 0) return [];
-  const note = `The service only records changes while this page is in use. It has done so for the last ${age(watchedMs)}.`;
+  const note = `This list covers the last ${age(watchedMs)}, because changes are only tracked while this page is in use.`;
   return [element('h3', {}, 'Recent changes'), element('ol', {}, ...items), element('p', { className: 'quiet' }, note)];
 }
 

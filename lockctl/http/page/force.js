@@ -31,14 +31,14 @@ const namesOf = (holders) => holders.map((it) => it.reservation?.holder ?? `${it
 
 /** What follows if the operator confirms. @param {Holder[]} losers */
 function consequence(losers) {
-  if (state.parked) return 'Its ticket becomes invalid immediately.';
+  if (state.parked) return 'The transfer ticket becomes invalid immediately.';
   if (losers[0].reservation) {
-    return 'The reservation ends immediately, or within about 15 minutes if an HTTP caller was guaranteed that time. '
-      + 'Its holder is not notified, and can reserve it again.';
+    return 'The reservation ends immediately, unless it was guaranteed to an HTTP client for longer (up to about '
+      + '15 minutes). The holder is not notified, and can make a new reservation.';
   }
   if (losers.length !== state.holders?.length) return 'The other holders keep it.';
   const lender = state.reservations.find((it) => it.borrower === losers[0].session);
-  const next = lender ? `The reservation of ${lender.holder} stays, and gets it back` : 'The next client gets it';
+  const next = lender ? `It returns to ${lender.holder}’s reservation` : 'The next client gets it';
   return `${next} once the holder confirms the loss or its lease expires.`;
 }
 
@@ -94,14 +94,14 @@ async function send({ kind, name }, grant) {
   try {
     /** @type {{ended: {withheld_ms: number | null}[]}} */
     const { ended: [{ withheld_ms: withheldMs }] } = await ask('v1/force-release', { token: field.value, body: { kind, name, token: grant.token } });
-    const [what, when] = grant.isReservation ? ['reservation', 'its guaranteed time is up'] : ['grant', 'the holder confirms the loss'];
+    const [what, when] = grant.isReservation ? ['reservation', 'its guaranteed validity expires'] : ['grant', 'the holder confirms the loss'];
     const next = withheldMs === null ? `The ${what} has ended.` : `The ${what} ends when ${when}, in ${age(withheldMs)} at the latest.`;
     report(`“${name}” was taken from ${grant.names}`);
     return { grant, status: 'done', text: `This ${kind === 'lock' ? 'lock' : 'permit'} was taken from ${grant.names}. ${next}` };
   } catch (error) {
     if (!isOutage(error) || (error instanceof Failure && error.outcome === 'not_executed')) throw error;
     const silent = error instanceof Failure && error.outcome ? 'cluster' : 'service';
-    report(`Outcome unknown: “${name}” may be taken from ${grant.names}`);
+    report(`Outcome unknown: “${name}” may have been taken from ${grant.names}`);
     return { grant, status: 'unknown', text: `The outcome is unknown: the ${silent} did not confirm the forced release, but it may still `
       + `take effect and cannot be cancelled. Once the ${silent} responds, check whether ${grant.names} is still listed as a holder.` };
   }

@@ -34,7 +34,7 @@ function showMore({ more, next, records }) {
   /** @param {string} text @param {string} page */
   const turn = (text, page) => [' ', element('a', { href: link({ page }) }, text)];
   return [element('p', { className: 'notice pages' },
-    isFirst ? `These are only the latest ${number(records.length)} records.` : `This page has ${count(records.length, 'earlier record')}.`,
+    isFirst ? `Showing only the latest ${number(records.length)} records.` : `Showing ${count(records.length, 'earlier record')}.`,
     ...(next ? turn('Show earlier ones', listKey() + next) : more ? [' Choose a shorter time range to see the others.'] : []),
     ...(isFirst ? [] : turn('Show the latest ones', '')))];
 }

@@ -29,7 +29,7 @@ const showSchedule = ({ schedule, period }) => (schedule
 /** @param {Job} job */
 const showNext = (job) => [
   element('span', { className: job.overdue ? 'bad' : '' }, moment(job.schedule?.next_start_ms ?? job.period.until_ms)),
-  ...(job.marked || job.outcome === 'running' ? [] : [element('br'), quiet('a retry can start earlier')])];
+  ...(job.marked || job.outcome === 'running' ? [] : [element('br'), quiet('a retry may start sooner')])];
 
 /** @param {Record<string, string>} search */
 export async function findJobs(search) {

@@ -14,7 +14,7 @@ const updatedMs = new Map();
 function warning(part) {
   const ms = updatedMs.get(part);
   if (ms === undefined || !(failing.has(part) || failing.has('status'))) return '';
-  return ms === null ? 'Old data: the time of the last update is unknown.' : `Old data: last updated ${moment(ms)}.`;
+  return ms === null ? 'Stale data: the time of the last update is unknown.' : `Stale data: last updated ${moment(ms)}.`;
 }
 
 function show() {

@@ -41,7 +41,7 @@ function showNotices(lines, kind) {
 function showMember(member, version) {
   const [kind, role] = HEALTH[member.role] ?? ['warn', member.role];
   const behind = member.lag_ops > 0 ? `${count(member.lag_ops, 'operation')} behind` : 'up to date';
-  const state = member.role === 'unreachable' ? 'no answer' : member.lag_ops === null ? 'no copy of the state' : behind;
+  const state = member.role === 'unreachable' ? 'not responding' : member.lag_ops === null ? 'no copy of the lock data' : behind;
   return element('li', { className: 'card' },
     element('h3', {}, `Member ${member.id ?? '?'}`, element('span', { className: `pill ${kind}` }, role)),
     element('p', { className: 'line' }, element('span', { className: 'quiet' }, member.address), element('span', {}, state)),

@@ -44,18 +44,18 @@ const OUTCOMES = {
 
 /** @type {Record<string, string>} */
 const CAUSES = {
-  off: 'the history was turned off',
-  not_kept: 'the history begins later',
+  off: 'recording was disabled',
+  not_kept: 'the history does not go back this far',
   down: 'no member was recording',
-  disk: 'a file could not be written or read',
-  dropped: 'there were too many records',
-  unread: 'the query timed out, so choose a shorter time range',
+  disk: 'a history file could not be written or read',
+  dropped: 'there were too many records, so some were dropped',
+  unread: 'the query timed out (try a shorter time range)',
 };
 
 /** @type {Record<string, string>} */
 const IMPACTS = {
-  no_sessions: 'No lease was in use.',
-  harmless: 'All leases in use were long enough.',
+  no_sessions: 'No sessions were open.',
+  harmless: 'The outage was too short for any lease to expire.',
   lease_at_risk: 'Holders without a grace period may have lost locks.',
   lease_exceeded: 'Holders with that lease and no grace period lost their locks.',
 };
@@ -142,13 +142,13 @@ export const outageText = ({ start_ms: start, end_ms: end, start_estimated: isEs
 /** Sentences about the latest outages of the cluster. @param {History} history */
 export const outageNotes = ({ outages }) => [
   ...outages.slice(-OUTAGES_SHOWN).map(outageText),
-  ...(outages.length > OUTAGES_SHOWN ? [`The time range has ${count(outages.length - OUTAGES_SHOWN, 'earlier outage')}.`] : []),
+  ...(outages.length > OUTAGES_SHOWN ? [`Not shown: ${count(outages.length - OUTAGES_SHOWN, 'earlier outage')}.`] : []),
 ];
 
 /** Sentences about the records that an answer can lack. @param {History} history */
 export const omissions = ({ gaps, unanswered, threshold_ms: thresholdMs }) => [
   ...gaps.slice(-GAPS_SHOWN).map(gapText),
-  ...(gaps.length > GAPS_SHOWN ? [`The time range has ${count(gaps.length - GAPS_SHOWN, 'earlier gap')}.`] : []),
-  ...unanswered.map((member) => `No answer from ${member}.`),
-  ...(thresholdMs > 0 ? [`Holds and waits shorter than ${thresholdMs / 1000} s are not recorded.`] : []),
+  ...(gaps.length > GAPS_SHOWN ? [`Not shown: ${count(gaps.length - GAPS_SHOWN, 'earlier gap')}.`] : []),
+  ...unanswered.map((member) => `No response from ${member}, so some records may be missing.`),
+  ...(thresholdMs > 0 ? [`A lock is only recorded if it was held or awaited for at least ${thresholdMs / 1000} s.`] : []),
 ];

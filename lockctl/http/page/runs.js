@@ -42,7 +42,7 @@ async function showWaits(run) {
   return [
     ...group('notice own', `Waits by this job’s session during ${when}`, during.filter((it) => it.session === run.session)),
     ...group('notice plain others', `Waits by any ${others.length < during.length ? 'other ' : ''}client during ${when}`, others,
-      'The history does not record whether these belong to this job. Waits on the job’s host come first.'),
+      'The history does not record whether these belong to this job. Waits on the job’s host are listed first.'),
     ...(during.length === 0 ? [note(`No waits were recorded during ${when}.`)] : []),
     ...notes.map(note),
   ];

@@ -136,12 +136,13 @@ impl From<Refusal> for Problem {
             // Another service, or an earlier run of this one, may still have the session's locks.
             Refusal::Gone => Problem::new(
                 StatusCode::GONE,
-                "the session has ended, or was not opened by this service; stop using its locks, which may stay held \
-                 until its lease expires, and open a new session",
+                "the session has ended, or was not opened by this service; stop using its locks and open a new session \
+                 (the locks may stay held until the old lease expires)",
             ),
             Refusal::Overtaken => Problem::new(
                 StatusCode::BAD_REQUEST,
-                "this request arrived out of order: a later request in the same session has already released the lock",
+                "this request arrived out of order and was ignored, because a later request in the same session has \
+                 already released the lock",
             ),
             Refusal::Conflict(reason) => Problem::new(StatusCode::BAD_REQUEST, reason),
             Refusal::Limit(reason) => Problem::new(StatusCode::TOO_MANY_REQUESTS, reason),

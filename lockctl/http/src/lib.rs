@@ -87,7 +87,7 @@ pub trait Backend: Clone + Send + Sync + 'static {
 
     /// Asks the members for their history; see [`lock_client::history::read`].
     fn history(&self, _query: &HistoryQuery) -> impl Future<Output = Result<History, HistoryError>> + Send {
-        std::future::ready(Err(HistoryError::Unsupported("this service does not provide the history".to_owned())))
+        std::future::ready(Err(HistoryError::Unsupported("this service does not support history queries".to_owned())))
     }
 
     /// See [`lock_client::history::read_filtered`]. The default filters the answer of [`Backend::history`].

@@ -12,12 +12,12 @@ const EXACT_MAX: f64 = (1u64 << 53) as f64;
 /// The cause and the remedy, in one line.
 pub fn id_or_token(text: &str) -> Result<u64, String> {
     let text = text.trim();
-    let remedy = "write all its digits without an exponent: keep it as a string, or format it with %.0f";
+    let remedy = "use all its digits, with no exponent (keep it as a string, or format it with %.0f)";
     match whole_number(text) {
         Some(number) if has_all_digits(text) => Ok(number),
         Some(_) => Err(format!("this number may have been rounded; {remedy}")),
-        None if has_exponent(text) => Err(format!("this is not a whole number from 0 to {}; {remedy}", u64::MAX)),
-        None => Err(format!("this is not a whole number from 0 to {}", u64::MAX)),
+        None if has_exponent(text) => Err(format!("the value is not a whole number from 0 to {}; {remedy}", u64::MAX)),
+        None => Err(format!("the value is not a whole number from 0 to {}", u64::MAX)),
     }
 }
 

@@ -61,7 +61,9 @@ impl Scope {
     /// Like [`Scope::prefixes`], but refuses a name outside them, which would look unused.
     pub(crate) async fn around(&self, name: &str) -> Result<Prefixes, Refusal> {
         let prefixes = Some(self.prefixes().await).filter(|all| all.iter().any(|prefix| name.starts_with(prefix)));
-        prefixes.ok_or_else(|| Refusal::Denied(format!("no access rule allows the service to list '{name}'")))
+        prefixes.ok_or_else(|| {
+            Refusal::Denied(format!("no access rule allows the service to list '{name}'; ask an operator to add one"))
+        })
     }
 
     /// Waits until the prefixes differ from these.

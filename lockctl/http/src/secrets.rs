@@ -74,8 +74,8 @@ impl Secrets {
             tls.refresh();
             is_tls_rejected = tls.is_rejected();
         }
-        let wrong =
-            "a changed --tls-cert, --tls-key or --tls-ca file is invalid; the service keeps using the previous ones";
+        let wrong = "the updated --tls-cert, --tls-key or --tls-ca file is invalid; the service keeps using the \
+                     previous files until you fix it";
         [
             ("token", self.token.as_ref().and_then(Reloaded::problem)),
             ("https", self.certificate.as_ref().and_then(Reloaded::problem)),
@@ -142,7 +142,7 @@ impl<T: Clone> Reloaded<T> {
             .lock()
             .problem
             .as_ref()
-            .map(|problem| format!("{problem}; the service keeps using the previous contents"))
+            .map(|problem| format!("{problem}. Meanwhile, the service keeps using the file's previous contents"))
     }
 }
 

@@ -113,7 +113,8 @@ impl Server {
         let is_public = matches!(&address, Endpoint::Tcp(host) if !is_this_host(host));
         let unprotected = || {
             StartError::Settings(format!(
-                "other hosts can reach {address}: use --https-cert, --https-key and --token-file, or listen on 127.0.0.1"
+                "other hosts can reach {address}, so it requires HTTPS and an access token; use --https-cert, \
+                 --https-key and --token-file, or listen on 127.0.0.1"
             ))
         };
         if is_public && (https.is_none() || token_file.is_none()) {
@@ -124,7 +125,7 @@ impl Server {
         let needs_token = is_public || settings.require_token || (lends_certificate && !settings.trust_local);
         if needs_token && token_file.is_none() {
             return Err(StartError::Settings(format!(
-                "any process on this host could use the service's client certificate through {address}: pass \
+                "any process on this host could use the service's client certificate through {address}; pass \
                  --token-file FILE so that callers need the access token, or --trust-local (LOCK_TRUST_LOCAL=true) \
                  if you trust every local process"
             )));
@@ -225,7 +226,8 @@ impl Running {
         if counts().busy > 0 && !limit.is_zero() {
             let (busy, limit) = (counts().busy, lock_client::readable(limit));
             backend.say(&format!(
-                "waiting up to {limit} for sessions to release their locks ({busy} left); signal again to stop now"
+                "waiting up to {limit} for sessions to release their locks ({busy} left); send the signal again to \
+                 stop immediately"
             ));
         }
 

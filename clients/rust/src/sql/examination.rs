@@ -14,8 +14,8 @@ const EXAMINED_INTERVAL: u64 = 101;
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Most warnings that the process remembers.
 const WARNINGS_MAX: usize = 1000;
-const UNUSED: &str = "the fenced block has used no table in its transaction, so the fence has protected nothing; run \
-    its statements on the closure's argument, not on the pool or another connection. If this is intended, add \
+const UNUSED: &str = "the fenced transaction did not access any table, so the fence protected nothing; run \
+    your statements on the closure's argument, not on the pool or another connection. If this is intended, add \
     .allow(plumeria::Warning::NoTable) to the lock request";
 
 /// Which blocks of a use are examined.

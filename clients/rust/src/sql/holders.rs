@@ -103,7 +103,9 @@ impl Claims for Revocation {
 
     fn check(&self) -> Result<(), Error> {
         if self.valid_for().is_zero() {
-            return Err(Error::new(ErrorKind::Lost, "the lock of this revoke hook is lost").about(&self.name));
+            let message =
+                "the lock was lost before its revoke hook finished; discard your in-memory data, which may be stale";
+            return Err(Error::new(ErrorKind::Lost, message).about(&self.name));
         }
         Ok(())
     }

@@ -281,11 +281,12 @@ const CARDINALITY_VIOLATION: &str = "21000";
 const UNDEFINED_TABLE: &str = "42P01";
 const IN_FAILED_TRANSACTION: &str = "25P02";
 
-const TOKEN_ZERO: &str = "the token 0 belongs to no grant; run the fenced transaction before you release the lock";
-const ENCLOSED: &str =
-    "a transaction is already open, and the fenced transaction must be the outermost one; use the open one instead";
-const ENDED: &str = "the fenced transaction ended inside its block, so the statements after that point had no fence \
-    and may have been committed; remove the commit or rollback from the block";
+const TOKEN_ZERO: &str =
+    "the lock was released before its fencing token was read; run the fenced transaction before you release the lock";
+const ENCLOSED: &str = "the fenced transaction must be the outermost one, but a transaction is already open; use the \
+    open transaction instead";
+const ENDED: &str = "the fenced transaction ended early, so later statements were not fenced \
+    and may have been committed; remove the commit or rollback from the closure";
 const ABORTED: &str = "a statement failed inside the fenced transaction, so nothing was committed; let the error \
     propagate, or wrap the statement in a savepoint";
 const WRONG_TABLE: &str =

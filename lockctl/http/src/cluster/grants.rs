@@ -67,8 +67,9 @@ impl Held {
     /// Publishes a value with a lock. Returns false if the lock is lost.
     pub(crate) async fn publish(&self, new: LockValue) -> Result<bool, Refusal> {
         let Guard::Held(hold) = &self.0.guard else { return Ok(false) };
-        let guard =
-            hold.lock().ok_or_else(|| Refusal::Conflict("only a lock can have a value, not a permit".to_owned()))?;
+        let guard = hold.lock().ok_or_else(|| {
+            Refusal::Conflict("a value can only be published on a lock, not on a semaphore permit".to_owned())
+        })?;
         match guard.publish(new.as_str()).await {
             Ok(()) => {}
             Err(PublishError::NotHeld) => return Ok(false),
@@ -134,7 +135,7 @@ impl Held {
     pub(super) async fn report(&self, outcome: RunOutcome) -> Result<bool, Refusal> {
         let Guard::Held(Hold::Run(run)) = &self.0.guard else {
             return Err(Refusal::Conflict(format!(
-                "the session did not acquire {} with POST /v1/once, so there is no run to report",
+                "the session did not acquire {} with POST /v1/once, so there is no job outcome to report",
                 self.0.item
             )));
         };

@@ -114,7 +114,9 @@ impl Cluster {
                 never = self.read_without_session(&backend) => match never {},
             };
             self.use_until_lost(session).await;
-            backend.say("the service lost its session and is reconnecting; callers may have lost their locks");
+            backend.say(
+                "the service lost its cluster session and is reconnecting; HTTP clients may have lost their locks",
+            );
             sleep(PAUSE).await;
         }
     }

@@ -106,7 +106,7 @@ impl Api {
 
 fn no_route(missing: NoRoute) -> Problem {
     match missing {
-        NoRoute::Path => Problem::new(StatusCode::NOT_FOUND, "unknown path; see /openapi.json for the available ones"),
+        NoRoute::Path => Problem::new(StatusCode::NOT_FOUND, "unknown path; see /openapi.json for a list of endpoints"),
         NoRoute::Method(known) => {
             let known = known.join(", ");
             let reason = format!("this path only supports {known}");
@@ -125,7 +125,7 @@ fn protecting(headers: &HeaderMap) -> Headers<'_> {
 fn session(headers: &HeaderMap, connected_at: Duration) -> Result<(SessionKey, Sent), Problem> {
     let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
     let id = text(SESSION)
-        .ok_or_else(|| bad("the header Lock-Session is missing; open a session with POST /v1/session".to_owned()))?;
+        .ok_or_else(|| bad("the Lock-Session header is missing; open a session with POST /v1/session".to_owned()))?;
     let sequence = text(SEQUENCE).map(requests::sequence).transpose().map_err(bad)?;
     Ok((id.parse().map_err(bad)?, Sent { sequence, connected_at }))
 }

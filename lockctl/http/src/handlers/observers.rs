@@ -80,7 +80,12 @@ impl Api {
                 let job = name.as_str();
                 let deleted = Change::DELETE_MARK.send(cluster, |it| async move { it.delete_mark(job).await }).await?;
                 self.survey.forget_marks().await;
-                let missing = || Problem::new(StatusCode::NOT_FOUND, format!("the job '{name}' has no mark"));
+                let missing = || {
+                    Problem::new(
+                        StatusCode::NOT_FOUND,
+                        format!("the job '{name}' has no mark (record of a run) to delete; see GET /v1/marks"),
+                    )
+                };
                 ok(&json!({ "deleted": deleted.ok_or_else(missing)? }))
             }
         }

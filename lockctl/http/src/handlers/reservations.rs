@@ -74,7 +74,7 @@ impl Api {
         let (holders, mut found) = tokio::join!(timeout(DETAILS_WAIT, self.holders(take)), self.reservations_of(name));
         found.retain(|it| it.permit.is_some() == take.permit.is_some());
         let error = match (found.first(), take.permit) {
-            (_, Some(_)) => format!("the semaphore '{name}' has too few free permits"),
+            (_, Some(_)) => format!("the semaphore '{name}' does not have enough free permits"),
             (Some(other), None) => format!("'{name}' is {RESERVED_BY}{}", other.holder),
             (None, None) => format!("'{name}' is in use"),
         };
@@ -137,9 +137,14 @@ fn is_named_like_reservation(holder: &Value) -> bool {
 fn promised(Reserved { reservation, promise_ms, .. }: &Reserved) -> HttpAnswer {
     let mut answer = listed::reservation(reservation);
     let (Some(token), Some(promise)) = (reservation.token, promise_ms.map(Duration::from_millis)) else {
-        let cause =
-            if reservation.token.is_none() { "a command has borrowed the lock" } else { "a takeover is pending" };
-        answer["error"] = json!(format!("the reservation was extended, but {cause}; do not start any work yet"));
+        let cause = if reservation.token.is_none() {
+            "'lockctl run --as' is using the lock"
+        } else {
+            "someone is taking it over"
+        };
+        answer["error"] = json!(format!(
+            "the reservation was extended, but {cause}; do not start any work until an extension returns status 200"
+        ));
         return json_answer(StatusCode::LOCKED, &answer);
     };
     answer["token"] = json!(token);

@@ -168,8 +168,9 @@ impl Input<'_> {
     /// A claim without a `request_id` gets the new `random_id`, so that no other request shares its lock.
     pub(crate) fn claim(self, random_id: u128) -> Result<Acquire, String> {
         if !self.query.is_empty() {
-            return Err(r#"a claim takes no query string, because proxies log URLs; send the body {"ticket": TICKET}"#
-                .to_owned());
+            return Err(
+                r#"a query string could leak the transfer ticket to logs; send the body {"ticket": TICKET}"#.to_owned()
+            );
         }
         let given = self.with(&["ticket", "request_id"])?;
         // The usual error would quote the value.
@@ -211,7 +212,7 @@ impl Input<'_> {
             (None | Some(false), None | Some(0)) => RunOutcome::Succeeded,
             (Some(true), Some(0)) | (Some(false), _) => {
                 return Err(
-                    "failed and status contradict each other (status 0 means success); send only one".to_owned()
+                    "'failed' and 'status' contradict each other (status 0 means success); send only one".to_owned()
                 );
             }
             _ => RunOutcome::Failed { status },
@@ -231,8 +232,9 @@ impl Input<'_> {
         filter.by_position = order.is_none();
         if let Some(after) = given.word("after")? {
             let below = after.parse().ok().filter(|_| filter.by_position);
-            filter.below =
-                Some(below.ok_or("after requires order=number, and must be the previous response's value of next")?);
+            filter.below = Some(
+                below.ok_or("'after' requires order=number, and must be the 'next' value of the previous response")?,
+            );
         }
         let query = HistoryQuery {
             prefix: names.prefix().to_owned(),
@@ -277,7 +279,7 @@ impl Input<'_> {
         let sorts = [("waiting", Sort::Waiting), ("name", Sort::Name), ("holder", Sort::Holder), ("time", Sort::Time)];
         let text = given.text("text")?.unwrap_or_default().to_owned();
         if text.len() > SEARCH_MAX_BYTES {
-            return Err(format!("text must be at most {SEARCH_MAX_BYTES} bytes long, not {}", text.len()));
+            return Err(format!("'text' must be at most {SEARCH_MAX_BYTES} bytes long, not {}", text.len()));
         }
         Ok(Search {
             list: choice(&given, "list", &lists)?,
@@ -365,7 +367,7 @@ fn resource(given: &Parameters) -> Result<Resource, String> {
 
 fn names(given: &Parameters) -> Result<Names, String> {
     match (given.text("name")?, given.word("prefix")?) {
-        (Some(_), Some(_)) => Err("pass either name or prefix, not both".to_owned()),
+        (Some(_), Some(_)) => Err("pass either 'name' or 'prefix', not both".to_owned()),
         (Some(name), None) => lock_name(name).map(Names::Exact),
         (None, prefix) => Ok(Names::Prefix(prefix.unwrap_or_default().to_owned())),
     }
@@ -378,7 +380,7 @@ fn value(given: &Parameters) -> Result<Option<LockValue>, String> {
 fn wait(given: &Parameters) -> Result<Option<Duration>, String> {
     match given.duration("wait")? {
         Some(wait) if wait > WAIT_MAX => Err(format!(
-            "wait must be at most {}, not {}; repeat the request to wait longer",
+            "'wait' must be at most {}, not {}; repeat the request to wait longer",
             readable(WAIT_MAX),
             readable(wait)
         )),
@@ -392,7 +394,7 @@ fn limit(given: &Parameters) -> Result<usize, String> {
 
 /// The value of the header `Lock-Sequence`.
 pub(crate) fn sequence(text: &str) -> Result<u64, String> {
-    text.parse().map_err(|_| format!("the header Lock-Sequence must be a whole number from 0 to {}", u64::MAX))
+    text.parse().map_err(|_| format!("the Lock-Sequence header must be a whole number from 0 to {}", u64::MAX))
 }
 
 impl std::fmt::Display for SessionKey {
@@ -408,7 +410,7 @@ impl std::str::FromStr for SessionKey {
         let is_id = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         let key = is_id.then(|| u128::from_str_radix(text, 16).ok()).flatten();
         key.map(SessionKey).ok_or_else(|| {
-            "the header Lock-Session does not contain a session id; send the one that POST /v1/session returned"
+            "the Lock-Session header does not contain a session id; send the one that POST /v1/session returned"
                 .to_owned()
         })
     }

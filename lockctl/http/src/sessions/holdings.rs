@@ -111,7 +111,7 @@ impl<G: Grant> Holdings<G> {
         let Some(first) = grants.first() else { return Ok(false) };
         if grants.len() < wanted.items.len() {
             let reason = "release it first, because waiting for one lock while holding another can deadlock";
-            return Err(Refusal::Conflict(format!("the session already holds {}: {reason}", first.item())));
+            return Err(Refusal::Conflict(format!("the session already holds {}; {reason}", first.item())));
         }
 
         for grant in grants {

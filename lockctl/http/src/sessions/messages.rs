@@ -95,13 +95,13 @@ impl GrantKind {
                 Some("in shared mode")
             }
             (GrantKind::Lock { value, .. }, GrantKind::Lock { value: wanted, .. }) => {
-                (value != wanted).then_some("with another value")
+                (value != wanted).then_some("with a different value")
             }
             _ if self == wanted => None,
-            (GrantKind::Lock { .. }, _) => Some("as a plain lock"),
-            (GrantKind::Permit(_), _) => Some("with another limit or weight"),
-            (GrantKind::Run { .. }, _) => Some("for another run"),
-            (GrantKind::Claim { .. }, _) => Some("through a claim"),
+            (GrantKind::Lock { .. }, _) => Some("as a regular lock"),
+            (GrantKind::Permit(_), _) => Some("with a different limit or weight"),
+            (GrantKind::Run { .. }, _) => Some("for a job (POST /v1/once)"),
+            (GrantKind::Claim { .. }, _) => Some("from a transfer"),
         }
     }
 }

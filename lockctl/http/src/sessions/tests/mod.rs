@@ -284,7 +284,7 @@ fn a_session_that_holds_one_lock_of_a_set_must_release_it_first() {
     let Err(Refusal::Conflict(reason)) = script.sessions.ask(script.now, key, PLAIN, &with_value, None) else {
         panic!("it is held without a value")
     };
-    assert!(reason.contains("another value"), "{reason}");
+    assert!(reason.contains("a different value"), "{reason}");
     let other = script.open(2);
     assert!(matches!(script.ask(other, &["a"], None), Ok(Asked::Waits(_))));
     let Err(Refusal::Conflict(reason)) = script.ask(other, &["a", "b"], None) else { panic!("it would block") };

@@ -33,11 +33,11 @@ public final class Fence {
     private static final int PING_SECONDS = 10;
 
     private static final String ENCLOSED =
-            "a transaction is already open, so the lock could be released before its commit; the fenced transaction must be the outermost one: end the other one first, and in SQLite turn auto-commit on";
+            "the fenced transaction must be the outermost one, but a transaction is already open and could commit after the lock is released; commit or roll back the open transaction first (in SQLite, also enable auto-commit)";
     private static final String UNFENCED =
-            "Fence.enter only adds a second lock to a fenced transaction, and this connection is not in one; run the transaction with Fence.run(connection, guard, work) or Spring's FencedTransactions instead of enter and commit";
+            "Fence.enter only adds a second lock to a transaction that is already fenced; use Fence.run(connection, guard, work) or Spring's FencedTransactions instead of enter and commit";
     static final String ENDED =
-            "the fenced transaction ended inside its block, so the statements after that point had no fence and may have been committed; remove the commit, rollback or (in MySQL) DDL statement from the block, and let database errors propagate";
+            "the fenced transaction ended early, so later statements were not fenced and may have been committed; remove the commit, rollback or (in MySQL) DDL statement from the callback, and let database errors propagate";
     private static final String ABORTED =
             "a statement failed inside the fenced transaction, so nothing was committed; let the error propagate, or wrap the statement in a savepoint";
 
@@ -373,7 +373,7 @@ public final class Fence {
         if (connection.getAutoCommit()) {
             throw new FenceException(
                     hold.name(),
-                    "the connection commits each statement immediately, so a fence would protect nothing; call setAutoCommit(false)");
+                    "the connection is in auto-commit mode, so a fence would protect nothing; call setAutoCommit(false)");
         }
         return new FenceConnection(connection);
     }

@@ -94,6 +94,6 @@ final class FenceAttempts {
     static UnavailableException suspended(String name) {
         return new UnavailableException(
                 name,
-                "the lock is suspended, and waiting inside a transaction would block the next holder; call confirm() outside the transaction");
+                "the lock cannot be confirmed during an outage, and waiting inside a transaction would block the next holder; call confirm() outside the transaction, then retry");
     }
 }

@@ -80,7 +80,7 @@ final class FenceConnection {
     void checkNotReplayed() throws SQLException {
         if (replayMark != null && !replayMark.equals(value("SELECT @plumeria_replay"))) {
             throw new SQLRecoverableException(
-                    "the connection broke inside the fenced transaction, and the driver's replay has no fence",
+                    "the connection broke inside the fenced transaction, and the driver replayed the transaction without the fence; retry the transaction",
                     Fence.CONNECTION_FAILURE);
         }
     }

@@ -25,11 +25,11 @@ import org.jspecify.annotations.Nullable;
  */
 final class FenceGate {
     private static final String LATE =
-            "the fenced block has ended, so its connection and statements can no longer be used; prepare a statement again in each block, and wait inside the block for all threads that use it";
+            "the fenced transaction has already ended, so its connection and statements can no longer be used; prepare statements inside each callback, and wait for any threads that use them before the callback returns";
     private static final String COMMIT =
-            "only the fenced call may commit its transaction, so nothing was committed; remove the commit or setAutoCommit(true) from the block, including jOOQ's transaction() and Hibernate's commit()";
+            "the callback tried to commit the fenced transaction itself, so nothing was committed; remove the commit or setAutoCommit(true) from the callback, including jOOQ's transaction() and Hibernate's commit()";
     private static final String CLOSED =
-            "the connection must stay open until the fenced call commits; remove the close or try-with-resources from the block";
+            "the connection must stay open until the fenced transaction commits; remove close() or try-with-resources from the callback";
     /** Time between the cancellations of a failed block's statements. Short statements end before the first one. */
     private static final long CANCEL_INTERVAL_MS = 100;
     /** These methods run no statement. */

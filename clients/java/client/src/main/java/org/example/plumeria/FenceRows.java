@@ -28,7 +28,7 @@ final class FenceRows {
     private static final int WRITTEN_COLUMN = 3;
 
     private static final String OLD_SNAPSHOT =
-            "the transaction's snapshot is missing the previous holder's writes; acquire all locks before the fenced transaction begins, or acquire them as one set";
+            "the transaction's snapshot is missing the previous holder's writes; acquire all locks before the fenced transaction begins, or acquire them together as a lock set";
     private static final String WRONG_TABLE =
             "the plumeria_fences table must compare names byte by byte, have the primary key (name, slot), and use InnoDB in MySQL; match the definition in Fence.createTable";
 
@@ -163,7 +163,7 @@ final class FenceRows {
                 throw new LockLostException(
                         hold.name(),
                         Loss.RELEASED,
-                        "; the token 0 belongs to no grant; run the fenced transaction before you release the lock");
+                        " (its fencing token was read too late); run the fenced transaction before you release the lock");
             } else if (hold instanceof Permit permit) {
                 return List.of(new Claim(hold, hold.name(), permit.slot(), token, false));
             }
@@ -200,15 +200,15 @@ final class FenceRows {
                     + "', and this lock had token " + claim.token();
             state.checkNotLost(detail);
             throw LockLostException.inOutage(
-                    state.name, "a later holder has passed the fence during its suspension" + detail);
+                    state.name, "another client acquired the lock during an outage" + detail);
         }
 
         // The lock is valid, so an ordinary loss does not explain the greater token.
         if (fake != null) {
             throw new FenceException(
                     claim.name(),
-                    "the fence has token " + greatest + " from an earlier use, and this fake lock has token "
-                            + claim.token() + "; leave out its token, or choose a higher one");
+                    "the fence has token " + greatest + " from an earlier transaction, but this fake lock has token "
+                            + claim.token() + "; create the fake lock without a token, or with a higher one");
         }
         throw new FenceException(
                 claim.name(),

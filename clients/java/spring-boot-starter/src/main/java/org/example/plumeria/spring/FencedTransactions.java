@@ -29,7 +29,7 @@ import org.springframework.util.ClassUtils;
  */
 public final class FencedTransactions {
     private static final String ENCLOSED =
-            "a transaction is already open, so the lock could be released before its commit; the fenced transaction must be the outermost one: remove @Transactional from the method that takes the lock, and from its callers; after a commit, call it from an @Async @TransactionalEventListener";
+            "the fenced transaction must be the outermost one, but a transaction is already open and could commit after the lock is released; remove @Transactional from the method that takes the lock and from its callers. To run the method after another transaction commits, call it from an @Async @TransactionalEventListener";
     private static final String UNSUPPORTED_HIBERNATE =
             "the installed version of Hibernate lacks a class or method that the fenced transaction needs; use Hibernate up to version 7.4";
     /** The fence uses Hibernate's internals, so a newer version can fail to link. */
