@@ -35,7 +35,7 @@ pub(crate) fn among(mut all: Vec<RetainedLocks>, mut sessions: impl FnMut(Sessio
 pub(crate) fn text(dead: &[RetainedLocks], layout: Layout) -> String {
     let mut text: String = dead.iter().take(LINES_MAX).map(|dead| layout.wrap(&line(dead))).collect();
     if dead.len() > LINES_MAX {
-        text += &format!("{} more dead sessions retain locks\n", dead.len() - LINES_MAX);
+        text += &format!("... and {} more dead sessions that still hold locks\n", dead.len() - LINES_MAX);
     }
     text
 }
@@ -48,13 +48,16 @@ fn line(dead: &RetainedLocks) -> String {
 
 fn reason(dead: &RetainedLocks) -> String {
     let Some(recovery) = &dead.recovery else {
-        return format!("its lock delay expires in {}", readable_ms(dead.delay_left_ms));
+        return format!("waiting for its lock delay, which expires in {}", readable_ms(dead.delay_left_ms));
     };
     match &recovery.by {
         Some(by) => {
-            format!("session {} of group '{}' is recovering it with token {}", by.session, recovery.group, by.token)
+            format!(
+                "session {} of group '{}' is recovering its work (recovery token {})",
+                by.session, recovery.group, by.token
+            )
         }
-        None => format!("no client in recovery group '{}' is connected to recover it", recovery.group),
+        None => format!("waiting for a client in recovery group '{}' to connect and recover its work", recovery.group),
     }
 }
 
@@ -78,14 +81,18 @@ mod tests {
 
     #[test]
     fn each_dead_session_has_a_line_with_the_reason_why_its_locks_are_not_free() {
-        let line = "dead session 3 (indexer-7 [31m on db1, pid 42) retains 12 locks: its lock delay expires in 1.5 s\n";
+        let line = "dead session 3 (indexer-7 [31m on db1, pid 42) retains 12 locks: waiting for its lock delay, which \
+                expires in 1.5 s\n";
         assert_eq!(text(&[dead(1_500)], Layout::default()), line);
         let group = GroupName::new("volume-7").expect("a name");
         let by = Recoverer { session: SessionId(5), token: RecoveryToken(77), patience_ms: 1 };
         let recovering =
             |by| reason(&RetainedLocks { recovery: Some(PendingRecovery { group: group.clone(), by }), ..dead(0) });
-        assert_eq!(recovering(Some(by)), "session 5 of group 'volume-7' is recovering it with token 77");
-        assert_eq!(recovering(None), "no client in recovery group 'volume-7' is connected to recover it");
+        assert_eq!(recovering(Some(by)), "session 5 of group 'volume-7' is recovering its work (recovery token 77)");
+        assert_eq!(
+            recovering(None),
+            "waiting for a client in recovery group 'volume-7' to connect and recover its work"
+        );
         assert!(text(&[RetainedLocks { locks: 1, ..dead(0) }], Layout::default()).contains("retains 1 lock:"));
         assert_eq!(among(vec![dead(1)], |session| session == SessionId(4)), []);
     }
@@ -93,6 +100,9 @@ mod tests {
     #[test]
     fn many_dead_sessions_are_counted_instead_of_listed() {
         let text = text(&vec![dead(1); 25], Layout::default());
-        assert_eq!((text.lines().count(), text.lines().last()), (21, Some("5 more dead sessions retain locks")));
+        assert_eq!(
+            (text.lines().count(), text.lines().last()),
+            (21, Some("... and 5 more dead sessions that still hold locks"))
+        );
     }
 }

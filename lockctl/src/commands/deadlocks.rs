@@ -61,7 +61,7 @@ fn links(cycle: &Deadlock) -> impl Iterator<Item = (&WaitLink, Option<SessionId>
 
 fn text(cycles: &[Deadlock], layout: Layout) -> String {
     if cycles.is_empty() {
-        return "no clients wait for each other in a cycle\n".to_owned();
+        return "no deadlocks found\n".to_owned();
     }
     let mut text = String::new();
     for (cycle, number) in cycles.iter().zip(1..) {
@@ -74,11 +74,12 @@ fn text(cycles: &[Deadlock], layout: Layout) -> String {
                 &if link.blocker_holds {
                     format!("held by {blocker} for {since}")
                 } else {
-                    format!("behind {blocker}, which has waited {since}")
+                    format!("queued behind {blocker}, which has waited {since}")
                 },
             );
             if let Some(inner) = inner {
-                text += &layout.wrap_indented(6, &format!("which waits for its inner run, session {inner}"));
+                text +=
+                    &layout.wrap_indented(6, &format!("which is waiting for a nested 'lockctl run' (session {inner})"));
             }
         }
         text.push('\n');
@@ -110,7 +111,7 @@ mod tests {
                 "  job-1 (host db1, pid 101, session 1) has waited 1 s for lock a",
                 "      held by job-2 (host db1, pid 102, session 2) for 2 s",
                 "  job-2 (host db1, pid 102, session 2) has waited 2 s for lock 'b c'",
-                "      behind job-1 (host db1, pid 101, session 1), which has waited 1 s",
+                "      queued behind job-1 (host db1, pid 101, session 1), which has waited 1 s",
             ]
         );
     }

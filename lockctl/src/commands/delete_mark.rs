@@ -35,7 +35,10 @@ async fn delete_one(name: &LockName, common: &Common) -> Result<(), Failure> {
     let client = operator(common).await?;
     let change = deletion(&format!("the mark of {}", quoted(name.as_str())), name.as_str());
     let Some(mark) = change.make(client.delete_mark(name.as_str())).await? else {
-        let line = format!("{} has no mark; 'lockctl marks' lists all marks", quoted(name.as_str()));
+        let line = format!(
+            "job {} has no mark (record of its last run) to delete; run 'lockctl marks' to list the jobs that have one",
+            quoted(name.as_str())
+        );
         return Err(Failure::new(exit::NOT_HELD, line));
     };
     if common.json {
@@ -68,7 +71,9 @@ async fn delete_all(prefix: &str, common: &Common) -> Result<(), Failure> {
     if deleted == 0 {
         // For a leading wildcard, the hint would suggest the empty prefix, which this command refuses.
         let hint = if prefix.starts_with(['*', '?']) { None } else { wildcard_hint_for("mark", prefix) };
-        let line = hint.unwrap_or_else(|| format!("no mark starts with {}", quoted(prefix)));
+        let line = hint.unwrap_or_else(|| {
+            format!("no marks found with the prefix {}; run 'lockctl marks' to list all marks", quoted(prefix))
+        });
         return Err(change.not_found(&line));
     }
     if common.json {

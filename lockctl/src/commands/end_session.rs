@@ -116,8 +116,9 @@ async fn parking_sessions(client: &Operator) -> Result<Vec<SessionId>, Failure> 
         // The right to end sessions does not include the right to list them.
         Err(QueryError::Denied(_)) => Err(Failure::new(
             exit::DENIED,
-            "no session was ended, because parked locks cannot be recognised without the list permission for all names; \
-             grant it to this client, or pass --parked to free such locks too",
+            "no session was ended, because this client needs the 'list' permission for all names to check for parked \
+             locks (locks that are being transferred); grant that permission, or pass --parked to free parked locks \
+             too",
         )),
         Err(error) => Err(error.into()),
     }
@@ -160,13 +161,13 @@ impl Report {
     /// Tells the operator on standard error what follows from the ended sessions. `reservations` were read before.
     fn say_consequences(&self, options: &EndSession, mut reservations: Vec<Reservation>) {
         if options.now && !self.ended.is_empty() {
-            say("an old holder may keep using its locks until its lease expires, so only fencing tokens protect the \
-                data");
+            say("a previous holder may keep using its locks until its lease expires; until then, only fencing \
+                    tokens protect your data");
         }
 
         reservations.retain(|reservation| self.ended.iter().any(|ended| ended.session == reservation.id));
         for reservation in &reservations {
-            say(&format!("that session was a reservation: {}", sentence(reservation)));
+            say(&format!("this also ended the reservation of {}", sentence(reservation)));
         }
 
         // A reservation has no process that could open a new session.
@@ -186,7 +187,10 @@ impl Report {
         if self.parked.is_empty() {
             return Ok(());
         }
-        let line = format!("skipped {}; --parked frees them", count(self.parked.len() as u64, "parked lock"));
+        let line = format!(
+            "skipped {} (transferred, but not claimed yet); pass --parked to free parked locks too",
+            count(self.parked.len() as u64, "parked lock")
+        );
         if self.ended.is_empty() && self.not_found.is_empty() {
             return Err(Failure::new(exit::NOT_HELD, line));
         }
@@ -202,13 +206,14 @@ impl Report {
                 return Ok(());
             }
             format!(
-                "{} has no live session; 'lockctl usage' lists the identities (only clients that use TLS have one)",
+                "identity {} has no active sessions; run 'lockctl usage' to list the identities (only clients that use \
+                 TLS have one)",
                 quoted(identity)
             )
         } else {
             let [first, others @ ..] = &self.not_found[..] else { return Ok(()) };
             let others = if others.is_empty() { "is".to_owned() } else { format!("and {} more are", others.len()) };
-            format!("session {first} {others} not live; 'lockctl sessions --all' lists the sessions")
+            format!("session {first} {others} not active; run 'lockctl sessions --all' to list the sessions")
         };
         Err(change.not_found(&line))
     }

@@ -48,7 +48,9 @@ pub(crate) async fn release(options: &arguments::ForceRelease, common: &Common) 
     if ended.is_empty() {
         let who = if *without_recovery { "no dead session retains" } else { "no session holds" };
         let (name, argument) = (quoted(name.as_str()), shell_argument(name.as_str()));
-        let line = format!("{who} {name} with token {token}; 'lockctl inspect {argument}' shows the holder");
+        let line = format!(
+            "{who} {name} with token {token}; run 'lockctl inspect {argument}' to see the current holder and token"
+        );
         return Err(change.not_found(&line));
     }
     say_consequences(options, &ended, &reservations);
@@ -64,7 +66,8 @@ fn say_consequences(options: &arguments::ForceRelease, ended: &[ForcedGrant], re
     let first = ended[0];
     if let Some(lender) = reservations.iter().find(|reservation| reservation.borrower == Some(first.session)) {
         say(&format!(
-            "the lock returns to its reservation; to end the reservation too, run 'lockctl end-session {}'",
+            "the lock was borrowed from a reservation, so it remains reserved; to end the reservation too, run \
+             'lockctl end-session {}'",
             lender.id
         ));
     }
@@ -74,15 +77,17 @@ fn say_consequences(options: &arguments::ForceRelease, ended: &[ForcedGrant], re
         // The HTTP service promises the holder of a reservation that it may work for a time, `valid_ms`. `withheld_ms`
         // is set if the lock stays blocked until that promise ends.
         let wait = if first.withheld_ms.is_some() {
-            "; use --now to free the lock before its guaranteed validity expires"
+            ", so the lock stays blocked for as long as it was guaranteed to that holder; use --now to free it \
+             immediately"
         } else {
             ""
         };
-        say(&format!("the reservation's holder will not find out until its next call{wait}"));
+        say(&format!("the reservation's holder will not notice the release until its next request{wait}"));
     } else if options.without_recovery {
-        say("work that the dead session had not finished under this lock may be lost");
+        say("the lock was freed without recovery, so any work that the dead session left unfinished may be lost");
     } else if ended.iter().any(|grant| may_overlap_next_holder(grant, options.token)) {
-        say("the old holder may keep using the lock until its lease expires, so only fencing tokens protect the data");
+        say("the previous holder may keep using the lock until its lease expires; until then, only fencing tokens \
+                protect your data");
     }
 }
 
@@ -118,11 +123,14 @@ fn text(name: &LockName, ended: &[ForcedGrant], layout: Layout) -> String {
     let line = |ended: &ForcedGrant| {
         let free = match ended.withheld_ms {
             Some(ms) => {
-                format!("free when that session confirms, in {} at the latest", readable(Duration::from_millis(ms)))
+                format!(
+                    "it will be free once that session acknowledges, or in {} at the latest",
+                    readable(Duration::from_millis(ms))
+                )
             }
-            None => "free immediately".to_owned(),
+            None => "it is now free".to_owned(),
         };
-        layout.wrap(&format!("{}: session {} lost it; {free}", lock_name(name.as_str()), ended.session))
+        layout.wrap(&format!("{}: revoked from session {}; {free}", lock_name(name.as_str()), ended.session))
     };
     ended.iter().map(line).collect()
 }
@@ -146,8 +154,8 @@ mod tests {
         let ended = |withheld_ms| ForcedGrant { session: SessionId(3), withheld_ms };
         assert_eq!(
             text(&name, &[ended(Some(2_200)), ended(None)], Layout::default()),
-            "a: session 3 lost it; free when that session confirms, in 2.2 s at the latest\n\
-             a: session 3 lost it; free immediately\n"
+            "a: revoked from session 3; it will be free once that session acknowledges, or in 2.2 s at the latest\na: \
+             revoked from session 3; it is now free\n"
         );
         let report = Report { name: &name, token: FencingToken(7), ended: &[ended(Some(1))] };
         let json = serde_json::to_string(&report).expect("plain data");

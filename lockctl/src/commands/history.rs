@@ -46,7 +46,7 @@ pub(crate) async fn show(options: &Options, common: &Common) -> Result<u8, Failu
     };
 
     for line in &history.unanswered {
-        say(&one_line(&format!("records may be missing from {line}")));
+        say(&one_line(&format!("some records may be missing, because a member did not return its history: {line}")));
     }
     if history.records.is_empty()
         && let Some(hint) = wildcard_hint_for("lock", &options.prefix)
@@ -88,7 +88,7 @@ async fn unavailable(line: &str, common: &Common) -> Failure {
     if cluster.is_answered() {
         Failure::new(exit::UNAVAILABLE, line)
     } else {
-        no_cluster("no member answered", began.elapsed(), &cluster.silent_addresses(), common).await
+        no_cluster("no member responded", began.elapsed(), &cluster.silent_addresses(), common).await
     }
 }
 
@@ -115,7 +115,7 @@ impl Report<'_> {
         let mut text = layout.wrap(&format!("history {}", self.span(since_ms, until_ms)));
         if records.is_empty() {
             text += &layout.wrap(&format!(
-                "no records; holds and waits shorter than {} are not recorded",
+                "no records found; locks that were held or waited for less than {} are not recorded",
                 readable_ms(threshold_ms)
             ));
         } else {
@@ -124,7 +124,7 @@ impl Report<'_> {
         if more {
             let which = if self.options.longest_waits { "longest" } else { "latest" };
             text += &layout.wrap(&format!(
-                "showing only the {which} {}; narrow the time range or the prefix, or raise --limit",
+                "showing only the {which} {} records; narrow the time range or the prefix, or raise --limit",
                 records.len()
             ));
         }

@@ -62,7 +62,9 @@ fn members_not_in_sync(cluster: &Cluster, only: Option<u64>, needed_op: u64) -> 
     if let Some(id) = only {
         ids.retain(|listed| *listed == id);
         if ids.is_empty() {
-            return Err(Failure::usage(format!("the cluster has no member {id}: see 'lockctl members'")));
+            return Err(Failure::usage(format!(
+                "the cluster has no member {id}; run 'lockctl members' to list the members"
+            )));
         }
     }
 
@@ -99,7 +101,7 @@ pub(super) async fn check_time(
     static SAID: Once = Once::new();
     let is_over = begun.elapsed() >= timeout;
     if !cluster.is_answered() && (is_over || is_hopeless(common).await) {
-        return Err(no_cluster("no member answered", begun.elapsed(), &cluster.silent_addresses(), common).await);
+        return Err(no_cluster("no member responded", begun.elapsed(), &cluster.silent_addresses(), common).await);
     }
     if is_over {
         return Err(Failure::new(
@@ -108,7 +110,7 @@ pub(super) async fn check_time(
         ));
     }
     if begun.elapsed() >= QUIET {
-        SAID.call_once(|| say(&format!("waiting for at most {}: {}", readable(timeout), missing.join("; "))));
+        SAID.call_once(|| say(&format!("waiting up to {} for the cluster: {}", readable(timeout), missing.join("; "))));
     }
     Ok(())
 }
@@ -133,7 +135,7 @@ fn why_not_in_sync(cluster: &Cluster, id: u64, needed_op: u64) -> Option<String>
         return Some("it is not responding".into());
     };
     if !status.serving {
-        return Some(status.waits_for.as_deref().map_or("it is not serving".into(), one_line));
+        return Some(status.waits_for.as_deref().map_or("it is not ready to serve requests".into(), one_line));
     }
 
     // The member must have entered the view, and agree that it is in sync. `in_sync` has only ids, so it can mean the
@@ -141,11 +143,11 @@ fn why_not_in_sync(cluster: &Cluster, id: u64, needed_op: u64) -> Option<String>
     let is_in_sync_by_own_view = status.view.as_ref().is_some_and(|own| own.id == view.id && own.in_sync.contains(&id));
     let has_counting_role = matches!(status.role, Role::Primary | Role::Backup | Role::Witness);
     if !is_in_sync_by_cluster || !is_in_sync_by_own_view || !has_counting_role {
-        return Some("it does not count towards commits yet".into());
+        return Some("it does not count towards the majority yet".into());
     }
 
     if status.commit_op < needed_op {
-        return Some(format!("it is still catching up (operation {} of {needed_op})", status.commit_op));
+        return Some(format!("it is still catching up (log entry {} of {needed_op})", status.commit_op));
     }
     None
 }
@@ -184,8 +186,8 @@ mod tests {
         let backup = status(2, Role::Backup);
         assert_eq!(why(Ok(backup.clone())), "");
         assert_eq!(why(Err("refused".into())), "it is not responding");
-        assert_eq!(why(Ok(MemberStatus { serving: false, ..backup.clone() })), "it is not serving");
-        assert_eq!(why(Ok(status(2, Role::Unlisted))), "it does not count towards commits yet");
-        assert_eq!(why(Ok(MemberStatus { commit_op: 3, ..backup })), "it is still catching up (operation 3 of 9)");
+        assert_eq!(why(Ok(MemberStatus { serving: false, ..backup.clone() })), "it is not ready to serve requests");
+        assert_eq!(why(Ok(status(2, Role::Unlisted))), "it does not count towards the majority yet");
+        assert_eq!(why(Ok(MemberStatus { commit_op: 3, ..backup })), "it is still catching up (log entry 3 of 9)");
     }
 }

@@ -52,10 +52,15 @@ async fn create_cluster_and_delete(
     begun: Instant,
     common: &Common,
 ) -> Result<(), Failure> {
-    let repeat = format!("repeat this command, because it must delete {} once the cluster exists", file.display());
+    let repeat = format!("run this command again so that it can delete {} once the cluster exists", file.display());
     create_cluster(Some(&Code { text, repeat }), options, begun, common).await?;
-    fs::remove_file(file)
-        .map_err(|error| Failure::system(format!("the cluster exists, so delete {}: {error}", file.display())))
+    fs::remove_file(file).map_err(|error| {
+        Failure::system(format!(
+            "the cluster exists, but {} could not be deleted ({error}); delete the file manually so that it cannot be \
+             used to create an empty cluster later",
+            file.display()
+        ))
+    })
 }
 
 /// Asks the members to create their cluster until it exists. A request is valid only for some seconds, so each round
@@ -91,7 +96,7 @@ async fn create_cluster(
             if is_accepted && !has_announced_creation {
                 has_announced_creation = true;
                 match code {
-                    Some(code) => say(&format!("creating the cluster; after an interruption, {}", code.repeat)),
+                    Some(code) => say(&format!("creating the cluster; if interrupted, {}", code.repeat)),
                     None => say("creating the cluster"),
                 }
             }
@@ -123,15 +128,16 @@ async fn find_existing_cluster(file: &Path, options: &Init, begun: Instant, comm
         let cluster = gather(common).await;
         if cluster.status.view.is_some() {
             say(&format!(
-                "the cluster already exists, and {file} was not found; if the file is elsewhere, repeat this command \
-                 with its path"
+                "the cluster already exists, and {file} was not found; if the bootstrap code is stored elsewhere, run \
+                 this command again with that path so that the file is deleted"
             ));
             return Ok(());
         }
         if cluster.silent_addresses().is_empty() {
             return Err(Failure::usage(format!(
-                "{file} does not exist, and the members have no data. Check the path. If the cluster was created \
-                 before, its data is lost: check the volumes, or restore it as docs/operate/backup.md says"
+                "{file} does not exist, and the members have no data. If this is a new cluster, check the path. If the \
+                 cluster was created before, its data is lost or not mounted; check the volumes, or restore from a \
+                 backup (see docs/operate/backup.md)"
             )));
         }
         pause_unless_timed_out(&cluster, options, begun, common).await?;

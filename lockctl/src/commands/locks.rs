@@ -96,7 +96,7 @@ async fn print_as_table(options: &Locks, client: &Operator) -> Result<(), Failur
     // The permits are read only for the hint below, so an error is ignored.
     let (permits, _) = first_permits(client, &options.prefix).await.unwrap_or_default();
     if !permits.is_empty() {
-        say("semaphores are in use too: 'lockctl semaphores' lists them");
+        say("semaphores are also in use; run 'lockctl semaphores' to list them");
     }
     Ok(())
 }
@@ -122,7 +122,7 @@ async fn watch(options: &Locks, common: &Common) -> Result<u8, Failure> {
         for entry in &page {
             locks.row(entry);
         }
-        let more = if has_more { "and more; pass a prefix to narrow the list\n" } else { "" };
+        let more = if has_more { "more locks are not shown; pass a prefix to narrow the list\n" } else { "" };
         let layout = layout(options.wide);
         let hint = if page.is_empty() { wildcard_hint(&options.prefix) } else { None };
         Ok(locks.table.render(layout) + more + &layout.wrap(&hint.unwrap_or_default()))
@@ -296,7 +296,8 @@ fn blocked(forced: &[ForcedGrant], layout: Layout) -> String {
     let line = |forced: &ForcedGrant| {
         let left = readable_ms(forced.withheld_ms.unwrap_or(0));
         layout.wrap(&format!(
-            "blocked: session {} lost it by force-release and has not confirmed; free in {left} at the latest",
+            "blocked: the lock was force-released, but session {} has not acknowledged that yet; it will be free in \
+             {left} at the latest",
             forced.session
         ))
     };
@@ -338,7 +339,7 @@ fn details(entry: &WatchedLock, layout: Layout) -> String {
     }
     for WatchedHolder { holder, value } in &entry.holders {
         if let Some(value) = value {
-            text += &layout.wrap(&format!("value of session {}: {}", holder.session, quoted(value.as_str())));
+            text += &layout.wrap(&format!("value published by session {}: {}", holder.session, quoted(value.as_str())));
         }
     }
     text
@@ -407,7 +408,8 @@ mod tests {
     #[test]
     fn a_blocked_lock_is_explained_and_otherwise_the_json_is_that_of_the_entry() {
         let forced = [ForcedGrant { session: SessionId(3), withheld_ms: Some(1_500) }];
-        let line = "blocked: session 3 lost it by force-release and has not confirmed; free in 1.5 s at the latest\n";
+        let line = "blocked: the lock was force-released, but session 3 has not acknowledged that yet; it will be \
+                    free in 1.5 s at the latest\n";
         assert_eq!((blocked(&forced, Layout::default()).as_str(), blocked(&[], Layout::default())), (line, "".into()));
         let json = |forced| {
             serde_json::to_string(&Inspected {
@@ -441,6 +443,6 @@ mod tests {
         let json = serde_json::to_string(&LockJson::from(&entry)).expect("plain data");
         assert!(json.contains(r#""since_ms":61000,"value":"10.0.0.7:80\n"},{"session":5"#), "{json}");
         let text = details(&entry, Layout::default());
-        assert!(text.ends_with("\nvalue of session 3: $'10.0.0.7:80\\x0a'\n"), "{text}");
+        assert!(text.ends_with("\nvalue published by session 3: $'10.0.0.7:80\\x0a'\n"), "{text}");
     }
 }

@@ -51,7 +51,10 @@ pub(crate) async fn change(action: &MembersAction, common: &Common) -> Result<u8
     if common.json {
         print_json(&serde_json::json!({ "view": view }))?;
     } else if !matches!(action, MembersAction::Promote { .. }) {
-        print("update 'cluster' in each member's configuration, because a restore uses it; no restart is needed\n")?;
+        print(
+            "update 'cluster' in each member's configuration so that a future restore uses the new member list; no \
+             restart is needed\n",
+        )?;
     }
     Ok(exit::OK)
 }
@@ -102,7 +105,7 @@ async fn make(change: &MemberChange, action: &MembersAction, common: &Common) ->
                 // The primary may have made the change. Only a promotion is safe to repeat.
                 Refusal::Unknown if matches!(change, MemberChange::Promote { .. }) => is_promoting = true,
                 Refusal::Unknown => {
-                    return Err(described(change).unanswered("the primary changed, or did not decide in time"));
+                    return Err(described(change).unanswered("the primary changed or timed out"));
                 }
                 Refusal::NotPrimary { hint: Some(primary) } => {
                     // A member that has just stopped being the primary may name itself. It is not asked again at once.
@@ -162,7 +165,7 @@ fn check_address(id: u64, address: &Endpoint, cluster: &Cluster) -> Result<(), F
 
     if let Some(other) = others.iter().find(|other| other.address == address) {
         let other = other.id.map(|id| format!("member {id}")).unwrap_or_default();
-        return Err(Failure::usage(format!("{address} is the address of {other}")));
+        return Err(Failure::usage(format!("{address} is already used by {other}; choose a different address")));
     }
 
     // Loopback and local sockets are fine only if the whole cluster runs on one host.
@@ -170,7 +173,7 @@ fn check_address(id: u64, address: &Endpoint, cluster: &Cluster) -> Result<(), F
         && let Some(remote) = others.iter().find(|other| !is_local(&other.address))
     {
         return Err(Failure::usage(format!(
-            "{address} is reachable only on its own host, and member {} is at {}: use an address that all members can \
+            "{address} is a local address, which member {} at {} cannot reach; use an address that all members can \
              reach",
             remote.id.unwrap_or_default(),
             remote.address
@@ -196,11 +199,13 @@ fn check_removal(ids: &[u64], cluster: &Cluster) -> Result<(), Failure> {
     for (index, id) in ids.iter().enumerate() {
         let earlier = &ids[..index];
         if earlier.contains(id) {
-            return Err(Failure::usage(format!("member {id} is named twice")));
+            return Err(Failure::usage(format!("member {id} is specified more than once")));
         }
         let is_listed = cluster.status.members.iter().any(|member| member.id == Some(*id));
         if !is_listed {
-            return Err(Failure::usage(format!("the cluster has no member {id}")));
+            return Err(Failure::usage(format!(
+                "the cluster has no member {id}; run 'lockctl members' to list the members"
+            )));
         }
         if let Some(reason) = why_not_removable(*id, earlier, cluster) {
             return Err(Failure::usage(format!("nothing was changed, because after removing member {id}, {reason}")));
@@ -230,7 +235,7 @@ fn why_not_removable(id: u64, earlier: &[u64], cluster: &Cluster) -> Option<Stri
     }
     // A witness votes, but has no state. The members with the state must remain a majority.
     if 2 * witnesses >= voters {
-        return Some(format!("{witnesses} of {voters} members would be witnesses: remove a witness first"));
+        return Some(format!("{witnesses} of {voters} members would be witnesses; remove a witness first"));
     }
 
     // An outage is no reason to refuse, because `make` waits for a primary. Other members can be in sync by then, so
@@ -244,7 +249,8 @@ fn why_not_removable(id: u64, earlier: &[u64], cluster: &Cluster) -> Option<Stri
     let keeps_majority = 2 * in_sync > voters;
     if removes_in_sync_member && !keeps_majority {
         return Some(format!(
-            "only {in_sync} of {voters} members would be up and in sync: first remove or start those that are down"
+            "only {in_sync} of {voters} members would be up and in sync; start or remove the members that are down \
+             first"
         ));
     }
     None
@@ -265,17 +271,17 @@ fn changes_of(action: &MembersAction) -> Vec<MemberChange> {
 
 fn report(change: &MemberChange, view_before: Option<u64>, view: u64) -> String {
     match change {
-        MemberChange::Promote { member } => format!("member {member} is the primary of view {view}\n"),
+        MemberChange::Promote { member } => format!("member {member} is now the primary (view {view})\n"),
         MemberChange::Remove { member } => {
-            format!("view {view} no longer lists member {member}; its process will exit\n")
+            format!("member {member} was removed from the cluster (view {view}); its process will exit\n")
         }
         MemberChange::Replace { member, address } if view_before == Some(view) => format!(
-            "view {view} lists member {member}\nnothing changed, because it is already running or expected at \
-             {address}; 'lockctl members' shows whether it is in sync\n"
+            "member {member} is already in the cluster at {address} (view {view})\nnothing changed; run 'lockctl \
+             members' to see whether it is in sync\n"
         ),
         MemberChange::Add { member, .. } | MemberChange::Replace { member, .. } => format!(
-            "view {view} lists member {member}\nstart it with an empty directory; 'lockctl members' shows when it is \
-             in sync\n"
+            "member {member} was added to the cluster (view {view})\nstart it with an empty data directory, then run \
+             'lockctl members' to see when it is in sync\n"
         ),
     }
 }
@@ -317,9 +323,12 @@ mod tests {
         };
         let (spread, local) = (cluster(&["10.0.0.1:7101", "db2:7101"]), cluster(&["127.0.0.1:7101"]));
         assert_eq!(check(4, "10.0.0.4:7101", &spread), None);
-        assert!(check(4, "127.0.0.1:7104", &spread).is_some_and(|line| line.contains("only on its own host")));
-        assert!(check(4, "unix:/run/4", &spread).is_some_and(|line| line.contains("only on its own host")));
-        assert_eq!(check(4, "10.0.0.1:7101", &spread), Some("10.0.0.1:7101 is the address of member 1".to_owned()));
+        assert!(check(4, "127.0.0.1:7104", &spread).is_some_and(|line| line.contains("is a local address")));
+        assert!(check(4, "unix:/run/4", &spread).is_some_and(|line| line.contains("is a local address")));
+        assert_eq!(
+            check(4, "10.0.0.1:7101", &spread),
+            Some("10.0.0.1:7101 is already used by member 1; choose a different address".to_owned())
+        );
         assert_eq!(check(4, "127.0.0.1:7104", &local), None);
         assert_eq!(check(1, "127.0.0.1:7101", &local), None, "a replaced member may keep its address");
     }

@@ -129,9 +129,9 @@ pub(super) fn wait(waiter: &Party, wanted: &Resource) -> String {
     format!("{} has waited {} for {}", who(waiter), readable_ms(waiter.since_ms), resource(wanted))
 }
 
-/// "released in 9 min 58 s unless its ticket is claimed".
+/// "will be released in 9 min 58 s unless its transfer ticket is claimed".
 pub(super) fn deadline(parked: &ParkedLock) -> String {
-    format!("released in {} unless its ticket is claimed", readable_ms(parked.left_ms))
+    format!("will be released in {} unless its transfer ticket is claimed", readable_ms(parked.left_ms))
 }
 
 /// Waits for tests.

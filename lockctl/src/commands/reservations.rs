@@ -20,7 +20,7 @@ use crate::options::usage::wildcard_hint_for;
 use crate::output::failure::{Failure, exit};
 use crate::output::reservation::{ReservationJson, sentence, subject};
 use crate::output::table::{Align, Table};
-use crate::output::text::{age, count, lock_name, one_line, process};
+use crate::output::text::{age, count, lock_name, one_line, process, quoted};
 use crate::output::{ignore_closed_pipe, layout, print, print_json, say};
 use crate::process::signals::{self, Signals, with_signals};
 
@@ -58,10 +58,13 @@ pub(crate) fn reserve(options: &Reserve, common: &Common) -> Result<u8, Failure>
         let reserved = reservation_request::reserve(&take, &request, common, async || signals.interruption().await);
         let Reserved { reservation, replaced, .. } = *Box::pin(change.make(reserved)).await?;
         if let Some(old) = &replaced {
-            say(&format!("replaced this reservation, which will not be restored: {}", sentence(old)));
+            say(&format!(
+                "took over an existing reservation, which will not be restored afterwards: {}",
+                sentence(old)
+            ));
         }
         if options.note.as_ref().is_some_and(|note| *note != reservation.note) {
-            say("the holder already had this reservation, so it keeps its first note");
+            say("--note was ignored, because the holder already had this reservation; the original note is kept");
         }
         if common.json {
             print_json(&ReservationJson::from(&reservation))?;
@@ -97,12 +100,14 @@ pub(crate) async fn unreserve(options: &Unreserve, common: &Common) -> Result<u8
         Ok(takes) => takes,
         Err(QueryError::Denied(_)) => {
             if own.is_empty() {
-                say("the access rules do not let this client see whether this holder still has a waiting request");
+                say("cannot check whether the holder is still waiting for a reservation, because this client does \
+                        not have the 'list' permission");
             }
             Vec::new()
         }
         Err(error) => {
-            say("the holder has no reservation now, but may still have a waiting request; run this command again");
+            say("the holder has no reservation now, but checking for its waiting requests failed; run this command \
+                    again");
             return Err(error.into());
         }
     };
@@ -142,12 +147,19 @@ async fn report_no_reservation(client: &Operator, options: &Unreserve, common: &
     let Unreserve { name, holder } = options;
     let others = client.reservations_of(name).await.unwrap_or_default();
     if let Some(other) = others.iter().find(|other| other.holder == *holder) {
-        let remedy = format!("use that certificate, or run 'lockctl end-session {}'", other.id);
-        return Err(Failure::new(exit::DENIED, format!("another identity has {}; {remedy}", sentence(other))));
+        let remedy = format!("use that identity's certificate, or run 'lockctl end-session {}'", other.id);
+        return Err(Failure::new(
+            exit::DENIED,
+            format!("the reservation was made by another identity ({}); {remedy}", sentence(other)),
+        ));
     }
     let other = others.first().map(|other| format!("; {}", sentence(other))).unwrap_or_default();
-    let identity = if common.tls.is_some() { " with the identity of this certificate" } else { "" };
-    say(&format!("{} has no reservation of {}{identity}{other}", lock_name(holder), lock_name(name.as_str())));
+    let identity = if common.tls.is_some() { " under your TLS identity" } else { "" };
+    say(&format!(
+        "nothing to release: {} has no reservation for {}{identity}{other}",
+        quoted(holder),
+        quoted(name.as_str())
+    ));
     Ok(())
 }
 
@@ -169,10 +181,10 @@ fn still_waiting(Unreserve { name, holder }: &Unreserve, takes: &[User]) -> Fail
         }
     }
     let line = format!(
-        "{} can still get {}, because it has {}: {}; stop each such 'lockctl reserve' or HTTP request, and repeat \
-         this command",
-        lock_name(holder),
-        lock_name(name.as_str()),
+        "{} may still reserve {}, because it has {}: {}; cancel each waiting 'lockctl reserve' or HTTP request, then \
+         run this command again",
+        quoted(holder),
+        quoted(name.as_str()),
         count(takes.len() as u64, "waiting request"),
         callers.join(", ")
     );

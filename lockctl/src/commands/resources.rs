@@ -47,7 +47,8 @@ pub(crate) async fn show(common: &Common) -> Result<u8, Failure> {
     let usage = client.usage().await?;
     let sessions = match client.owned_sessions().await {
         Err(QueryError::Denied(_)) => {
-            say("the access rules hide the other identities and all sessions");
+            say("other identities and individual sessions are not shown, because this client does not have \
+                    permission to list them");
             Vec::new()
         }
         sessions => sessions?,

@@ -134,8 +134,8 @@ pub(super) fn details(entry: &SemaphoreEntry, layout: Layout) -> String {
         let Some(blocked_ms) = holder.blocked_ms else { continue };
         let (session, left) = (holder.session, readable_ms(blocked_ms));
         text += &layout.wrap(&format!(
-            "blocked: session {session} lost its permit by force-release and has not confirmed; free in {left} at the \
-             latest"
+            "blocked: a permit was force-released, but session {session} has not acknowledged that yet; it will be \
+             free in {left} at the latest"
         ));
     }
     text

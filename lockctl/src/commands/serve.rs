@@ -115,7 +115,7 @@ fn trusts_local_by_variable() -> Result<bool, Failure> {
     let parse = |value: &OsStr| match value.to_ascii_lowercase().to_str() {
         Some("true") => Ok(true),
         Some("false") => Ok(false),
-        _ => Err("write true or false"),
+        _ => Err("expected 'true' or 'false'"),
     };
     Ok(or_variable(None, "LOCK_TRUST_LOCAL", parse).map_err(Failure::usage)?.unwrap_or(false))
 }
@@ -144,7 +144,7 @@ impl Backend for Access {
         let summary = if cluster.is_answered() {
             verdict.lines
         } else {
-            [vec!["no member of the cluster answers".to_owned()], by_reason(&cluster.silent_addresses())].concat()
+            [vec!["no member of the cluster is responding".to_owned()], by_reason(&cluster.silent_addresses())].concat()
         };
         let members = cluster.status.members.iter().map(|member| MemberState {
             id: member.id,

@@ -60,8 +60,9 @@ pub(crate) async fn save(save: &Save, common: &Common) -> Result<u8, Failure> {
         && let Some(age) = age_if_outdated(&header)
     {
         say(&format!(
-            "the saved state is {age}, because member {} is not following a primary; in nvm or full-ss mode, its data \
-             directory may have a newer one, which 'lock-server restore --old-data-dir' reads",
+            "the backed-up state is {age}, because member {} is not receiving updates from a primary; if its \
+             durability mode is nvm or full-ss, its data directory may contain newer data, which you can restore with \
+             'lock-server restore --old-data-dir'",
             header.member
         ));
     }
@@ -109,7 +110,9 @@ fn open(save: &Save) -> Result<Destination, Failure> {
     let file = &save.file;
     if is_dash(file) || file == Path::new("/dev/stdout") {
         if stdout().is_terminal() {
-            return Err(Failure::usage("a backup is binary data: redirect standard output, or pass a file name"));
+            return Err(Failure::usage(
+                "cannot write a binary backup to a terminal; redirect standard output, or pass a file name",
+            ));
         }
         return Ok(Destination::StandardOutput);
     }
@@ -194,7 +197,7 @@ fn keep_if_irreplaceable(path: &Path, new: &BackupHeader) -> Result<(), Failure>
     };
     let (what, suffix) = match old {
         Some(old) if old.cluster != new.cluster => ("a backup of another cluster", suffix_of(&old)),
-        Some(old) if (old.view, old.op) > (new.view, new.op) => ("a later state", suffix_of(&old)),
+        Some(old) if (old.view, old.op) > (new.view, new.op) => ("newer than this backup", suffix_of(&old)),
         Some(_) => return Ok(()),
         // A backup that cannot be read may be either of these.
         None => ("unreadable", format!("before-{}", suffix_of(new))),
@@ -202,7 +205,11 @@ fn keep_if_irreplaceable(path: &Path, new: &BackupHeader) -> Result<(), Failure>
 
     let aside = path.with_added_extension(suffix);
     fs::rename(path, &aside).map_err(|error| cannot_write(&aside, &error))?;
-    say(&format!("{} was {what}, and is now {}", path.display(), aside.display()));
+    say(&format!(
+        "the existing file {} was {what}, so it was renamed to {} instead of being overwritten",
+        path.display(),
+        aside.display()
+    ));
     Ok(())
 }
 
@@ -255,10 +262,13 @@ async fn primary(common: &Common) -> Result<String, Failure> {
         if begun.elapsed() >= common.connect_timeout() {
             if !cluster.is_answered() {
                 return Err(
-                    no_cluster("no member answered", begun.elapsed(), &cluster.silent_addresses(), common).await
+                    no_cluster("no member responded", begun.elapsed(), &cluster.silent_addresses(), common).await
                 );
             }
-            let line = format!("{}; --member ADDRESS saves the state of any replica", verdict.lines.join("; "));
+            let line = format!(
+                "{}; to back up from a member that is not the primary, pass --member ADDRESS",
+                verdict.lines.join("; ")
+            );
             return Err(Failure::new(exit::UNAVAILABLE, line));
         }
         tokio::time::sleep(PAUSE).await;
@@ -288,15 +298,15 @@ fn describe(file: &Path, header: &BackupHeader, common: &Common) -> Result<Strin
         return Ok(json(&Description { file, cluster, name, member, view, op, state_bytes, state_ms })? + "\n");
     }
     let file = if is_dash(file) { "backup".into() } else { file.display().to_string() };
-    let time = state_ms.map_or_else(|| "unknown age".to_owned(), utc);
+    let time = state_ms.map_or_else(|| "an unknown time".to_owned(), utc);
     Ok(format!(
-        "{file}: cluster {name} ({cluster})\nop {op} of view {view}, from member {member}, {state_bytes} bytes\n\
-         state of {time}\n"
+        "{file}: cluster {name} ({cluster})\ntaken from member {member}, {state_bytes} bytes (log position {op}, view \
+         {view})\nstate as of {time}\n"
     ))
 }
 
 fn exists(file: &Path) -> Failure {
-    Failure::usage(format!("{} exists: choose another name, or use --overwrite", file.display()))
+    Failure::usage(format!("{} already exists; choose another name, or use --overwrite", file.display()))
 }
 
 fn cannot_write(path: &Path, error: &io::Error) -> Failure {

@@ -49,7 +49,7 @@ pub(crate) async fn show(options: &Status, common: &Common) -> Result<u8, Failur
         text += &cluster.verdict_for_clients().render(layout);
         text += &dead_sessions::text(&retained, layout);
         if has_more_dead_sessions {
-            text += "and more dead sessions\n";
+            text += "more dead sessions are not shown\n";
         }
         ignore_closed_pipe(print(&text))?;
         for warning in cluster.warnings() {
@@ -112,7 +112,7 @@ async fn check_answered(cluster: &Cluster, waited: Duration, common: &Common) ->
     if cluster.is_answered() {
         Ok(())
     } else {
-        Err(no_cluster("no member answered", waited, &cluster.silent_addresses(), common).await)
+        Err(no_cluster("no member responded", waited, &cluster.silent_addresses(), common).await)
     }
 }
 

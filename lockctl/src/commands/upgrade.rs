@@ -16,8 +16,8 @@ use crate::output::{layout, print, print_json};
 pub(crate) async fn run(is_confirmed: bool, common: &Common) -> Result<u8, Failure> {
     if !is_confirmed {
         return Err(Failure::usage(
-            "the switch to clock tokens cannot be undone, and fencing tokens get 16 digits unless the members are \
-             configured with tokens = counter; confirm it with --yes",
+            "this upgrade cannot be undone, and switches to 16-digit, clock-based fencing tokens unless the members \
+             are configured with 'tokens = counter'; pass --yes to confirm",
         ));
     }
     // `gather` asks each member only once. Connecting first waits for an election to end, and gives the usual
@@ -35,7 +35,7 @@ fn failure(refusal: Refusal) -> Failure {
     match refusal {
         Refusal::Invalid(why) => Failure::usage(why),
         Refusal::Denied(why) => Failure::new(exit::DENIED, why),
-        _ => Failure::new(exit::UNAVAILABLE, "a member did not answer or was not ready; it is safe to try again"),
+        _ => Failure::new(exit::UNAVAILABLE, "a member did not respond or was not ready; it is safe to try again"),
     }
 }
 
@@ -61,8 +61,8 @@ async fn upgrade(cluster: &Cluster, tls: Option<&Tls>) -> Result<lock_client::Le
     if !clock.is_empty() && !counter.is_empty() {
         let (clock, counter) = (clock.join(", "), counter.join(", "));
         return Err(Refusal::Invalid(format!(
-            "the members' 'tokens' settings differ (clock on {clock}; counter on {counter}): give all members the same \
-             value"
+            "the members' 'tokens' settings differ (clock on {clock}; counter on {counter}); set the same value on all \
+             members"
         )));
     }
     Operator::upgrade_at(&primary, tls).await

@@ -131,7 +131,8 @@ pub(crate) fn event_text(event: &WatchEvent) -> String {
 
 fn state_text(state: &WatchedState) -> String {
     let locks = state.locks.len();
-    let mut text = format!("state after op {}: {locks} {}\n", state.op, if locks == 1 { "lock" } else { "locks" });
+    let mut text =
+        format!("current state: {locks} {} (log position {})\n", if locks == 1 { "lock" } else { "locks" }, state.op);
     for lock in state.locks.values() {
         let name = lock.name.as_str();
         for held in &lock.holders {
@@ -205,6 +206,9 @@ mod tests {
         let value = LockValue::new("a\nb").expect("a value");
         let published = LockChange::Published { session: SessionId(3), token: FencingToken(17), value };
         assert_eq!(event_text(&change(published)), "      12  value       'a b'  $'a\\x0ab' of session 3\n");
-        assert_eq!(event_text(&WatchEvent::State(WatchedState::default())), "state after op 0: 0 locks\n");
+        assert_eq!(
+            event_text(&WatchEvent::State(WatchedState::default())),
+            "current state: 0 locks (log position 0)\n"
+        );
     }
 }

@@ -34,7 +34,7 @@ pub(super) fn change_json(event: &PermitEvent, time: Option<&str>) -> serde_json
 }
 
 pub(super) fn state_text(op: u64, state: &[SemaphoreEntry]) -> String {
-    let mut text = format!("semaphores after op {op}: {}\n", count(state.len() as u64, "semaphore"));
+    let mut text = format!("current state: {} (log position {op})\n", count(state.len() as u64, "semaphore"));
     for entry in state {
         text.extend(entry.holders.iter().map(|permit| permit_line(op, "permit_holds", permit)));
         text.extend(entry.waiters.iter().map(|permit| permit_line(op, event_name(PermitChange::Waiting), permit)));

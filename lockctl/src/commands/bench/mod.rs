@@ -275,19 +275,20 @@ async fn primary_to_kill(common: &Common) -> Result<Pid, Failure> {
     let status = observer::gather(common).await.status;
     let primary = status.members.iter().find(|member| member.role == Role::Primary);
     let Some(primary) = primary else {
-        return Err(Failure::new(exit::UNAVAILABLE, "the cluster has no primary; see 'lockctl status'"));
+        return Err(Failure::new(exit::UNAVAILABLE, "the cluster has no primary; check it with 'lockctl status'"));
     };
     if !is_local(&primary.address) {
         let address = &primary.address;
         return Err(Failure::usage(format!(
-            "--kill-primary works only on the primary's host, and the primary is at {address}"
+            "--kill-primary works only on the primary's host; run the benchmark on the host of {address}"
         )));
     }
     let pid = primary.pid.and_then(|pid| i32::try_from(pid).ok());
     match pid.and_then(Pid::from_raw) {
         Some(pid) if program_name(pid).as_deref() == Some(SERVER) => Ok(pid),
         _ => Err(Failure::usage(format!(
-            "--kill-primary: process {} on this host is not {SERVER}, so the primary must be running on another host",
+            "--kill-primary works only on the primary's host, but process {} on this host is not {SERVER}; run the \
+             benchmark on the primary's host",
             pid.unwrap_or_default()
         ))),
     }

@@ -158,18 +158,22 @@ impl<'a> Chain<'a> {
         let mut paragraphs: Vec<_> =
             self.steps.iter().take(STEPS_MAX).map(|step| self.step_text(step, layout)).collect();
         if self.steps.len() > STEPS_MAX {
-            paragraphs
-                .push(format!("and {}; --json shows all\n", count((self.steps.len() - STEPS_MAX) as u64, "more step")));
+            paragraphs.push(format!(
+                "and {}; use --json to see them all\n",
+                count((self.steps.len() - STEPS_MAX) as u64, "more step")
+            ));
         }
         if !self.blockers.is_empty() {
             let line = |(held, holder): &(&Resource, &Party)| {
                 format!("{} holds {}{}", who(holder), resource(held), with_value(self.value(held, holder)))
             };
-            let title = "at the end of the chain, waiting for nothing:\n".to_owned();
+            let title = "ultimately blocked by:\n".to_owned();
             paragraphs.push(title + &lines(&self.blockers, "holder", line, layout));
         }
         if self.steps.iter().any(|step| step.is_cycle) {
-            paragraphs.push(layout.wrap("the chain has a cycle; 'lockctl deadlocks' checks for a possible deadlock"));
+            paragraphs.push(layout.wrap(
+                "these clients are waiting for each other; run 'lockctl deadlocks' to check for a possible deadlock",
+            ));
         }
         paragraphs.join("\n")
     }
@@ -188,7 +192,8 @@ impl<'a> Chain<'a> {
             }
         };
         if queue.holders.is_empty() {
-            return head + &layout.wrap_indented(2, "no holder: its first waiter also needs other locks");
+            return head
+                + &layout.wrap_indented(2, "not held, but the first waiter in the queue also needs other locks");
         }
         head + &lines(&queue.holders, "holder", |holder| self.holder_line(&queue.resource, holder), layout)
     }
@@ -199,8 +204,8 @@ impl<'a> Chain<'a> {
 
     fn holder_line(&self, held: &Resource, holder: &Party) -> String {
         let state = match (holder.blocked_ms, holder.lease_left_ms) {
-            (Some(ms), _) => format!("; lost by force-release, free in {} at the latest", age(ms)),
-            (None, None) => "; the session is dead and retains it, see 'lockctl sessions'".to_owned(),
+            (Some(ms), _) => format!("; force-released, will be free in {} at the latest", age(ms)),
+            (None, None) => "; the session is dead but still holds it (see 'lockctl sessions')".to_owned(),
             (None, Some(_)) => {
                 self.parked.get(&holder.session).map(|it| format!("; {}", deadline(it))).unwrap_or_default()
             }
@@ -214,10 +219,10 @@ impl<'a> Chain<'a> {
         format!("holds {:>7}  {who}, {}, token {}{state}", age(holder.since_ms), share(holder), holder.number)
     }
 
-    /// ", inside the run of session 3" for each run that encloses the waiter.
+    /// " (started by 'lockctl run', session 3)" for each run that encloses the waiter.
     fn inside(&self, waiter: &Party) -> String {
         let outer = self.graph.outer_sessions(waiter.session);
-        outer.map(|outer| format!(", inside the run of session {outer}")).collect()
+        outer.map(|outer| format!(" (started by 'lockctl run', session {outer})")).collect()
     }
 
     fn value(&self, held: &Resource, holder: &Party) -> Option<&LockValue> {
@@ -265,7 +270,7 @@ lock a has 1 waiter
 job-2 (host db1, pid 102, session 2) has waited 2 s for lock b
   holds   3.0 s  job-3 (host db1, pid 103, session 3), exclusive, token 13
 
-at the end of the chain, waiting for nothing:
+ultimately blocked by:
   job-3 (host db1, pid 103, session 3) holds lock b
 ";
         assert_eq!(text(vec![lock("a", &[2], &[1]), lock("b", &[3], &[2]), lock("c", &[7], &[8])]), expected);
@@ -275,7 +280,7 @@ at the end of the chain, waiting for nothing:
     fn a_cycle_is_followed_once_and_has_no_end() {
         let text = text(vec![lock("a", &[2], &[1]), lock("b", &[1], &[2])]);
         assert!(text.contains("for lock a, see above\n") && text.contains("possible deadlock"), "{text}");
-        assert!(!text.contains("end of the chain"), "{text}");
+        assert!(!text.contains("ultimately blocked by"), "{text}");
     }
 
     #[test]
@@ -283,7 +288,7 @@ at the end of the chain, waiting for nothing:
         let mut queue = lock("a", &[2, 3], &[1]);
         (queue.holders[0].lease_left_ms, queue.holders[1].blocked_ms) = (None, Some(1500));
         let text = text(vec![queue]);
-        assert!(text.contains("token 12; the session is dead") && text.contains("token 13; lost by force"), "{text}");
+        assert!(text.contains("token 12; the session is dead") && text.contains("token 13; force-released"), "{text}");
     }
 
     #[test]

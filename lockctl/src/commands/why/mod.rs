@@ -16,7 +16,7 @@ use crate::commands::why::chain::Chain;
 use crate::commands::why::waiters::Waiters;
 use crate::options::arguments::{Common, Why};
 use crate::output::failure::{Failure, exit};
-use crate::output::text::{lock_name, quoted};
+use crate::output::text::quoted;
 use crate::output::{layout, print, print_json, say};
 
 /// `lockctl why`.
@@ -24,7 +24,7 @@ pub(crate) async fn why(options: &Why, common: &Common) -> Result<u8, Failure> {
     let Why { name, prefix } = options;
     if let Some(name) = name.as_ref().filter(|name| !name.as_str().starts_with(prefix)) {
         return Err(Failure::usage(format!(
-            "{} does not start with --prefix {}",
+            "the name {} does not start with --prefix {}; change or omit --prefix",
             quoted(name.as_str()),
             quoted(prefix)
         )));
@@ -42,7 +42,7 @@ async fn list(client: &Operator, prefix: &str, is_json: bool) -> Result<(), Fail
     let waiters = Waiters::all(&graph);
     match (is_json, waiters.is_empty()) {
         (true, _) => print_json(&waiters.json()),
-        (false, true) => print("no client waits\n"),
+        (false, true) => print("no clients are waiting\n"),
         (false, false) => print(&waiters.text(layout(false))),
     }
 }
@@ -53,13 +53,13 @@ async fn explain(client: &Operator, name: &LockName, prefix: &str, is_json: bool
     // A job can be stuck although it has its own lock.
     if chain.is_empty() && !graph.queues().is_empty() {
         chain = Chain::of_sessions(&graph, name, holders(client, name).await?);
-        title = format!("the holder of {} is itself waiting:", lock_name(name.as_str()));
+        title = format!("the holder of {} is itself waiting:", quoted(name.as_str()));
     }
     if chain.is_empty() {
         runs = outer_runs(client, &graph).await?;
         let named = runs.iter().filter(|run| run.client == name.as_str() || run.pid.to_string() == name.as_str());
         chain = Chain::of_sessions(&graph, name, named.map(|run| run.session).collect());
-        title = format!("a command inside the run {} is waiting:", quoted(name.as_str()));
+        title = format!("{} is a 'lockctl run' process whose command is waiting:", quoted(name.as_str()));
     }
     chain.read_values(client).await?;
     if is_json {
@@ -69,16 +69,16 @@ async fn explain(client: &Operator, name: &LockName, prefix: &str, is_json: bool
         let title = if title.is_empty() { title } else { layout.wrap(&title) + "\n" };
         return print(&(title + &chain.text(layout)));
     }
-    let mut text = layout.wrap(&format!("no client waits for {}", lock_name(name.as_str())));
+    let mut text = layout.wrap(&format!("no clients are waiting for {}", quoted(name.as_str())));
     let named = Named::read(name, client).await?;
     let similar = Waiters::all(&graph).matching(name.as_str(), &graph, &runs);
     if !named.is_unused() {
         text += &named.text(layout);
     }
     if !similar.is_empty() {
-        text += &format!("\nwaits that match {}:\n{}", quoted(name.as_str()), similar.text(layout));
+        text += &format!("\nwaiters that match {}:\n{}", quoted(name.as_str()), similar.text(layout));
     } else if !graph.queues().is_empty() {
-        text += "'lockctl why' lists all clients that wait\n";
+        text += "run 'lockctl why' without a name to list all waiting clients\n";
     }
     print(&text)
 }
@@ -105,7 +105,8 @@ async fn visible_graph(client: &Operator, name: &LockName, prefix: &str) -> Resu
     match client.wait_graph(prefix).await {
         Err(QueryError::Denied(_)) if prefix.is_empty() => {
             let graph = client.wait_graph(name.as_str()).await?;
-            say("the access rules hide other names, so the chain may be incomplete; pass a --prefix that you may list");
+            say("you do not have permission to list all locks, so some blockers may not be shown; pass a --prefix \
+                    that you have access to");
             Ok(graph)
         }
         graph => graph,

@@ -72,7 +72,8 @@ impl<'a> Waiters<'a> {
             ]);
         }
         // The names are not cut, because the reader needs them for the next command.
-        table.render(Layout { columns: None, ..layout }) + "'lockctl why NAME' shows which process blocks a waiter\n"
+        table.render(Layout { columns: None, ..layout })
+            + "run 'lockctl why NAME' to see which process is blocking a waiter\n"
     }
 }
 
