@@ -177,7 +177,7 @@ fn acquired_already(owner: Pid, name: &LockName) -> Failure {
     let argument = shell_argument(name.as_str());
     Failure::usage(format!(
         "process {owner} already holds '{name}', or is waiting for it; run 'lockctl release --pid {owner} {argument}' \
-         first; subshells share $$, so use 'lockctl run' to make them take turns"
+         first (subshells share the same $$, so use 'lockctl run' in them instead)"
     ))
 }
 

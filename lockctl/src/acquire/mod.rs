@@ -38,7 +38,7 @@ pub(crate) async fn acquire(options: &Acquire, common: &Common) -> Result<u8, Fa
     let mut holder = again(HOLDS_FOR, &options.pid.to_string());
     let mut holder = holder.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().map_err(cannot)?;
     let (Some(mut to_holder), Some(from_holder)) = (holder.stdin.take(), holder.stdout.take()) else {
-        return Err(Failure::system("the background process has no pipes"));
+        return Err(Failure::system("cannot communicate with the background process that holds the lock"));
     };
 
     // The background process writes one line when it has the lock.
@@ -114,14 +114,17 @@ pub(crate) async fn release(name: &LockName, owner: Pid, common: &Common) -> Res
         Released::Confirmed => printed.map(|()| exit::OK),
         Released::Unconfirmed => {
             say(&format!(
-                "the cluster did not confirm the release: '{name}' will be freed once the cluster is available, or \
+                "the cluster did not confirm the release; '{name}' will be freed once the cluster is available, or \
                  when its lease expires"
             ));
             Ok(exit::OK)
         }
         Released::Lost => Err(Failure::new(
             exit::LOST,
-            format!("'{name}' was lost before it was released: another client may have held it since"),
+            format!(
+                "'{name}' was lost before it was released, so another client may have held it while your work was \
+                 running"
+            ),
         )),
     }
 }

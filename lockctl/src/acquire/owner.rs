@@ -14,7 +14,8 @@ pub(crate) fn check(owner: Pid) -> Result<(), Failure> {
     }
     Err(Failure::usage(format!(
         "--pid {owner} is this lockctl process, so the lock would be released immediately; pass a process that keeps \
-         running, or use 'lockctl run'; inside $(...), pass a copy of $BASHPID that you made outside it"
+         running, or use 'lockctl run' (if the call is inside $(...), save $BASHPID in a variable outside it and \
+         pass that)"
     )))
 }
 

@@ -23,7 +23,7 @@ pub(crate) fn line(members: &[u64]) -> Option<String> {
     let noun = if ids.len() == 1 { "member" } else { "members" };
     (!ids.is_empty()).then(|| {
         format!(
-            "{noun} {} could create an empty cluster if all data were lost: turn off auto-init (on versions older than \
+            "{noun} {} could create an empty cluster if all data were lost; disable auto-init (on versions older than \
              0.2.0, set no-bootstrap)",
             ids.join(", ")
         )

@@ -63,7 +63,7 @@ impl Change {
     /// Reports that the cluster has found nothing to change.
     pub(crate) fn not_found(&self, line: &str) -> Failure {
         if self.was_repeated.get() {
-            let note = "the request was sent again after a lost answer, so its first attempt may have taken effect";
+            let note = "the request was retried after a response was lost, so the first attempt may have taken effect";
             return Failure::new(exit::NOT_HELD, format!("{line}; {note}"));
         }
         Failure::new(exit::NOT_HELD, line)

@@ -30,7 +30,7 @@ pub(super) async fn warnings(cluster: &Cluster, tls: Option<&Tls>) -> Vec<String
     let preferred: BTreeSet<u64> = members.iter().flat_map(|member| member.preferred.clone()).flatten().collect();
     let unfit = preferred.into_iter().filter(|id| cluster.status.view.is_some() && !can_lead(id));
     let unfit = unfit.map(|id| {
-        format!("preferred-primaries names member {id}, which is not a replica in this cluster; correct that setting")
+        format!("preferred-primaries lists member {id}, which is not a replica in this cluster; correct that setting")
     });
     compare(&members).into_iter().chain(unfit).collect()
 }
@@ -75,7 +75,7 @@ fn differ(members: &[Setup], what: &str, remedy: &str, value: fn(&Setup) -> Opti
     }
     let groups: Vec<_> =
         groups.iter().map(|(value, ids)| format!("{} on {}", one_line(value), ids.join(", "))).collect();
-    (groups.len() > 1).then(|| format!("the members' {what} differ ({}): {remedy}", groups.join("; ")))
+    (groups.len() > 1).then(|| format!("the members' {what} differ ({}); {remedy}", groups.join("; ")))
 }
 
 fn rules_differ(members: &[Setup]) -> Option<String> {
@@ -85,7 +85,7 @@ fn rules_differ(members: &[Setup]) -> Option<String> {
 
 fn not_compared(members: &[Setup]) -> impl Iterator<Item = String> {
     let silent = members.iter().filter(|member| member.is_silent);
-    silent.map(|Setup { id, .. }| format!("member {id} did not report its access rules and certificates: try again"))
+    silent.map(|Setup { id, .. }| format!("member {id} did not report its access rules and certificates; try again"))
 }
 
 /// Returns warnings about settings that differ, files that a member has rejected, and members that did not report.
@@ -104,7 +104,8 @@ fn compare(members: &[Setup]) -> Vec<String> {
         differ(
             members,
             "forward-listen settings",
-            "set it on all members, or the single address stops working when those members are down",
+            "set forward-listen on all members, or the cluster's shared address will stop working when the members \
+             that have it are down",
             |it| Some(if it.forwards? { "set" } else { "not set" }.into()),
         ),
     ];
@@ -143,7 +144,7 @@ mod tests {
     #[test]
     fn a_member_that_could_not_be_compared_is_named() {
         let warnings = compare(&[member(1), Setup { level: None, is_silent: true, ..member(2) }]);
-        assert_eq!(warnings, ["member 2 did not report its access rules and certificates: try again"]);
+        assert_eq!(warnings, ["member 2 did not report its access rules and certificates; try again"]);
     }
 
     #[test]
@@ -155,10 +156,10 @@ mod tests {
         assert_eq!(
             compare(&[member(1), other, Setup { version: older, level: None, ..member(3) }]),
             [
-                "the members' versions differ (0.1.9 on member 3; 0.2.0 on member 1, member 2): finish the upgrade",
-                "the members' access rules differ (aa on member 1; none on member 2): install the same file on all members, \
-                 and set access-rules to its path",
-                "the members' CA certificates differ (bb on member 1; cc on member 2): install the same file on all \
+                "the members' versions differ (0.1.9 on member 3; 0.2.0 on member 1, member 2); finish the upgrade",
+                "the members' access rules differ (aa on member 1; none on member 2); install the same file on all \
+                 members, and set access-rules to its path",
+                "the members' CA certificates differ (bb on member 1; cc on member 2); install the same file on all \
                  members",
             ]
         );

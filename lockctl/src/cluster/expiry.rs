@@ -43,7 +43,7 @@ fn warning(owner: &str, validity: &RangeInclusive<SystemTime>, now: SystemTime) 
     let left = validity.end().duration_since(now).unwrap_or_default();
     let verb = if left.is_zero() { "expired" } else { "expires" };
     (left <= WARNING_BEFORE.min(life / 4)).then(|| {
-        format!("the certificate of {owner} {verb} at {}: renew it", humantime::format_rfc3339_seconds(*validity.end()))
+        format!("the certificate of {owner} {verb} at {}; renew it", humantime::format_rfc3339_seconds(*validity.end()))
     })
 }
 

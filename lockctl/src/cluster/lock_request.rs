@@ -81,12 +81,13 @@ impl<'a> LockRequest<'a> {
         let permit = how.permit().map_err(Failure::usage)?;
         if permit.is_some() && names.len() > 1 {
             return Err(Failure::usage(
-                "--limit takes one name, because a permit cannot be acquired together with other locks",
+                "--limit requires a single name, because a permit cannot be acquired together with other locks",
             ));
         }
         if how.holder.is_some() && names.len() > 1 {
             return Err(Failure::usage(
-                "--as takes one lock; to borrow several, nest one 'lockctl run' inside another",
+                "--as requires a single lock name; to use several reserved locks, nest one 'lockctl run' inside \
+                 another",
             ));
         }
         Ok(LockRequest {

@@ -72,7 +72,7 @@ pub(super) async fn enter(client: &LockClient, request: &LockRequest<'_>, common
 
     // The cluster uses the parent only to show operators who waits for whom, so an error is just logged.
     let stored = client.set_parent(parent).await;
-    tracing::debug!(?stored, "named the outer run");
+    tracing::debug!(?stored, "reported the session of the enclosing 'lockctl run'");
     Ok(())
 }
 
@@ -88,8 +88,8 @@ fn conflict(name: &LockName, request: &LockRequest<'_>, runs: &[OuterRun]) -> Op
         let (limit, weight) = (size.limit(), size.weight());
         return (!size.fits(used)).then(|| {
             format!(
-                "this call can never get a permit of {name}: it needs {weight} of {limit}, and the enclosing runs hold \
-                 {used}"
+                "this call can never get a permit of {name}: it needs {weight} of the {limit} permits, but the \
+                 enclosing 'lockctl run' commands already hold {used}"
             )
         });
     }

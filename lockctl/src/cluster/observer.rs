@@ -117,7 +117,7 @@ impl Rounds<'_> {
             let answer = answer.map_err(|error| reason(&address, &error));
             self.reports.push((address, answer));
         }
-        let reason = format!("no answer within {}", readable(self.current_timeout()));
+        let reason = format!("no response within {}", readable(self.current_timeout()));
         self.reports.extend(silent.into_iter().map(|address| (address, Err(reason.clone()))));
         self.reports[first..].sort_by(|(one, _), (other, _)| one.cmp(other));
     }

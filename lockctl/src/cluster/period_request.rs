@@ -152,7 +152,7 @@ async fn begin_in(
         if held_for >= BEGIN_MAX || retried_for >= BEGIN_MAX {
             return Ok(Err(skip));
         }
-        tracing::debug!("the lock's holder has not started a run yet");
+        tracing::debug!("the lock's holder has not started the job yet");
         tokio::time::sleep(BEGIN_POLL).await;
         // The first attempt has used up the time that the user allows for a wait.
         request.limit = WaitLimit::Try;
@@ -194,7 +194,11 @@ fn not_begun(once: &RunRequest, error: OnceError) -> NotAcquired {
     use lock_client::QueryError::{Closed, NoPrimary};
     let is_unanswered = matches!(error, OnceError::NotHeld | OnceError::Query(NoPrimary { .. } | Closed));
     let is_in_doubt = once.retry == Retry::Never && is_unanswered;
-    let doubt = if is_in_doubt { ", but the period may count as done (see 'lockctl marks')" } else { "" };
+    let doubt = if is_in_doubt {
+        ", but the job may be recorded as having run in this period (see 'lockctl marks')"
+    } else {
+        ""
+    };
     let Failure { exit, line, .. } = error.into();
     let failure = Failure::new(exit, format!("the command was not started{doubt}: {line}"));
     // In doubt, another attempt could find the mark of this one, and report a normal skip.
@@ -215,7 +219,10 @@ pub(crate) async fn end(held: &HeldLocks, outcome: RunOutcome) -> Result<(), Fai
 pub(crate) fn unreported(once: &RunRequest, outcome: RunOutcome, failure: Failure) -> Result<(), Failure> {
     let Failure { exit, line, .. } = failure;
     if once.retry == Retry::AfterFailure && outcome == RunOutcome::Succeeded {
-        let line = format!("the command succeeded, but its mark may be missing, so it can run again: {line}");
+        let line = format!(
+            "the command succeeded, but its success may not have been recorded, so the job may run \
+             again in this period: {line}"
+        );
         return Err(Failure::new(exit, line));
     }
     say(&format!("the outcome may not have been recorded, so 'lockctl marks' may show this run as lost: {line}"));
@@ -241,7 +248,12 @@ pub(crate) async fn record_failure(
     let held = match begin(&once, &request, common, &mut interrupted).await? {
         Ok((held, _)) => held,
         Err(skip) if skip.has_run_of(once.period) => return Ok(()),
-        Err(_) => return Err(Failure::new(status, "the job's lock is in use, or another period's mark blocks it")),
+        Err(_) => {
+            return Err(Failure::new(
+                status,
+                "the job's lock is in use, or a run recorded for another period blocks this one (see 'lockctl marks')",
+            ));
+        }
     };
     // No job runs, so another caller must not take this guard for an active run.
     let _unused = held.mark_unused();

@@ -27,7 +27,8 @@ pub(crate) async fn reserve(
             ReservationAnswer::LimitReached(limit) => Failure::new(exit::UNAVAILABLE, limit),
             ReservationAnswer::Gone => Failure::new(
                 exit::LOST,
-                "another request by this holder made and released the reservation while this one was waiting",
+                "while this request was waiting, another request for the same holder made the reservation, which has \
+                 since been released; try again if you still need it",
             ),
             _ => {
                 // An operator has taken the grant. The client may still have it cached.

@@ -14,7 +14,8 @@ pub(super) fn of_wildcard(reservation: &Reservation) -> Option<String> {
         return None;
     }
     Some(format!(
-        "names have no wildcards, so this blocks only the name {}; reserve each name separately",
+        "lock names do not support wildcards, so this reservation blocks only the exact name {}; reserve each name \
+         separately",
         quoted(name)
     ))
 }

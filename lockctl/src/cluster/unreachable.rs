@@ -20,8 +20,8 @@ pub(crate) async fn no_cluster(what: &str, waited: Duration, tried: &[(String, S
     let fault = tokio::time::timeout(CHECK_TIMEOUT, lasting_fault(tried, common)).await.ok().flatten();
     let remedy = match fault {
         Some(ConnectionFault::CertificateMissing) => {
-            let line =
-                "the cluster accepts only TLS: set LOCK_TLS_CERT, LOCK_TLS_KEY and LOCK_TLS_CA, or LOCK_CREDENTIALS";
+            let line = "the cluster accepts only TLS connections; set LOCK_TLS_CERT, LOCK_TLS_KEY and LOCK_TLS_CA, or \
+                 LOCK_CREDENTIALS";
             return Failure::new(exit::UNAVAILABLE, line);
         }
         // These answers already say what to do.

@@ -97,8 +97,10 @@ fn parse(text: &str, directory: &Path) -> Result<Settings, (usize, String)> {
         let number = line_of(text.as_bytes(), error.span().map_or(0, |span| span.start));
         let line = text.lines().nth(number - 1).unwrap_or_default();
         match find_character(line.split('#').next().unwrap_or_default(), |character| TYPOGRAPHIC.contains(character)) {
-            Some(found) => (number, format!("the line has {found}; TOML needs ASCII quotes, dashes and spaces")),
-            None => (number, "invalid TOML; write each setting once, as key = \"text\"".to_owned()),
+            Some(found) => {
+                (number, format!("the line contains {found}; TOML requires ASCII quotes, dashes and spaces"))
+            }
+            None => (number, "invalid TOML; specify each setting once, as key = \"text\"".to_owned()),
         }
     })?;
     let mut settings = Settings::default();
@@ -115,7 +117,7 @@ fn path(text: &str, directory: &Path) -> Result<PathBuf, String> {
         (Some(rest), Some(home)) => Ok(Path::new(&home).join(rest)),
         // Behind the directory, a token would look like a part of the path.
         _ if can_be_secret(text) && !directory.join(text).exists() => {
-            Err("there is no such file; write the path of a file, not its content".into())
+            Err("there is no such file; specify the path of a file, not its contents".into())
         }
         _ => input::path(text.as_ref()).map(|path| directory.join(path)),
     }

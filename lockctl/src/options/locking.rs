@@ -154,7 +154,7 @@ const NOT_ANY: [&str; 13] = [
 /// A list or pattern after `--any` would be taken as one further lock, which protects none of the named ones.
 pub(super) fn one_name(text: &str) -> Result<LockName, String> {
     if text.contains(|character: char| character.is_whitespace() || ",*".contains(character)) {
-        Err("write one name without a comma, a space or '*', and repeat --any for each lock".into())
+        Err("the name cannot contain a comma, a space or '*'; repeat --any for each lock".into())
     } else {
         lock_name(text)
     }
@@ -217,12 +217,12 @@ impl Run {
             return Ok(());
         }
         let Some(end) = self.command.iter().position(|word| word == "--").filter(|end| *end > 0) else {
-            return Err("the lock name is missing: lockctl run NAME -- COMMAND".to_owned());
+            return Err("the lock name is missing; usage: lockctl run NAME -- COMMAND".to_owned());
         };
         let names = self.command.drain(..=end).take(end);
         self.names = names.map(|name| lock_name(&name.to_string_lossy())).collect::<Result<_, _>>()?;
         if self.command.is_empty() {
-            Err("the command is missing: lockctl run -- NAME -- COMMAND".to_owned())
+            Err("the command is missing; usage: lockctl run -- NAME -- COMMAND".to_owned())
         } else {
             Ok(())
         }

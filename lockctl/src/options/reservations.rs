@@ -54,7 +54,7 @@ pub(crate) struct Reserve {
 /// A reservation of `deploy/*` would look like a freeze of many locks, but block none of them.
 fn literal_name(text: &str) -> Result<LockName, String> {
     if text.contains('*') {
-        return Err("names have no wildcards, so reserve each name separately".into());
+        return Err("lock names do not support wildcards; reserve each name separately".into());
     }
     lock_name(text)
 }

@@ -30,8 +30,8 @@ pub(crate) fn check(arguments: &[OsString], has_all: bool) -> Result<(), String>
     };
     let after_run = (1..second).find(|end| count_names(&arguments[..*end]).is_some()).unwrap_or(second);
     Err(format!(
-        "every word before '--' is a lock name, and several names require --all before them; to take one lock, write: \
-         {} ...; to take all of them, write: {} ...",
+        "every word before '--' is a lock name, and multiple names must be preceded by --all; for one lock, use: {} \
+         ...; for all of them, use: {} ...",
         with("--", second),
         with("--all", after_run)
     ))
@@ -75,7 +75,7 @@ mod tests {
         ] {
             let arguments: Vec<OsString> = ["lockctl"].into_iter().chain(typed.split(' ')).map(Into::into).collect();
             let text = check(&arguments, typed.contains("add --all")).expect_err(typed);
-            assert!(text.contains(&format!("one lock, write: lockctl {one} ...;")), "{text}");
+            assert!(text.contains(&format!("one lock, use: lockctl {one} ...;")), "{text}");
             assert!(text.ends_with(&format!("{all} ...")) && !text.contains("toast"), "{text}");
         }
     }

@@ -25,12 +25,12 @@ const OTHER_NAMES: [(&str, &str); 8] = [
 ];
 /// Options of `flock`, with what to write instead.
 const FLOCK_OPTIONS: [(&[&str], &str); 7] = [
-    (&["-n", "--nb", "--nonblock"], "write --try"),
-    (&["-w"], "write --wait with a unit, such as --wait 30s"),
-    (&["-c", "--command"], "write: -- sh -c 'LINE'"),
-    (&["-s"], "write --shared"),
-    (&["-F", "--no-fork"], "leave it out, because lockctl forwards signals to the command"),
-    (&["-x", "-e", "--exclusive"], "leave it out, because a lock is exclusive by default"),
+    (&["-n", "--nb", "--nonblock"], "use --try"),
+    (&["-w"], "use --wait with a unit, such as --wait 30s"),
+    (&["-c", "--command"], "use -- sh -c 'LINE'"),
+    (&["-s"], "use --shared"),
+    (&["-F", "--no-fork"], "omit it, because lockctl forwards signals to the command"),
+    (&["-x", "-e", "--exclusive"], "omit it, because a lock is exclusive by default"),
     (&["-E", "--conflict-exit-code"], "test for exit code 75"),
 ];
 
@@ -108,12 +108,12 @@ impl<'a> CommandLine<'a> {
         }
         let typed = self.error.get(ContextKind::InvalidSubcommand)?.to_string();
         if let Some((name, instead)) = OTHER_NAMES.iter().find(|(name, _)| *name == typed) {
-            return Some(format!("there is no command '{name}'; write {instead}"));
+            return Some(format!("there is no command '{name}'; use {instead}"));
         }
 
         // A line such as `lockctl NAME -- COMMAND` lacks only the word `run`.
         if self.has_separator {
-            return Some(format!("there is no command {}; write 'lockctl run NAME -- COMMAND'", quoted(&typed)));
+            return Some(format!("there is no command {}; use 'lockctl run NAME -- COMMAND'", quoted(&typed)));
         }
         None
     }
@@ -128,7 +128,7 @@ impl<'a> CommandLine<'a> {
         let corrected_line = self.path.split(' ').chain([joined.as_str()]);
         let cause = match Arguments::command().try_get_matches_from(corrected_line) {
             Err(error) if error.kind() == ErrorKind::ValueValidation => parser_message(&error),
-            _ => format!("a value that starts with '-' needs '=': {option}={}", quoted(value)),
+            _ => format!("a value that starts with '-' must be attached with '=', as in {option}={}", quoted(value)),
         };
         Some(format!("{cause}; see '{} --help'", self.path))
     }
@@ -144,7 +144,7 @@ impl<'a> CommandLine<'a> {
         if !run.get_arguments().any(|option| option.get_long() == Some(long_name)) {
             return None;
         }
-        Some(format!("only 'run' has the option {word}: lockctl run {word} ... NAME -- COMMAND"))
+        Some(format!("only 'run' supports {word}; use: lockctl run {word} ... NAME -- COMMAND"))
     }
 
     /// Describes what is wrong with the line.
@@ -192,7 +192,7 @@ impl<'a> CommandLine<'a> {
             return None;
         }
         let (_, instead) = FLOCK_OPTIONS.iter().find(|(names, _)| names.contains(&option))?;
-        Some(format!("for this option of flock, {instead}"))
+        Some(format!("if you meant the flock option, {instead}"))
     }
 
     /// Counts the command and the words between it and `option`, without long options.
@@ -206,7 +206,7 @@ impl<'a> CommandLine<'a> {
     fn remedy(&self) -> Option<String> {
         let lacks_argument = self.error.kind() == ErrorKind::MissingRequiredArgument;
         if self.is_run_without_separator() && (self.unknown.is_some() || lacks_argument) {
-            return Some("write '--' before the command: lockctl run NAME -- COMMAND".to_owned());
+            return Some("put '--' before the command: lockctl run NAME -- COMMAND".to_owned());
         }
         if let Some(word) = &self.unknown {
             return remedy_for_unknown_word(self.command, word);
@@ -216,12 +216,12 @@ impl<'a> CommandLine<'a> {
         let remedy = match self.command {
             "force-release" if wrong_argument.contains("--token") => "'lockctl inspect NAME' shows the holder's token",
             "acquire" if lacks_argument && wrong_argument.contains("--pid") => {
-                "to hold the lock until this shell exits, write 'lockctl acquire --pid $$ NAME || exit'; to hold it \
-                 for one command, write 'lockctl run NAME -- COMMAND'"
+                "to hold the lock until this shell exits, use 'lockctl acquire --pid $$ NAME || exit'; to hold it for \
+                 one command, use 'lockctl run NAME -- COMMAND'"
             }
             "release" if lacks_argument && wrong_argument.contains("--pid") => {
-                "pass the same process as to 'acquire', as in 'lockctl release --pid $$ NAME', or use 'lockctl run' \
-                 instead of both"
+                "pass the same --pid that you passed to 'acquire', as in 'lockctl release --pid $$ NAME', or use \
+                 'lockctl run' instead of both"
             }
             _ => return None,
         };
@@ -240,11 +240,11 @@ fn remedy_for_unknown_word(command: &str, word: &str) -> Option<String> {
     if !word.starts_with('-') {
         return match command {
             "acquire" => {
-                Some("for a command, write: lockctl run NAME -- COMMAND; for several locks, add --all".to_owned())
+                Some("to run a command, use 'lockctl run NAME -- COMMAND'; for several locks, add --all".to_owned())
             }
             "release" => Some(
-                "'release' takes one name and no token; for another process's lock, write: lockctl force-release NAME \
-                 --token TOKEN"
+                "'release' takes one name and no token; for another process's lock, use 'lockctl force-release NAME \
+                 --token TOKEN'"
                     .to_owned(),
             ),
             _ => None,
@@ -254,7 +254,7 @@ fn remedy_for_unknown_word(command: &str, word: &str) -> Option<String> {
     // A word with one dash may be meant as a lock name. `shell_argument` puts `--` before it.
     let name = shell_argument(word);
     if command == "run" {
-        return Some(format!("for a lock of that name write: lockctl run {name} -- COMMAND"));
+        return Some(format!("if that is a lock name, use: lockctl run {name} -- COMMAND"));
     }
     if TAKE_A_NAME.contains(&command) {
         // No option can follow `--`, so the required one comes first.
@@ -263,7 +263,7 @@ fn remedy_for_unknown_word(command: &str, word: &str) -> Option<String> {
             "acquire" | "release" => " --pid $$",
             _ => "",
         };
-        return Some(format!("for a lock of that name write: lockctl {command}{options} {name}"));
+        return Some(format!("if that is a lock name, use: lockctl {command}{options} {name}"));
     }
     None
 }
@@ -298,7 +298,7 @@ pub(crate) fn wildcard_hint(prefix: &str) -> Option<String> {
 /// The same hint for another kind of thing, such as "mark".
 pub(crate) fn wildcard_hint_for(kind: &str, prefix: &str) -> Option<String> {
     let (start, _) = prefix.split_once(['*', '?'])?;
-    let remedy = if start.is_empty() { "leave it out".to_owned() } else { format!("write {}", shell_argument(start)) };
+    let remedy = if start.is_empty() { "omit the prefix".to_owned() } else { format!("use {}", shell_argument(start)) };
     Some(format!("no {kind} starts with {}: prefixes do not support wildcards; {remedy}", quoted(prefix)))
 }
 
@@ -326,45 +326,45 @@ mod tests {
     #[test]
     fn an_error_is_one_line_with_cause_and_remedy() {
         for (line, expected) in [
-            (&["run", "a"][..], "write '--' before the command: lockctl run NAME -- COMMAND; see 'lockctl run --help'"),
-            (&["run", "mylock", "./job.sh"], "write '--' before the command"),
-            (&["run", "mylock", "./job.sh", "--fast"], "unknown option '--fast'; write '--' before the command"),
+            (&["run", "a"][..], "put '--' before the command: lockctl run NAME -- COMMAND; see 'lockctl run --help'"),
+            (&["run", "mylock", "./job.sh"], "put '--' before the command"),
+            (&["run", "mylock", "./job.sh", "--fast"], "unknown option '--fast'; put '--' before the command"),
             (
                 &["run", "-y", "--", "true"],
-                "unknown option '-y'; for a lock of that name write: lockctl run -- -y -- COMMAND",
+                "unknown option '-y'; if that is a lock name, use: lockctl run -- -y -- COMMAND",
             ),
             (&["run", "--shard", "a", "--", "true"], "unknown option '--shard'; did you mean '--shared'?"),
             (&["run", "--grace-period", "1m", "a", "--", "true"], "use '--outage-grace' to survive a cluster outage"),
-            (&["run", "--wait", "forever", "a", "--", "true"], "to wait without a limit, leave the option out"),
-            (&["run", "--once-per", "1H", "a", "--", "true"], "h, d or w, in lower case; write 15m, 1h"),
+            (&["run", "--wait", "forever", "a", "--", "true"], "to wait without a limit, omit the option"),
+            (&["run", "--once-per", "1H", "a", "--", "true"], "h, d or w, in lower case; use a value such as 15m, 1h"),
             (&["reserve", "a", "--as", "b", "--for", "2y"], "between 1 s and 366 days; for a reservation that never"),
             (&["members", "promote", "two"], "it must be a member's number"),
             (&["history", "--limit", "0"], "it must be a whole number from 1 to 1000"),
             (&["run", "--xyz", "a", "--", "true"], "unknown option '--xyz'; see 'lockctl run --help'"),
-            (&["run", "--once-per", "1d", "--offset", "-1h", "a", "--", "true"], "add the period to it: 23h"),
+            (&["run", "--once-per", "1d", "--offset", "-1h", "a", "--", "true"], "use --offset=23h"),
             (&["acquire", "--timeout", "-1s", "a"], "a duration cannot be negative"),
-            (&["run", "--value", "-x", "a", "--", "true"], "needs '=': --value='-x'"),
-            (&["run", "--try", "-1h", "--", "true"], "for a lock of that name"),
-            (&["run", "--max-hold", "0s", "a", "--", "true"], "greater than 0; for no limit, leave the option out"),
+            (&["run", "--value", "-x", "a", "--", "true"], "with '=', as in --value='-x'"),
+            (&["run", "--try", "-1h", "--", "true"], "if that is a lock name"),
+            (&["run", "--max-hold", "0s", "a", "--", "true"], "greater than 0; for no limit, omit the option"),
             (&["run", "--schedule", "@daily", "--once-per", "1d", "a", "--", "true"], "cannot be used with"),
             (&["run", "--schedule", "@daily", "--offset", "1h", "a", "--", "true"], "cannot be used with"),
             (&["run", "--time-zone", "UTC", "--once-per", "1d", "a", "--", "true"], "cannot be used with"),
             (&["run", "--time-zone", "UTC", "a", "--", "true"], "--schedule"),
             (&["inspect", "-x"], "lockctl inspect -- -x; see 'lockctl inspect --help'"),
-            (&["force-release", "-x", "--token", "3"], "write: lockctl force-release --token TOKEN -- -x;"),
+            (&["force-release", "-x", "--token", "3"], "use: lockctl force-release --token TOKEN -- -x;"),
             (&["snapshot", "save"], "missing argument: <FILE>; see 'lockctl snapshot save --help'"),
             (&["inspect", "a", "b"], "unexpected argument 'b'; see 'lockctl inspect --help'"),
-            (&["lock", "a"], "no command 'lock'; write 'lockctl run NAME -- COMMAND', or 'lockctl acquire --pid"),
-            (&["--json", "unlock", "a"], "write 'lockctl release --pid $$ NAME'"),
-            (&["run", "-n", "a", "--", "true"], "for this option of flock, write --try"),
+            (&["lock", "a"], "no command 'lock'; use 'lockctl run NAME -- COMMAND', or 'lockctl acquire --pid"),
+            (&["--json", "unlock", "a"], "use 'lockctl release --pid $$ NAME'"),
+            (&["run", "-n", "a", "--", "true"], "if you meant the flock option, use --try"),
             (&["acquire", "a", "--", "./job"], "lockctl run NAME -- COMMAND"),
-            (&["acquire", "--outage-grace", "1m", "a"], "only 'run' has the option --outage-grace"),
+            (&["acquire", "--outage-grace", "1m", "a"], "only 'run' supports --outage-grace"),
             (&["release", "a", "17"], "takes one name and no token"),
             (&["force-release", "a"], "'lockctl inspect NAME' shows the holder's token"),
             (&["run", "a", "-c", "echo a"], "sh -c 'LINE'"),
-            (&["run", "a", "./job", "-s"], "unknown option '-s'; write '--' before"),
-            (&["a", "--", "true"], "no command 'a'; write 'lockctl run"),
-            (&["version"], "write 'lockctl --version'"),
+            (&["run", "a", "./job", "-s"], "unknown option '-s'; put '--' before"),
+            (&["a", "--", "true"], "no command 'a'; use 'lockctl run"),
+            (&["version"], "use 'lockctl --version'"),
             (&["--nonsense"], "'--nonsense'"),
             (&["nonsense"], "see 'lockctl --help'"),
             (&["--json", "inspect", "a\nb"], "see 'lockctl inspect --help'"),

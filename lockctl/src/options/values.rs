@@ -33,10 +33,10 @@ pub(crate) fn endpoint(text: &str) -> Result<Endpoint, String> {
 /// An address at which other members can reach a member.
 pub(crate) fn member_address(text: &str) -> Result<Endpoint, String> {
     if let Some((id, address)) = text.split_once('=') {
-        return Err(format!("write the address without '{id}=': {address}"));
+        return Err(format!("omit '{id}=' and pass only the address, {address}"));
     }
     if let Some(address) = text.strip_suffix("/witness") {
-        return Err(format!("write {address} --witness"));
+        return Err(format!("to add a witness, use {address} --witness"));
     }
     let address = endpoint(text)?;
     match &address {
@@ -45,7 +45,7 @@ pub(crate) fn member_address(text: &str) -> Result<Endpoint, String> {
             Err("port 0 cannot be reached; use the member's actual port".to_owned())
         }
         Endpoint::Tcp(text) if ["0.0.0.0", "[::]", "*"].contains(&host(text)) => {
-            Err(format!("{} stands for all addresses of a host; use one that all members can reach", host(text)))
+            Err(format!("{} is a wildcard address; use an address that all members can reach", host(text)))
         }
         _ => Ok(address),
     }
@@ -82,7 +82,8 @@ pub(crate) fn lock_value(text: &str) -> Result<LockValue, String> {
 }
 
 pub(crate) fn process(text: &str) -> Result<Pid, String> {
-    processes::pid(text).ok_or_else(|| "write a process id, such as $$ in a script or $$PPID in a Makefile".to_owned())
+    processes::pid(text)
+        .ok_or_else(|| "expected a process id, such as $$ in a script or $$PPID in a Makefile".to_owned())
 }
 
 pub(crate) fn bench_prefix(text: &str) -> Result<LockName, String> {
@@ -101,7 +102,7 @@ pub(crate) fn wait(text: &str) -> Result<Duration, String> {
     if text.contains(|character: char| character.is_ascii_digit()) {
         return duration(text);
     }
-    duration(text).map_err(|problem| format!("{problem}; to wait without a limit, leave the option out"))
+    duration(text).map_err(|problem| format!("{problem}; to wait without a limit, omit the option"))
 }
 
 pub(crate) fn term(text: &str) -> Result<Term, String> {
@@ -131,7 +132,7 @@ fn parse_duration(text: &str, examples: &str) -> Result<Duration, String> {
         Err(DurationError::NumberOverflow) => "the number is out of range",
         Err(_) => "expected a number and a unit",
     };
-    Err(format!("{problem}; write {examples}, for example"))
+    Err(format!("{problem}; use a value such as {examples}"))
 }
 
 fn duration_in(text: &str, range: RangeInclusive<Duration>) -> Result<Duration, String> {
@@ -151,14 +152,18 @@ pub(crate) fn within(text: &str) -> Result<Duration, String> {
 
 pub(crate) fn offset(text: &str) -> Result<Duration, String> {
     if text.trim().starts_with('-') {
-        return Err("an offset cannot be negative; add the period to it: 23h starts a 1d period 1h earlier".to_owned());
+        return Err(
+            "an offset cannot be negative; subtract the time from the period instead (for example, to start a \
+             1d period 1h earlier, use --offset=23h)"
+                .to_owned(),
+        );
     }
     duration(text)
 }
 
 pub(crate) fn max_hold(text: &str) -> Result<Duration, String> {
     match duration(text)? {
-        Duration::ZERO => Err("it must be greater than 0; for no limit, leave the option out".to_owned()),
+        Duration::ZERO => Err("it must be greater than 0; for no limit, omit the option".to_owned()),
         max_hold => Ok(max_hold),
     }
 }
@@ -177,7 +182,7 @@ pub(crate) fn period(text: &str) -> Result<Duration, String> {
     let mut units = text.split(|character: char| !character.is_alphabetic());
     if units.any(|unit| unit == "M" || unit.starts_with("mo") || unit.starts_with('y')) {
         return Err(format!(
-            "months and years differ in length, so use --schedule for them; otherwise write {EXAMPLES}"
+            "months and years differ in length, so use --schedule for them; otherwise use a period such as {EXAMPLES}"
         ));
     }
 
@@ -240,7 +245,7 @@ mod tests {
         for text in ["1M", "1H", "2M 3s", "30", "-1s", ""] {
             assert!(duration(text).is_err(), "{text}");
         }
-        assert!(duration("1M").expect_err("months").contains("write 500ms, 30s, 5m"));
+        assert!(duration("1M").expect_err("months").contains("such as 500ms, 30s, 5m"));
     }
 
     #[test]
@@ -249,10 +254,10 @@ mod tests {
             assert!(member_address(text).is_ok(), "{text}");
         }
         for (text, expected) in [
-            ("4=127.0.0.1:7104", "without '4='"),
+            ("4=127.0.0.1:7104", "omit '4='"),
             ("10.0.0.4:7101/witness", "10.0.0.4:7101 --witness"),
-            ("0.0.0.0:7101", "all addresses"),
-            ("[::]:7101", "all addresses"),
+            ("0.0.0.0:7101", "wildcard address"),
+            ("[::]:7101", "wildcard address"),
             ("10.0.0.4:0", "port 0"),
             ("unix:run/4", "start with '/'"),
         ] {

@@ -51,7 +51,7 @@ pub(crate) fn complete_with<T>(
         Err(missing) => {
             let in_files: String =
                 config_files.iter().map(|file| format!(", and {} does not set it", file.display())).collect();
-            Err(format!("TLS needs a certificate, a key and a CA: {missing} is missing{in_files}"))
+            Err(format!("TLS needs a certificate, a key and a CA, but {missing} is missing{in_files}"))
         }
     }
 }
@@ -95,8 +95,8 @@ fn hint_at_sources(common: &Common, config_files: &[PathBuf]) -> String {
 pub(crate) fn check_credentials_flag(common: &Common) -> Result<(), &'static str> {
     let Some(value) = &common.tls_options.credentials else { return Ok(()) };
     if Credentials::is_line(value) {
-        return Err("--credentials takes a path, because other users can see a private key on the command line; pass \
-                    the path of the file, or put its contents in LOCK_CREDENTIALS");
+        return Err("--credentials must be a path, because other users could see a private key on the command line; \
+             pass the path of the file, or put its contents in LOCK_CREDENTIALS");
     }
     Ok(())
 }

@@ -126,7 +126,7 @@ fn list_group(group: Pid) -> io::Result<Vec<Descendant>> {
     let processes = String::from_utf8_lossy(&listing);
     match in_group(&processes, getpgrp()).is_empty() {
         false => Ok(in_group(&processes, group)),
-        true => Err(io::Error::other("it does not show this process")),
+        true => Err(io::Error::other("the output of ps does not include lockctl")),
     }
 }
 

@@ -66,7 +66,7 @@ pub(crate) fn become_command(options: &Exec) -> Failure {
 
     // `lockctl` continues this process when the watchdog runs and the terminal is ready.
     if let Err(error) = kill_process(getpid(), Signal::STOP) {
-        return Failure::system(format!("the command cannot wait for lockctl: {error}"));
+        return Failure::system(format!("cannot pause the command until lockctl is ready: {error}"));
     }
     // On systems other than Linux, `kill_command_with_parent` does nothing. If `lockctl` dies there, the kernel can
     // continue this stopped process, which must not start the command without the lock.

@@ -32,7 +32,7 @@ pub(super) fn request(options: &Run, now: SystemTime) -> Result<Option<RunReques
         (None, None) => return Ok(None),
     };
     if options.names.len() != 1 {
-        return Err(Failure::usage(format!("{option} takes one name, which is the name of the job")));
+        return Err(Failure::usage(format!("{option} requires a single lock name, which identifies the job")));
     }
     Ok(Some(request.reporting_end()))
 }
@@ -51,20 +51,22 @@ pub(super) fn skipped(name: &LockName, period: Period, skip: &Skip) -> String {
     let consequence = match skip {
         _ if skip.has_run_of(period) => format!("; the period ends at {}", utc(period.until_ms())),
         Skip::Done { mark, .. } if skip.exit(period) == exit::OTHER_SCHEDULE => format!(
-            "; that run is for {}, not for this period, {}; {ONE_SCHEDULE}; if you have changed the schedule, run: \
-             lockctl delete-mark {}",
+            "; that run is for {}, not for this period ({}); {ONE_SCHEDULE}, or if you have changed the schedule, \
+             run: lockctl delete-mark {}",
             span(mark.period),
             span(period),
             shell_argument(name.as_str())
         ),
         Skip::Done { mark, .. } => format!(
-            "; its mark is for {}, not for this period, {}; compare the hosts' clocks and options, or run: lockctl \
-             delete-mark {}",
+            "; that run was recorded for {}, not for this period ({}); compare the hosts' clocks and options, or run: \
+             lockctl delete-mark {}",
             span(mark.period),
             span(period),
             shell_argument(name.as_str())
         ),
-        Skip::Active { .. } | Skip::Held { .. } => format!("; no run is known for this period, {}", span(period)),
+        Skip::Active { .. } | Skip::Held { .. } => {
+            format!("; no run has been recorded for this period ({})", span(period))
+        }
         Skip::Nested(_) => String::new(),
     };
     format!("skipped {}: {reason}{consequence}", lock_name(name.as_str()))

@@ -93,11 +93,11 @@ fn state(file: &Path) -> FileState {
 fn not_found(command: &OsStr, why: &str) -> Failure {
     let command = command.to_string_lossy();
     let remedy = if command.starts_with('-') {
-        "; write '--' directly before the command: lockctl run [OPTIONS] NAME -- COMMAND [ARGUMENTS]"
+        "; put '--' directly before the command: lockctl run [OPTIONS] NAME -- COMMAND [ARGUMENTS]"
     } else if Path::new(&*command).is_file() {
-        "; for the file in this directory, write './' before its name"
+        "; to run the file in the current directory, put './' before its name"
     } else if SHELL_WORDS.contains(&&*command) || command.contains(|it| " \t\n=;&|<>$~*".contains(it)) {
-        "; to run a shell command line, write: lockctl run NAME -- sh -c 'LINE'"
+        "; to run a shell command line, use: lockctl run NAME -- sh -c 'LINE'"
     } else {
         ""
     };
@@ -107,7 +107,7 @@ fn not_found(command: &OsStr, why: &str) -> Failure {
 fn not_executable(command: &OsStr) -> Failure {
     Failure::new(
         exit::NOT_EXECUTABLE,
-        format!("{}: not executable: use 'chmod +x', or name its interpreter", command.display()),
+        format!("{}: not executable; use 'chmod +x', or run it through its interpreter", command.display()),
     )
 }
 

@@ -19,18 +19,18 @@ const OTHER_USER: &str = "the command runs as another user, so lockctl cannot si
 pub(super) const SURVIVORS: &str = "some of the command's processes survived SIGKILL, because they run as another user \
     or are stuck in the kernel; lockctl keeps the lock as long as its lease can be renewed";
 pub(super) const SURVIVORS_LEFT: &str =
-    "the lock is lost, but some of the command's processes are still running; another client may hold it";
+    "the lock is lost, but some of the command's processes are still running; another client may now hold the lock";
 pub(super) const NO_PAUSE: &str =
     "one of the command's processes cannot be paused, for example because it runs as another user or /proc hides it";
-pub(super) const NO_TERMINAL: &str = "the command is stopped because it needs the terminal: bring lockctl to the \
-    foreground ('fg'), or redirect the command's input and output";
-pub(super) const TERMINAL_OF_SUDO: &str = "the command is stopped because it needs the terminal, which sudo keeps if \
-    it starts in a pipeline or in the background: end this job with Ctrl-C, and start sudo in the foreground, with any \
-    pipe inside it: sudo sh -c 'lockctl run ... | tee log'";
+pub(super) const NO_TERMINAL: &str = "the command is stopped because it needs the terminal; bring lockctl to the \
+     foreground ('fg'), or redirect the command's input and output";
+pub(super) const TERMINAL_OF_SUDO: &str = "the command is stopped because it needs the terminal, which sudo does not \
+     hand over in a pipeline or in the background; press Ctrl-C, then run sudo in the foreground with any pipe \
+     inside it: sudo sh -c 'lockctl run ... | tee log'";
 const OUTAGE_REMEDY: &str = "; to survive a longer outage, raise --outage-grace or --lease";
 pub(super) const WITHOUT_TERMINAL: &str =
-    "the command is stopped because it needs the terminal: redirect its input and output";
-pub(super) const NOT_SUSPENDED: &str = "the command holds a lock, so it cannot be suspended and keeps running";
+    "the command is stopped because it needs the terminal; redirect its input and output";
+pub(super) const NOT_SUSPENDED: &str = "the command cannot be suspended while it holds a lock, so it keeps running";
 pub(super) const SIGNAL_WAITS: &str =
     "the command is paused, and will receive the signal when it resumes; SIGTERM ends the pause within 5 s";
 const PAUSED: &str = "the lease could not be renewed, so the command is paused until the cluster confirms its lock";
@@ -76,9 +76,9 @@ impl Reports {
     pub(super) fn lingering(&self, processes: &[Descendant]) {
         if !processes.is_empty() {
             say(&format!(
-                "the command has exited, but left {} running: waiting up to 1 h, with the lock held; start a server or \
-                 helper with 'setsid -f PROGRAM >/dev/null 2>&1', or pass --linger 0, which terminates such processes \
-                 and keeps the command's exit code even if their work is unfinished",
+                "the command has exited, but left {} running; waiting up to 1 h with the lock held. To avoid the \
+                 wait, start servers and helpers with 'setsid -f PROGRAM >/dev/null 2>&1', or pass --linger 0 to \
+                 terminate them (the command's exit code is then kept even if their work is unfinished)",
                 names(processes)
             ));
         }
@@ -99,8 +99,8 @@ impl Reports {
             ),
             Cause::Leftovers => (
                 "terminating the processes that the command left running",
-                "; start a server with 'setsid -f PROGRAM >/dev/null 2>&1', or wait longer with --linger, which keeps \
-                 the command's exit code even if work is terminated",
+                "; to keep a server running, start it with 'setsid -f PROGRAM >/dev/null 2>&1', or wait longer with \
+                 --linger (the command's exit code is then kept even if processes are terminated)",
             ),
             Cause::MaxHold => ("--max-hold has expired", ""),
             Cause::Lease | Cause::NoPause | Cause::Sigterm => {
@@ -122,10 +122,10 @@ impl Reports {
             Cause::Leftovers if held.valid_for() <= KILL_MARGIN => ("the command exited during an outage", ""),
             Cause::Leftovers => (
                 "some processes outlived the command",
-                "; wait longer with --linger, which keeps the command's exit code even if work is terminated",
+                "; wait longer with --linger (the command's exit code is then kept even if processes are terminated)",
             ),
             _ if held.valid_for() > KILL_MARGIN => ("--grace has expired", ""),
-            Cause::Sigterm => ("the pause was cut short", ""),
+            Cause::Sigterm => ("lockctl received SIGTERM while the command was paused", ""),
             Cause::MaxHold => ("--max-hold has expired", ""),
             Cause::Lease | Cause::NoPause => ("the lock is lost", ""),
         };

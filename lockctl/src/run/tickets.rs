@@ -38,7 +38,7 @@ pub(super) fn prepare(options: &TicketOptions, names: &[LockName]) -> Result<Opt
     }
     let uses_ticket = transfer.is_some() || file.is_some() || variable.is_some();
     if uses_ticket && names.len() > 1 {
-        return Err(Failure::usage("a ticket can pass only one lock; give a single name"));
+        return Err(Failure::usage("a ticket can transfer only one lock; pass a single lock name"));
     }
     // This file is only a trial, so that a wrong path fails before the command has run.
     if let Some(path) = transfer {
@@ -106,7 +106,10 @@ pub(super) async fn transfer(options: &TicketOptions, names: &[LockName], held: 
         Ok(ticket) => (ticket, Ok(())),
         Err(TransferError::Unknown(ticket)) => {
             let mut unknown = Change::of_lock("transfer", ticket.name()).unanswered("no primary answered in time");
-            unknown.line += &format!("; if the lock is parked, the ticket in {} claims it", path.display());
+            unknown.line += &format!(
+                "; if the transfer took effect, claim the lock with 'lockctl run --claim {} NAME -- COMMAND'",
+                path.display()
+            );
             (ticket, Err(unknown))
         }
         Err(error @ TransferError::NotHeld) => return Err(failed(exit::LOST, error.to_string())),
@@ -152,8 +155,8 @@ fn new_file(path: &Path, names: &[LockName]) -> Result<NewFile, String> {
 fn refuse_ticket(argument: impl AsRef<OsStr>) -> Result<(), Failure> {
     match argument.as_ref().to_string_lossy().parse::<Ticket>() {
         Ok(_) | Err(TicketError::Damaged) => Err(Failure::usage(
-            "other users can see a ticket on the command line; pass the path of its file, or the name of its variable \
-             without '$'",
+            "do not pass the ticket itself, because other users can see the command line; pass the path of its file, \
+             or the name of its variable without '$'",
         )),
         Err(_) => Ok(()),
     }

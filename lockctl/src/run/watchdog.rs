@@ -80,7 +80,7 @@ impl Watchdog {
 /// The main function of a helper process: the listener for terminal signals, an anchor, or the watchdog. The watchdog
 /// inherits that signals are blocked, so that only SIGKILL ends it.
 pub(crate) fn watch(options: &Watch) -> Result<u8, Failure> {
-    let group = Pid::from_raw(options.group).ok_or_else(|| Failure::usage("0 is no process group"))?;
+    let group = Pid::from_raw(options.group).ok_or_else(|| Failure::usage("0 is not a valid process group"))?;
     if options.keys {
         return terminal_listener::listen();
     }

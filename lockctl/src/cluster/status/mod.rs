@@ -278,7 +278,7 @@ impl Cluster {
             return Verdict { serves: false, lines: vec!["not serving: no member is responding".to_owned()] };
         }
         let Some(view) = &self.status.view else {
-            let lines = [vec!["not serving: the cluster has no view yet".to_owned()], self.waits()].concat();
+            let lines = [vec!["not serving: the cluster has not formed yet".to_owned()], self.waits()].concat();
             return Verdict { serves: false, lines };
         };
 
@@ -305,7 +305,7 @@ impl Cluster {
     /// Returns the first line for a cluster that commits. After a restore, it serves operators but no clients yet.
     fn serving_summary(&self, view: &View) -> String {
         let (in_sync, all) = (view.in_sync.len(), self.status.members.len());
-        let state = if self.is_restored() { "not serving: waits after a restore;" } else { "serving:" };
+        let state = if self.is_restored() { "not serving: waiting after a restore;" } else { "serving:" };
         format!("{state} view {}, primary {}, {in_sync} of {all} members in sync", view.id, view.primary)
     }
 
@@ -325,7 +325,7 @@ impl Cluster {
                 view.id, view.primary
             )
         } else if answering < majority {
-            let verb = if answering == 1 { "answers" } else { "answer" };
+            let verb = if answering == 1 { "is responding" } else { "are responding" };
             format!("not serving: {answering} of {all} members {verb}, {majority} are needed")
         } else if self.primary().is_none() {
             format!("not serving: the primary of view {}, member {}, is not responding", view.id, view.primary)
@@ -356,7 +356,7 @@ impl Cluster {
     pub(crate) fn two_clusters(&self) -> Option<String> {
         let serving = statuses(&self.reports).filter(|status| status.serving);
         let count = serving.map(|status| status.cluster).collect::<BTreeSet<_>>().len();
-        (count > 1).then(|| format!("unsafe: {count} clusters serve, and can grant the same lock: {TWO_CLUSTERS}"))
+        (count > 1).then(|| format!("unsafe: {count} clusters are active and can grant the same lock; {TWO_CLUSTERS}"))
     }
 
     /// Whether a primary waits after a restore.
@@ -402,7 +402,9 @@ impl Cluster {
 
     /// Each address with the reason why it has given no view, if none has.
     pub(crate) fn without_view(&self) -> Vec<(String, String)> {
-        let reason = |report: &Result<_, String>| report.as_ref().err().map_or("it has no view", String::as_str).into();
+        let reason = |report: &Result<_, String>| {
+            report.as_ref().err().map_or("it has not joined a cluster yet", String::as_str).into()
+        };
         self.reports.iter().map(|(address, report)| (address.clone(), reason(report))).collect()
     }
 

@@ -39,7 +39,7 @@ fn a_second_cluster_is_unsafe_only_if_it_serves() {
         Cluster::new([own.to_vec(), vec![other]].concat()).verdict_on_all()
     };
     assert!(verdict(Role::Backup).serves);
-    let lines = vec![format!("unsafe: 2 clusters serve, and can grant the same lock: {TWO_CLUSTERS}")];
+    let lines = vec![format!("unsafe: 2 clusters are active and can grant the same lock; {TWO_CLUSTERS}")];
     assert_eq!(verdict(Role::Primary), Verdict { serves: false, lines });
 }
 
@@ -119,7 +119,7 @@ fn a_primary_without_a_majority_does_not_serve_whatever_it_says() {
     let mut cluster = Cluster::new(vec![report(1, Role::Primary, Some(view(4, 1))), silent(2), silent(3)]);
     let verdict = cluster.verdict();
     assert_eq!((verdict.serves, verdict.lines.len()), (false, 3));
-    assert_eq!(verdict.lines[0], "not serving: 1 of 3 members answers, 2 are needed");
+    assert_eq!(verdict.lines[0], "not serving: 1 of 3 members is responding, 2 are needed");
     assert!(!cluster.is_in_sync(&cluster.status.members[1]), "it does not answer");
     // The others are reachable for the primary, but not from here.
     cluster.on_committed();
@@ -142,7 +142,7 @@ fn the_majority_counts_voters_that_answer_and_no_learner() {
         Cluster::new(answering.iter().map(|id| report(*id, role(*id), Some(view.clone()))).collect()).verdict()
     };
     assert!(of_five(&[1, 2, 3]).serves);
-    assert_eq!(of_five(&[1, 2, 6]).lines[0], "not serving: 2 of 5 members answer, 3 are needed");
+    assert_eq!(of_five(&[1, 2, 6]).lines[0], "not serving: 2 of 5 members are responding, 3 are needed");
     let without_primary = of_five(&[2, 3, 4]);
     assert_eq!(without_primary.lines[0], "not serving: the primary of view 4, member 1, is not responding");
 }
@@ -177,7 +177,7 @@ fn behind_an_outdated_primary_only_a_member_that_reaches_it_is_in_sync() {
 #[test]
 fn a_cluster_without_a_view_says_what_its_members_wait_for() {
     let verdict = Cluster::new(vec![report(2, Role::Syncing, None)]).verdict();
-    assert_eq!(verdict.lines, ["not serving: the cluster has no view yet", "member 2: the primary"]);
+    assert_eq!(verdict.lines, ["not serving: the cluster has not formed yet", "member 2: the primary"]);
 }
 
 #[test]
@@ -222,7 +222,7 @@ fn states_that_differ_at_one_op_and_several_clusters_cause_warnings() {
     }
     let warnings = Cluster::new(vec![report(1, Role::Primary, Some(view(4, 1))), other]).warnings();
     assert_eq!(warnings.len(), 2);
-    assert!(warnings[0].contains("differ at op 9"), "{warnings:?}");
+    assert!(warnings[0].contains("differ at log position 9"), "{warnings:?}");
 }
 
 #[test]
@@ -234,7 +234,10 @@ fn a_replaced_process_does_not_stand_for_its_successor() {
             let cluster = Cluster::new(vec![primary, successor, ("old:2".into(), replaced.clone())]);
             let member = &cluster.status.members[1];
             assert_eq!((member.pid, cluster.is_in_sync(member)), (pid, pid.is_some()));
-            assert!(cluster.warnings()[0].starts_with("old:2 answers as member 2, which the cluster lists at h:2"));
+            assert!(
+                cluster.warnings()[0]
+                    .starts_with("old:2 responds as member 2, but the cluster lists that member at h:2")
+            );
         }
     }
 }

@@ -36,8 +36,8 @@ impl Cluster {
 
         let mut warnings = Vec::new();
         for (op, hashes) in hashes.iter().filter(|(_, hashes)| hashes.len() > 1) {
-            let members: Vec<String> = hashes.iter().map(|(hash, id)| format!("{id} has {hash}")).collect();
-            warnings.push(format!("the members' states differ at op {op}: {}", members.join(", ")));
+            let members: Vec<String> = hashes.iter().map(|(hash, id)| format!("member {id} has hash {hash}")).collect();
+            warnings.push(format!("the members' states differ at log position {op}: {}", members.join(", ")));
         }
         warnings
     }
@@ -58,8 +58,7 @@ impl Cluster {
 
         let groups: Vec<_> = clusters.values().map(|members| members.join(" and ")).collect();
         Some(format!(
-            "the endpoints belong to {} different clusters, which can grant the same lock: {TWO_CLUSTERS} \
-             (one has {})",
+            "the endpoints belong to {} different clusters, which can grant the same lock (one has {}); {TWO_CLUSTERS}",
             clusters.len(),
             groups.join(", another has ")
         ))
@@ -74,10 +73,10 @@ impl Cluster {
         let kinds: BTreeSet<&str> =
             modes.iter().map(|&(_, mode)| if mode == "full-ss" { "nvm" } else { mode }).collect();
         (kinds.len() > 1).then(|| {
-            let modes: Vec<String> = modes.iter().map(|(id, mode)| format!("{id} has {mode}")).collect();
+            let modes: Vec<String> = modes.iter().map(|(id, mode)| format!("member {id} uses {mode}")).collect();
             format!(
-                "the members' durability modes differ ({}), which can lose data or stop commits: follow \
-                 'Change the durability mode' in docs/operate/members.md",
+                "the members' durability modes differ ({}), which can lose data or stop commits; follow 'Change the \
+                 durability mode' in docs/operate/members.md",
                 modes.join(", ")
             )
         })
@@ -91,7 +90,8 @@ impl Cluster {
             (member.pid != Some(status.pid)).then(|| {
                 let (id, listed) = (status.id, one_line(&member.address));
                 format!(
-                    "{address} answers as member {id}, which the cluster lists at {listed}: stop it if it was replaced"
+                    "{address} responds as member {id}, but the cluster lists that member at {listed}; if the member \
+                     was replaced, stop the old process"
                 )
             })
         };

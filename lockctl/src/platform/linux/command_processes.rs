@@ -23,7 +23,8 @@ pub(crate) fn check_visible() -> Result<(), Failure> {
     let shown = fs::read_link("/proc/self").map_err(|error| Failure::system(format!("/proc/self: {error}")))?;
     if shown.to_str() != Some(&std::process::id().to_string()) {
         return Err(Failure::system(
-            "/proc shows the processes of another PID namespace: mount the right one, for example with 'unshare --mount-proc'",
+            "/proc shows the processes of another PID namespace; mount /proc for this namespace, for example with \
+             'unshare --mount-proc'",
         ));
     }
     Ok(())

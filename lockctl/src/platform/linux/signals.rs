@@ -24,8 +24,9 @@ pub(crate) struct SignalSource {
 impl SignalSource {
     pub(crate) fn open(blocked: &SigSet) -> io::Result<Self> {
         let status = Status::read("self")?;
-        let ignored =
-            status.mask("SigIgn").ok_or_else(|| io::Error::other("the kernel does not show ignored signals"))?;
+        let ignored = status
+            .mask("SigIgn")
+            .ok_or_else(|| io::Error::other("the kernel does not report which signals are ignored"))?;
         // The Rust runtime ignores SIGPIPE, whatever the caller did. `lockctl` itself uses SIGURG.
         let ignored = ignored & !bit(Signal::PIPE) & !bit(Signal::URG);
         Ok(SignalSource { descriptor: SignalFd::with_flags(blocked, SfdFlags::SFD_CLOEXEC)?, ignored })

@@ -54,7 +54,7 @@ impl Expression {
         };
         let [minute, hour, day, month, weekday] = words[..] else {
             return Err(format!(
-                "it must have 5 fields, not {}; write 'MINUTE HOUR DAY MONTH WEEKDAY' in quotes, without seconds, user \
+                "it must have 5 fields, not {}; use 'MINUTE HOUR DAY MONTH WEEKDAY' in quotes, without seconds, user \
                  or command",
                 words.len()
             ));
@@ -83,9 +83,9 @@ fn nickname(text: &str) -> Result<&'static str, String> {
     match NICKNAMES.iter().find(|(name, _)| name.eq_ignore_ascii_case(text)) {
         Some((_, expression)) => Ok(expression),
         None if text.starts_with("@every") || text.starts_with("@reboot") => {
-            Err("its start times differ from host to host; use --once-per".to_owned())
+            Err("this schedule would start at different times on different hosts; use --once-per instead".to_owned())
         }
-        None => Err(format!("write 5 fields or one of {}", NICKNAMES.map(|(name, _)| name).join(", "))),
+        None => Err(format!("expected 5 fields or one of {}", NICKNAMES.map(|(name, _)| name).join(", "))),
     }
 }
 
@@ -95,7 +95,10 @@ fn field(index: usize, typed: &str) -> Result<String, String> {
     let (name, values, last) = FIELDS[index];
     // `~` and `H` stand for a random or hashed value, which `lockctl` cannot know.
     if typed.contains('~') || typed.starts_with('H') {
-        return Err(format!("the scheduler chooses the {name} in '{typed}'; write the earliest value instead"));
+        return Err(format!(
+            "'{typed}' lets the scheduler pick the {name}, which lockctl cannot predict; use the \
+             earliest possible value instead"
+        ));
     }
 
     // For minutes, `5/10` becomes `5-59/10`.
@@ -133,7 +136,8 @@ fn needs_both_days(day: &str, weekday: &str) -> Result<bool, String> {
     let (both, either) = if in_cron { ("cron", "Kubernetes") } else { ("Kubernetes", "cron") };
     let (days, weekdays) = (day.replace('*', "1-31"), weekday.replace('*', "0-6"));
     Err(format!(
-        "{both} starts the job on days that match both '{day}' and '{weekday}', {either} on days that match \
-         either; in --schedule, write '{day}' and '+{weekday}' for {both}, or '{days}' and '{weekdays}' for {either}"
+        "the day fields are ambiguous, because {both} starts the job on days that match both '{day}' and '{weekday}', \
+         but {either} on days that match either; in --schedule, use '{day}' and '+{weekday}' for {both}, or '{days}' \
+         and '{weekdays}' for {either}"
     ))
 }

@@ -39,11 +39,13 @@ impl Calendar {
             .map_err(|cause| format!("invalid --schedule '{}': {cause}", words.join(" ")))?;
         let name = match (prefix.map(|name| name.trim_matches(['"', '\''])), time_zone.map(str::trim)) {
             (Some(one), Some(other)) if !one.eq_ignore_ascii_case(other) => {
-                return Err(format!("--schedule has the time zone '{one}', but --time-zone is '{other}'"));
+                return Err(format!("--schedule specifies the time zone '{one}', but --time-zone is '{other}'"));
             }
             (Some(name), _) | (_, Some(name)) => name,
             (None, None) => {
-                return Err("--schedule needs the scheduler's --time-zone, such as UTC or Europe/London".to_owned());
+                return Err("--schedule requires --time-zone; pass the scheduler's time zone, such as UTC or \
+                     Europe/London"
+                    .to_owned());
             }
         };
         Ok(Calendar { expression, zone: zone(name)? })
@@ -118,5 +120,5 @@ impl Calendar {
 fn zone(name: &str) -> Result<TimeZone, String> {
     let zone = TimeZone::get(name).or_else(|_| TimeZoneDatabase::bundled().get(name)).ok();
     zone.filter(|zone| !zone.is_unknown() && !name.eq_ignore_ascii_case("localtime"))
-        .ok_or_else(|| format!("unknown time zone '{name}'; write a name such as UTC or Europe/London"))
+        .ok_or_else(|| format!("unknown time zone '{name}'; use a name such as UTC or Europe/London"))
 }

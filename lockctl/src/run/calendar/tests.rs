@@ -170,8 +170,8 @@ fn a_call_may_be_a_minute_early_and_at_most_half_the_interval() {
 #[test]
 fn a_schedule_without_one_meaning_is_refused_with_its_cause() {
     for (expression, cause) in [
-        ("0 0 */2 * 1", "write '*/2' and '+1' for cron, or '1-31/2' and '1' for Kubernetes"),
-        ("0 0 1-7 * */7", "write '1-7' and '+*/7' for cron, or '1-7' and '0-6/7' for Kubernetes"),
+        ("0 0 */2 * 1", "use '*/2' and '+1' for cron, or '1-31/2' and '1' for Kubernetes"),
+        ("0 0 1-7 * */7", "use '1-7' and '+*/7' for cron, or '1-7' and '0-6/7' for Kubernetes"),
         ("0 0 3 * * ?", "5 fields, not 6"),
         ("", "5 fields, not 0"),
         ("0 24 * * *", "'24' is not a valid hour"),
@@ -179,7 +179,7 @@ fn a_schedule_without_one_meaning_is_refused_with_its_cause() {
         ("*/0 * * * *", "not a valid minute"),
         ("0 0 * * 6#3", "not a valid day of the week"),
         ("0 0 * * 1\u{2013}5", "U+2013"),
-        ("0~30 3 * * *", "the earliest value"),
+        ("0~30 3 * * *", "the earliest possible value"),
         ("0 0 30 2 *", "no such date"),
         ("@every 1h", "--once-per"),
         ("@nightly", "@daily"),
