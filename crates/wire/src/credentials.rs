@@ -55,10 +55,10 @@ impl FromStr for Credentials {
 
     /// Parses a line. The error says how the line was damaged, and how to get a correct one.
     fn from_str(text: &str) -> Result<Self, String> {
-        let error = |problem: &str| format!("the line {problem}; copy all of the file 'credentials'");
+        let error = |problem: &str| format!("the line {problem}; copy the whole 'credentials' file");
         let line = unwrapped(text);
         let Some(encoded) = line.strip_prefix(PREFIX) else {
-            return Err(format!("it does not begin with {PREFIX}; give the content of the file 'credentials'"));
+            return Err(format!("it does not begin with {PREFIX}; use the contents of the 'credentials' file"));
         };
         if !encoded.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)) {
             return Err(error("has a character other than letters, digits, '-' and '_'"));

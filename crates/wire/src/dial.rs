@@ -40,8 +40,8 @@ pub enum DialError {
     Refused(String),
     /// The member's revision is below [`REVISION_MIN`].
     #[error(
-        "it runs a version older than 0.1.7 (wire revision {revision}, needed {REVISION_MIN}): upgrade the cluster \
-         to 0.1.9 first"
+        "it runs a version older than 0.1.7 (protocol revision {revision}, but {REVISION_MIN} is required); upgrade \
+         the cluster to 0.1.9 first"
     )]
     Outdated {
         /// Cluster of the member, or 0 while it has none.

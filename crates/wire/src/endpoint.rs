@@ -27,7 +27,7 @@ pub enum Endpoint {
 
 /// Why a string is not a valid address. It displays as a single line that says what to write instead.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("{text} is not an address: {problem}; write HOST:PORT (127.0.0.1:7101) or unix:PATH")]
+#[error("{text} is not an address: {problem}; use HOST:PORT (127.0.0.1:7101) or unix:PATH")]
 pub struct EndpointError {
     /// In quotes.
     text: String,
@@ -159,7 +159,7 @@ mod tests {
             ("http://127.0.0.1:7101", "it is a URL; leave out 'http://'"),
             ("a:1;b:2", "it has ';' (character 4); separate several addresses with commas"),
             ("a:1 b:2", "it has a space (character 4); separate several"),
-            ("a:1\r", "it has the carriage return of a Windows line end (character 4)"),
+            ("a:1\r", "it has a carriage return (character 4)"),
             ("\"a:1\"", "it has '\"' (character 1)"),
             ("a:1/", "it has '/' (character 4)"),
             ("*:7101", "it has '*' (character 1)"),
@@ -167,7 +167,7 @@ mod tests {
             ("a\u{ff1a}1", "it has '\u{ff1a}' (U+FF1A) (character 2)"),
         ] {
             let error = text.parse::<Endpoint>().expect_err(text).to_string();
-            assert!(error.contains(cause) && error.contains("write HOST:PORT"), "wanted: {cause}\n{error}");
+            assert!(error.contains(cause) && error.contains("use HOST:PORT"), "wanted: {cause}\n{error}");
             assert!(!error.contains(['\n', '\r']), "{error:?}");
         }
     }

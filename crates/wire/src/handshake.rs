@@ -109,8 +109,8 @@ pub(crate) async fn connect(
     };
     let Some(error) = tls_error(&error) else {
         let causes = match expected {
-            Expected::AnyMember => format!("{NO_ROOM}, or the member may be stopping or not use TLS"),
-            Expected::Member(_) => "the member may be stopping or not use TLS".to_owned(),
+            Expected::AnyMember => format!("{NO_ROOM}, or the member may be stopping or may not use TLS"),
+            Expected::Member(_) => "the member may be stopping or may not use TLS".to_owned(),
         };
         return Err(DialError::HandshakeEnded(format!("{ENDED}: {causes}")));
     };

@@ -112,20 +112,25 @@ fn path_problem(path: &str) -> Option<String> {
         return Some("it looks like a key; pass the path of a file, not its content".into());
     }
     if first == '~' {
-        return Some("'~' is not expanded here; write the full path".into());
+        return Some("'~' is not expanded in this setting; use the full path".into());
     }
     if has_shell_variable(path) {
         // The path contains a `$`, so this search always succeeds.
         let position = find_character(path, |c| c == '$')?;
-        return Some(format!("it has {position}, but variables are not expanded here"));
+        return Some(format!(
+            "it contains {position}, but variables are not expanded in this setting; use the full path"
+        ));
     }
     if path.contains("://") {
-        return Some("it is a URL; write a path".into());
+        return Some("it is a URL; use a local path".into());
     }
 
     // Characters were copied together with the path. Spaces and apostrophes are normal in the middle of a path.
     if first.is_whitespace() {
         return Some(format!("it begins with {}", name(first)));
+    }
+    if last == '\r' {
+        return Some("it ends with a carriage return from a Windows line ending; use Unix line endings".into());
     }
     if last.is_whitespace() {
         return Some(format!("it ends with {}", name(last)));
@@ -181,7 +186,7 @@ pub fn read_text(path: &Path, max_bytes: u64) -> Result<String, String> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(max_bytes + 1).read_to_end(&mut bytes));
     read.map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => "there is no such file; correct the path".to_owned(),
+        io::ErrorKind::NotFound => "there is no such file; check the path".to_owned(),
         io::ErrorKind::IsADirectory => "this is a directory, not a file".to_owned(),
         io::ErrorKind::PermissionDenied => "permission denied; check the file's owner and mode".to_owned(),
         _ => error.to_string(),
@@ -224,8 +229,8 @@ fn is_stray(character: char) -> bool {
 /// Names a character so that a reader finds it, even if it is invisible.
 fn name(character: char) -> String {
     match character {
-        '\r' => "the carriage return of a Windows line end".into(),
-        '\n' => "a line end".into(),
+        '\r' => "a carriage return".into(),
+        '\n' => "a newline".into(),
         '\t' => "a tab".into(),
         ' ' => "a space".into(),
         '\u{a0}' => "a no-break space (U+00A0)".into(),
@@ -288,15 +293,15 @@ mod tests {
             ("", "it is empty"),
             ("~/plumeria", "'~' is not expanded"),
             ("~plumeria/data", "'~' is not expanded"),
-            ("$HOME/x", "it has '$' (character 1), but variables are not expanded here"),
+            ("$HOME/x", "it contains '$' (character 1), but variables are not expanded"),
             ("/srv/${NAME}/x", "'$' (character 6)"),
             ("\"/srv/x\"", "remove '\"' (character 1)"),
             ("'/srv/x'", "remove ''' (character 1)"),
-            ("/srv/x\r", "it ends with the carriage return of a Windows line end"),
+            ("/srv/x\r", "it ends with a carriage return from a Windows line ending"),
             (" /srv/x", "it begins with a space"),
             ("/srv/\u{201c}x\u{201d}", "remove '\u{201c}' (U+201C) (character 6)"),
             ("file:///srv/x", "it is a URL"),
-            ("/srv/a\nb", "remove a line end (character 7)"),
+            ("/srv/a\nb", "remove a newline (character 7)"),
         ] {
             let line = path(OsStr::new(text)).expect_err(text);
             assert!(line.contains(expected) && !line.contains(['\n', '\r']), "wanted: {expected}\n{line}");

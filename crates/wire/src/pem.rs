@@ -79,7 +79,7 @@ impl Section {
             Some(position) => format!("it contains {position}, which is not base64"),
             None => "its base64 text is incomplete".into(),
         };
-        format!("line {}: the {} that begins here is damaged: {problem}", self.line, self.label.to_lowercase())
+        format!("line {}: the {} that begins on this line is damaged: {problem}", self.line, self.label.to_lowercase())
     }
 }
 
@@ -124,7 +124,9 @@ fn section_at(text: &str, begin: usize) -> Result<(Section, usize), String> {
         Some((body, rest)) if !body.contains(BEGIN) => (body, rest),
         _ => {
             let kind = label.to_lowercase();
-            return Err(format!("line {line}: the {kind} that begins here has no END line; copy the whole file"));
+            return Err(format!(
+                "line {line}: the {kind} that begins on this line has no END line; copy the whole file"
+            ));
         }
     };
 
@@ -136,14 +138,14 @@ fn section_at(text: &str, begin: usize) -> Result<(Section, usize), String> {
 fn check_outside(text: &str, part: Range<usize>) -> Result<(), String> {
     let Some(at) = text[part.clone()].find(END) else { return Ok(()) };
     let line = line_of(text.as_bytes(), part.start + at);
-    Err(format!("line {line}: this END line has no BEGIN line with five dashes before it; copy the whole file"))
+    Err(format!("line {line}: this END line has no matching '-----BEGIN' line; copy the whole file"))
 }
 
 /// Describes the content of a file that lacks the expected section, for an error.
 fn content(sections: &[Section]) -> String {
     match sections {
         [] => "the file has no line '-----BEGIN ...-----'".into(),
-        [section, ..] => format!("the file holds a {}", section.label.to_lowercase()),
+        [section, ..] => format!("the file contains a {}", section.label.to_lowercase()),
     }
 }
 
@@ -194,22 +196,22 @@ mod tests {
             (String::new(), "no certificate in PEM; the file has no line '-----BEGIN"),
             (
                 format!("{CERTIFICATE}-----BEGIN CERTIFICATE-----\nMAAB\n"),
-                "line 5: the certificate that begins here has no END",
+                "line 5: the certificate that begins on this line has no END",
             ),
             (CERTIFICATE.replace("-----END CERTIFICATE-----\n", "").repeat(2), "line 1: the certificate that begins"),
             (
                 CERTIFICATE.replace("AgME", "Ag*E"),
-                "line 1: the certificate that begins here is damaged: it contains '*'",
+                "line 1: the certificate that begins on this line is damaged: it contains '*'",
             ),
             (
                 CERTIFICATE.repeat(2).replacen("-----BEGIN CERTIFICATE-----\n", "", 1),
-                "line 3: this END line has no BEGIN",
+                "line 3: this END line has no matching",
             ),
-            (format!("{CERTIFICATE}{}", &CERTIFICATE[1..]), "line 8: this END line has no BEGIN"),
+            (format!("{CERTIFICATE}{}", &CERTIFICATE[1..]), "line 8: this END line has no matching"),
             (CERTIFICATE.replace("AgME", "AgMEA"), "is damaged: its base64 text is incomplete"),
             (CERTIFICATE.replace("CERTIFICATE-----\nM", "CERTIFICATE--\nM"), "line 1: the BEGIN line does not end"),
             (CERTIFICATE.replace("CERTIFICATE", "TRUSTED CERTIFICATE"), "an OpenSSL-specific format"),
-            (CERTIFICATE.replace("CERTIFICATE", "RSA PRIVATE KEY"), "the file holds a rsa private key"),
+            (CERTIFICATE.replace("CERTIFICATE", "RSA PRIVATE KEY"), "the file contains a rsa private key"),
         ] {
             let line = count(&text).expect_err("refused");
             assert!(line.contains(expected) && !line.contains('\n'), "wanted: {expected}\n{line}");
@@ -221,7 +223,7 @@ mod tests {
     fn a_private_key_that_cannot_be_used_is_refused_with_the_cause() {
         let key = |label: &str| CERTIFICATE.replace("CERTIFICATE", label);
         for (text, expected) in [
-            (key("CERTIFICATE"), "no private key in PEM; the file holds a certificate"),
+            (key("CERTIFICATE"), "no private key in PEM; the file contains a certificate"),
             (key("ENCRYPTED PRIVATE KEY"), "line 1: the private key is encrypted"),
             (
                 key("RSA PRIVATE KEY").replace("MAAB", "Proc-Type: 4,ENCRYPTED\n\nMAAB"),

@@ -84,7 +84,7 @@ pub fn hide_in(message: &str) -> String {
 /// There is no such file, and the path can be a secret.
 pub fn check_file(path: &Path) -> Result<(), &'static str> {
     if can_be_secret(&path.to_string_lossy()) && !path.exists() {
-        return Err("there is no such file; write the path of a file, not its content");
+        return Err("there is no such file; pass the path of a file, not its content");
     }
     Ok(())
 }

@@ -63,8 +63,13 @@ impl fmt::Display for Obstacle {
                 "opens no sessions and grants no locks: the log is full until a snapshot is written; check the free \
                  space on the members' disks",
             ),
-            Obstacle::SessionLimit => f.write_str("opens no sessions: the limit on sessions is reached"),
-            Obstacle::ConnectionLimit => f.write_str("accepts no new clients: max-connections is reached"),
+            Obstacle::SessionLimit => f.write_str(
+                "opens no sessions: the limit on sessions is reached; close unused \
+                 clients, or share one client per process",
+            ),
+            Obstacle::ConnectionLimit => f.write_str(
+                "accepts no new clients: max-connections is reached; raise it, or share connections between clients",
+            ),
         }
     }
 }

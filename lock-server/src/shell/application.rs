@@ -219,7 +219,10 @@ impl StateMachine for LockApplication {
         }
         if !self.settings.wants_clock_tokens() && self.machine.has_clock_tokens() && !self.has_warned_of_tokens {
             self.has_warned_of_tokens = true;
-            tracing::warn!("the setting tokens = counter has no effect, because the cluster has clock tokens");
+            tracing::warn!(
+                "the setting 'tokens = counter' has no effect, because the cluster already uses \
+                 clock-based tokens; remove the setting"
+            );
         }
         reply
     }
@@ -306,7 +309,7 @@ impl Application for LockApplication {
         if let Some(wait) = self.machine.waits_after_restore() {
             tracing::warn!(
                 ?wait,
-                "restored from a backup: sessions can be opened when the leases of the old cluster have ended"
+                "restored from a backup: sessions can be opened once the old cluster's leases have expired"
             );
         }
         self.beat(|_| Some(serving));

@@ -103,8 +103,9 @@ impl Backups {
         let place = Place(self);
         let taken_us = last_up_to_date_us(&self.handle, &self.up_to_date_us);
         let image = self.handle.snapshot().await;
-        let image =
-            image.ok_or_else(|| Refusal::Invalid("this member has no state to save; ask an active replica".into()))?;
+        let image = image.ok_or_else(|| {
+            Refusal::Invalid("this member has no state to save; save the backup from an active replica instead".into())
+        })?;
         let summed = Arc::clone(&image);
         let checksum = tokio::task::spawn_blocking(move || summed.from(0).fold(0, crc32c::crc32c_append));
         let state_crc32c = checksum.await.map_err(|_| Refusal::ViewChanging)?;
@@ -128,7 +129,11 @@ impl Backups {
         let mut current = self.current.lock();
         let (image, used_at) = match &mut *current {
             Backup::Held { op, image, used_at, .. } if *op == wanted => (image, used_at),
-            _ => return Err(Refusal::Invalid(format!("the backup of op {wanted} has expired; start again"))),
+            _ => {
+                return Err(Refusal::Invalid(format!(
+                    "the backup download has expired (log position {wanted}); run 'lockctl snapshot save' again"
+                )));
+            }
         };
         *used_at = Instant::now();
         let mut part = Vec::new();

@@ -52,37 +52,42 @@ impl fmt::Display for OldMembers {
 }
 
 /// The members cannot compare the states of two restores.
-const UNLESS_OLDER: &str = "but if the restores printed different times after 'the state is from', keep the later one";
+const UNLESS_OLDER: &str =
+    "(but if the restores printed different times after 'the state is from', keep the later one)";
 
 fn write_advice(f: &mut fmt::Formatter<'_>, RunningMember { address, advice }: &RunningMember) -> fmt::Result {
     match advice {
         Advice::KeepActive => write!(
             f,
-            "another cluster serves at {address}, so keep that one: stop the members of this restored cluster, and then \
-             start them empty; if that address belongs to an unrelated cluster, stop its member there instead"
+            "another cluster is active at {address}, so keep that one: stop the members of this restored cluster, \
+             and restart them with empty data directories; if that address belongs to an unrelated cluster, stop its \
+             member there instead"
         ),
         // A joining member can make either restore active before the operator acts, so both steps have a condition.
         Advice::KeepThisRestore(kept) => write!(
             f,
-            "a second restore waits at {address}, so keep this one (cluster {kept}): if the other one still waits \
-             for members, stop all its members, and then start them empty; {UNLESS_OLDER}"
+            "a second restored cluster is waiting at {address}, so keep this one (cluster {kept}); if the other one \
+             is still waiting for members, stop all its members and restart them with empty data directories \
+             {UNLESS_OLDER}"
         ),
         Advice::KeepOtherRestore(kept) => write!(
             f,
-            "a second restore waits at {address}, so keep that one (cluster {kept}): if this one still waits for \
-             members, stop all its members, and then start them empty; {UNLESS_OLDER}"
+            "a second restored cluster is waiting at {address}, so keep that one (cluster {kept}); if this one is \
+             still waiting for members, stop all its members and restart them with empty data directories \
+             {UNLESS_OLDER}"
         ),
         Advice::AwaitPrimary => write!(
             f,
-            "the member at {address} runs in another cluster, whose primary does not answer this member: do not \
-             delete any member's data until it answers"
+            "the member at {address} runs in another cluster, whose primary is not responding; do not delete any \
+             member's data until that primary responds"
         ),
         // A restore with other addresses keeps that majority from starting (rule 5).
         Advice::KeepIfMajorityReturns => write!(
             f,
             "the member at {address} runs in another cluster; if a majority of that cluster still has its data, stop \
-             the members of this restored cluster, start that majority, and when it serves, start the restored \
-             members empty; otherwise stop the member at {address}, and start it empty"
+             the members of this restored cluster, start that majority, and once it is active, restart the restored \
+             members with empty data directories; otherwise restart the member at {address} with an empty data \
+             directory"
         ),
     }
 }

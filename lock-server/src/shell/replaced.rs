@@ -36,7 +36,8 @@ pub(crate) async fn other_cluster(node: &NodeSettings) -> Option<String> {
     if starter.is_replaced_by(other)
         && let Err(error) = record(dir, &finding)
     {
-        tracing::error!(%error, "cannot record the other cluster: stop this member, or it may start later");
+        tracing::error!(%error, "cannot record that another cluster has replaced this one; stop this member, or it \
+             may later grant the same locks");
     }
     if let Some(line) = recorded(dir) {
         return Some(line);
@@ -46,12 +47,12 @@ pub(crate) async fn other_cluster(node: &NodeSettings) -> Option<String> {
     let drill_advice = if starter.is_current(&other.address) {
         ""
     } else {
-        "; that address may belong to a retired host, so if a restore drill runs there, stop the drill"
+        "; that address may belong to a retired host, so if a restore drill is running there, stop the drill"
     };
     Some(format!(
-        "another cluster could grant the same locks as the one in {} ({finding}): keep that directory, and check with \
-         'lockctl status' which cluster is the right one; if the other one is a mistaken restore that still waits \
-         for members, stop its members{drill_advice}",
+        "another cluster could grant the same locks as the one in {} ({finding}); keep that directory, and check \
+         with 'lockctl status' which cluster is the right one; if the other one is a mistaken restore that still \
+         waits for members, stop its members{drill_advice}",
         dir.display()
     ))
 }
@@ -61,7 +62,7 @@ pub(crate) fn against_restore(dir: &Path) -> Option<String> {
     let finding = finding(dir)?;
     Some(format!(
         "{} belongs to a cluster that another one has replaced ({finding}), so it lacks that cluster's marks and \
-         reservations: restore from the other cluster's directory or backup file; if the other cluster was a mistake, \
+         reservations; restore from the other cluster's directory or backup file; if the other cluster was a mistake, \
          or none of its data is left, delete {} and repeat the command",
         dir.display(),
         dir.join(FILE).display()
@@ -81,8 +82,8 @@ fn recorded(dir: &Path) -> Option<String> {
     Some(format!(
         "this member stays stopped, because it has seen another cluster that could grant the same locks ({finding}): \
          if a restore has replaced this member's cluster, stop this member and start it with an empty data directory; \
-         if the other cluster is the mistake, stop all its members, wait until its leases have expired, and delete \
-         {}, which keeps this member's data",
+         if the other cluster is the mistake, stop all its members, wait until its leases have expired, and delete {} \
+         (this member's data is not affected)",
         dir.join(FILE).display()
     ))
 }

@@ -223,13 +223,13 @@ pub fn not_serving(member: MemberId, view: Option<&View>) -> Refusal {
 
 fn reply(bytes: &[u8]) -> Result<Reply, Refusal> {
     Reply::decode(bytes).map_err(|error| {
-        tracing::error!(%error, "cannot decode an op's reply: this is a bug");
+        tracing::error!(%error, "cannot decode the reply to a log entry; this is a bug, please report it");
         Refusal::Unknown
     })
 }
 
 fn unexpected(reply: &Reply) -> Refusal {
-    tracing::error!(?reply, "an op received another op's reply: this is a bug");
+    tracing::error!(?reply, "a log entry received the wrong type of reply; this is a bug, please report it");
     Refusal::Unknown
 }
 

@@ -51,7 +51,10 @@ impl Tickets {
         let fitting: BTreeMap<_, _> = uses.iter().take(requests.len()).filter(fits).copied().collect();
         match fitting.len() == uses.len() {
             true => Ok(Tickets(fitting)),
-            false => Err(Refusal::Invalid("each transfer needs a release, and each claim an exclusive acquire".into())),
+            false => Err(Refusal::Invalid(
+                "a transfer must accompany a release request, and a claim must accompany an exclusive acquire request"
+                    .into(),
+            )),
         }
     }
 

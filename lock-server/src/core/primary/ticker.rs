@@ -213,7 +213,10 @@ impl<A> Ticker<A> {
                 Some(Exceptions { gone: gone.into_iter().collect(), forced: forced.into_iter().collect() })
             }
             other => {
-                tracing::error!(?other, "a tick received another op's reply: this is a bug");
+                tracing::error!(
+                    ?other,
+                    "a clock tick received the wrong type of reply; this is a bug, please report it"
+                );
                 None
             }
         };

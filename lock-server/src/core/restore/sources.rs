@@ -177,8 +177,8 @@ impl Source {
         let name = &self.name;
         match all.iter().find(|source| source.state.is_some()) {
             None => Err(format!(
-                "{name} {}; restore on a host whose replica has survived, or pass a backup file; for an empty \
-                 cluster, empty the directory and leave out --old-data-dir",
+                "{name} {}; restore on a host whose replica has survived, or pass a backup file; to start with no \
+                 data instead, empty the directory and leave out --old-data-dir",
                 self.problem.as_deref().unwrap_or("has no state")
             )),
             Some(first) if self.state.is_some() && first.cluster != self.cluster => Err(format!(
@@ -194,22 +194,25 @@ impl Source {
 /// Describes what a store lacks, if its log could be executed up to `executed_op`. Returns `None` if it is complete.
 fn problem_of_store(old: &OldStore, executed_op: u64) -> Option<String> {
     if old.lacks_memory {
-        return Some("has no state, because its member kept that in memory; in ring mode, check --memory-dir".into());
+        return Some(
+            "has no state, because its member kept the state in memory; in ring mode, check --memory-dir".into(),
+        );
     }
     if old.highest_op == 0 {
-        return Some("has no state, because its member began with an empty directory".into());
+        return Some("has no state, because its member started with an empty directory".into());
     }
 
-    let risk = "may lack marks and the highest token: check your jobs and this host's clock, or pass --token-floor";
+    let risk = "may lack marks (records of job runs) and the highest fencing token; check which jobs have run, and \
+         verify this host's clock or pass --token-floor";
     if executed_op < old.highest_op {
         let slot = old.stored.control.config.as_ref().and_then(|config| config.last.slot(old.stored.identity.member));
         if slot.is_some_and(|slot| slot.kind == Kind::Witness) {
-            return Some(format!("belongs to a witness, which has only the end of the log and {risk}"));
+            return Some(format!("belongs to a witness, which keeps only the end of the log and {risk}"));
         }
-        return Some(format!("is damaged after op {executed_op} of {}, and {risk}", old.highest_op));
+        return Some(format!("is damaged after log entry {executed_op} of {}, and {risk}", old.highest_op));
     }
     if old.has_uncertain_end {
-        return Some(format!("has an unreadable end after op {executed_op}, and {risk}"));
+        return Some(format!("is unreadable after log entry {executed_op}, and {risk}"));
     }
     None
 }
@@ -232,7 +235,8 @@ impl State {
                 for (op, command) in (entry.first_op()..).zip(commands) {
                     if self.machine.apply(op, command) == malformed {
                         return Err(format!(
-                            "this version does not know op {op}: restore with the newest version that has run in the cluster"
+                            "log entry {op} was written by a newer lock-server; restore with the newest version that \
+                             this cluster has run"
                         ));
                     }
                 }
@@ -279,7 +283,10 @@ pub(crate) fn inherit(sources: &mut [Source]) -> Result<Inheritance, String> {
         let count = winner.machine.adopt_marks(&other.machine);
         if count > 0 {
             let name = &sources[index].name;
-            warnings.push(format!("{name} has entries that the newest state lacks; marks taken from it: {count}"));
+            warnings.push(format!(
+                "{name} has log entries that the newest state lacks, so its marks (records of job \
+                 runs) were merged in ({count} in total)"
+            ));
         }
     }
 
@@ -345,8 +352,8 @@ fn source_warnings(sources: &[Source]) -> Vec<String> {
             && has_ops
         {
             warnings.push(format!(
-                "{name} belongs to a different cluster than {}, so its marks are left out; only its tokens, leases \
-                 and members are used",
+                "{name} belongs to a different cluster than {}, so its marks are left out (marks record which jobs \
+                 have run); only its tokens, leases and members are used",
                 first.name
             ));
         }
@@ -396,9 +403,9 @@ fn take_states(sources: &mut [Source]) -> Result<Candidates, String> {
         let last_token = state.last.op.saturating_add(state.machine.token_offset());
         source.token.token = source.token.token.max(last_token);
 
-        let continued = if state.last == own_end { "" } else { ", with entries of another directory" };
+        let continued = if state.last == own_end { "" } else { ", including log entries from another directory" };
         found.report +=
-            &format!("{name} has the state at op {} of view {}{continued}\n", state.last.op, state.last.view);
+            &format!("{name} has the state at log position {} (view {}){continued}\n", state.last.op, state.last.view);
         found.states.push((index, state));
     }
     Ok(found)
@@ -523,6 +530,6 @@ mod tests {
     fn an_op_of_a_later_version_is_refused() {
         let (viewstamp, previous) = (Viewstamp { view: 1, op: 1 }, Viewstamp::default());
         let log = [Entry { viewstamp, previous, payload: Payload::Batch(vec![vec![3, 0]]) }];
-        assert!(State::default().follow(&log).is_err_and(|line| line.contains("does not know op 1")));
+        assert!(State::default().follow(&log).is_err_and(|line| line.contains("log entry 1 was written by")));
     }
 }

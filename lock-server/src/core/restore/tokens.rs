@@ -51,7 +51,7 @@ pub(super) fn last_op_before(
     let known = sources.iter().map(|source| source.token).max().unwrap_or_default();
     if is_small && floor < known {
         return Err(format!(
-            "--small-tokens needs a --token-floor above all tokens of the old cluster, which has reached at least {known}"
+            "--small-tokens needs a --token-floor above all tokens of the old cluster, which reached at least {known}"
         ));
     }
 
@@ -62,7 +62,7 @@ pub(super) fn last_op_before(
     if is_clock_behind && floor == 0 {
         return Err(
             "the backup's time is ahead of this host's clock, so fencing tokens could go backwards; correct this \
-             host's clock, or pass the highest token that your stores have seen as --token-floor"
+             host's clock, or pass the highest token that your databases have seen as --token-floor"
                 .into(),
         );
     }
@@ -71,8 +71,8 @@ pub(super) fn last_op_before(
     // The other half of the range is for the new cluster's ops.
     if op >= TOKENS_END / 2 {
         return Err(format!(
-            "fencing tokens would begin above {op}, too close to their limit {TOKENS_END}; correct this host's clock (it is \
-             {now_us} us since 1970) or --token-floor"
+            "fencing tokens would begin above {op}, too close to their limit {TOKENS_END}; correct this host's clock \
+             (it reads {now_us} microseconds since 1970) or --token-floor"
         ));
     }
     Ok((op, jump_warning(known, op, choice, now_us)))
@@ -98,7 +98,7 @@ fn jump_warning(known: u64, op: u64, choice: TokenChoice, now_us: u64) -> Option
     if op.saturating_sub(now_us) > LEAD_MAX_US {
         return Some(format!(
             "fencing tokens jump to {op}, which is {} s ahead of this host's clock; if the old cluster's tokens were \
-             even higher, restore again with the highest token that your stores have seen as --token-floor",
+             even higher, restore again with the highest token that your databases have seen as --token-floor",
             (op - now_us) / 1_000_000
         ));
     }
@@ -106,8 +106,8 @@ fn jump_warning(known: u64, op: u64, choice: TokenChoice, now_us: u64) -> Option
     let gets_more_digits = known.max(choice.floor) < op / 10;
     if !choice.is_small && choice.is_counter && gets_more_digits {
         return Some(format!(
-            "fencing tokens jump from {known} to {op}, because the highest old token is unknown; if your stores need \
-             small tokens, restore again with --small-tokens and --token-floor"
+            "fencing tokens jump from {known} to {op}, because the highest old token is unknown; if the systems that \
+             check your tokens need small ones, restore again with --small-tokens and --token-floor"
         ));
     }
     None

@@ -105,7 +105,8 @@ fn check_lead(period: Period, now: Duration) -> Result<(), Refusal> {
     match lead <= PERIOD_LEAD_MAX {
         true => Ok(()),
         false => Err(Refusal::Invalid(format!(
-            "the period begins {} after the primary's time, but the limit is {}: check both clocks",
+            "the period begins {} after the primary's time, but the limit is {}; check both clocks (this host's and \
+             the primary's)",
             wire::readable(lead),
             wire::readable(PERIOD_LEAD_MAX)
         ))),

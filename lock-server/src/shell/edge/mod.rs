@@ -282,7 +282,8 @@ impl Edge {
         match self.handle.visit(look).await {
             Some(true) => Ok(()),
             Some(false) => Err(Refusal::Denied(format!(
-                "session {session} belongs to a client with another certificate, or its client has not proved its nonce here"
+                "session {session} belongs to a client with another certificate, or has not been authenticated on \
+                 this connection"
             ))),
             None => Err(Refusal::Busy("this member is overloaded".into())),
         }

@@ -216,7 +216,11 @@ fn deny_tickets_as_names(requests: &mut [Request], denied: &mut [Option<Outcome>
         let Some(ticket) = command.names().find_map(|name| name.as_str().parse::<Ticket>().ok()) else { continue };
         // A denied request enters the log as a withdrawal, which must not contain the secret.
         *command = Command::Acquire { name: ticket.name().clone(), mode: Mode::Exclusive };
-        *denied = Some(Outcome::Denied { reason: "this name is a ticket: claim it".into() });
+        *denied = Some(Outcome::Denied {
+            reason: "this is a transfer ticket, not a lock name; claim it with 'lockctl \
+             run --claim FILE NAME' or your library's claim call"
+                .into(),
+        });
     }
 }
 

@@ -100,7 +100,11 @@ impl Service {
     async fn may_take(&self, take: &Take) -> Result<(), Refusal> {
         for name in take.names.iter().map(LockName::as_str) {
             if name.parse::<Ticket>().is_ok() {
-                return Err(Refusal::Denied("this name is a ticket: claim it".into()));
+                return Err(Refusal::Denied(
+                    "this is a transfer ticket, not a lock name; claim it with 'lockctl run \
+                     --claim FILE NAME' or your library's claim call"
+                        .into(),
+                ));
             }
             self.caller.may(Action::Reserve, name)?;
             self.caller.may(Action::Acquire, name)?;

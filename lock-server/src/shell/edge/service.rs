@@ -337,7 +337,11 @@ impl LockService for Service {
         match &view {
             Ok(view) => tracing::warn!(view, asked, client = %self.caller, "an operator changed the members"),
             Err(Refusal::Unknown) => {
-                tracing::warn!(asked, client = %self.caller, "an operator's membership change is not decided yet")
+                tracing::warn!(
+                    asked,
+                    client = %self.caller,
+                    "an operator's membership change is not decided yet; check the result with 'lockctl status'"
+                )
             }
             Err(refusal) => {
                 tracing::warn!(%refusal, asked, client = %self.caller, "an operator's membership change was rejected")

@@ -250,7 +250,9 @@ impl Service {
 
 fn check_count(sessions: usize) -> Result<(), Refusal> {
     if sessions > SESSIONS_IN_CALL_MAX {
-        return Err(Refusal::Invalid(format!("{sessions} sessions in one call; the limit is {SESSIONS_IN_CALL_MAX}")));
+        return Err(Refusal::Invalid(format!(
+            "too many sessions in one call ({sessions}); the limit is {SESSIONS_IN_CALL_MAX}"
+        )));
     }
     Ok(())
 }

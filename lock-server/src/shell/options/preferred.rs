@@ -38,7 +38,7 @@ impl FromStr for PreferredPrimaries {
 
     fn from_str(list: &str) -> Result<Self, String> {
         let id = |item: &str| {
-            item.parse().map_err(|_| format!("{} is not a member id; write a list such as 1,2", quoted(item)))
+            item.parse().map_err(|_| format!("{} is not a member id; use a list such as 1,2", quoted(item)))
         };
         items(list)?.into_iter().map(id).collect::<Result<_, _>>().map(PreferredPrimaries)
     }

@@ -139,12 +139,12 @@ impl LockSettings {
             None if text.is_empty() => Ok(()),
             None => Err("it has no bootstrap-code, so the file belongs to another deployment; check the endpoints"),
             Some(_) if text.is_empty() => {
-                Err("it has a bootstrap-code: for a new cluster, pass the file with that code, as in 'lockctl init \
-                 locks/bootstrap-code'; if the cluster had data, check the volumes or restore a backup")
+                Err("it requires a bootstrap-code; for a new cluster, pass the file with that code, as in 'lockctl \
+                     init locks/bootstrap-code'; if the cluster had data, check the volumes or restore a backup")
             }
             Some(code) if text.parse() == Ok(code) => Ok(()),
-            Some(_) => Err("it has a different bootstrap-code: use the file and the member directories from the same \
-                     'lock-server setup'"),
+            Some(_) => Err("it has a different bootstrap-code; use the file from the 'lock-server setup' run that \
+                 created the members' directories"),
         }
     }
 }
@@ -173,7 +173,7 @@ impl FromStr for BootstrapCode {
 impl Setting for BootstrapCode {
     fn from_file<'de, D: Deserializer<'de>>(value: D) -> Result<Self, D::Error> {
         // The error of serde would repeat a code that TOML reads as a number.
-        let text = String::deserialize(value).map_err(|_| "write the bootstrap code in quotes");
+        let text = String::deserialize(value).map_err(|_| "put the bootstrap code in quotes");
         text.and_then(|text| text.parse()).map_err(serde::de::Error::custom)
     }
 }
@@ -193,7 +193,7 @@ impl FromStr for Tokens {
         match text.to_ascii_lowercase().as_str() {
             "clock" => Ok(Tokens::Clock),
             "counter" => Ok(Tokens::Counter),
-            _ => Err("write clock or counter"),
+            _ => Err("use 'clock' or 'counter'"),
         }
     }
 }

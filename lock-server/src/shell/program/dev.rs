@@ -274,7 +274,7 @@ impl Cluster {
         let count = statuses.len();
         let mut text = format!("# {count} members serve; data and logs are in {}\n", self.dir.display());
         if let Some(port) = self.open_port {
-            text += &format!("# other hosts can connect to port {port}, without encryption and authentication\n");
+            text += &format!("# other hosts can connect to port {port}, without encryption or authentication\n");
         }
 
         // The user can paste the whole text into a shell, which runs these commands. All other lines are comments.

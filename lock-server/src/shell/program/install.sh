@@ -24,7 +24,7 @@ install -d -m 755 $to $to/tls
 install -m 644 -t $to/tls tls/*.crt
 install -g plumeria -m 640 -t $to/tls tls/*.key
 install_once() {
-    if [ -e "$2" ]; then echo "$2 exists and is kept"; else install -m 644 "$1" "$2"; fi
+    if [ -e "$2" ]; then echo "$2 already exists; keeping it"; else install -m 644 "$1" "$2"; fi
 }
 # Under its own name, it would be the default of all clients on this host.
 install_once lockctl.toml $to/backup.toml

@@ -113,7 +113,7 @@ impl SetupFlags {
         if is_new_cluster && fs::read_dir(&self.dir).is_ok_and(|mut entries| entries.next().is_some()) {
             let (dir, authority_dir) = (self.dir.display(), authority_dir.display());
             return Err(format!(
-                "{dir} is not empty, but has no CA; put back {authority_dir}, or choose a new directory"
+                "{dir} is not empty, but has no CA; restore {authority_dir}, or choose a new directory"
             ));
         }
         let authority = existing_authority.map_or_else(Authority::new, Ok).map_err(|error| error.to_string())?;
@@ -141,11 +141,12 @@ impl SetupFlags {
             let file = authority_dir.join(flag);
             // A failure is only a warning: the directories are complete, and the CA's directory may be read-only.
             if let Err(error) = write_value(&file, &value) {
-                lines += &format!("{}: {error}; repeat --{flag} in each later call\n", file.display());
+                lines += &format!("{}: {error}; pass --{flag} again each time you run setup\n", file.display());
             }
         }
         if code.is_some() {
-            lines += &format!("when all members run, create the cluster: lockctl init {}\n", code_file.display());
+            lines +=
+                &format!("once all members are running, create the cluster: lockctl init {}\n", code_file.display());
         }
         Ok(lines)
     }
@@ -157,7 +158,11 @@ impl SetupFlags {
             ("ca.key".into(), issued.key, 0o600),
             (NAME_FILE.into(), format!("{name}\n"), 0o644),
         ];
-        Directory { path: self.dir.join(AUTHORITY_DIR), advice: "the CA; keep it away from all hosts".into(), files }
+        Directory {
+            path: self.dir.join(AUTHORITY_DIR),
+            advice: "the CA; keep it private, and do not copy it to any member or client".into(),
+            files,
+        }
     }
 
     fn member_directories(
@@ -253,7 +258,7 @@ impl SetupFlags {
         }
         // The client's directory would have the same path as the file with the bootstrap code.
         if self.clients.iter().any(|client| client == CODE_FILE) {
-            return Err(format!("the name '{CODE_FILE}' is reserved; give the client another one"));
+            return Err(format!("the name '{CODE_FILE}' is reserved; choose another name for the client"));
         }
 
         for id in self.preferred_primaries.iter().flat_map(PreferredPrimaries::ids) {
@@ -319,7 +324,10 @@ tls-cluster = "{name}"
         let forwarding = match (forward_port, self.forwards) {
             (Some(port), true) => format!("forward-listen = \"{host}:{port}\""),
             (None, true) => {
-                return Err(format!("{endpoint}: forward-listen needs this port plus 20; choose a lower one"));
+                return Err(format!(
+                    "{endpoint}: the port is too high, because forward-listen uses this port plus 20; \
+                     choose a lower one"
+                ));
             }
             (port, false) => format!("#forward-listen = \"{host}:{}\"", port.unwrap_or_default()),
         };
@@ -389,14 +397,14 @@ fn kept(directory: &Path, wanted: &[File]) -> String {
         && let Some(new) = wanted.iter().find_map(|(_, text, _)| own_entry(text))
         && old != new
     {
-        return format!("exists and is kept, but it is for {old}, not {new}; delete it, and repeat this command");
+        return format!("already exists, but it is for {old}, not {new}; delete it and run this command again");
     }
 
     let missing = missing_settings(directory, wanted, "plumeria.toml", &["forward-listen", "preferred-primaries"]);
     if !missing.is_empty() {
         return format!(
-            "exists and is kept, so it lacks {missing}; set that in /etc/plumeria/plumeria.toml on its host, and \
-             restart the member"
+            "already exists and was not changed, so it lacks {missing}; set that in /etc/plumeria/plumeria.toml on \
+             its host, and restart the member"
         );
     }
 
@@ -404,9 +412,9 @@ fn kept(directory: &Path, wanted: &[File]) -> String {
     let is_client = wanted.iter().any(|(name, ..)| name == "credentials");
     let missing = missing_settings(directory, wanted, "lockctl.toml", &["endpoints"]);
     if is_client && !missing.is_empty() {
-        return format!("exists and is kept, so it lacks {missing}; delete it to get a new one");
+        return format!("already exists and was not changed, so it lacks {missing}; delete it to generate a new one");
     }
-    "exists and is kept; delete it to get a new one".into()
+    "already exists and was not changed; delete it to generate a new one".into()
 }
 
 /// Returns the lines with these keys that the wanted `file` has and the existing one lacks, joined by "and".
@@ -440,10 +448,10 @@ fn own_entry(config: &str) -> Option<&str> {
 
 /// The host and the port of a member.
 fn split(endpoint: &Endpoint) -> Result<(&str, u16), String> {
-    let Endpoint::Tcp(address) = endpoint else { return Err(format!("{endpoint} is a Unix socket; write HOST:PORT")) };
+    let Endpoint::Tcp(address) = endpoint else { return Err(format!("{endpoint} is a Unix socket; use HOST:PORT")) };
     let (host, port) = address.rsplit_once(':').unwrap_or_default();
     if matches!(host, "0.0.0.0" | "[::]") {
-        return Err(format!("other hosts cannot connect to {address}; write the address of the member's host"));
+        return Err(format!("other hosts cannot connect to {address}; use the address of the member's host"));
     }
     let last = u16::MAX - METRICS_PORT_OFFSET;
     let port = port.parse().ok().filter(|port| (1024..=last).contains(port));

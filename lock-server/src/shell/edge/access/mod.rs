@@ -138,8 +138,8 @@ impl Access {
         for (number, Rule { prefix, .. }) in (1..).zip(&self.0.rules.read().rule) {
             if prefix.contains('*') {
                 return Err(format!(
-                    "{}: rule {number}: the prefix {} must not contain '*'; write only the start of the lock names, \
-                     or leave out prefix for all locks",
+                    "{}: rule {number}: the prefix {} must not contain '*'; use only the start of the lock names, or \
+                     omit 'prefix' to match all locks",
                     self.0.path.display(),
                     quoted(prefix)
                 ));
@@ -336,7 +336,7 @@ impl Action {
     fn on(self, target: &str) -> String {
         match self {
             Action::Acquire => format!("acquire '{target}'"),
-            Action::List if target.is_empty() => "list all locks; name an allowed prefix".into(),
+            Action::List if target.is_empty() => "list all locks; specify a prefix that you have access to".into(),
             Action::List => format!("list '{target}'"),
             Action::ForceRelease if target.is_empty() => "end sessions or force-release all names".into(),
             Action::ForceRelease => format!("force-release '{target}' or delete its mark"),

@@ -161,23 +161,25 @@ impl Rule {
     fn check(&self) -> Result<(), String> {
         let Rule { client, prefix, may, quota } = self;
         if client.is_empty() {
-            return Err("client is empty; write a name from a certificate, or \"*\"".into());
+            return Err("'client' is empty; use a name from a certificate, or \"*\"".into());
         }
         if *quota == Some(RuleQuota::default()) {
-            return Err("quota is empty; write a limit for sessions, lock-entries, watches or marks".into());
+            return Err("'quota' is empty; set a limit for sessions, lock-entries, watches or marks".into());
         }
 
         // A quota covers all prefixes, so a rule with a prefix must also allow something.
         let is_rule_for_quota = quota.is_some() && prefix.is_empty();
         if may.is_empty() && !is_rule_for_quota {
-            return Err("'may' is empty or missing; list what the client may do".into());
+            return Err("'may' is empty or missing; list the client's permissions".into());
         }
 
         let concerns_cluster =
             may.iter().any(|action| matches!(action, Action::Members | Action::Promote | Action::Backup));
         if concerns_cluster && !prefix.is_empty() {
             return Err(
-                "members, promote and backup apply to the whole cluster; put them in a rule without a prefix".into()
+                "the permissions 'members', 'promote' and 'backup' apply to the whole cluster; put them in a rule \
+                 without a prefix"
+                    .into(),
             );
         }
         Ok(())
@@ -192,12 +194,15 @@ impl Rule {
         {
             let client = quoted(&self.client);
             return Some(format!(
-                "the client {client} has {place}; it only matches a certificate with exactly this name"
+                "the client {client} contains {place}, so the rule only matches a certificate with exactly this name"
             ));
         }
 
         let place = find_character(&self.prefix, |c| c == '*' || c.is_control())?;
         let prefix = quoted(&self.prefix);
-        Some(format!("the prefix {prefix} has {place}; it only matches locks whose names begin with exactly this text"))
+        Some(format!(
+            "the prefix {prefix} contains {place}, so the rule only matches locks whose names begin with \
+             exactly this text"
+        ))
     }
 }

@@ -160,7 +160,7 @@ fn a_wrong_file_is_refused_with_its_place_and_cause() {
     for (text, expected) in [
         ("[[rule]]\nclient = \"a\"\nmay = [\"fly\"]", "access.toml:3: unknown value `fly`, expected one of `acquire`"),
         ("[[rule]]\nclient = \"a\"\n", "'may' is empty or missing"),
-        ("[[rule]]\nclient = 'a'\nquota = {}", "rule 1: quota is empty"),
+        ("[[rule]]\nclient = 'a'\nquota = {}", "rule 1: 'quota' is empty"),
         ("[[rule]]\nclient = 'a'\nquota = 5", "a table such as"),
         ("[[rule]]\nclient = 'a'\nquota.locks = 1", "access.toml:3: unknown setting `locks`"),
         ("[[rule]]\nclient = 'a'\nquota.marks = -1", "access.toml:3: "),
@@ -169,9 +169,9 @@ fn a_wrong_file_is_refused_with_its_place_and_cause() {
         ("[[rule]]\nclient = \"a\"\nmay = []", "rule 1: 'may' is empty"),
         (
             "[[rule]]\nclient = \"a\"\nprefix = \"b\"\nmay = [\"promote\"]",
-            "rule 1: members, promote and backup apply to the whole cluster",
+            "rule 1: the permissions 'members', 'promote' and 'backup' apply to the whole cluster",
         ),
-        ("[[rule]]\nclient = \"\"\nmay = [\"list\"]", "rule 1: client is empty"),
+        ("[[rule]]\nclient = \"\"\nmay = [\"list\"]", "rule 1: 'client' is empty"),
     ] {
         let line = access(text).1.expect_err("refused");
         assert!(line.contains(expected) && !line.contains('\n'), "wanted: {expected}\n{line}");

@@ -47,7 +47,10 @@ impl Seats {
     pub(crate) fn new(wanted: Option<usize>, connections: usize) -> Arc<Self> {
         let possible = connections - connections / 8;
         if let Some(wanted) = wanted.filter(|wanted| *wanted > possible) {
-            tracing::warn!("max-connections is {wanted}, but the limit on open files allows only {possible}; raise it");
+            tracing::warn!(
+                "max-connections is {wanted}, but the limit on open files allows only {possible}; raise \
+                 the limit on open files (LimitNOFILE or ulimit -n)"
+            );
         }
         let most = wanted.map_or(possible, |wanted| wanted.min(possible));
         Arc::new(Seats { most, admitting: Mutex::new(()), taken: AtomicUsize::new(0), attached: AtomicUsize::new(0) })

@@ -103,8 +103,8 @@ async fn restored(flags: RestoreFlags) -> Result<String, String> {
     let addresses: Vec<_> = node.members.iter().map(|(_, endpoint, _)| endpoint.clone()).collect();
     if let Some((address, reason)) = find_refusal(&addresses, node.tls.as_ref()).await {
         return Err(format!(
-            "a member is running at {address} and may still be active, so nothing was restored: stop it first (it \
-             says: {reason})"
+            "a member is running at {address} and may still be active, so nothing was restored; stop it first (its \
+             response: {reason})"
         ));
     }
     let answers = ask_all(addresses, node.tls.as_ref(), |_| false).await;

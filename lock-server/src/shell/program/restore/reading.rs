@@ -88,7 +88,7 @@ fn add_directories(sources: &mut Vec<Source>, dirs: &[PathBuf], node: &NodeSetti
                 continue;
             }
             return Err(format!(
-                "{} has no store: pass a data directory that has survived, or a backup file",
+                "{} contains no member data; pass a surviving data directory or a backup file",
                 dir.display()
             ));
         };
@@ -123,10 +123,10 @@ fn source_of_interrupted_restore(
 
     let at = aside.display();
     if !was_interrupted {
-        warn(&format!("the state from before an earlier restore is left out; to use it, add --old-data-dir {at}"));
+        warn(&format!("ignoring the data that an earlier restore moved aside; to use it, add --old-data-dir {at}"));
         return Ok(None);
     }
-    warn(&format!("an earlier restore was interrupted, so {at} is a source"));
+    warn(&format!("an earlier restore was interrupted, so the data in {at} is used as well"));
     directory_source(&aside, memory_dir)
 }
 
@@ -143,7 +143,7 @@ fn add_timer_file(sources: &mut Vec<Source>, path: &Path) {
                  to use it, pass it as an argument"
             ))
         }
-        Err(problem) => warn(&format!("the backup-file is left out: {problem}")),
+        Err(problem) => warn(&format!("ignoring the configured backup-file: {problem}")),
     }
 }
 

@@ -35,7 +35,8 @@ impl Report<'_> {
         let Report { node, plan, cluster, .. } = self;
         let (dir, member) = (node.data_dir.display(), node.member);
         let mut text = format!(
-            "{dir} is the store of member {member}, the first member of the new cluster {} ({cluster}), restored from {}\n",
+            "{dir} is the data directory of member {member}, the first member of the new cluster {} ({cluster}), \
+             restored from {}\n",
             node.cluster, plan.origin
         );
         text += &plan.source_lines;
@@ -62,8 +63,8 @@ impl Report<'_> {
             None => "an unknown time".into(),
         };
         format!(
-            "the state is from {time}; later changes are lost, and all sessions have ended\n\
-             marks restored: {}; a job that was marked after this state can run again\n{}",
+            "the state is from {time}; later changes are lost, and all sessions have ended\nmarks restored: {}; a \
+             job that ran after that time can run again\n{}",
             machine.mark_count(),
             reservations(machine)
         )
@@ -78,7 +79,8 @@ impl Report<'_> {
             wire::readable(wait)
         );
         if wait.as_secs() > self.request.max_lease.as_secs() {
-            text += "that is longer than --max-lease, because the sources have such a lease, reservation or wait\n";
+            text += "that is longer than --max-lease, because the restored data contains a longer lease, reservation \
+                 or wait\n";
         }
         if plan.members.len() > 1 { text + &self.begin_of_wait() } else { text }
     }
@@ -86,8 +88,8 @@ impl Report<'_> {
     fn next_steps(&self) -> String {
         let mut text = "do not restore on other hosts: each restore creates a separate cluster\n".to_owned();
         if self.plan.has_moved {
-            text +=
-                "the stored members must never start again with their data: the new cluster does not wait for them\n";
+            text += "the stored members must never start again with their old data, because the new cluster does not \
+                 wait for them\n";
         }
         text += &format!(
             "next: start member {} with the same --cluster and --name, and the others with empty data directories; \
@@ -103,15 +105,15 @@ impl Report<'_> {
     fn begin_of_wait(&self) -> String {
         let members = &self.plan.members;
         let mut text = format!(
-            "the wait begins when {} of the {} members run in the new cluster",
+            "the wait begins when {} of the {} members are running in the new cluster",
             members.len() / 2 + 1,
             members.len()
         );
         if self.plan.lists_differ {
-            text += ", with more than half of each list";
+            text += ", including a majority of each member list";
         }
         if members.iter().any(|slot| slot.kind == Kind::Witness) {
-            text += ", and a witness counts only beside two replicas";
+            text += " (a witness counts only if two replicas are running)";
         }
         text + "\n"
     }
@@ -132,33 +134,35 @@ impl Report<'_> {
             Warning::ParkedLocks { count, names } => parked_locks(*count, names),
             Warning::TokenJump(line) => format!("{line}; {}", self.steps_to_repeat()),
             Warning::NotConfigured { old, is_added, is_unrelated } => {
-                let condition = if *is_unrelated { "if the new cluster replaces that one: " } else { "" };
+                let condition =
+                    if *is_unrelated { "if the new cluster replaces the other source's cluster: " } else { "" };
                 let result = if *is_added {
                     "so the restore adds it; update 'cluster' in each configuration"
                 } else {
-                    "so that member's old data must never start again"
+                    "so never start that member with its old data"
                 };
                 format!("{condition}the member list lacks member {} at {}, {result}", old.member, old.address)
             }
             Warning::NotStored(member) => {
-                format!("the old cluster has no member {member}, but the new one has: start that member, or remove it")
+                format!("the old cluster has no member {member}, but the new one does; start that member, or remove it")
             }
             Warning::ForeignMembers(list) => {
                 format!("a source from another cluster lists the members {}", list_text(list))
             }
             Warning::UnknownMembers if self.request.adds_members => format!(
-                "no source shows the last members of the old cluster: if they differ from the configured members, the wait \
-                 can end while the old cluster serves; in that case, correct --cluster and restore again; {}",
+                "the old cluster's last member list is unknown; if it differs from the configured members, the new \
+                 cluster may grant locks while the old one is still active; in that case, correct --cluster and \
+                 restore again; {}",
                 self.steps_to_repeat()
             ),
             Warning::UnknownMembers => {
-                "no source shows the last members of the old cluster: if any of them serve with \
-                 their old data, two clusters can grant the same lock"
+                "the old cluster's last member list is unknown; if any old members are running with their old data, \
+                 two clusters can grant the same lock"
                     .into()
             }
             Warning::ServesAlone => {
-                "with --no-add-members, this member serves alone: if the others start with their old \
-                 data, two clusters can grant the same lock"
+                "with --no-add-members, this member runs alone; if the others start with their old data, two \
+                 clusters can grant the same lock"
                     .into()
             }
         }
@@ -182,8 +186,9 @@ impl Report<'_> {
 pub(super) fn refusal(refusal: &Refusal) -> String {
     match refusal {
         Refusal::StillServes(Answer { cluster, address, .. }) => format!(
-            "the cluster ({cluster}) still serves at {address}, so nothing was restored: if this member has lost its \
-             data, start this member empty, and it copies the state; to replace the whole cluster, first stop all its members"
+            "the cluster ({cluster}) is still active at {address}, so nothing was restored; if only this member lost \
+             its data, start this member empty and it will catch up; to replace the whole cluster, first stop all its \
+             members"
         ),
         Refusal::Unusable(line) => line.clone(),
         Refusal::Conflict(versions) => {
@@ -202,15 +207,18 @@ fn parked_locks(count: usize, names: &[String]) -> String {
     let locks = if count == 1 { "lock" } else { "locks" };
     let more = if count > names.len() { ", ..." } else { "" };
     format!(
-        "the restore drops {count} parked {locks} ({}{more}): any client can acquire such a lock after the wait, \
-         and a claim with its ticket fails",
+        "the restore drops {count} parked {locks} ({}{more}): after the waiting period, any client can acquire these \
+         locks, and their transfer tickets no longer work",
         printable(&names.join(", ")).trim_end()
     )
 }
 
 fn reservations(machine: &Machine) -> String {
     let (count, page) = (machine.reservation_count(), machine.reservations("", false, None));
-    let head = format!("reservations restored: {count}; those made after this state are lost, and freed ones return\n");
+    let head = format!(
+        "reservations restored: {count}; those made after this state are lost, and those released \
+         since then are held again\n"
+    );
     let lines = page.entries.iter().take(RESERVATIONS_SHOWN_MAX).map(|it| {
         printable(&format!("  {} {}, reserved by {}", it.permit.map_or("lock", |_| "permit of"), it.name, it.holder))
     });
