@@ -57,10 +57,10 @@ fn check_quorums<V: Decree>(value: &V) -> Result<(), String> {
     let nodes: BTreeSet<NodeId> = acceptors.iter().map(|&(node, _)| node).collect();
     let quorum = value.quorum();
     if acceptors.len() > MAX_ACCEPTORS {
-        return Err(format!("it names {} acceptors, the limit is {MAX_ACCEPTORS}", acceptors.len()));
+        return Err(format!("it lists {} acceptors, but the limit is {MAX_ACCEPTORS}", acceptors.len()));
     }
     if nodes.len() != acceptors.len() {
-        return Err("it names an acceptor twice".to_owned());
+        return Err("it lists an acceptor twice".to_owned());
     }
     if quorum > nodes.len() || quorum <= nodes.len() / 2 {
         return Err(format!("quorums of {quorum} of {} acceptors do not overlap or do not exist", nodes.len()));

@@ -53,7 +53,7 @@ impl fmt::Display for ProposeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NotEligible => f.write_str("this node is not an acceptor of the next instance"),
-            Self::InvalidValue(reason) => write!(f, "the value may not follow the last decree: {reason}"),
+            Self::InvalidValue(reason) => write!(f, "the value cannot follow the last decree: {reason}"),
         }
     }
 }

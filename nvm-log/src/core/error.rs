@@ -29,19 +29,20 @@ impl std::fmt::Display for Part {
 #[non_exhaustive]
 pub enum Error {
     /// The directory contains no store.
-    #[error("no store in {}: check the path of the data directory", dir.display())]
+    #[error("{} contains no Plumeria data; check the path of the data directory", dir.display())]
     NotFound {
         /// The directory.
         dir: PathBuf,
     },
     /// The directory already contains a store or parts of one.
-    #[error("{} already holds a store: open it, or choose an empty directory (nothing was overwritten)", dir.display())]
+    #[error("{} already contains data, which was not overwritten; open it, or choose an empty \
+        directory", dir.display())]
     Exists {
         /// The directory.
         dir: PathBuf,
     },
     /// Another process, or another part of this one, has the store open.
-    #[error("the store in {} is in use{}: stop that process first", dir.display(), by_process(*pid))]
+    #[error("the data directory {} is in use{}; stop that process first", dir.display(), by_process(*pid))]
     Locked {
         /// The directory.
         dir: PathBuf,
@@ -49,19 +50,19 @@ pub enum Error {
         pid: Option<u32>,
     },
     /// The `Shm` back end needs a file system in memory.
-    #[error("{} is not on tmpfs: choose a directory under /dev/shm, or the file back end", dir.display())]
+    #[error("{} is not on tmpfs; choose a directory under /dev/shm, or use the file back end", dir.display())]
     NotTmpfs {
         /// The directory.
         dir: PathBuf,
     },
     /// The store is volatile and was written before the machine last started.
     #[error(
-        "the volatile store was written before this machine last booted and may be incomplete: remove it, and start \
-         the member with an empty directory"
+        "the data was written to volatile storage before this machine last booted, so it may be incomplete; remove it \
+         and start the member with an empty data directory"
     )]
     OtherBoot,
     /// The store was formatted for another back end.
-    #[error("the store was formatted for the {stored} back end, not {asked}: open it with {stored}")]
+    #[error("the data directory was formatted for the '{stored}' back end, not '{asked}'; open it with '{stored}'")]
     OtherBackend {
         /// Back end of the store.
         stored: Backend,
@@ -70,8 +71,8 @@ pub enum Error {
     },
     /// The store has a version of the format that this program cannot read.
     #[error(
-        "the store has format version {found}, but this binary reads version {known}: run the Plumeria version that \
-         wrote it"
+        "the data directory has format version {found}, but this binary reads version {known}; run the Plumeria \
+         version that wrote it"
     )]
     Version {
         /// Version of the store.
@@ -81,7 +82,7 @@ pub enum Error {
     },
     /// A part without which the store cannot be used is damaged. The promises in the store are
     /// lost.
-    #[error("the {part} is damaged ({detail}): move the directory away, and start the member with an empty one")]
+    #[error("the {part} is damaged ({detail}); move the directory away and start the member with an empty one")]
     Damaged {
         /// The damaged part.
         part: Part,
@@ -90,7 +91,7 @@ pub enum Error {
     },
     /// The medium failed. The store refuses every later call. It does not repeat a failed flush,
     /// because the kernel may have dropped the data and report success the next time.
-    #[error("{doing} failed: {source}: {}", remedy(source))]
+    #[error("{doing} failed: {source}; {}", remedy(source))]
     Io {
         /// What the store was doing.
         doing: &'static str,
@@ -98,7 +99,8 @@ pub enum Error {
         source: io::Error,
     },
     /// The file system has no room for a new store. The unfinished files were removed.
-    #[error("no room in {} for a store of {bytes} bytes: free some space, or choose a smaller log", dir.display())]
+    #[error("not enough disk space in {} for a log of {bytes} bytes; free some space, or choose a smaller \
+        log", dir.display())]
     NoRoom {
         /// The directory.
         dir: PathBuf,
@@ -107,17 +109,18 @@ pub enum Error {
     },
     /// The file system has no room for a snapshot. The previous snapshot is still in place, and the
     /// store still works.
-    #[error("no room on the file system for a snapshot of {bytes} bytes: free some space, then try again")]
+    #[error("not enough disk space for a snapshot of {bytes} bytes; free some space, then try again")]
     NoSpace {
         /// Size of the snapshot, as far as it is known.
         bytes: u64,
     },
     /// An earlier call returned [`Error::Io`].
-    #[error("the store stopped after an earlier disk failure: check the disk, then restart")]
+    #[error("writes are disabled after an earlier disk failure; check the disk, then restart")]
     Poisoned,
     /// The log buffer has no room for the frame. Nothing was written.
     #[error(
-        "the log is full ({need_bytes} bytes needed, {free_bytes} free): write a snapshot and release the ops that it contains"
+        "the log is full ({need_bytes} bytes needed, {free_bytes} free); write a snapshot and release the log entries \
+         that it covers"
     )]
     Full {
         /// Bytes that the frame needs, with padding at the end of the buffer.
@@ -126,7 +129,7 @@ pub enum Error {
         free_bytes: u64,
     },
     /// A frame body, control blob or snapshot exceeds its limit. Nothing was written.
-    #[error("the {what} is {bytes} bytes long, but the limit is {limit_bytes}: make it smaller")]
+    #[error("the {what} is {bytes} bytes long, but the limit is {limit_bytes}; make it smaller")]
     TooLarge {
         /// Name of the part that is too large.
         what: &'static str,
@@ -136,7 +139,7 @@ pub enum Error {
         limit_bytes: u64,
     },
     /// The log has damaged ops. It accepts no other change before they are repaired.
-    #[error("ops {first_op} to {last_op} of the log are damaged: repair them from a peer, or install a snapshot")]
+    #[error("log entries {first_op} to {last_op} are damaged; repair them from a peer, or install a snapshot")]
     Unrepaired {
         /// First op that may be missing.
         first_op: u64,
@@ -144,14 +147,15 @@ pub enum Error {
         last_op: u64,
     },
     /// The log buffer cannot have this size.
-    #[error("the log cannot be {bytes} bytes long: choose a multiple of 4096 from 16384 to 68719476736")]
+    #[error("the log cannot be {bytes} bytes long; choose a multiple of 4096 from 16384 to 68719476736")]
     RingSize {
         /// The size in the options.
         bytes: u64,
     },
     /// The frame does not follow the last op, or it has no ops. Nothing was written.
     #[error(
-        "the frame begins at op {first_op} with {count} ops after op {previous_op}, but the log ends at op {last_op}: append the next op, or truncate first"
+        "cannot append {count} entries at log position {first_op} (after {previous_op}), because the log ends at \
+         {last_op}; append the next entry, or truncate the log first"
     )]
     NotContiguous {
         /// First op of the frame.
@@ -164,10 +168,10 @@ pub enum Error {
         last_op: u64,
     },
     /// No snapshot was begun, or the last one is finished. Nothing was written.
-    #[error("no snapshot was begun: begin one first")]
+    #[error("no snapshot is in progress; begin one first")]
     NoSnapshot,
     /// The call does not allow this op. Nothing was written.
-    #[error("cannot {doing} op {op}: choose an op from {low} to {high}")]
+    #[error("cannot {doing} log position {op}; choose a position from {low} to {high}")]
     OutOfRange {
         /// What the call does.
         doing: &'static str,
@@ -209,10 +213,10 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
 fn remedy(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::PermissionDenied => {
-            "make this process's user the owner of the directory and its files (chown -R)"
+            "use chown -R to make the server's user the owner of the directory and its files"
         }
         io::ErrorKind::ReadOnlyFilesystem => {
-            "choose a directory that this process may write to (see systemd's ReadWritePaths), or check the mount"
+            "choose a writable directory (see systemd's ReadWritePaths), or check the mount"
         }
         _ => "check the disk, then restart",
     }
@@ -253,9 +257,9 @@ mod tests {
         ];
         for error in all {
             let text = error.to_string();
-            assert!(!text.contains('\n') && (text.contains(": ")), "{text}");
+            assert!(!text.contains('\n') && text.contains("; "), "{text}");
         }
         let locked = Error::Locked { dir: PathBuf::from("/data/m1"), pid: Some(7) }.to_string();
-        assert_eq!(locked, "the store in /data/m1 is in use by process 7: stop that process first");
+        assert_eq!(locked, "the data directory /data/m1 is in use by process 7; stop that process first");
     }
 }

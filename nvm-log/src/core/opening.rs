@@ -35,8 +35,9 @@ impl<M: Medium> Store<M> {
         if geometry.layout.end < Layout::for_pages(page_bytes).end {
             tracing::warn!(
                 page_bytes,
-                "the store was formatted for 4 KiB pages, so one damaged page can destroy both copies of a record; a \
-                 new store avoids this"
+                "the data directory was formatted for 4 KiB pages, but this host's pages are larger, so one damaged \
+                 page can destroy both copies of a record; to avoid this, recreate the member with an empty data \
+                 directory"
             );
         }
 
@@ -97,7 +98,7 @@ impl<M: Medium> Store<M> {
 
     /// Makes a new opening number durable, before the first frame with that number is written.
     fn begin_opening(&mut self, options: &Options) -> Result<(), Error> {
-        let detail = "the store was opened too often for its format";
+        let detail = "the log has been opened more times than its format can count";
         let next = self.record.opening.checked_add(1).ok_or(Error::Damaged { part: Part::Control, detail })?;
         self.record.opening = if mutant::is(Mutant::SameOpening) { self.record.opening } else { next };
         self.record.opening_position = self.log.tail();
@@ -149,7 +150,7 @@ fn scan<M: Medium>(
         if !contradicts_snapshot(&scan.log, record) && !is_corrupt(&scan) {
             tracing::warn!(
                 op = head.op,
-                "skipping the damaged start of the log, because the snapshot contains its ops"
+                "skipping the damaged start of the log, because the snapshot covers those entries"
             );
             return Ok(scan);
         }

@@ -339,7 +339,7 @@ impl<M: Medium> Store<M> {
 
     #[cold]
     fn poison(&mut self, error: &Error) {
-        tracing::error!(%error, "stopping the store after a disk failure");
+        tracing::error!(%error, "disabling writes after a disk failure");
         self.poisoned = true;
     }
 

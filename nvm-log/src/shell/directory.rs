@@ -52,7 +52,7 @@ impl Store<Native> {
     /// There is no store, another process uses it, or it cannot be read.
     pub fn open(dir: &Path, options: &Options) -> Result<(Store, StoreContents), Error> {
         let (mut store, contents) = Store::open_on(open(dir, options)?, options)?;
-        store.scrub_files = Some(ScrubFiles::open(dir).map_err(Error::io("opening the store"))?);
+        store.scrub_files = Some(ScrubFiles::open(dir).map_err(Error::io("opening the data directory"))?);
         Ok((store, contents))
     }
 
@@ -66,7 +66,7 @@ impl Store<Native> {
     /// # Errors
     /// There is no store, another process uses it, or it cannot be read.
     pub fn read(dir: &Path) -> Result<StoreContents, Error> {
-        let reading = Error::io("opening the store");
+        let reading = Error::io("opening the data directory");
         let open = |name: &str| match File::open(dir.join(name)) {
             Err(error) if is_absent(&error) => Ok(None),
             opened => opened.map(Some).map_err(&reading),
@@ -83,7 +83,7 @@ impl Store<Native> {
     /// # Errors
     /// See [`Store::read`].
     pub fn read_control(dir: &Path) -> Result<Option<Vec<u8>>, Error> {
-        let reading = Error::io("opening the store");
+        let reading = Error::io("opening the data directory");
         let file = File::open(dir.join(STORE)).map_err(&reading)?;
         check_lock(dir, &file, file.try_lock_shared())?;
         let mut medium = ReadOnly::new(Some(file)).map_err(&reading)?;
@@ -245,7 +245,7 @@ fn store_file(dir: &Path) -> Result<Option<File>, Error> {
     match OpenOptions::new().read(true).write(true).open(dir.join(STORE)) {
         Ok(file) => Ok(Some(file)),
         Err(error) if is_absent(&error) => Ok(None),
-        Err(source) => Err(Error::Io { doing: "opening the store", source }),
+        Err(source) => Err(Error::Io { doing: "opening the data directory", source }),
     }
 }
 
@@ -258,7 +258,7 @@ fn open(dir: &Path, options: &Options) -> Result<Media<Native>, Error> {
     let file = store_file(dir)?.ok_or_else(|| Error::NotFound { dir: dir.to_owned() })?;
     lock(dir, &file)?;
     let plain = file.try_clone().and_then(FileMedium::new);
-    let stored = Superblock::read(&mut plain.map_err(Error::io("opening the store"))?)?.backend;
+    let stored = Superblock::read(&mut plain.map_err(Error::io("opening the data directory"))?)?.backend;
     if stored != options.backend {
         return Err(Error::OtherBackend { stored, asked: options.backend });
     }
@@ -287,7 +287,7 @@ fn remove(dir: &Path) -> Result<(), Error> {
 }
 
 fn media(dir: &Path, file: File, options: &Options) -> Result<Media<Native>, Error> {
-    let opening = Error::io("opening the store");
+    let opening = Error::io("opening the data directory");
     let area = |name: &str| {
         let options = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(dir.join(name));
         options.and_then(FileMedium::new).map(Native::File)

@@ -337,8 +337,8 @@ impl LossMessage {
         let path = std::fs::read_link(format!("/proc/self/fd/{file}")).unwrap_or_default();
         let dir = path.parent().unwrap_or(&path).display().to_string();
         let text = format!(
-            "error: the store in {dir} disappeared while it was in use (SIGBUS): its file was truncated or its device \
-             failed; check the disk, then restart\n"
+            "error: a data file in {dir} was truncated, or its device failed, while it was in use (SIGBUS); check the \
+             disk, then restart\n"
         );
         let is_free =
             |message: &&LossMessage| message.start.compare_exchange(0, 1, Ordering::AcqRel, Ordering::Relaxed).is_ok();

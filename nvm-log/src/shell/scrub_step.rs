@@ -130,7 +130,8 @@ fn warn_once(error: &io::Error) {
     WARNING.call_once(|| {
         tracing::warn!(
             %error,
-            "the scrub cannot bypass the page cache, so it may miss damage on the disk: check that the file system supports O_DIRECT and that io_setup(2) is allowed"
+            "the background integrity check (scrub) cannot bypass the page cache, so it may miss damage on the disk; \
+             make sure that the file system supports O_DIRECT and that io_setup(2) is allowed"
         );
     });
 }

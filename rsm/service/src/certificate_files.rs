@@ -64,7 +64,7 @@ pub fn client_name(text: &str) -> Result<String, String> {
     if let Some((scheme, rest)) = text.split_once(':') {
         if is_too_long || !is_uri(scheme, rest) {
             return Err(format!(
-                "write a URI of at most {NAME_MAX_BYTES} ASCII characters, such as spiffe://example.org/shop"
+                "use a URI of at most {NAME_MAX_BYTES} ASCII characters, such as spiffe://example.org/shop"
             ));
         }
         return Ok(text.to_owned());

@@ -256,7 +256,8 @@ async fn serve<C: Clients>(
     }
     // The forwarding port leads to the primary, which need not be the member that the caller wants.
     if connection.is_forwarded() {
-        let line = "this is a forward-listen port; list each member with its own address";
+        let line = "this is a forward-listen port, which forwards clients to the primary; use each member's own \
+            address in the member list";
         return edge.refuse(&mut connection, &peer, TurnedAway::Member, line.into()).await;
     }
 
@@ -348,7 +349,10 @@ impl<C: Clients> Edge<C> {
         (0..count).for_each(|_| self.counters.turned_away(TurnedAway::Spare));
         if self.may_log_refusal() {
             let most = self.sixteenths(SPARES_TAKEN_SIXTEENTHS);
-            tracing::warn!(most, "no room for the spare connections of all clients: raise the limit on open files");
+            tracing::warn!(
+                most,
+                "too many connections to give every client a spare one for fast failover; raise the limit on open files"
+            );
         }
     }
 
@@ -365,12 +369,12 @@ impl<C: Clients> Edge<C> {
                 let (own, version) = (self.handle.member(), wire::VERSION);
                 let advice = "upgrade the older of the two";
                 let line =
-                    format!("member {own} uses protocol version {version}, but the caller uses {theirs}: {advice}");
+                    format!("member {own} uses protocol version {version}, but the caller uses {theirs}; {advice}");
                 return self.refuse(connection, peer, TurnedAway::Version, line).await;
             }
             HelloError::OutdatedClient => {
                 if self.may_log_refusal() {
-                    tracing::warn!(peer, "a client older than 0.1.2 was refused: upgrade it");
+                    tracing::warn!(peer, "refused a client older than version 0.1.2; upgrade the client");
                 }
                 return self.refuse(connection, peer, TurnedAway::Version, error.to_string()).await;
             }
@@ -390,7 +394,8 @@ impl<C: Clients> Edge<C> {
         self.counters.turned_away(reason);
         // On a backup, nothing else shows that it could not take over the primary's clients.
         if matches!(reason, TurnedAway::Full) && self.may_log_refusal() {
-            tracing::warn!(%peer, %refused, connections_max = self.clients_max, "no room for another client");
+            tracing::warn!(%peer, %refused, connections_max = self.clients_max, "refused a client, because the \
+                connection limit has been reached; raise the limit on open files, and max-connections if it is set");
         } else {
             tracing::debug!(%peer, %refused, "a connection was refused");
         }
@@ -405,7 +410,11 @@ impl<C: Clients> Edge<C> {
         let Some(_counted) = self.count_connection(open_max) else {
             self.counters.turned_away(TurnedAway::Full);
             if self.may_log_refusal() {
-                tracing::warn!(most = open_max / 2, "no room to forward a client: raise the limit on open files");
+                tracing::warn!(
+                    most = open_max / 2,
+                    "cannot forward a client to the primary, because too many connections are open; raise the limit \
+                     on open files"
+                );
             }
             return None;
         };
@@ -462,14 +471,17 @@ impl<C: Clients> Edge<C> {
         let (member, cluster) = (self.handle.member(), self.cluster());
         if self.open.load(Ordering::Relaxed) > self.clients_max {
             let full = format!(
-                "member {member} has reached its limit of {} client connections: try again later",
+                "member {member} has reached its limit of {} client connections; try again later",
                 self.clients_max
             );
             return Err((TurnedAway::Full, full));
         }
         if hello.cluster != 0 && cluster != 0 && hello.cluster != cluster {
             let (theirs, ours) = (rsm::ClusterId(hello.cluster), rsm::ClusterId(cluster));
-            let other = format!("member {member} belongs to cluster {ours}, not {theirs}: correct the addresses");
+            let other = format!(
+                "member {member} belongs to cluster {ours}, not {theirs}; check that all the addresses belong to the \
+                 same cluster"
+            );
             return Err((TurnedAway::OtherCluster, other));
         }
         self.clients.check(connection)

@@ -314,7 +314,7 @@ pub(crate) fn list_warning(members: &[(MemberId, Endpoint, Kind)]) -> Option<Str
     (members.len() > 1).then(|| {
         format!(
             "other hosts cannot connect to {endpoint}; put the real address of member {id} in the member list, and \
-             set listen to {endpoint}"
+             set --listen to {endpoint}"
         )
     })
 }
@@ -333,7 +333,7 @@ fn reach_warning(listen: &Endpoint, bound: SocketAddr, members: &[(MemberId, End
     let has_other_hosts = members.iter().any(|(_, endpoint, _)| host(endpoint).is_some_and(|other| other != own));
     if is_name && bound.ip().is_loopback() && has_other_hosts {
         return Some(format!(
-            "{own} resolves to {} on this host, so other hosts cannot connect; correct /etc/hosts, or set listen to \
+            "{own} resolves to {} on this host, so other hosts cannot connect; correct /etc/hosts, or set --listen to \
              the host's address",
             bound.ip()
         ));

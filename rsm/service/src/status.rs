@@ -146,8 +146,8 @@ impl MemberWatch {
         }
         if let Some(entry) = handle.lost_commit() {
             problems.push(format!(
-                "committed entries are lost (noticed at op {}), so a lock may have had two holders: check the protected \
-                 data, then restart this member to clear this report",
+                "committed entries are lost (noticed at log position {}), so a lock may have had two holders; check \
+                 the data that the locks protect, then restart this member to clear this warning",
                 entry.op
             ));
         }
@@ -184,7 +184,7 @@ fn is_stuck(handle: &Handle) -> bool {
 pub(crate) fn why_stuck(handle: &Handle) -> Option<String> {
     is_stuck(handle).then(|| {
         let (member, seconds) = (handle.member(), handle.silent_for().as_secs());
-        format!("the replica thread of member {member} has been stuck for {seconds} s: check its disk and CPU")
+        format!("the replica thread of member {member} has been stuck for {seconds} s; check its disk and CPU")
     })
 }
 

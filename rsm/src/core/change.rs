@@ -76,6 +76,6 @@ pub enum ChangeError {
     Refused(String),
     /// The change was proposed, but the primary changed or the decision took too long. The change
     /// may still be made.
-    #[error("the change is not decided yet, and may still be made: check the members before you repeat it")]
+    #[error("the change is not decided yet, but may still take effect; check the member list before you retry")]
     Unknown,
 }

@@ -72,7 +72,7 @@ impl ClockComparison {
         self.differences_us.iter().filter(|(_, us)| us.abs() > TOLERANCE_US).map(move |(member, us)| {
             let seconds = (us.abs() + 500_000) / 1_000_000;
             let side = if *us > 0 { "ahead of" } else { "behind" };
-            format!("the clock of member {member} is {seconds} s {side} {reference}: synchronize the clocks")
+            format!("the clock of member {member} is {seconds} s {side} {reference}; synchronize the clocks")
         })
     }
 }

@@ -168,7 +168,7 @@ impl View {
     /// Like [`View::is_well_formed`], but the error says what is wrong, for the operator.
     fn check_form(&self) -> Result<(), String> {
         if self.slots.len() > MEMBERS_MAX || !self.slots.is_sorted_by_key(|slot| slot.member) {
-            return Err(format!("it has {} members, which are too many or out of order", self.slots.len()));
+            return Err(format!("its {} members exceed the limit or are out of order", self.slots.len()));
         }
         if self.slots.windows(2).any(|pair| pair[0].member == pair[1].member) {
             return Err("a member is listed twice".into());
@@ -186,14 +186,14 @@ impl View {
             return Err("fewer than a majority would be in sync".into());
         }
         if self.in_sync().any(|slot| slot.incarnation == Incarnation::NONE) {
-            return Err("a slot without a store would be in sync".into());
+            return Err("a member that has not joined yet would be in sync".into());
         }
 
         // S13: each majority must contain a replica, because a witness has no state.
         let witnesses = self.voters().filter(|slot| slot.kind == Kind::Witness).count();
         if witnesses > self.tolerated_failures() {
             let (tolerated, voters) = (self.tolerated_failures(), self.voters().count());
-            return Err(format!("{witnesses} of {voters} members would be witnesses, and only {tolerated} may be"));
+            return Err(format!("{witnesses} of {voters} members would be witnesses, but the limit is {tolerated}"));
         }
 
         if !self.is_in_sync_replica(self.primary) {
@@ -277,7 +277,10 @@ impl View {
             (Change::Replace { address, .. }, Ok(index)) => {
                 let slot = &mut slots[index];
                 if slot.incarnation.is_placeholder() && slot.address == *address {
-                    return Err(format!("member {member} is already expected there with an empty store"));
+                    return Err(format!(
+                        "member {member} is already being replaced at that address; start it there with an empty data \
+                         directory"
+                    ));
                 }
                 // The old store stops counting, and the new one must first copy everything (S6, S7).
                 slot.incarnation = Incarnation::NONE;
@@ -346,11 +349,11 @@ impl View {
 
         // S12: after two changes, the majorities of the two views need not share a member.
         if membership_changes > 1 && !mutant::is(Mutant::TwoSlotsInOneView) {
-            return Err("more than one member is added, removed or counted in".into());
+            return Err("more than one member is added, removed or given a vote".into());
         }
         // The argument in the module documentation assumes the same primary, and the same stores in the other slots.
         if membership_changes == 1 && has_other_change {
-            return Err("another change comes together with a change of the members".into());
+            return Err("a membership change is combined with another change".into());
         }
         self.check_form()
     }
@@ -361,12 +364,14 @@ fn check_slot(old: &Slot, new: &Slot) -> Result<(), String> {
     let member = old.member;
     let same_store = new.incarnation == old.incarnation;
     if new.kind != old.kind {
-        return Err(format!("slot {member} becomes another kind of member"));
+        return Err(format!("member {member} changes between replica and witness"));
     }
     match (old.standing, new.standing) {
-        (_, SlotState::InSync) if !same_store => Err(format!("the new incarnation of {member} is in sync at once")),
+        (_, SlotState::InSync) if !same_store => {
+            Err(format!("member {member} is in sync immediately after its data was replaced"))
+        }
         (SlotState::InSync, SlotState::Syncing) if same_store => {
-            Err(format!("{member} leaves the in-sync set though its store is the same"))
+            Err(format!("member {member} leaves the in-sync set although its data was not replaced"))
         }
         (SlotState::Learner, SlotState::Syncing) => Err(format!("learner {member} has a vote before it is in sync")),
         (SlotState::InSync | SlotState::Syncing, SlotState::Learner) => Err(format!("{member} loses its vote")),
@@ -415,13 +420,12 @@ impl Decree for View {
     }
 
     fn may_follow(&self, previous: &Self) -> Result<(), String> {
-        let refuse =
-            |what: String| Err(format!("view {} may not follow view {}: {what}", self.number, previous.number));
+        let refuse = |what: String| Err(format!("view {} cannot follow view {}: {what}", self.number, previous.number));
         if self.number != previous.number + 1
             || self.parent != Decree::hash(previous)
             || self.cluster != previous.cluster
         {
-            return refuse("it is of another chain".into());
+            return refuse("its number, parent or cluster does not match".into());
         }
         self.check_follows(previous).or_else(refuse)
     }
@@ -507,7 +511,7 @@ mod tests {
         let old = view_of(&[InSync, InSync, InSync]);
         let mut new = old.successor(MemberId(1), &[], &[]);
         new.slots[2].standing = Syncing;
-        assert!(new.may_follow(&old).expect_err("refused").contains("store is the same"));
+        assert!(new.may_follow(&old).expect_err("refused").contains("data was not replaced"));
     }
 
     #[test]
@@ -522,7 +526,7 @@ mod tests {
         let old = view_of(&[InSync, InSync, InSync]);
         let mut new = old.successor(MemberId(1), &[], &[slot(3, 33, Syncing)]);
         new.slots[2].standing = InSync;
-        assert!(new.may_follow(&old).expect_err("refused").contains("at once"));
+        assert!(new.may_follow(&old).expect_err("refused").contains("in sync immediately"));
     }
 
     #[test]
@@ -552,7 +556,7 @@ mod tests {
         let grown = learner.with_learner_promoted(MemberId(4));
         assert_eq!((grown.may_follow(&learner), grown.majority(), grown.tolerated_failures()), (Ok(()), 3, 1));
         let without_store = added.with_learner_promoted(MemberId(4));
-        assert!(without_store.may_follow(&added).expect_err("refused").contains("without a store"));
+        assert!(without_store.may_follow(&added).expect_err("refused").contains("has not joined yet"));
         let mut elsewhere = learner.with_learner_promoted(MemberId(4));
         elsewhere.primary = MemberId(2);
         assert!(elsewhere.may_follow(&learner).expect_err("refused").contains("another change"));
@@ -601,7 +605,7 @@ mod tests {
         );
         assert!(old.changed(&add(4, Kind::Witness)).expect_err("refused").contains("witnesses"));
         let two = old.changed(&Change::Remove { member: MemberId(2) });
-        assert!(two.expect_err("refused").contains("1 of 2 members would be witnesses, and only 0 may be"));
+        assert!(two.expect_err("refused").contains("1 of 2 members would be witnesses, but the limit is 0"));
         old.slots[1].kind = Kind::Witness;
         assert!(!old.is_well_formed());
     }

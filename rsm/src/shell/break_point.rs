@@ -65,7 +65,7 @@ impl FromStr for BreakPoint {
     fn from_str(text: &str) -> Result<Self, String> {
         BreakPoint::ALL.into_iter().find(|point| point.to_string() == text).ok_or_else(|| {
             let names = BreakPoint::ALL.map(|point| point.to_string()).join(", ");
-            format!("'{text}' is not a break point: choose one of {names}")
+            format!("'{text}' is not a break point; choose one of {names}")
         })
     }
 }

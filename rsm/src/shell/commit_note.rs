@@ -54,7 +54,7 @@ impl CommitNote {
             known.lost = Some(noted);
             tracing::error!(
                 entry = %noted,
-                "committed entries are lost, probably because another member started from an older copy of its data: \
+                "committed entries are lost, probably because another member started from an older copy of its data; \
                  check the data that the locks protect"
             );
         }

@@ -339,7 +339,7 @@ impl Handle {
             }
         };
         if tokio::time::timeout(LEAVING_MAX, in_sync).await.is_err() {
-            tracing::warn!("stopping although member {other} is not in sync: do not stop another member until it is");
+            tracing::warn!("stopping although member {other} is not in sync; do not stop another member until it is");
         }
     }
 

@@ -48,8 +48,10 @@ impl<S> Waiting<S> {
 
     pub(super) fn status(&self) -> Status {
         let mirror = self.fetcher.mirror.member;
-        let line =
-            format!("the log in memory is lost: waiting for its copy from member {mirror}, or for an active majority");
+        let line = format!(
+            "the in-memory log was lost; waiting for its copy from member {mirror}, or for an active majority of the \
+             members"
+        );
         Status { waits_for: Some(line), ..self.search.status() }
     }
 }

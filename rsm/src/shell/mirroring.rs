@@ -84,7 +84,9 @@ impl<S: RecordStore> ReplicaThread<S> {
     /// A copy of log and state for a member that has lost its memory.
     pub(super) fn copy_for(&self, from: Identity, memory: MemoryId) -> Result<LogCopy, String> {
         let own = self.replica.identity().member;
-        let part = self.ring.as_ref().ok_or_else(|| format!("member {own} has no copies in its durability mode"))?;
+        let part = self.ring.as_ref().ok_or_else(|| {
+            format!("member {own} does not keep copies of other members' logs in its durability mode")
+        })?;
         let view = part.ring.check_copy(self.replica.view(), from, memory)?;
         let (snapshot, entries) = self.replica.parts();
         Ok(LogCopy { view, snapshot, entries })
@@ -97,7 +99,7 @@ impl<S: RecordStore> ReplicaThread<S> {
         if let Some(mirror) = guard {
             match mirror {
                 Some(mirror) => tracing::info!(mirror = mirror.member.0, "this log has a mirror"),
-                None => tracing::info!("this log has no mirror, because no other member can be one"),
+                None => tracing::info!("this log has no mirror, because no other member can act as one"),
             }
             let began = self.clock.now();
             if !self.writer.set_mirror(mirror, &self.inbox) {

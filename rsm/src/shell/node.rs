@@ -119,12 +119,10 @@ pub enum StartError {
     #[error("{0}")]
     Settings(String),
     /// The back end does not survive a power failure, and this was not allowed.
-    #[error(
-        "the {0} back end does not survive a power failure: choose the file back end, or allow a volatile store explicitly"
-    )]
+    #[error("the {0} back end does not survive a power failure; choose the file back end, or set allow-volatile")]
     Volatile(Backend),
     /// The store cannot be opened or formatted.
-    #[error("store {}: {error}", dir.display())]
+    #[error("data directory {}: {error}", dir.display())]
     Store {
         /// The store's directory.
         dir: PathBuf,
@@ -132,7 +130,7 @@ pub enum StartError {
         error: nvm_log::Error,
     },
     /// The store belongs to another member.
-    #[error("the store in {} belongs to member {found}, not {member}: correct the id or the data directory", dir.display())]
+    #[error("the data directory {} belongs to member {found}, not {member}; check --id and --data-dir", dir.display())]
     OtherMember {
         /// The store's directory.
         dir: PathBuf,
@@ -143,8 +141,9 @@ pub enum StartError {
     },
     /// Durable entries are damaged or missing, and there is no other member that may have them.
     #[error(
-        "the store in {} is damaged: ops {ops} were durable and are lost; if other members serve, move the directory \
-         away and start with an empty one; otherwise keep it, and restore the cluster as the manual describes", dir.display()
+        "the data directory {} is damaged, and log entries {ops} are lost. If the rest of the cluster is available, \
+         move the directory away and start with an empty one; otherwise keep it, and restore the cluster as the \
+         manual describes", dir.display()
     )]
     Damaged {
         /// The store's directory.
@@ -153,7 +152,7 @@ pub enum StartError {
         ops: String,
     },
     /// The store has a format that this program does not know.
-    #[error("the store in {}: {error}", dir.display())]
+    #[error("data directory {}: {error}", dir.display())]
     Format {
         /// The store's directory.
         dir: PathBuf,
@@ -161,7 +160,7 @@ pub enum StartError {
         error: FormatError,
     },
     /// The store's content does not fit the settings or the state machine.
-    #[error("the store in {}: {problem}", dir.display())]
+    #[error("data directory {}: {problem}", dir.display())]
     Content {
         /// The store's directory.
         dir: PathBuf,
@@ -393,10 +392,10 @@ fn check_members(settings: &NodeSettings) -> Result<(), String> {
 
     let ids: BTreeSet<MemberId> = members.iter().map(|(id, ..)| *id).collect();
     if ids.len() < members.len() {
-        return Err("two configured members have the same id: give each member its own".into());
+        return Err("two configured members have the same id; give each member its own".into());
     }
     if !ids.contains(member) {
-        return Err(format!("member {member} is not among the configured members: add it, or correct the id"));
+        return Err(format!("member {member} is not among the configured members; add it, or correct the id"));
     }
 
     // S13: each majority must contain a replica, because a witness has no state.
@@ -420,7 +419,9 @@ fn check_storage(settings: &NodeSettings) -> Result<(), StartError> {
         return refuse(format!("full-ss needs the file back end, not {}", settings.backend));
     }
     if settings.durability == Durability::Ring && settings.memory_dir.as_os_str().is_empty() {
-        return refuse("ring keeps the log in shared memory: choose a directory on tmpfs".into());
+        return refuse(
+            "durability 'ring' keeps the log in shared memory; set memory-dir to a directory on tmpfs".into(),
+        );
     }
     if settings.backend == Backend::Shm && !settings.allow_volatile {
         return Err(StartError::Volatile(settings.backend));
@@ -435,7 +436,7 @@ fn armed(settings: &NodeSettings) -> Arc<BreakPoints> {
         break_points.arm(*point);
     }
     if cfg!(not(feature = "break-points")) && !settings.break_points.is_empty() {
-        tracing::warn!("break points have no effect: this program was built without them");
+        tracing::warn!("break points have no effect, because this program was built without them");
     }
     Arc::new(break_points)
 }

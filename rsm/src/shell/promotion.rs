@@ -42,7 +42,7 @@ impl Handle {
         let next = decided.unwrap_or(Err(ChangeError::Unknown))?;
         if next.primary != member {
             return Err(ChangeError::Refused(format!(
-                "view {} was decided first, with member {} as its primary: try again",
+                "another election finished first (view {}) and made member {} the primary; try again",
                 next.number, next.primary
             )));
         }
@@ -63,7 +63,7 @@ impl Handle {
         let Ok(answer) = answer.await else { return Err(ChangeError::Unknown) };
         let Some(proposed_in) = answer else {
             return Err(ChangeError::Refused(format!(
-                "member {member} does not answer, or the primary is already changing: check the cluster's status"
+                "member {member} is not responding, or the primary is already changing; check the cluster's status"
             )));
         };
 
@@ -81,10 +81,10 @@ fn check_can_be_primary(view: &View, member: MemberId) -> Result<(), String> {
     match view.slot(member) {
         None => Err(format!("there is no member {member} in view {}", view.number)),
         Some(slot) if slot.kind == Kind::Witness => {
-            Err(format!("member {member} is a witness, which is never primary"))
+            Err(format!("member {member} is a witness, so it cannot become primary; choose a replica"))
         }
         Some(slot) if slot.standing != SlotState::InSync => {
-            Err(format!("member {member} is not in sync yet: try again when it is"))
+            Err(format!("member {member} is not in sync yet; try again when it has caught up"))
         }
         Some(_) => Ok(()),
     }

@@ -60,7 +60,7 @@ impl RepairThread<'_> {
                     let (store, stored) = begin_anew(store, &repair)?;
                     *self.context.identity.lock() = stored.identity;
                     let line = "the log cannot be repaired, but a majority is active, so this member is starting over \
-                                with an empty store";
+                        with no data and will copy the state from the others";
                     log_result(&repair, began, line);
                     return Ok(Some((store, stored)));
                 }
@@ -129,7 +129,7 @@ impl RepairThread<'_> {
             Request::Change(_, reply) => drop(reply.send(Err(ChangeError::NotPrimary { hint: None }))),
             Request::Visit(visit) => visit(self.application.as_any()),
             Request::Copy(_, _, reply) => {
-                drop(reply.send(Err(format!("member {} has lost its own memory too", repair.identity().member))));
+                drop(reply.send(Err(format!("member {} has also lost its in-memory log", repair.identity().member))));
             }
             Request::Snapshot(_)
             | Request::Message { .. }

@@ -39,9 +39,7 @@ impl BootstrapPolicy {
     /// Both are true.
     pub fn new(settings: &CommonSettings) -> Result<Self, String> {
         match (settings.no_bootstrap == Some(true), settings.auto_init == Some(true)) {
-            (true, true) => {
-                Err("auto-init creates a cluster, but no-bootstrap forbids that; remove one of them".into())
-            }
+            (true, true) => Err("auto-init and no-bootstrap cannot be used together; remove one of them".into()),
             (true, false) => Ok(BootstrapPolicy::Forbidden),
             (false, true) => Ok(BootstrapPolicy::Automatic),
             (false, false) => Ok(BootstrapPolicy::default()),
@@ -61,8 +59,8 @@ impl BootstrapPolicy {
     pub fn consent(&mut self) -> Result<bool, String> {
         match self {
             BootstrapPolicy::Forbidden => {
-                Err("no-bootstrap forbids a new cluster: if the cluster had data, check the \
-                 volumes or restore a backup; otherwise restart the member without that setting"
+                Err("no-bootstrap forbids a new cluster; check the volumes or restore a backup if the cluster had \
+                    data, or restart the member without no-bootstrap if this is its first start"
                     .into())
             }
             BootstrapPolicy::ByOperator { consent_until } => {

@@ -84,7 +84,7 @@ impl<'a> TomlFile<'a> {
         let number = line_of(self.text.as_bytes(), span.map_or(0, |span| span.start));
         let code = without_strings(self.text.lines().nth(number - 1).unwrap_or_default());
         let problem = match find_character(&code, |c| TYPOGRAPHIC.contains(c)) {
-            Some(place) => format!("it has {place}; TOML needs ASCII quotes and spaces"),
+            Some(place) => format!("found {place}, but TOML requires ASCII quotes and spaces"),
             None => {
                 let message = message.split_whitespace().collect::<Vec<_>>().join(" ");
                 // serde repeats a text of the wrong type in double quotes.
@@ -240,7 +240,10 @@ mod tests {
             (plain("\nlisten = \"here\""), "counter.toml:5: 'here' is not an address"),
             (plain("allow-volatile = 1"), "counter.toml:4: expected a boolean, not the integer `1`"),
             (plain("config = \"other\""), "counter.toml:4: unknown setting `config`"),
-            (b"id = 1\ncluster = \"1\"\n".to_vec(), "counter.toml:2: '1' is not a member; write ID=HOST:PORT"),
+            (
+                b"id = 1\ncluster = \"1\"\n".to_vec(),
+                "counter.toml:2: '1' is not a valid member entry; use ID=HOST:PORT",
+            ),
             (b"id = 1\n".to_vec(), "counter.toml: the setting cluster is missing"),
             (b"id = -1\n".to_vec(), "counter.toml:1: expected a whole number, not the integer `-1`"),
             (plain("[table]\n"), "counter.toml:4: unknown setting `table`"),

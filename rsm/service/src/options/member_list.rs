@@ -44,7 +44,7 @@ impl FromStr for MemberList {
             Ok(()) => Ok(members),
             // The wrong part alone may look harmless.
             Err(_) if can_be_secret(list) => Err(format!(
-                "{HIDDEN} is not a list of members; write ID=HOST:PORT,..., and ID=HOST:PORT{WITNESS} for a witness"
+                "{HIDDEN} is not a list of members; use ID=HOST:PORT,..., and ID=HOST:PORT{WITNESS} for a witness"
             )),
             Err(line) => Err(line),
         }
@@ -53,10 +53,14 @@ impl FromStr for MemberList {
 
 fn member(item: &str) -> Result<(MemberId, Endpoint, Kind), String> {
     let Some((id, address)) = item.split_once('=') else {
-        return Err(format!("{} is not a member; write ID=HOST:PORT, as in 1=127.0.0.1:7101", input::quoted(item)));
+        return Err(format!(
+            "{} is not a valid member entry; use ID=HOST:PORT, as in 1=127.0.0.1:7101",
+            input::quoted(item)
+        ));
     };
     let number = id.trim().parse();
-    let number = number.map_err(|_| format!("{} is not a member id; write 1=HOST:PORT", input::quoted(id)))?;
+    let number =
+        number.map_err(|_| format!("{} is not a member id; use a number, as in 1=HOST:PORT", input::quoted(id)))?;
     let (address, kind) = match address.trim().strip_suffix(WITNESS) {
         Some(address) => (address, Kind::Witness),
         None => (address, Kind::Replica),
@@ -91,8 +95,8 @@ mod tests {
     fn a_wrong_list_is_refused_in_one_line_with_the_cause() {
         for (list, expected) in [
             ("", "the list is empty"),
-            ("127.0.0.1:1", "write ID=HOST:PORT"),
-            ("one=a:1", "write 1=HOST:PORT"),
+            ("127.0.0.1:1", "use ID=HOST:PORT"),
+            ("one=a:1", "as in 1=HOST:PORT"),
             ("1=127.0.0.1", "write HOST:PORT"),
             ("1=a:1,1=b:2", "member 1 is in the list twice"),
             ("1=a:1,2=a:1", "members 1 and 2 have the same address"),

@@ -35,7 +35,7 @@ impl CommonSettings {
         let name = self.name.as_deref().unwrap_or(program.cluster);
         check_cluster_name(name)?;
         let Some(endpoint) = cluster.endpoint(MemberId(id)) else {
-            return Err(format!("member {id} is not in the list {cluster}; add it, or correct the id"));
+            return Err(format!("member {id} is not in the list {cluster}; add it to --cluster, or correct --id"));
         };
 
         let log_bytes = self.log_mib.map_or(program.log_mib, |mib| mib.0) << 20;
@@ -103,7 +103,11 @@ fn check_data_dir(data_dir: &Path) -> Result<(), String> {
     if let Some(existing) = data_dir.ancestors().find(|path| path.exists())
         && !existing.is_dir()
     {
-        return Err(format!("the data-dir cannot be {}: {} is a file", data_dir.display(), existing.display()));
+        return Err(format!(
+            "the data-dir cannot be {}, because {} is a file; choose another directory",
+            data_dir.display(),
+            existing.display()
+        ));
     }
     Ok(())
 }
@@ -113,7 +117,7 @@ fn check_cluster_name(name: &str) -> Result<(), String> {
     // A hash or a short random text can be meant as a name.
     let is_hash = name.bytes().all(|byte| byte.is_ascii_hexdigit());
     if name.len() > DNS_LABEL_MAX_BYTES && can_be_secret(name) && !is_hash {
-        return Err("the cluster name looks like a key; choose a short name".into());
+        return Err("the cluster name looks like a secret key; choose a short name".into());
     }
     Ok(())
 }
@@ -121,7 +125,7 @@ fn check_cluster_name(name: &str) -> Result<(), String> {
 fn missing(program: &Program, key: &str) -> String {
     let variable = program.variable(&key.to_uppercase().replace('-', "_"));
     format!(
-        "the setting {key} is missing; use --{key}, the variable {variable}, or {key} = ... in a file for --config (see \
+        "the setting {key} is missing; use --{key}, the variable {variable}, or {key} = ... in the --config file (see \
          {} --help)",
         program.name
     )

@@ -25,10 +25,12 @@ impl FromStr for Collector {
     fn from_str(text: &str) -> Result<Collector, String> {
         let refused = |problem: &str| {
             let text = quoted(text);
-            format!("{text} is not a collector URL: {problem}; write http://HOST:PORT, or http://HOST:PORT{PATH}")
+            format!("{text} is not a collector URL: {problem}; use http://HOST:PORT, or http://HOST:PORT{PATH}")
         };
         if text.starts_with("https:") {
-            return Err(refused("only plain http is supported; a collector on this host can forward spans with TLS"));
+            return Err(refused(
+                "only plain http is supported (for TLS, forward the spans through a collector on this host)",
+            ));
         }
         let rest = text.strip_prefix("http://").ok_or_else(|| refused("it does not begin with http://"))?;
         let (address, path) = rest.split_once('/').unwrap_or((rest, ""));
@@ -67,12 +69,12 @@ mod tests {
         for (text, expected) in [
             ("https://c:4318", "only plain http"),
             ("c:4318", "does not begin with http://"),
-            ("http://c", "write http://HOST:PORT"),
-            ("http://:1", "write http://HOST:PORT"),
-            ("http://c:0", "write http://HOST:PORT"),
-            ("http://c:70000", "write http://HOST:PORT"),
-            ("http://c:1/a b", "write http://HOST:PORT"),
-            ("http://c:1/a\r\nX: y", "write http://HOST:PORT"),
+            ("http://c", "use http://HOST:PORT"),
+            ("http://:1", "use http://HOST:PORT"),
+            ("http://c:0", "use http://HOST:PORT"),
+            ("http://c:70000", "use http://HOST:PORT"),
+            ("http://c:1/a b", "use http://HOST:PORT"),
+            ("http://c:1/a\r\nX: y", "use http://HOST:PORT"),
         ] {
             let line = text.parse::<Collector>().expect_err("refused");
             assert!(line.contains(expected) && !line.contains('\n'), "{text:?}: {line}");

@@ -92,7 +92,7 @@ fn check_directive(program: &Program, directive: &str) -> Result<(), String> {
     // A directive is a level alone, or `MODULE[SPAN]=LEVEL` with optional parts.
     let name = directive.split(['=', '[']).next().unwrap_or_default();
     if let Some(place) = find_character(name, |c| !c.is_alphanumeric() && !"_:-.".contains(c)) {
-        return Err(format!("{} has {place}; separate filters with commas", quoted(directive)));
+        return Err(format!("{} contains {place}; separate filters with commas", quoted(directive)));
     }
 
     let crate_name = name.split("::").next().unwrap_or_default();
@@ -101,12 +101,12 @@ fn check_directive(program: &Program, directive: &str) -> Result<(), String> {
     }
     let with_underscores = crate_name.replace('-', "_");
     if is_known_crate(program, &with_underscores) {
-        return Err(format!("{} is not a module; write {with_underscores}", quoted(crate_name)));
+        return Err(format!("{} is not a module; use {with_underscores}", quoted(crate_name)));
     }
 
     let stands_alone = name == directive;
     if stands_alone && name.parse::<LevelFilter>().is_err() {
-        return Err(format!("{} is not a level; write off, error, warn, info, debug or trace", quoted(name)));
+        return Err(format!("{} is not a level; use off, error, warn, info, debug or trace", quoted(name)));
     }
     Ok(())
 }
@@ -140,7 +140,7 @@ impl FromStr for LogFormat {
         match name.to_ascii_lowercase().as_str() {
             "text" => Ok(LogFormat::Text),
             "json" => Ok(LogFormat::Json),
-            _ => Err(format!("{} is not a log format; write text or json", quoted(name))),
+            _ => Err(format!("{} is not a log format; use text or json", quoted(name))),
         }
     }
 }
@@ -179,7 +179,7 @@ mod tests {
             ("info;x", "';' (character 5)"),
             ("info rsm=debug", "a space (character 5)"),
             ("wran", "'wran' is not a level"),
-            ("rsm-service=info", "'rsm-service' is not a module; write rsm_service"),
+            ("rsm-service=info", "'rsm-service' is not a module; use rsm_service"),
             ("info,rsm=loud", "'info,rsm=loud': "),
         ] {
             let line = filter(&PROGRAM, text).expect_err(text);

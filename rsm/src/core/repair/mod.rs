@@ -270,12 +270,12 @@ impl Repair {
         let asked = asked.join(", ");
         let waits_for = if self.end_is_lost {
             format!(
-                "ops {} of the log are damaged and cannot be repaired: waiting for an active majority, to copy its \
-                 state",
+                "log entries {} are damaged and cannot be repaired; waiting for an active majority of the members, so \
+                 that their state can be copied",
                 self.ops
             )
         } else {
-            format!("ops {} of the log are damaged: asking member {asked} for them", self.ops)
+            format!("log entries {} are damaged; asking member {asked} for them", self.ops)
         };
         Status {
             identity: self.identity,

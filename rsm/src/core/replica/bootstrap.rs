@@ -261,7 +261,7 @@ impl<M: StateMachine> Replica<M> {
                 let (name, count, mode) = (&theirs.name, theirs.members.len(), &theirs.mode);
                 return format!(
                     "member {member} was started with a different configuration (cluster '{name}', {count} members, \
-                     {mode}): start all members with the same --cluster, --name and --durability"
+                     {mode}); start all members with the same --cluster, --name and --durability"
                 );
             }
         }
@@ -275,8 +275,8 @@ impl<M: StateMachine> Replica<M> {
         }
         if !silent.is_empty() {
             return format!(
-                "the store is new: waiting for member {}. If the cluster already exists, list one of its current \
-                 members in --cluster",
+                "the data directory is new; waiting for member {}. If the cluster already exists, list one of its \
+                 current members in --cluster",
                 silent.join(", ")
             );
         }
@@ -285,8 +285,8 @@ impl<M: StateMachine> Replica<M> {
         if self.may_bootstrap {
             self.bootstrap_deferred.unwrap_or("all members are new: creating the cluster").into()
         } else {
-            "the data directories of all members are empty, and no-bootstrap forbids a new cluster: check the volumes, \
-             or restore a backup; for a first start, leave out no-bootstrap"
+            "the data directories of all members are empty, and no-bootstrap forbids a new cluster; check the volumes \
+             or restore a backup, or omit no-bootstrap if this is the first start"
                 .into()
         }
     }

@@ -118,8 +118,8 @@ impl<M: StateMachine> Replica<M> {
             self.execute_entry(&entry, out);
             if let Some(op) = self.state.machine.unknown_op() {
                 let line = format!(
-                    "op {op} is committed, but this version does not know it: start this member with the newest \
-                     version that has run in the cluster"
+                    "log entry {op} was written by a newer version; start this member with the newest version that \
+                     has run in the cluster"
                 );
                 return self.fail(line, out);
             }
@@ -213,7 +213,7 @@ impl<M: StateMachine> Replica<M> {
         }
         if majority_differs || both_sides_stop {
             let who: Vec<String> = primary.differing.keys().map(MemberId::to_string).collect();
-            self.fail(format!("its state differs from that of members {}, so it stops", who.join(", ")), out);
+            self.fail(format!("its state differs from that of members {}", who.join(", ")), out);
         }
     }
 
@@ -224,7 +224,7 @@ impl<M: StateMachine> Replica<M> {
             _ => self.state.hash_at(op),
         };
         if self.is_primary_of_view(from) && own.is_some_and(|own| own != hash) {
-            self.fail(format!("its state at op {op} differs from the majority's, so it stops"), out);
+            self.fail(format!("its state at log position {op} differs from the majority's"), out);
         }
     }
 }

@@ -53,7 +53,10 @@ impl Leaving {
 
     pub(super) fn waits_for(&self, majority: usize) -> String {
         let aware = self.aware.len();
-        format!("was removed: will stop once {majority} other members know it ({aware} so far)")
+        format!(
+            "was removed from the cluster, and will stop once {majority} other members have confirmed the removal \
+             ({aware} so far)"
+        )
     }
 }
 
@@ -78,7 +81,13 @@ impl<M: StateMachine> Replica<M> {
             return self.tell_of_last_view(now, out);
         }
         let line = farewell(self.identity.member, self.view(), leaving.listed_in);
-        self.fail(format!("{line}. Too few other members answered: keep this data directory until they serve"), out);
+        self.fail(
+            format!(
+                "{line}. Too few other members responded, so keep this data directory until the cluster is \
+            available again"
+            ),
+            out,
+        );
     }
 
     /// Sends the last view to the others and asks for theirs. A member that knows the view answers
@@ -124,15 +133,15 @@ impl<M: StateMachine> Replica<M> {
 /// Why the process stops.
 fn farewell(me: MemberId, view: Option<&View>, listed_in: Option<u64>) -> String {
     let number = view.map_or(0, |view| view.number);
-    let before = listed_in.map_or(String::new(), |former| format!(" (view {former} did)"));
+    let before = listed_in.map_or(String::new(), |former| format!(", last listed in view {former}"));
     match view.and_then(|view| view.slot(me)) {
         Some(_) => format!(
-            "view {number} lists another store for member {me} than this one{before}: it was replaced; remove this data \
-             directory to join again"
+            "member {me} cannot continue, because it was replaced and now has a different data directory (view \
+             {number}{before}); to rejoin, remove this data directory and restart"
         ),
         None => format!(
-            "view {number} lists no member {me}{before}: it was removed from the cluster; remove it from the other \
-             members' configuration, or add it again with an empty data directory"
+            "member {me} cannot continue, because it was removed from the cluster (view {number}{before}); remove it \
+             from the other members' configuration, or add it again with an empty data directory"
         ),
     }
 }

@@ -154,8 +154,8 @@ impl<M: StateMachine> Replica<M> {
         let (held, needed) = (holders.count(), next.tolerated_failures() + 1);
         if held < needed {
             return Err(format!(
-                "only {held} of the remaining replicas hold the log of this view, and {needed} must, because witnesses \
-                 hold only its end: try again when the replicas have caught up"
+                "only {held} of the remaining replicas would have the full log, but {needed} are required, because \
+                 witnesses keep only recent entries; try again when the replicas have caught up"
             ));
         }
         Ok(())

@@ -313,9 +313,9 @@ impl<M: StateMachine> Replica<M> {
 
     fn fail_for_lost_entries(&self, conflicting: Viewstamp, out: &mut Output) {
         let line = format!(
-            "entry {conflicting} contradicts the entries that this member has executed up to {}, so it stops: \
-             committed entries are lost, probably because another member started from an older copy of its data; \
-             check the protected data, keep this directory, and start this member with an empty one",
+            "committed entries are lost, probably because another member started from an older copy of its data; \
+             check the data that the locks protect, keep this directory, and start this member with an empty one \
+             (entry {conflicting} contradicts the entries executed up to {})",
             self.state.executed()
         );
         out.has_lost_entries = true;

@@ -50,13 +50,13 @@ pub(crate) enum Setback {
     BootstrapOverdue,
     #[error("the proposed view was not decided in time")]
     ProposalOverdue,
-    #[error("no majority answered the proposal of a view")]
+    #[error("no majority responded to the proposed view")]
     ProposalUnanswered,
     #[error("another member's proposal came first, and it was not decided in time")]
     ProposalRefused,
     #[error("the view ended before its primary became active")]
     ViewNotStarted,
-    #[error("this primary stepped down, because no majority answered in time")]
+    #[error("this primary stepped down, because no majority responded in time")]
     MajoritySilent,
     #[error("this primary stepped down, because a flush or a commit took too long")]
     Stalled,

@@ -123,7 +123,7 @@ impl<M: StateMachine> Replica<M> {
 fn refuse_another_cluster(configured: &Bootstrap, view: &View) -> Result<(), String> {
     if !view.cluster.may_be_named(&configured.name) {
         return Err(format!(
-            "the data directory belongs to a cluster that is not named '{}': correct the name or the directory",
+            "the data directory belongs to a different cluster, not '{}'; check the cluster name and --data-dir",
             configured.name
         ));
     }
@@ -135,7 +135,10 @@ fn refuse_another_kind(view: &View, own: Identity, configured: Kind) -> Result<(
     match view.slot(own.member) {
         Some(slot) if slot.incarnation == own.incarnation && slot.kind != configured => {
             let (listed, member) = (slot.kind, own.member);
-            Err(format!("member {member} is listed as {listed}, not as {configured}: correct the configuration"))
+            Err(format!(
+                "member {member} is a {listed} in the cluster, but is configured as a {configured}; correct its entry \
+                 in --cluster"
+            ))
         }
         _ => Ok(()),
     }
@@ -145,7 +148,8 @@ fn recovered_log(entries: Vec<Entry>, executed: Viewstamp) -> Result<Log, String
     let mut log = Log::starting_after(entries.first().map_or(executed, |entry| entry.previous));
     if log.base().op > executed.op {
         return Err(format!(
-            "the log starts after op {} but the snapshot ends at op {}: the entries in between are missing",
+            "the log starts after position {}, but the snapshot ends at position {}, so the entries in between are \
+             missing",
             log.base().op,
             executed.op
         ));
@@ -160,7 +164,7 @@ fn recovered_log(entries: Vec<Entry>, executed: Viewstamp) -> Result<Log, String
         return Ok(Log::starting_after(executed));
     }
     if !log.contains(executed) {
-        return Err(format!("the log does not hold the snapshot's last entry {executed}"));
+        return Err(format!("the log does not contain the snapshot's last entry {executed}"));
     }
     Ok(log)
 }

@@ -248,7 +248,7 @@ impl<M: StateMachine> Replica<M> {
         let Some(view) = self.view() else { return };
         let member = from.member;
         let Some(slot) = view.slot(member).cloned() else {
-            let reason = format!("the cluster has no member {member}: an operator has to add it first");
+            let reason = format!("the cluster has no member {member}; add it first with 'members add'");
             return self.send(member, Message::JoinRefused { reason }, out);
         };
         if address.len() > ADDRESS_MAX_BYTES {
@@ -269,13 +269,16 @@ impl<M: StateMachine> Replica<M> {
         if is_listed_store_alive {
             primary.joins.remove(&member);
             let reason = format!(
-                "member {member} was running with another store a moment ago: if no other process uses the same --id, \
-                 this one will be accepted within seconds"
+                "member {member} was running with a different data directory a moment ago; unless another process \
+                 uses the same --id, this process will be accepted within seconds"
             );
             return self.send(member, Message::JoinRefused { reason }, out);
         }
         if kind != slot.kind {
-            let reason = format!("member {member} is listed as another kind of member");
+            let reason = format!(
+                "member {member} is configured as a different kind (replica or witness) than the cluster expects; \
+                 correct its entry in --cluster"
+            );
             return self.send(member, Message::JoinRefused { reason }, out);
         }
 

@@ -66,9 +66,10 @@ impl RingMember {
     /// The reason for the refusal, in one line.
     pub fn check_copy(&self, view: Option<&View>, from: Identity, memory: MemoryId) -> Result<View, String> {
         if self.memory != memory {
-            return Err(format!("member {} has lost its own memory too", self.me.member));
+            return Err(format!("member {} has also lost its in-memory log", self.me.member));
         }
         let view = view.filter(|view| view.lists(from.member, from.incarnation));
-        view.cloned().ok_or_else(|| format!("the view lists another store for member {}", from.member))
+        view.cloned()
+            .ok_or_else(|| format!("the cluster expects a different data directory for member {}", from.member))
     }
 }

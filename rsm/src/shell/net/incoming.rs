@@ -81,10 +81,10 @@ impl Incoming {
     fn check(&self, connection: &Connection, hello: &Hello) -> Result<(), String> {
         let (own, cluster) = (self.context.identity().member, self.context.cluster.lock().0);
         if hello.role != Role::Peer {
-            return Err(format!("member {own} accepts members here, not clients"));
+            return Err(format!("this is member {own}'s peer address; connect to its client address instead"));
         }
         if hello.sender == own.0 {
-            return Err(format!("this is member {own} itself: two members have the same id"));
+            return Err(format!("two members have the same id ({own}); give each member its own --id"));
         }
 
         // The hello only claims a member's number. With TLS, the certificate must prove it.
@@ -93,12 +93,13 @@ impl Incoming {
         {
             let names = connection.names_line();
             return Err(format!(
-                "a certificate for {names} is not valid for {needed}: use that member's own certificate"
+                "a certificate for {names} is not valid for {needed}; use that member's own certificate"
             ));
         }
         if !self.context.peers.knows(MemberId(hello.sender)) {
             return Err(format!(
-                "member {own} does not know a member {}: add it first, or compare the configurations",
+                "member {own} does not recognize member {}; add it with 'members add', or compare the members' \
+                 --cluster settings",
                 hello.sender
             ));
         }
@@ -107,7 +108,8 @@ impl Incoming {
         if hello.cluster != 0 && cluster != 0 && hello.cluster != cluster {
             let (theirs, ours) = (ClusterId(hello.cluster), ClusterId(cluster));
             return Err(format!(
-                "member {own} belongs to cluster {ours}, not {theirs}: compare addresses and data directories"
+                "member {own} belongs to cluster {ours}, not {theirs}; check the members' addresses and data \
+                 directories"
             ));
         }
 

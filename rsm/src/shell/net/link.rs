@@ -41,7 +41,7 @@ const BACKOFF_MAX: Duration = Duration::from_millis(500);
 const STABLE: Duration = Duration::from_millis(200);
 /// Minimum time between two reports that no process listens.
 const REFUSED_REPORT_MIN: Duration = Duration::from_millis(100);
-const NEW_INCARNATION: &str = "this member starts again as a new incarnation";
+const NEW_INCARNATION: &str = "this member is starting over with no data";
 /// The deadline for tarpc; see [`far_deadline`].
 const FAR_DEADLINE: Duration = Duration::from_secs(3600);
 
@@ -341,8 +341,8 @@ impl Link {
         let began = Instant::now();
         match wire::dial(tls, endpoint, &hello, self.dial_timeout).await {
             Ok((_, _, found)) | Err(DialError::Outdated { member: found, .. }) if found != self.to.0 => Err(format!(
-                "member {found} answers at that address instead of member {}: correct the addresses in the member \
-                 list",
+                "member {found} is listening at that address instead of member {}; correct the addresses in the \
+                 member list",
                 self.to
             )),
             Ok((mut connection, their_cluster, _)) => {
@@ -351,8 +351,9 @@ impl Link {
                     && let Some(listed) = self.peer.instead_of(endpoint)
                 {
                     return Err(format!(
-                        "an empty member {0} answers there, but the cluster lists it at {listed}: stop it if that \
-                         host is retired, or run 'members replace {0} {endpoint}' if the member has moved",
+                        "member {0} is running at that address with no data, but the cluster lists it at {listed}; \
+                         stop that process if its host is retired, or run 'members replace {0} {endpoint}' if the \
+                         member has moved",
                         self.to
                     ));
                 }

@@ -62,7 +62,7 @@ impl Revisions {
         let (found, needed) = (self.current(member)?, self.needed());
         (found < needed).then(|| {
             format!(
-                "ignoring member {member}, because its version is too old (revision {found}, needed {needed}): \
+                "ignoring member {member}, because its version is too old (revision {found}, needed {needed}); \
                  upgrade it to 0.1.9 first"
             )
         })

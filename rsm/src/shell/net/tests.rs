@@ -342,9 +342,9 @@ fn the_end_of_the_newest_connection_reports_the_member_as_unreachable() {
 fn an_unknown_member_is_refused_with_a_reason() {
     let good = Hello { role: Role::Peer, cluster: 7, sender: 1, secret: 11 };
     let bad = [
-        (Hello { role: Role::Client, sender: 0, ..good }, "members here, not clients"),
+        (Hello { role: Role::Client, sender: 0, ..good }, "connect to its client address"),
         (Hello { sender: 2, ..good }, "two members have the same id"),
-        (Hello { sender: 4, ..good }, "does not know a member 4"),
+        (Hello { sender: 4, ..good }, "does not recognize member 4"),
         (Hello { cluster: 8, ..good }, "belongs to cluster 00000000000000000000000000000007"),
     ];
     run(async move {

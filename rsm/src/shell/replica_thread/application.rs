@@ -79,7 +79,10 @@ impl<S: RecordStore> ReplicaThread<S> {
         if let Some(last) = self.state.own_command
             && let Some(step_s) = times.step_since(last)
         {
-            tracing::warn!(step_s, "the wall clock has jumped ahead, and fencing tokens follow it: check the clocks");
+            tracing::warn!(
+                step_s,
+                "the wall clock has jumped ahead, so fencing tokens will jump ahead too; check the clocks"
+            );
         }
         self.state.own_command = Some(times);
 

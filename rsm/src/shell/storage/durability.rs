@@ -55,6 +55,6 @@ impl FromStr for Durability {
         Durability::ALL
             .into_iter()
             .find(|mode| mode.to_string().eq_ignore_ascii_case(name))
-            .ok_or_else(|| format!("'{name}' is not a durability mode: choose one of {names}"))
+            .ok_or_else(|| format!("'{name}' is not a durability mode; choose one of {names}"))
     }
 }

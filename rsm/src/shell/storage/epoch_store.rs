@@ -33,7 +33,7 @@ pub(crate) fn begin_anew(
 ) -> Result<StoredState, StartError> {
     let life = Life::after(before);
     let view = life.control.config.as_ref().map_or(0, |config| config.last.number);
-    tracing::info!(%member, view, "starts without log and state, as a new incarnation");
+    tracing::info!(%member, view, "starting with an empty log and state");
     let identity = Identity { member, incarnation: life.incarnation };
     let control = life.control.clone();
     stable.begin(life).map_err(|error| StartError::Store { dir: dir.to_owned(), error })?;

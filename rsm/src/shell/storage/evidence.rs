@@ -20,7 +20,7 @@ pub(crate) fn record(dir: &Path, fault: &str) {
         file.sync_all()
     };
     if let Err(error) = write() {
-        tracing::error!(%error, "cannot record why the member stopped: copy the data directory before it restarts");
+        tracing::error!(%error, "cannot record why the member stopped; copy the data directory before it restarts");
     }
 }
 
@@ -29,7 +29,7 @@ pub(crate) fn check(dir: &Path) -> Result<(), StartError> {
     let Ok(fault) = fs::read(dir.join(FILE)) else { return Ok(()) };
     let fault = String::from_utf8_lossy(&fault);
     let problem = format!(
-        "the member has diverged and stays stopped; the file '{FILE}' says: {}",
+        "the member has diverged from the cluster and will not start; the file '{FILE}' says: {}",
         fault.trim().replace('\n', " ")
     );
     Err(StartError::Content { dir: dir.to_owned(), problem })

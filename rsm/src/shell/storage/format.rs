@@ -42,8 +42,7 @@ pub(super) const MARKED_REVISION_MIN: u32 = 7;
 pub enum FormatError {
     /// Another version of the program wrote them.
     #[error(
-        "the {what} has format {found}, but this binary reads format {known}: run the Plumeria version that wrote \
-         it"
+        "the {what} has format {found}, but this binary reads format {known}; run the Plumeria version that wrote it"
     )]
     Version {
         /// The part of the store.
@@ -54,10 +53,10 @@ pub enum FormatError {
         known: u64,
     },
     /// They were written in another durability mode.
-    #[error("it was created for another durability mode: start the member with its previous mode")]
+    #[error("it was created for another durability mode; start the member with its previous mode")]
     Mode,
     /// No version of the program writes such bytes.
-    #[error("the {what} is malformed: move the directory away, and start the member with an empty one")]
+    #[error("the {what} is malformed; move the directory away and start the member with an empty one")]
     Malformed {
         /// The part of the store.
         what: String,
@@ -93,7 +92,7 @@ pub(crate) fn frame_of(entry: &Entry) -> Frame {
 /// A truncation within a batch lowers the frame's `count` and leaves its body as it is. So the body can have more
 /// commands than `count`, and only the first `count` of them belong to the entry.
 pub(crate) fn entry_of(frame: &Frame) -> Result<Entry, FormatError> {
-    let malformed = || FormatError::Malformed { what: format!("log entry at op {}", frame.first_op) };
+    let malformed = || FormatError::Malformed { what: format!("log entry at position {}", frame.first_op) };
     let payload = match frame.kind {
         BARRIER if frame.body.is_empty() => Payload::Barrier,
         BATCH => {
@@ -288,7 +287,7 @@ mod tests {
         ];
         for frame in bad {
             let error = entry_of(&frame).expect_err("refused").to_string();
-            assert!(error.starts_with("the log entry at op 8 is malformed"), "{error}");
+            assert!(error.starts_with("the log entry at position 8 is malformed"), "{error}");
         }
     }
 
@@ -317,7 +316,7 @@ mod tests {
         let error = control_of(&[9, 0, 0]).expect_err("refused").to_string();
         assert_eq!(
             error,
-            "the control record has format 9, but this binary reads format 1: run the Plumeria version that wrote it"
+            "the control record has format 9, but this binary reads format 1; run the Plumeria version that wrote it"
         );
         for blob in [&[][..], &[1], &[1, 0], &[1, 0, 0, 0], &[1, 7, 7]] {
             assert!(matches!(control_of(blob), Err(FormatError::Malformed { .. })), "{blob:?}");

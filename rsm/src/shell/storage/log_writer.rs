@@ -167,12 +167,12 @@ fn finish<S: RecordStore>(writer: RecordWriter<S>, inbox: &Inbox) {
 pub(crate) fn fault_line(error: &nvm_log::Error) -> String {
     use nvm_log::Error::{NoRoom, NoSpace};
     let what = match error {
-        error if !error.is_for_want_of_room() => return format!("cannot write to the store: {error}"),
+        error if !error.is_for_want_of_room() => return format!("cannot write to the data directory: {error}"),
         NoSpace { bytes } => format!("a snapshot of {bytes} bytes from another member does not fit"),
-        NoRoom { bytes, .. } => format!("a new store of {bytes} bytes does not fit"),
+        NoRoom { bytes, .. } => format!("a new log of {bytes} bytes does not fit"),
         _ => "the log cannot be written".into(),
     };
-    format!("the disk is full, {what}: free some space and restart this member, which will then catch up")
+    format!("the disk is full, so {what}; free some space and restart this member, which will then catch up")
 }
 
 #[cfg(test)]
@@ -190,7 +190,7 @@ mod tests {
         let inbox = Arc::new(inbox);
         run(RecordWriter::new(Journal::failing_at("append 2")), &waiting, &inbox);
         let line = inbox.fault().expect("a fault");
-        assert!(line.starts_with("cannot write to the store: ") && !line.contains('\n'), "{line}");
+        assert!(line.starts_with("cannot write to the data directory: ") && !line.contains('\n'), "{line}");
         assert_eq!((inbox.durable(), inbox.ending()), (0, Ending::Abrupt));
     }
 
@@ -203,7 +203,7 @@ mod tests {
         for (error, what) in errors.into_iter().chain([(nvm_log::Error::NoRoom { dir, bytes: 4711 }, "4711")]) {
             let line = fault_line(&error);
             assert!(line.starts_with("the disk is full, ") && line.contains(what), "{line}");
-            assert!(line.contains(": free some space") && !line.contains('\n'), "{line}");
+            assert!(line.contains("; free some space") && !line.contains('\n'), "{line}");
         }
     }
 

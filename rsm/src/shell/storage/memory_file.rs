@@ -51,7 +51,10 @@ fn replace(dir: &Path, bytes: &[u8]) -> io::Result<()> {
 fn overwrite(dir: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = match File::options().write(true).open(dir.join(FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            tracing::warn!("no room for the file '{FILE}': free space and restart before you change a directory");
+            tracing::warn!(
+                "not enough disk space for the file '{FILE}'; free some space and restart this member before you \
+                 change data-dir or memory-dir"
+            );
             return Ok(());
         }
         file => file?,

@@ -151,17 +151,22 @@ impl Fetcher {
                 Ok(copied) => {
                     let snapshot_bytes = copied.snapshot.as_ref().map_or(0, |image| image.size_bytes());
                     let entries = copied.entries.len();
-                    let line = "log and state are restored from the mirror";
+                    let line = "the log and state were restored from the mirror";
                     tracing::info!(mirror, snapshot_bytes, entries, elapsed_ms, "{line}");
                     return Fetched::Copy(copied);
                 }
                 Err(Failure::Refused(why)) => {
-                    tracing::warn!(mirror, why, elapsed_ms, "log and state are not restored");
+                    tracing::warn!(
+                        mirror,
+                        why,
+                        elapsed_ms,
+                        "cannot restore the log and state from the mirror; waiting to copy them from the other members"
+                    );
                     return Fetched::Refused;
                 }
                 Err(Failure::Broken(why)) => problem = why,
                 Err(Failure::Timeout) => {
-                    problem = format!("no answer within {}", wire::readable(self.timeout));
+                    problem = format!("no response within {}", wire::readable(self.timeout));
                     self.timeout = CALL_TIMEOUT_MAX.min(2 * self.timeout);
                 }
             }
@@ -226,7 +231,7 @@ async fn attempt(
         error => Failure::Broken(error.to_string()),
     })?;
     if found != mirror.member.0 {
-        return Err(Failure::Broken(format!("member {found} answers at {endpoint}")));
+        return Err(Failure::Broken(format!("a different member ({found}) is listening at {endpoint}")));
     }
     let new = MemberServiceClient::new(client::Config::default(), wire::transport(connection));
     let source = Source { client: new.client, timeout };
@@ -237,7 +242,7 @@ async fn attempt(
 }
 
 fn invalid_answer() -> Failure {
-    Failure::Broken("the mirror sent an invalid answer".into())
+    Failure::Broken("the mirror sent an invalid response".into())
 }
 
 /// A connection to the mirror, with the timeout for each call.

@@ -104,7 +104,7 @@ impl<S: RecordStore> RecordWriter<S> {
             Record::Repair { entries } => {
                 let is_repaired = self.store.repair(entries)?;
                 if !is_repaired {
-                    tracing::warn!("cannot repair the log now: the next snapshot will replace the damaged part");
+                    tracing::warn!("cannot repair the log now; the next snapshot will replace the damaged part");
                 }
             }
             Record::SnapshotPart { .. } | Record::Snapshot { .. } | Record::Reserve { .. } => {
@@ -152,7 +152,7 @@ impl<S: RecordStore> RecordWriter<S> {
             _ => return Ok(true),
         };
         let Err(error @ nvm_log::Error::NoSpace { .. }) = written else { return written.map(|()| true) };
-        tracing::warn!(%error, "no room for a snapshot, so the log will keep growing: free some disk space");
+        tracing::warn!(%error, "no room for a snapshot, so the log will keep growing; free some disk space");
         if matches!(record, Record::SnapshotPart { .. }) {
             self.given_up = Some(viewstamp);
         }

@@ -49,17 +49,20 @@ pub fn make_restored_store(
     let refuse = |problem: String| Err(StartError::Settings(problem));
     if settings.durability.is_volatile() {
         return refuse(format!(
-            "{} keeps nothing in the data directory: restore into nvm or full-ss",
+            "durability '{}' keeps nothing in the data directory; restore with --durability nvm or full-ss",
             settings.durability
         ));
     }
     let own = settings.members.iter().find(|(member, ..)| *member == settings.member);
     let Some((_, address, Kind::Replica)) = own else {
-        return refuse(format!("member {} holds no state: choose a replica", settings.member));
+        return refuse(format!(
+            "member {} is a witness, which holds no state; restore to a replica instead",
+            settings.member
+        ));
     };
     let dir = &settings.data_dir;
     if !replaces_store && !content_of(dir).is_empty() {
-        return refuse(format!("{} is not empty: move its files away, or choose a new data directory", dir.display()));
+        return refuse(format!("{} is not empty; move its files away, or choose a new data directory", dir.display()));
     }
 
     let unfinished = dir.join(UNFINISHED);
@@ -74,8 +77,8 @@ pub fn make_restored_store(
     let view = first_view(identity, address.to_string(), cluster, learners);
     if !view.is_well_formed() {
         return refuse(format!(
-            "the configured and stored members together exceed the limit of {MEMBERS_MAX}, or one has an invalid \
-             address: configure the old cluster's member ids"
+            "the old and new member lists together exceed the limit of {MEMBERS_MAX} members, or contain an invalid \
+             address; reuse the old cluster's member ids in --cluster"
         ));
     }
 
@@ -193,7 +196,7 @@ mod tests {
         let settings = settings(dir.path());
         let volatile = NodeSettings { durability: crate::Durability::EpochSs, ..settings.clone() };
         let refused = make_restored_store(&volatile, 9, b"state", false, &[]).expect_err("in memory").to_string();
-        assert!(refused.contains("restore into nvm or full-ss"), "{refused}");
+        assert!(refused.contains("--durability nvm or full-ss"), "{refused}");
         assert!(!settings.data_dir.exists());
         make_restored_store(&settings, 9, b"state", false, &[]).expect("made");
         let refused = make_restored_store(&settings, 9, b"state", false, &[]).expect_err("it is there").to_string();

@@ -177,7 +177,7 @@ impl RingStore {
                 }
                 Err(error @ (Full { .. } | NoSpace { .. } | TooLarge { .. })) => {
                     let dir = self.place.memory_dir.display();
-                    tracing::warn!(%dir, %error, "the copy of the mirror does not fit here");
+                    tracing::warn!(%dir, %error, "the mirror's copy does not fit in this member's log");
                 }
                 Err(error) => return Err(at(&self.place.memory_dir)(error)),
             }
@@ -267,9 +267,9 @@ fn fill(memory: &mut Store, copied: &Copied) -> Result<(), nvm_log::Error> {
 
 fn outdated(ring_options: &RingOptions<'_>) -> StartError {
     let problem = format!(
-        "the log in {} is not the one recorded in the file '{}', and no mirror has sent a copy: start with the same \
-         memory-dir and data-dir paths as in the last run; if that run used these paths and a version before 0.1.7, \
-         remove that file; or, if the cluster is active, remove that log's directory",
+        "the log in {} is not the one recorded in the file '{}', and no mirror has sent a copy; start with the same \
+         memory-dir and data-dir as last time. If the paths are unchanged and you upgraded from a version before \
+         0.1.7, remove that file. Alternatively, if the cluster is available, remove the log's directory",
         ring_options.memory_dir.display(),
         memory_file::FILE,
     );

@@ -74,14 +74,16 @@ impl Scrubber {
     fn start(&mut self, step: ScrubStep) {
         match std::thread::Builder::new().name("scrub".into()).spawn(|| step.run()) {
             Ok(thread) => self.running = Some(thread),
-            Err(error) => tracing::warn!(%error, "cannot start a thread for the scrub: trying again later"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot start a thread for the background integrity check; trying again later")
+            }
         }
     }
 }
 
 fn request_repairs(findings: &[Finding], inbox: &Inbox) {
     for finding in findings {
-        tracing::warn!(?finding, "found damage in the store: writing the data again");
+        tracing::warn!(?finding, "found damage in the data directory; repairing it automatically");
         match finding {
             Finding::Log { ops } => inbox.note_damage(Damage::Log { op: *ops.start() }),
             Finding::Snapshot { .. } => inbox.note_damage(Damage::Snapshot),

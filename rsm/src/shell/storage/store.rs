@@ -228,7 +228,7 @@ pub enum Refusal {
         found: MemberId,
     },
     /// Durable entries are damaged or missing.
-    #[error("ops {ops} were durable and are lost")]
+    #[error("log entries {ops} were written to disk but are lost")]
     Damaged {
         /// The lost ops.
         ops: String,
@@ -328,7 +328,7 @@ pub(crate) fn open(dir: &Path, options: &Options, member: MemberId) -> Result<(S
     if let Outcome::Uncertain { dropped_bytes } = &opened.outcome {
         tracing::warn!(
             dropped_bytes,
-            "the end of the log was torn or damaged: fetching the missing entries from the other members"
+            "the end of the log was torn or damaged; fetching the missing entries from the other members"
         );
     }
     report(dir, &opened);

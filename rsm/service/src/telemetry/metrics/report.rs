@@ -63,7 +63,7 @@ impl<F: Families> Probe<F> {
         match silent <= SILENT_MAX {
             true => Ok("alive".into()),
             false => Err(format!(
-                "the replica thread has made no progress for {}: check the disk and CPU",
+                "the replica thread has made no progress for {}; check the disk and CPU",
                 wire::readable(silent)
             )),
         }
@@ -77,7 +77,7 @@ impl<F: Families> Probe<F> {
     }
 
     fn ready_status(&self) -> Result<Arc<Status>, String> {
-        let handle = self.handle.get().ok_or("opening the store")?;
+        let handle = self.handle.get().ok_or("opening the data directory")?;
         why_stuck(handle).map_or(Ok(()), Err)?;
         self.tls.iter().try_for_each(expiry::check)?;
         self.watch.unlinked().map_or(Ok(()), Err)?;
@@ -85,9 +85,7 @@ impl<F: Families> Probe<F> {
         match &status.waits_for {
             Some(reason) => Err(reason.clone()),
             None if !status.is_in_sync() => Err(format!("copying the state: {}", status_text(&status))),
-            None if !handle.has_caught_up() => {
-                Err(format!("fetching the ops that it missed: {}", status_text(&status)))
-            }
+            None if !handle.has_caught_up() => Err(format!("fetching missed log entries: {}", status_text(&status))),
             None => Ok(status),
         }
     }

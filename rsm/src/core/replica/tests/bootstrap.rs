@@ -137,10 +137,10 @@ fn s10_a_store_of_another_cluster_is_refused() {
     script.kill(2);
     let bootstrap = script.settings.founding.clone();
     script.settings.founding.name = "another".into();
-    assert!(script.try_start(2).expect_err("refused").contains("is not named 'another'"));
+    assert!(script.try_start(2).expect_err("refused").contains("different cluster, not 'another'"));
     script.settings.founding = bootstrap.clone();
     script.settings.founding.members[1].2 = Kind::Witness;
-    assert!(script.try_start(2).expect_err("refused").contains("is listed as replica, not as witness"));
+    assert!(script.try_start(2).expect_err("refused").contains("but is configured as a witness"));
     script.settings.founding = bootstrap;
     script.settings.founding.members.pop();
     script.try_start(2).expect("the view decides who is a member, not the configured list");

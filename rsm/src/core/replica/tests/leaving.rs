@@ -39,7 +39,7 @@ fn the_others_serve(mutant: Option<Mutant>) -> bool {
     script.heal();
     script.run(3000);
     let serves = script.primary().is_some();
-    assert!(!serves || script.faults[&4].contains("lists no member 4"), "it stops, too");
+    assert!(!serves || script.faults[&4].contains("it was removed"), "it stops, too");
     serves
 }
 
@@ -54,7 +54,10 @@ fn s12_a_leaving_member_continues_after_a_restart() {
     let mut script = decided_by_the_removed_member(None);
     for _ in 0..2 {
         let line = script.members[&4].status().waits_for.expect("it does not serve");
-        assert!(line.contains("will stop once 2 other members know it") && line.ends_with("(1 so far)"), "{line}");
+        assert!(
+            line.contains("will stop once 2 other members have confirmed") && line.ends_with("(1 so far)"),
+            "{line}"
+        );
         script.kill(4);
         script.start(4);
         script.run(500);

@@ -69,7 +69,7 @@ fn s12_a_store_that_was_not_added_is_refused() {
     script.start(4);
     script.run(1000);
     let line = script.members[&4].status().waits_for.expect("it waits");
-    assert!(line.contains("no member 4: an operator has to add it"), "{line}");
+    assert!(line.contains("no member 4; add it first"), "{line}");
     script.make(add(4)).expect("it is added");
     script.run_until("it counts", |script| slot_state(script, 4) == Some(SlotState::InSync));
 }
@@ -248,7 +248,7 @@ fn s12_a_removed_member_stops_when_it_is_started_again() {
         script.start(3);
         script.run_until("it stops", |script| script.faults.contains_key(&3));
         let line = &script.faults[&3];
-        assert!(line.contains("lists no member 3") && !line.contains('\n'), "{line}");
+        assert!(line.contains("member 3 cannot continue, because it was removed") && !line.contains('\n'), "{line}");
     }
     assert_eq!(script.view(1).number, number, "it caused no view change");
     script.commit("x");
@@ -269,7 +269,7 @@ fn s12_a_removed_learner_learns_of_its_removal() {
     script.run(1000);
     script.heal();
     script.run_until("it stops", |script| script.faults.contains_key(&4));
-    assert!(script.faults[&4].contains("lists no member 4"), "{:?}", script.faults);
+    assert!(script.faults[&4].contains("it was removed"), "{:?}", script.faults);
 }
 
 #[test]
@@ -435,7 +435,7 @@ fn s12_an_empty_store_takes_the_place_of_a_replaced_one() {
     script.make(replace(3)).expect("its slot is free");
     assert_eq!(slot_state(&script, 3), Some(SlotState::Syncing));
     script.run_until("the old store stops", |script| script.faults.contains_key(&3));
-    assert!(script.faults[&3].contains("another store"), "{:?}", script.faults);
+    assert!(script.faults[&3].contains("it was replaced"), "{:?}", script.faults);
     script.run_until("the others serve", |script| script.primary().is_some());
     assert!(refusal(script.make(replace(2))).contains("majority"), "one after the other");
     script.lose_store(3);

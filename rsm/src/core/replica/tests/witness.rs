@@ -233,7 +233,7 @@ fn s13_the_number_of_voters_changes_only_if_enough_replicas_hold_the_barrier() {
     script.run(100);
     let refused = script.make(Change::Remove { member: MemberId(1) });
     let Err(ChangeError::Refused(reason)) = refused else { panic!("{refused:?}") };
-    assert!(reason.contains("only 1 of the remaining replicas hold the log of this view, and 2 must"), "{reason}");
+    assert!(reason.contains("only 1 of the remaining replicas would have the full log, but 2 are"), "{reason}");
     script.heal();
     script.run(300);
     script.make(Change::Remove { member: MemberId(1) }).expect("replica 3 has caught up");
