@@ -8,24 +8,24 @@ use object_store::path::Path;
 #[non_exhaustive]
 pub enum Error {
     /// The journal was closed, or its session is lost. All confirmed transactions are safe.
-    #[error("the journal is closed or has lost its session; open it again")]
+    #[error("the journal was closed or lost its session; committed transactions are safe, so reopen it to continue")]
     Ended,
     /// Writing a log entry failed, so the transaction was applied either completely or not at all. The journal is now
     /// closed. Reopen it and read one of the objects to find out which.
     #[error(
-        "the transaction may or may not have been committed ({0}); reopen the journal and read one of its objects to \
-         find out"
+        "the transaction may or may not have been committed ({0}); reopen the journal and check whether the \
+         transaction's objects have changed"
     )]
     Uncertain(Box<Error>),
     /// The lease expired during the transaction, or an operator forced the release of one of its locks.
     #[error("the transaction lost a lock before it committed, so nothing was changed; retry it")]
     LockLost,
     /// The transaction has not locked the requested object.
-    #[error("object {0:?} is not part of this transaction; pass every object that it uses to Journal::transaction")]
+    #[error("object {0:?} is not part of this transaction; add it to the names that you pass to Journal::transaction")]
     NotLocked(String),
     /// The journal or object name is empty or too long.
-    #[error("the name {} must be 1 to 255 bytes long in storage, not {bytes}; any byte other than a-z, 0-9, '-' and \
-             '_' counts as three", lock_client::input::quoted(.name))]
+    #[error("the name {} must be 1 to 255 bytes long after escaping, not {bytes} (each byte other than a-z, 0-9, '-' \
+             and '_' is escaped as three bytes)", lock_client::input::quoted(.name))]
     Name {
         /// The rejected name.
         name: String,

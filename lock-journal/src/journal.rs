@@ -199,6 +199,12 @@ async fn maintain(cache: Arc<Cache>, mut presence: LockGuard, mut dropped: onesh
     }
     match cache.close().await {
         Ok(()) | Err(Error::Ended) => {}
-        Err(error) => tracing::warn!(%error, "cannot close a dropped journal; another client will replay its log"),
+        Err(error) => {
+            tracing::warn!(
+                %error,
+                "cannot close a dropped journal; its committed transactions are safe, and another client will replay \
+                 its log"
+            )
+        }
     }
 }

@@ -51,8 +51,8 @@ impl Root {
         if unless_absent(&shown, fs::read(root.join(journal).join(FORMAT_FILE)))? == Some(format) {
             return Ok(());
         }
-        let problem = "the journal has disappeared since it was opened; mount its file system again, or call \
-                       lock_journal::folder again if you replaced the journal";
+        let problem = "the journal has disappeared since it was opened; check that its file system is still mounted, \
+                       or call lock_journal::folder again if you replaced the journal";
         Err(failed(&shown, &problem))
     }
 

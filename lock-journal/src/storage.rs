@@ -79,7 +79,11 @@ impl Storage {
                 Ok(_) | Err(StoreError::AlreadyExists { .. }) => {
                     match self.read_expecting(path, |file| *file == content).await {
                         Ok(Some(existing)) => return Ok(existing),
-                        Ok(None) => self.failed(path, "is missing, although the storage reported that it exists"),
+                        Ok(None) => self.failed(
+                            path,
+                            "is missing, although the storage reported that it exists; \
+                             check the storage, then try again",
+                        ),
                         Err(error) => error,
                     }
                 }

@@ -168,7 +168,7 @@ impl Bucket {
         {
             return Ok(());
         }
-        let source = format!("the data that the server stored in {path} differs from what was uploaded").into();
+        let source = format!("the object {path} was corrupted during upload").into();
         Err(object_store::Error::Generic { store: "S3", source })
     }
 
@@ -333,7 +333,7 @@ fn checksum(extent: ExtentId, number: u32, block: &[u8]) -> [u8; 4] {
 fn describe(address: &BucketAddress, error: &(dyn Error + 'static)) -> String {
     let (text, cause) = (error.to_string(), std::iter::successors(Some(error), |error| (*error).source()).last());
     let cause = cause.map(ToString::to_string).filter(|cause| !text.contains(cause)).map(|cause| format!(": {cause}"));
-    let line = format!("the bucket {address}: {text}{}", cause.unwrap_or_default());
+    let line = format!("cannot use the bucket {address}: {text}{}", cause.unwrap_or_default());
     // After its code and message, the answer of a server can repeat the request with its session token.
     let line = line.split_inclusive("</Message>").next().unwrap_or_default();
     line.split_whitespace().collect::<Vec<_>>().join(" ")

@@ -90,8 +90,8 @@ impl Copies {
             match self.refresh().await?.into_iter().find(|(status, _)| status.is_primary) {
                 Some((_, Some(details))) => return Ok(details),
                 _ if began.elapsed() >= OPERATION_TIMEOUT => {
-                    return Err("the store has no active primary; check 'yfs status', and start a majority of its \
-                                members"
+                    return Err("the store has no active primary; run 'yfs status', and make sure that a majority of \
+                                the members are running"
                         .into());
                 }
                 _ => tokio::time::sleep(RETRY_PAUSE).await,

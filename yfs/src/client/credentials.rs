@@ -53,7 +53,8 @@ impl Credentials {
             // The S3 client would repeat these paths in its errors, so they are checked before it gets them.
             for (name, _) in CLOUD_VARIABLES.iter().filter(|(name, _)| name.ends_with("_FILE")) {
                 let file = PathBuf::from(std::env::var_os(name).unwrap_or_default());
-                secret::check_file(&file).map_err(|problem| format!("the variable {name}: {problem}"))?;
+                secret::check_file(&file)
+                    .map_err(|problem| format!("invalid environment variable {name}: {problem}"))?;
             }
             return Ok(Credentials::Cloud);
         }
@@ -63,8 +64,10 @@ impl Credentials {
         let text = source.to_string_lossy();
         let can_be_key = !text.contains('/') || text.contains([':', '=']) || secret::can_be_secret(&text);
         if !source.exists() && can_be_key {
-            let remedy = "expected the path of a file that contains the keys, or 'cloud'";
-            return Err(format!("--bucket-credentials or YFS_BUCKET_CREDENTIALS: no such file; {remedy}"));
+            let remedy = "specify the path of a file that contains the keys, or 'cloud'";
+            return Err(format!(
+                "--bucket-credentials (or YFS_BUCKET_CREDENTIALS) refers to a file that does not exist; {remedy}"
+            ));
         }
 
         let keys = Mutex::new((Arc::new(KeyFile::read(source)?), Instant::now()));
@@ -132,7 +135,9 @@ impl KeyFile {
         let (id, secret) = (take("AWS_ACCESS_KEY_ID")?, take("AWS_SECRET_ACCESS_KEY")?);
         let token = take("AWS_SESSION_TOKEN").ok();
         if ![&id, &secret].into_iter().chain(&token).all(|key| key.bytes().all(|byte| byte.is_ascii_graphic())) {
-            return Err("a key contains a space or a non-ASCII character; put nothing after the key on its line".into());
+            return Err("a key contains a space or a non-ASCII character; remove any comment or other text that \
+                        follows the key"
+                .into());
         }
         Ok(AwsCredential { key_id: id, secret_key: secret, token })
     }

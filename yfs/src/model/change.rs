@@ -288,10 +288,10 @@ pub(crate) enum Done {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum Denial {
     /// The mount is not in the store: its session ended, or one of its changes was refused.
-    #[error("the store has removed this mount")]
+    #[error("the store has ended this mount's session")]
     Fenced,
     /// Records before this one are missing. Contains the number of the last one that was executed.
-    #[error("the store expects record {}", .0 + 1)]
+    #[error("the store is missing earlier changes from this mount (expected record {})", .0 + 1)]
     Gap(u64),
     /// Too few members have an extent of the commit, for example because one of them was replaced.
     /// The mount must store its extents again.

@@ -269,9 +269,15 @@ impl Session {
         let mut owners = self.lock_owners.lock();
         for local in owners.on_file(ino) {
             if local.owner.is_claim() {
-                tracing::error!("this mount has lost its claim on {path}; close the database and open it again");
+                tracing::error!(
+                    "this mount has lost exclusive access to the database file {path}; close the database and open it \
+                     again"
+                );
             } else if is_lost(local) {
-                tracing::error!("process {} has lost its lock on {path}", local.pid);
+                tracing::error!(
+                    "process {} has lost its lock on {path}; it should close the file, reopen it and lock it again",
+                    local.pid
+                );
             } else {
                 tracing::error!(
                     "process {} can no longer use its lock on {path}, but blocks other processes until it unlocks or \
@@ -301,7 +307,9 @@ impl Session {
         self.handles.on_lock_ended(handle, is_fcntl.then_some(kernel_number), pid, local.is_writer);
         if is_fcntl && local.has_write_lock {
             self.handles.bar(BarredProcess { ino, handle, owner: kernel_number, pid });
-            tracing::error!("process {pid} cannot access any file on this mount until it closes {path}");
+            tracing::error!(
+                "process {pid} lost a write lock, so it cannot access any file on this mount until it closes {path}"
+            );
         }
     }
 

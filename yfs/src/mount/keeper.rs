@@ -92,9 +92,11 @@ pub(crate) enum OpenError {
     /// Another attempt cannot succeed.
     #[error("{0}")]
     BucketSettings(String),
-    #[error("the store was restored or recreated, and now holds a different file system; unmount and mount again")]
+    #[error("the store was restored or recreated, and now contains a different file system; unmount and mount again")]
     OtherStore,
-    #[error("the store has {0} members; list all of them in --store or /etc/fstab")]
+    #[error(
+        "too few store addresses were given; the store has {0} members, so list all of them in --store or /etc/fstab"
+    )]
     FewMembers(u64),
     #[error("cannot reach any lock server ({0}); check that they are running and that their addresses are correct")]
     NoLocks(String),
@@ -237,14 +239,17 @@ impl Mount {
         session.locks.on_revoke(async |_| Ok(()));
         let has_closed = if is_removed { session.locks.close().await.is_ok() } else { false };
         if !has_closed {
-            tracing::warn!("the servers are not responding; another mount will release this mount's locks");
+            tracing::warn!(
+                "cannot release this mount's locks because the servers are not responding; another mount will release \
+                 them automatically"
+            );
             drop(session.locks.abandon_now().await);
         }
 
         // An operation that waited for a lock can have made a change after the flush.
         let has_lost_changes = flushed.is_err() || session.log.has_changes_of_programs();
         if has_lost_changes {
-            return Err("the mount lost its session before they were stored".to_owned());
+            return Err("the mount lost its session before it could store them".to_owned());
         }
         Ok(())
     }

@@ -48,7 +48,8 @@ impl Filesystem for FileSystem {
             if let Err(missing) = config.add_capabilities(flag) {
                 tracing::info!(
                     ?missing,
-                    "this kernel lacks an optional FUSE feature; for example, MAP_SHARED requires Linux 6.6"
+                    "continuing without an optional FUSE feature that this kernel does not support (for example, \
+                     MAP_SHARED requires Linux 6.6)"
                 );
             }
         }

@@ -310,7 +310,7 @@ impl Log {
         state.is_closed = true;
         let obstacle = match executed {
             Ok(count) if state.pending.drop_executed(count) => state.refusal.take(),
-            Ok(_) => Some("the store's record of this mount's changes does not match the mount's own".into()),
+            Ok(_) => Some("the store and this mount disagree about which changes were stored".into()),
             Err(reason) => Some(reason),
         };
         let changes = state.pending.take_changes();
@@ -374,7 +374,7 @@ impl Log {
                         bytes += self.on_written(*records);
                     }
                     Err(Denial::FewCopies(extent)) => {
-                        tracing::warn!(%extent, "too few store members have a copy of an extent; uploading it again");
+                        tracing::warn!(%extent, "some file data is stored on too few members; uploading it again");
                         self.state.lock().pending.forget_copies();
                         self.new_extents.notify_one();
                         sleep(COPIES_PAUSE).await;
@@ -502,7 +502,10 @@ impl Log {
         }
         drop(state);
         if !diverted.is_empty() {
-            tracing::debug!("storing {} extents on the members until the bucket accepts them", diverted.len());
+            tracing::debug!(
+                "temporarily storing {} extents on the members until the bucket accepts them",
+                diverted.len()
+            );
             self.ready.notify_one();
         }
     }

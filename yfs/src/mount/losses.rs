@@ -97,8 +97,8 @@ impl Losses {
             self.report(&HashSet::from([ino]), &files, &BTreeSet::from([path]), &reason);
             if error == Errno::NOSPC && self.on_loss == OnLoss::Refuse {
                 tracing::error!(
-                    "the store is full; stop the processes that map this file, run 'yfs losses --acknowledge {}', and \
-                     then remove some files",
+                    "the store is full; stop the processes that have memory-mapped the affected file, run 'yfs losses \
+                     --acknowledge {}', and then remove some files",
                     self.directory
                 );
             }
@@ -163,7 +163,8 @@ impl Losses {
         self.handles.on_flock_lost(handle, path);
         if self.on_loss == OnLoss::Refuse {
             tracing::error!(
-                "this mount is read-only until {path} is unlocked or closed, or you run 'yfs losses --acknowledge {}'",
+                "a file lock was lost, so this mount is read-only until {path} is unlocked or closed, or you run 'yfs \
+                 losses --acknowledge {}'",
                 self.directory
             );
         }

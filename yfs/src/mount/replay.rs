@@ -72,7 +72,7 @@ impl Mount {
         let counted = self.store.count_executed(MountId(0)).await;
         if matches!(counted, Err(StoreError::Refused(Refusal::Denied(_)))) {
             tracing::warn!(
-                "this store's format cannot replay changes after an outage, so they could be lost; run 'yfs upgrade'"
+                "the store uses an older format, so unsaved changes can be lost in an outage; run 'yfs upgrade'"
             );
         }
     }

@@ -85,7 +85,7 @@ pub(super) fn lock_to_read(dir: &Path) -> Result<File, &'static str> {
     let lock = File::open(dir.join(ID))
         .ok()
         .filter(|_| dir.join(FILE).exists())
-        .ok_or("no complete backup found; specify a directory in which 'yfs backup' has finished")?;
+        .ok_or("no complete backup found; specify the directory of a completed 'yfs backup'")?;
     lock.try_lock_shared().map_err(|_| "a backup is still writing to this directory; wait for it to finish")?;
     Ok(lock)
 }
@@ -230,7 +230,11 @@ fn check_new_database(dir: &Path, new: &Contents, earlier: Option<&Contents>) ->
     if let Some(Contents { saved: Some(earlier), .. }) = earlier
         && earlier.op > saved.op
     {
-        return Err(format!("{}: the existing backup is newer than the store; use a new directory", dir.display()));
+        return Err(format!(
+            "{}: the existing backup is newer than the store's current state, so it was not overwritten; use a new \
+             directory",
+            dir.display()
+        ));
     }
     Ok(saved.clone())
 }

@@ -99,16 +99,16 @@ fn protect(directory: &Path, flags: &flags::MountFlags) -> Result<Option<Cover>,
     let name = directory.display();
     if std::fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some()) {
         let line = format!(
-            "{name} is not empty; its local files are hidden while yfs is mounted and writable while it is not, so \
-             move them elsewhere"
+            "{name} is not empty; move its files elsewhere, because they are hidden while yfs is mounted and can be \
+             modified by accident while it is unmounted"
         );
         tracing::warn!("{line}");
         tell_helper(flags, &line);
     }
     let Err(error) = make_immutable(directory) else { return Ok(None) };
     tracing::warn!(
-        "cannot make {name} immutable: {error}; while yfs is unmounted, files written there will end up on the local \
-         disk"
+        "cannot make {name} immutable: {error}; avoid writing there while yfs is unmounted, because the files would \
+         end up on the local disk"
     );
     match mount("yfs-waiting", directory, "tmpfs", MountFlags::RDONLY, c"mode=755") {
         Ok(()) => Ok(Some(Cover(directory.to_owned()))),

@@ -65,8 +65,8 @@ pub(super) fn address(bucket: &str, endpoint: &str, region: &str) -> Result<Buck
     let path = path.trim_end_matches('/');
     if !path.split('/').all(|part| is_word(part, "-_.") && !part.starts_with('.')) {
         return Err(format!(
-            "invalid bucket {shown}: each part must consist of letters, digits, '-', '_' and '.', and must not start \
-             with '.'"
+            "invalid bucket {shown}: each path segment must contain only letters, digits, '-', '_' and '.', and must \
+             not start with '.'"
         ));
     }
 

@@ -195,7 +195,7 @@ pub(super) async fn check_rows(reader: Reader) -> Result<Checker, String> {
 async fn read_rows(reader: Reader, mut visit: impl FnMut(&Bytes, &[u8])) -> Result<(), String> {
     let mut progress = Progress::new("rows checked", None);
     loop {
-        let hint = |line| format!("{line}; check that member's log, because it exits if its database is damaged");
+        let hint = |line| format!("{line}; check that member's log, because a member exits if its database is damaged");
         let page = reader.next_page().await.map_err(hint)?;
         progress.add(page.rows.len() as u64);
         page.rows.iter().for_each(|(key, value)| visit(key, value.as_deref().unwrap_or_default()));

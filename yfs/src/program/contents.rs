@@ -71,7 +71,7 @@ impl Contents {
 
         if contents.saved.is_none() {
             contents.has_gaps = true;
-            contents.damage.get_or_insert_with(|| "the file system's header row is missing".into());
+            contents.damage.get_or_insert_with(|| "the file system's header is missing".into());
         }
         // The checker would report the effects of each gap as contradictions.
         if !contents.has_gaps {

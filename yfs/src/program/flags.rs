@@ -351,7 +351,7 @@ impl AccessFlags {
 }
 
 fn member_id(text: &str) -> Result<u64, &'static str> {
-    text.parse().ok().filter(|id| *id > 0).ok_or("expected a member id, which is a whole number of 1 or more")
+    text.parse().ok().filter(|id| *id > 0).ok_or("expected a member id (a positive integer)")
 }
 
 fn count_up_to(max: u16) -> impl Fn(&str) -> Result<u16, String> + Clone {
@@ -392,9 +392,11 @@ impl TlsFlags {
             (None, None, None) => return Ok(None),
             (Some(certificate), Some(key), Some(authority)) => (certificate, key, authority),
             _ => {
-                return Err("TLS needs --tls-cert, --tls-key and --tls-ca together (or YFS_TLS_CERT, YFS_TLS_KEY and \
-                            YFS_TLS_CA)"
-                    .into());
+                return Err(
+                    "--tls-cert, --tls-key and --tls-ca must be used together; set all three (or YFS_TLS_CERT, \
+                     YFS_TLS_KEY and YFS_TLS_CA)"
+                        .into(),
+                );
             }
         };
         let files = TlsFiles { certificate, key, authority, cluster: cluster.into() };

@@ -47,8 +47,8 @@ async fn init(flags: &AccessFlags) -> Result<&'static str, String> {
 
         if began.elapsed() >= TIMEOUT {
             return Err(format!(
-                "the store was not created within {}; {}make sure that --store lists every member, and check their \
-                 logs",
+                "the store was not created within {}; {}make sure that --store lists every member, and check the \
+                 members' logs",
                 wire::readable(TIMEOUT),
                 problems.concat()
             ));

@@ -12,11 +12,13 @@ pub(super) fn run(flags: &LossesFlags) -> ExitCode {
     let directory = flags.directory.display();
     let status = list(flags).unwrap_or_else(|error| match error {
         Errno::NODATA | Errno::OPNOTSUPP => PROGRAM.complain(&format!(
-            "{directory} is not a yfs mount point, or its mount runs an older version of yfs; run 'findmnt --target \
+            "{directory} is not a yfs mount point, or was mounted by an older version of yfs; run 'findmnt --target \
              {directory}' to find the mount point"
         )),
         Errno::NOENT => PROGRAM.complain(&format!("{directory} does not exist; specify a yfs mount point")),
-        Errno::NOTCONN => PROGRAM.complain(&format!("the mount process for {directory} has exited; mount it again")),
+        Errno::NOTCONN => {
+            PROGRAM.complain(&format!("the mount process for {directory} has exited; mount the file system again"))
+        }
         Errno::PERM => PROGRAM.complain("only root can list and acknowledge losses; use sudo"),
         error => PROGRAM.complain(&format!("{directory}: {error}")),
     });

@@ -55,7 +55,7 @@ async fn make(access: &AccessFlags, change: &MemberChange, accepts_loss: bool) -
         MemberChange::Remove(id) => {
             let members = copies.wait_for_details(&store).await?.members;
             if members.iter().all(|(other, _)| *other != id) {
-                return Err(format!("the store has no member {id}; 'yfs status' lists its members"));
+                return Err(format!("the store has no member {id}; run 'yfs status' to list the members"));
             }
             if !accepts_loss {
                 // The wait lets the other members copy what they lack. Only reading the copies proves that they are
@@ -142,8 +142,8 @@ async fn prove_other_copies(
     let files: BTreeSet<_> = unproven.values().collect();
     let named: Vec<String> = files.iter().take(NAMED_MAX).map(ToString::to_string).collect();
     Err(format!(
-        "no other running member has a copy of {} in {} (inodes: {}); start all members and let them catch up, or \
-         pass --accept-data-loss to discard this data",
+        "this change would lose data, because no other running member has a copy of {} in {} (inodes: {}); start all \
+         members and let them catch up, or pass --accept-data-loss to discard this data",
         counted(unproven.len(), "extent"),
         counted(files.len(), "file"),
         named.join(", ")
@@ -173,7 +173,8 @@ async fn wait_for_others(copies: &Copies, store: &StoreClient, removed: u64) -> 
             let reports = copies.refresh().await?;
             let Some((status, Some(details))) = reports.iter().find(|(status, _)| status.member == *id) else {
                 return Err(format!(
-                    "member {id} is not responding, so it may be missing data; start or replace it first"
+                    "member {id} is not responding, so its copy of the data cannot be verified; start or replace it \
+                     first"
                 ));
             };
             // `complete_op` is the last op after which the member had all extents that files referred to.

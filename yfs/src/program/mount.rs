@@ -47,9 +47,7 @@ async fn serve(flags: MountFlags) -> Result<(), String> {
     // Without a handler, SIGHUP would kill the mount. This comes first, because the following steps can block.
     let hangups = signal(SignalKind::hangup()).map_err(|error| format!("cannot install signal handlers: {error}"))?;
     if !rustix::process::geteuid().is_root() {
-        return Err(
-            "only root can mount yfs, because every user on this host gets access to the files; use sudo".into()
-        );
+        return Err("only root can mount yfs, because the mount is shared by all users on this host; use sudo".into());
     }
     let (locks, locks_tls) = flags.locks()?;
     let (store, store_tls) = flags.access.store()?;
@@ -83,7 +81,7 @@ async fn serve(flags: MountFlags) -> Result<(), String> {
         // If the servers are away, only a second signal ends the program.
         _ = signals.next() => {
             mount.give_up_changes("the mount was stopped");
-            Err("the mount was stopped before they were stored".into())
+            Err("the mount was stopped before it could store them".into())
         }
     };
     served.and(stopped.map_err(|error| format!("the last changes may be lost: {error}")))

@@ -106,7 +106,7 @@ fn mount(arguments: &[String]) -> Result<(), String> {
     }
 
     let mut process = spawn_mount(&arguments, &log)
-        .map_err(|error| format!("cannot start the mount with the log file {}: {error}", log.display()))?;
+        .map_err(|error| format!("cannot start the mount process (log file {}): {error}", log.display()))?;
     if let Some(reasons) = process.stdout.take() {
         drop(std::thread::spawn(|| print_wait_reasons(reasons)));
     }
@@ -187,11 +187,13 @@ fn parse_command_line(arguments: &[String]) -> Result<CommandLine<'_>, String> {
             Some("o") => parsed.options.extend(rest.next().ok_or(USAGE)?.split(',')),
             // The value is the type of the file system, which is known.
             Some("t") => drop(rest.next()),
-            Some("N") => return Err("-N is not supported; use nsenter".into()),
+            Some("N") => {
+                return Err("-N is not supported; to mount in another namespace, run mount under nsenter".into());
+            }
             Some("r") => parsed.options.push("ro"),
             Some("w") => parsed.options.push("rw"),
             Some(letters) if letters.chars().all(|letter| "fnsv".contains(letter)) => parsed.switches += letters,
-            Some(_) => return Err(format!("unknown flag {argument}; {USAGE}")),
+            Some(_) => return Err(format!("unknown flag '{argument}'; {USAGE}")),
             None => parsed.operands.push(argument.as_str()),
         }
     }
@@ -220,7 +222,7 @@ fn translate_options(options: &[&str], ignores_unknown: bool) -> Result<(Vec<Str
                 if !is_accepted {
                     let (plain, own) = (MOUNT_OPTIONS.join(", "), OWN_OPTIONS.join("=, "));
                     return Err(format!(
-                        "unknown option {option}; the supported options are {plain}, at-boot, log=, {own}="
+                        "unknown option '{option}'; the supported options are {plain}, at-boot, log=, {own}="
                     ));
                 }
             }
@@ -261,11 +263,11 @@ mod tests {
     fn an_option_without_effect_is_refused() {
         for (options, expected) in [
             ("remount,ro", Some("unmount it")),
-            ("tls_cert=/x", Some("unknown option tls_cert")),
-            ("noexce", Some("unknown option noexce")),
-            ("lease", Some("unknown option lease")),
-            ("sync=no", Some("unknown option sync=no")),
-            ("strictatime", Some("unknown option strictatime")),
+            ("tls_cert=/x", Some("unknown option 'tls_cert'")),
+            ("noexce", Some("unknown option 'noexce'")),
+            ("lease", Some("unknown option 'lease'")),
+            ("sync=no", Some("unknown option 'sync=no'")),
+            ("strictatime", Some("unknown option 'strictatime'")),
             ("rw,noatime,x-systemd.automount,user=ann,sync", None),
             ("x-systemd.requires=a,comment=b,nofail", None),
         ] {

@@ -15,10 +15,9 @@ pub(super) async fn run(flags: AccessFlags) -> ExitCode {
 async fn remove(flags: AccessFlags) -> Result<ExitCode, String> {
     let (endpoints, tls) = flags.store()?;
     let members = Copies::new(&endpoints, tls.clone()).refresh().await?;
-    let (primary, _) = members
-        .into_iter()
-        .find(|(member, _)| member.is_primary)
-        .ok_or("the store has no active primary; check 'yfs status', and start a majority of its members")?;
+    let (primary, _) = members.into_iter().find(|(member, _)| member.is_primary).ok_or(
+        "the store has no active primary; run 'yfs status', and make sure that a majority of the members are running",
+    )?;
     let store = StoreClient::new(endpoints, tls).ok_or("no store addresses; pass --store or set YFS_STORE")?;
     for mount in &primary.mounts {
         let remove = Command::Remove { locks: primary.locks, session: mount.session };

@@ -137,7 +137,9 @@ fn parse_arguments(arguments: &[OsString]) -> Result<(&Path, Vec<&str>), String>
         match argument.to_str() {
             // The value is the type of the file system, which is known.
             Some("-t") => drop(rest.next()),
-            Some("-N") => return Err("-N is not supported; use nsenter".into()),
+            Some("-N") => {
+                return Err("-N is not supported; to unmount in another namespace, run umount under nsenter".into());
+            }
             Some(flag) if flag.starts_with('-') => flags.push(flag),
             _ => dir = Some(Path::new(argument)),
         }

@@ -8,7 +8,10 @@ use super::flags::AccessFlags;
 
 pub(super) async fn run(flags: AccessFlags) -> ExitCode {
     match Box::pin(upgrade(&flags)).await {
-        Ok(()) => PROGRAM.print("the store now uses the current format, with a database and replays after an outage\n"),
+        Ok(()) => PROGRAM.print(
+            "the store now uses the current format, which keeps metadata on disk and lets mounts \
+             replay unsaved changes after an outage\n",
+        ),
         Err(line) => PROGRAM.complain(&line),
     }
 }

@@ -143,7 +143,7 @@ impl CatchUp {
             let is_late = advanced_at.elapsed() > READER_IDLE_MAX / 2;
             let Some(wanted) = self.files.wanted() else { return Ok(true) };
             if is_late {
-                return Err("this member did not switch to the copy in time".into());
+                return Err("timed out waiting for this member to load the copied database".into());
             }
 
             if !copied.includes(wanted) {

@@ -114,8 +114,9 @@ impl Copier {
     /// Registers this member's directory in the store, so that its copies count (Y6). Returns whether that succeeded.
     async fn register(&self) -> bool {
         let command = Command::Extents { member: self.handle.member().0, copy: self.dir.id() };
-        let warn =
-            |error: &_| tracing::warn!("cannot register this member's extents directory with the store: {error}");
+        let warn = |error: &_| {
+            tracing::warn!("cannot register this member's extents directory with the store, retrying: {error}")
+        };
         self.primary.execute(&command).await.inspect_err(warn).is_ok()
     }
 
@@ -148,7 +149,7 @@ impl Copier {
         let dir = Arc::clone(&self.dir);
         let remove = move || unused.into_iter().try_for_each(|extent| dir.remove(extent));
         if let Ok(Err(error)) = tokio::task::spawn_blocking(remove).await {
-            tracing::warn!(%error, "cannot remove an unused extent");
+            tracing::warn!(%error, "cannot delete unused file data from this member's disk");
         }
     }
 
@@ -183,7 +184,7 @@ impl Copier {
             if let Err(error) = self.dir.check_room() {
                 let was_full = self.is_full.swap(true, Ordering::Relaxed);
                 if !was_full {
-                    tracing::warn!("paused copying extents to this member: {error}");
+                    tracing::warn!("paused copying file data to this member: {error}");
                 }
                 return false;
             }
@@ -194,7 +195,11 @@ impl Copier {
             match tokio::task::spawn_blocking(move || dir.put(extent, &data)).await {
                 Ok(Ok(())) => self.on_copied(),
                 Ok(Err(error)) => {
-                    tracing::warn!(%extent, %error, "cannot save a copy of an extent");
+                    tracing::warn!(
+                        %extent,
+                        %error,
+                        "cannot write file data to this member's disk; will try again later"
+                    );
                     return false;
                 }
                 Err(_) => return false,

@@ -172,8 +172,8 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
 
 pub(super) fn unreadable(path: &Path, problem: impl Display) -> String {
     format!(
-        "cannot read the database {}: {problem}; if it is damaged, move it aside and restart the member to fetch a \
-         new copy, or restore a backup if this is the only member",
+        "cannot read the database {}: {problem}; if the file is damaged, move it aside and restart the member to \
+         fetch a new copy (or restore a backup if this is the only member)",
         path.display()
     )
 }

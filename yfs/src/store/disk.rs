@@ -142,7 +142,11 @@ impl Files {
         let own = self.loaded().own.as_ref().map(|own| own.marker.id);
         if let Some(id) = own.filter(|id| *id != new.marker.id) {
             let kept = self.path(&format!("state.{id:032x}"));
-            tracing::warn!("the database belongs to a different file system; moving it to {}", kept.display());
+            tracing::warn!(
+                "this member's old database belongs to a different yfs file system; moving it to {} and using the \
+                 store's current one",
+                kept.display()
+            );
             fs::rename(self.path(FILE), kept)?;
         }
         new.database.rename(FILE)?;
@@ -250,7 +254,7 @@ impl Files {
         match write() {
             Ok(new) => self.install(new).map(drop),
             Err(error) => {
-                tracing::warn!(%error, "cannot compact the database");
+                tracing::warn!(%error, "cannot compact the database; continuing with the uncompacted file");
                 database::remove(&self.path(FIRST))
             }
         }
@@ -317,8 +321,8 @@ impl Disk for MemberDisk {
             drop(offered);
             if !self.has_others {
                 return Err(format!(
-                    "{} is missing, outdated or from a different file system, and there is no other member to copy it \
-                     from; put the correct file back, or restore a backup",
+                    "{} is missing, outdated or from a different yfs file system, and there is no other member to \
+                     copy it from; put the correct file back, or restore a backup",
                     self.files.path(FILE).display()
                 ));
             }

@@ -147,7 +147,11 @@ impl ExtentDir {
         };
         // The file stays until a copy replaces it, because its other blocks may be needed.
         if was_present && self.present.lock().remove(&extent) {
-            tracing::error!(%extent, %error, "cannot read an extent; fetching a new copy from another member");
+            tracing::error!(
+                %extent,
+                %error,
+                "cannot read file data from this member's disk; fetching a new copy from another member"
+            );
             self.losses.fetch_add(1, Ordering::Relaxed);
         }
         None

@@ -264,7 +264,7 @@ impl StoreService for Service {
     async fn allow_bootstrap(self, _: Context) -> Result<(), String> {
         // A member that is too busy gets the request again.
         if self.handle.visit(|store: &mut Store| store.bootstrap.consent()).await.unwrap_or(Ok(false))? {
-            tracing::warn!("an operator ran 'yfs init', so this member may create a new store");
+            tracing::warn!("an operator ran 'yfs init', so this member is now allowed to create a new store");
         }
         Ok(())
     }
@@ -391,7 +391,8 @@ impl Service {
         // names a state, and a witness lacks the data.
         if let Some(witness) = slots.iter().find(|slot| slot.kind == Kind::Witness) {
             return Ok(Err(format!(
-                "member {} is a witness, but the current store format requires every member to be a full replica",
+                "member {} is a witness, but the current store format does not support witnesses; replace it with a \
+                 full replica",
                 witness.member
             )));
         }

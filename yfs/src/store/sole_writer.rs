@@ -62,8 +62,8 @@ impl Writer {
 /// Explains the object [`SHARED`].
 pub(crate) fn shared_line(bucket: &Bucket) -> String {
     format!(
-        "two copies of this store have used the bucket {}, so both have stopped deleting objects; retire one copy, \
-         then delete the object '{SHARED}', which is next to the object 'id'",
+        "two copies of this store have used the bucket {}, so both have stopped deleting objects; shut down one copy \
+         permanently, then delete the object '{SHARED}' (next to 'id') from the bucket",
         bucket.address
     )
 }

@@ -97,7 +97,7 @@ impl Checker {
         };
         match postcard::from_bytes::<ExtentUse>(value) {
             Ok(counted) if counted.used == found => None,
-            _ => Some(format!("extent {extent}: the recorded number of used blocks is wrong, should be {found}")),
+            _ => Some(format!("extent {extent}: the recorded number of used blocks is wrong (expected {found})")),
         }
     }
 
@@ -176,7 +176,7 @@ fn problem_of(seen: &Seen, named: Option<Named>) -> Option<String> {
 
     let names = named.map_or(0, |named| named.names);
     if links != names {
-        return Some(format!("inode {ino}: the link count is {links}, should be {names}"));
+        return Some(format!("inode {ino}: the link count is {links}, but should be {names}"));
     }
     None
 }
@@ -194,19 +194,19 @@ fn problem_of_directory(seen: &Seen, directory: &Directory, named: Option<Named>
     }
 
     if names != 1 {
-        return Some(format!("directory {ino} has {names} names, should have one"));
+        return Some(format!("directory {ino} appears in {names} directory entries, but should appear in exactly one"));
     }
     if ino != Ino::ROOT && named.map(|named| named.parent) != Some(parent) {
         return Some(format!("directory {ino} is not in its recorded parent, directory {parent}"));
     }
     if entries != counted {
-        return Some(format!("directory {ino}: the entry count is {counted}, should be {entries}"));
+        return Some(format!("directory {ino}: the entry count is {counted}, but should be {entries}"));
     }
 
     // The links of a directory are its name, its own ".", and the ".." of each subdirectory.
     let found = 2 + directories;
     if links != found {
-        return Some(format!("directory {ino}: the link count is {links}, should be {found}"));
+        return Some(format!("directory {ino}: the link count is {links}, but should be {found}"));
     }
     None
 }

@@ -111,7 +111,7 @@ impl Saved {
         if !matches!(row.first(), Some(FORMAT..=FORMAT_WITH_REPLAYS)) {
             return Err("it was written by a newer version of yfs".into());
         }
-        let malformed = |_| "the file system's header row is damaged";
+        let malformed = |_| "the file system's header is damaged";
         let (mut saved, rest) = postcard::take_from_bytes::<Saved>(row).map_err(malformed)?;
         if saved.format == FORMAT_WITH_REPLAYS {
             saved.head.removed = Some(postcard::from_bytes::<Removed>(rest).map_err(malformed)?);
@@ -120,7 +120,7 @@ impl Saved {
     }
 
     pub(crate) fn read(base: &dyn Base) -> Result<Self, String> {
-        Saved::decode(&base.get(&keys::HEAD).ok_or("the file system's header row is missing")?)
+        Saved::decode(&base.get(&keys::HEAD).ok_or("the file system's header is missing")?)
     }
 
     pub(crate) fn head(&self) -> Head {

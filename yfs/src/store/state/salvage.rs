@@ -105,7 +105,7 @@ impl Salvage {
         // The directory for the orphans needs an unused inode number, even if the head is lost.
         self.head.next_ino = self.head.next_ino.max(self.found.last().map_or(0, |ino| ino.0 + 1));
         for (dir, name, entry) in self.name_orphans(&counts) {
-            losses.entry(entry.ino).or_insert_with(|| "its original name is lost".into());
+            losses.entry(entry.ino).or_insert_with(|| "restored, but its original name is lost".into());
             self.image.set(Key::new(dir, Part::Entry(name.clone())), Some(Object::Entry(entry)));
             paths.add(dir, name.clone(), entry.ino);
             self.entries.push((dir, name, entry));

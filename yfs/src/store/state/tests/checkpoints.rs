@@ -141,10 +141,10 @@ fn a_huge_file_is_removed_in_steps() {
 #[test]
 fn the_check_reports_wrong_counts_and_parts_without_an_inode() {
     let (mut script, mount) = with_file();
-    assert_eq!(problems(&script.store), ["inode 2: the link count is 1, should be 0"]);
+    assert_eq!(problems(&script.store), ["inode 2: the link count is 1, but should be 0"]);
     let changes = vec![Change::Entry(Ino::ROOT, name("a"), Some(entry(FILE))), write(FILE, b"x")];
     script.commit(mount, 2, vec![record(&[(Ino::ROOT, 5), (FILE, 5)], changes)]).expect("named");
-    assert_eq!(problems(&script.store), ["directory 1: the entry count is 0, should be 1"]);
+    assert_eq!(problems(&script.store), ["directory 1: the entry count is 0, but should be 1"]);
     script.store.image.set(Key::new(FILE, Part::Inode), None);
     let found = problems(&script.store);
     assert_eq!(found[0], "inode 2 does not exist, but still has rows in the database");
