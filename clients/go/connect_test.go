@@ -86,7 +86,8 @@ func TestOlderMembersAreReportedAtOnceButSkippedBesideANewOne(t *testing.T) {
 	c := commonCluster(t)
 	old := []string{answering(t, welcome("\x00", "")), answering(t, welcome("\x00", "\x09\x00\x00\x00"))}
 	err := errorOf(Connect(limited(t), Config{Endpoints: old, ConnectTimeout: time.Hour}))
-	expect(t, err, ErrTooOld, old[1]+": it runs a version older than 0.1.7 (wire revision 9, needed 10): upgrade")
+	expect(t, err, ErrTooOld,
+		old[1]+": it runs a version older than 0.1.7 (protocol revision 9, but 10 is required); upgrade")
 	c.connect(t, Config{Endpoints: append(old, c.endpoints...)})
 }
 
@@ -96,7 +97,7 @@ func TestAFailedSearchNamesTheAnswerOfEachServer(t *testing.T) {
 		answering(t, strings.Replace(welcome("\x00", "\x0a\x00\x00\x00"), strings.Repeat("\x01", 16), strings.Repeat("\x00", 16), 1)): "it has not joined a cluster",
 
 		answering(t, "HTTP/1.1 400"):                         "it does not speak Plumeria's protocol",
-		answering(t, ""):                                     "it does not answer",
+		answering(t, ""):                                     "it does not respond",
 		answering(t, welcome("\x01", "no room")):             "it refused the connection: no room",
 		answering(t, "PLUMERIA\x02"+welcome("\x00", "")[9:]): "it uses protocol version 2",
 		"unix:" + filepath.Join(t.TempDir(), "s"):            "connect: ",

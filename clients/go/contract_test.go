@@ -112,7 +112,7 @@ func TestC5CloseLeavesOnlyTheLockOfStuckWorkAsACrashWould(t *testing.T) {
 	ctx.Err()
 	clock.mono.Add(int64(15 * time.Second))
 	clock.wall.Add(int64(15 * time.Second))
-	expect(t, errorOf(closing.get()), ErrInUse, "did not stop within 15 s")
+	expect(t, errorOf(closing.get()), ErrInUse, "still running 15 s after Close")
 
 	use(t, other, name+"/cached")
 	must(other.Semaphore(name, 1).Acquire(limited(t)))(t)

@@ -59,7 +59,7 @@ func TestC11ABareAcquireAndANestedBlockPassOnlyAtTheirOwnLocksOfASet(t *testing.
 	for _, passed := range []string{"/bare", "/nested"} {
 		one.lines.await(t, passed+`": a new acquire`)
 	}
-	equal(t, one.lines.count("is returning the lock"), 2)
+	equal(t, one.lines.count("may overlap with the"), 2)
 }
 
 func TestC11APossiblyNestedBlockWithoutADeadlineFailsAfterALease(t *testing.T) {
@@ -77,7 +77,7 @@ func TestC11APossiblyNestedBlockWithoutADeadlineFailsAfterALease(t *testing.T) {
 	patient := doing(ctx, client, name)
 	token, err := doing(context.Background(), client, name).get()
 	equal(t, token, 0)
-	expect(t, err, ErrInUse, "retry outside it")
+	expect(t, err, ErrInUse, "from outside it")
 	equal(t, time.Since(began) >= lease, true)
 	earlier.isPendingFor(t, quietTime)
 	patient.isPendingFor(t, quietTime)

@@ -48,7 +48,7 @@ const examinedFirst, examinedInterval = 100, 101
 
 var fencedBlocks atomic.Uint64
 
-const unusedTransaction = "the fenced block has used no table in its transaction, so the fence has protected nothing; " +
+const unusedTransaction = "the fenced transaction did not access any table, so the fence protected nothing; " +
 	"run its statements on tx, and not on the pool or another connection; " +
 	"if this is intended, give the lock the option plumeria.Allow(plumeria.NoTable)"
 

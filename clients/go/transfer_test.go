@@ -64,7 +64,7 @@ func TestATransferEndsTheGuardAndThenRunsTheHookUntilItSucceeds(t *testing.T) {
 	guard = must(client.Acquire(limited(t), t.Name()))(t)
 	ticket := must(guard.Transfer(time.Hour))(t)
 	equal(t, calls.Load(), 2)
-	expect(t, errorOf(guard.Transfer(time.Hour)), ErrReleased, "for a transfer")
+	expect(t, errorOf(guard.Transfer(time.Hour)), ErrReleased, "transfer ticket")
 	claimed := must(client.Claim(limited(t), ticket))(t)
 	check(t, guard.Release())
 	check(t, claimed.Publish(limited(t), "still held"))

@@ -36,7 +36,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         Ok(arguments) => dispatch(arguments),
         // After a second name, `-h` may belong to a command, as in `lockctl run job df -h`.
         Err(error) if is_help(error.kind()) && several_names::second_name(&arguments).is_some() => {
-            Err(Failure::usage("write '--' before the command: lockctl run NAME -- COMMAND; see 'lockctl run --help'"))
+            Err(Failure::usage("put '--' before the command: lockctl run NAME -- COMMAND; see 'lockctl run --help'"))
         }
         Err(error) if is_help(error.kind()) => {
             let exit = if error.use_stderr() { exit::USAGE } else { exit::OK };

@@ -66,7 +66,7 @@ fn a_shortened_mapped_store_ends_the_process_with_a_message() {
     let ended = Command::new(this).arg("lose").arg(dir.path()).output().expect("it runs");
     let message = String::from_utf8_lossy(&ended.stderr);
     assert_eq!(ended.status.code(), Some(74), "{ended:?}");
-    let expected = format!("the store in {} disappeared while it was in use", dir.path().display());
+    let expected = format!("a data file in {} was truncated", dir.path().display());
     assert!(message.contains(&expected) && message.ends_with("then restart\n"), "{message}");
     println!("test a_shortened_mapped_store_ends_the_process_with_a_message ... ok");
 }

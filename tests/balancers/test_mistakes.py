@@ -140,7 +140,7 @@ def test_one_identity_leaves_forwarded_connections_to_others(deployment: Deploym
         metrics.request("GET", "/metrics")
         used, limit = map(int, re.findall(rb'resource="forwarded"} (\d+)', metrics.getresponse().read()))
         assert 0.8 < used / limit < 1, f"the alert sees {used} of {limit}"
-    assert_says(repr(welcome), "keeps its last ones for other clients")
+    assert_says(repr(welcome), "remaining ones for other clients")
 
 
 def expiring_credentials(deployment: Deployment, end: float) -> str:

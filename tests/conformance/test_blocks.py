@@ -95,7 +95,7 @@ def test_c11_a_bare_acquire_passes_a_lost_block_with_a_new_token(stage: Stage) -
     block = Block(stage).lose_lease()
     held, token = block.client.acquire("a")
     assert token > block.token
-    wait_until("a warning", lambda: block.client.has_logged("is returning the lock"))
+    wait_until("a warning", lambda: block.client.has_logged("may overlap with the"))
     block.client.release(held)
     block.check_excludes_blocks()
 

@@ -42,7 +42,7 @@ def table(store: Sql) -> None:
 @on()
 def test_an_unused_fence_refuses_token_0(store: Sql) -> None:
     for shared in (False, True):
-        with pytest.raises(plumeria.LockLost, match="token 0"):
+        with pytest.raises(plumeria.LockLost, match="token was read"):
             enter(store.connect(), Paused(0, shared=shared))
 
 
@@ -381,8 +381,8 @@ for name, connection in zip("abbc", (db, other, other, other)):
 """
     command, directory = [sys.executable, "-c", program], ROOT / "tests/fencing"
     log = subprocess.run(command, cwd=directory, capture_output=True, text=True).stderr
-    starts = [line.partition(" has used")[0] for line in log.splitlines()]
-    assert starts == ["'b': the fenced block", "'c': the fenced block"], log
+    starts = [line.partition(" transaction did")[0] for line in log.splitlines()]
+    assert starts == ["'b': the fenced", "'c': the fenced"], log
 
 
 @on("postgresql")
@@ -459,7 +459,7 @@ def test_a_cursor_of_the_block_is_refused_after_its_end(store: Sql) -> None:
                 assert await anext(cursor) == (1,)
                 lazy = tx.execute(CLEAR)
             for late in (lambda: cursor.execute(CLEAR), lambda: lazy):
-                with pytest.raises(UnsafeTransaction, match="is over"):
+                with pytest.raises(UnsafeTransaction, match="already ended"):
                     await late()
 
     asyncio.run(leak())

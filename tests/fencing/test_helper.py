@@ -344,7 +344,7 @@ def test_sqlalchemy_commits_the_fence_and_is_refused_in_autocommit(store, db, ki
         )
 
     check_order_of_tokens(connect(engine(store)))
-    with pytest.raises(UnsafeTransaction, match="commits each statement"):
+    with pytest.raises(UnsafeTransaction, match="in autocommit mode"):
         enter(connect(engine(store, isolation_level="AUTOCOMMIT")), Paused(33, "b"))
 
 

@@ -44,7 +44,7 @@ def test_only_a_declared_transaction_encloses_a_fence(store, cluster, mode):
             deposit(db, held, lambda: 1 / 0)
         with pytest.raises(UnsafeTransaction, match="outermost"):
             deposit(db, held, lambda: deposit(db, held))
-        with pytest.raises(TokenRegressed, match="leave out its token"):
+        with pytest.raises(TokenRegressed, match="without a token"):
             deposit(db, FakeHeld("a", held.token - 1))
         deposit(db, FakeHeld("a"))
         assert connection.scalar(BALANCE) == 103

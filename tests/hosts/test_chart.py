@@ -173,7 +173,9 @@ class Chart(Case):
         log = self.sh(f"{install}\n{report}")
         self.assertIn("/member-3/data has the state", log)
         # Volume 3 can have later entries than the survivor. The page's example has lost that volume.
-        self.expect_shown("kubernetes", "lines of the log", log.replace(", with entries of another directory", ""))
+        self.expect_shown(
+            "kubernetes", "lines of the log", log.replace(", including log entries from another directory", "")
+        )
         self.assertRegex(self.sh(f"{uninstall}\n{install}\n{report}"), "(?s)restored before.*marks restored: 1;")
         self.assertIn("data-plumeria-1 exists", self.node.fails(finish.splitlines()[-1]))
         self.assertIn("data-plumeria-1 exists", self.node.fails(f"{uninstall}\n{install.partition(' --set')[0]}"))

@@ -83,13 +83,13 @@ class Members(Deployment):
         for host in (fourth, ninth):
             host.write("/etc/plumeria/rules.toml", rules)
         self.assertIn("4 of 4 members in sync", self.follow("members", "members add 4", with_rules_for=4))
-        self.assertIn("no longer lists member 4", self.follow("members", "members remove 4"))
+        self.assertIn("member 4 was removed", self.follow("members", "members remove 4"))
         fourth.eventually("systemctl is-failed plumeria")
 
         second.run("systemctl stop plumeria; rm -r /var/lib/plumeria; systemctl start plumeria")
         self.operate("lockctl members wait")
         third.crash()
-        self.assertIn("lists member 3", self.follow("members", "members replace 3", with_rules_for=3))
+        self.assertIn("3 was added", self.follow("members", "members replace 3", with_rules_for=3))
         third.boot()
         third.eventually("systemctl is-failed plumeria && journalctl -u plumeria | grep 'it was replaced'")
         self.assertIn("10.0.0.9:7101", self.operate("lockctl members"))

@@ -117,7 +117,7 @@ test('an adapter connects another library', async (t) => {
   await assert.rejects(fenced({ ...adapter, transaction: async () => {} }, lock, fails), /must call its first argument/);
   await assert.rejects(fenced({ ...adapter, run: () => client.query('SELECT 1') }, lock, fails), /an object for each row/);
   adapter.transaction = (body) => body(client);
-  await assert.rejects(fenced(adapter, lock, nothing), /had no fence/);
+  await assert.rejects(fenced(adapter, lock, nothing), /were not fenced/);
 });
 
 test('the transactions of the ORMs have their types', async (t) => {
@@ -273,7 +273,7 @@ test('only a declared transaction of Knex, pg or better-sqlite3 encloses a fence
     await fenced(db, lock, add);
     await fenced(db, fakeLock(t.name), add);
     await assert.rejects(fenced(db, lock, () => add().then?.(fail) ?? fail()), /the block fails/);
-    await assert.rejects(fenced(db, fakeLock(t.name, { token: lock.token - 1 }), add), /leave out its token/);
+    await assert.rejects(fenced(db, fakeLock(t.name, { token: lock.token - 1 }), add), /without a token/);
     if (db !== file) await assert.rejects(fenced(db, lock, () => fenced(db, lock, add)), /outermost/);
     assert.equal((await run('SELECT items FROM orders'))[0].items, first + 3);
     await (db === trx ? trx.rollback() : run('ROLLBACK'));
@@ -306,5 +306,5 @@ test('TypeORM runs no statement that the block has not awaited outside the trans
     });
     forgotten.catch(nothing);
   });
-  await assert.rejects(forgotten ?? assert.fail(), /await each statement/);
+  await assert.rejects(forgotten ?? assert.fail(), /await every statement/);
 });

@@ -278,9 +278,9 @@ if (adapter.startsWith('postgres_js')) {
     let late = [];
     await assert.rejects(fenced(sql, lock, (tx) => {
       const inSavepoint = tx.savepoint((inner) => sleep(100).then(() => inner.unsafe(write('savepoint'))));
-      late = [assert.rejects(inSavepoint, /is over/), assert.rejects(tx.file(`${directory}/write.sql`).execute(), /is over/)];
+      late = [assert.rejects(inSavepoint, /already ended/), assert.rejects(tx.file(`${directory}/write.sql`).execute(), /already ended/)];
       const lazy = tx`INSERT INTO writes VALUES ('lazy')`;
-      late.push(assert.rejects(sleep(100).then(() => lazy), /is over/));
+      late.push(assert.rejects(sleep(100).then(() => lazy), /already ended/));
       throw new Error('thrown');
     }), /thrown/);
     await Promise.all(late);

@@ -23,7 +23,7 @@ for (const adapter of ['pg', 'postgres_js', 'postgres_js_3']) {
       throw new Error('thrown');
     });
     await assert.rejects(failed, /thrown/);
-    await assert.rejects(write(leaked), /is over/);
+    await assert.rejects(write(leaked), /already ended/);
   });
   assert.equal((await run(db, `SELECT n FROM ${adapter}`)).length, 1);
   await close();

@@ -30,7 +30,7 @@ def test_a_forked_child_cannot_use_the_lock_of_its_parent(script):
     """)
     child, error, parent = program.finish()
     assert child == "child False 0.0 False"
-    assert "belongs to the process that forked" in error
+    assert "belongs to the parent process" in error
     assert parent == f"parent True {program.process.pid}"
 
 

@@ -151,7 +151,7 @@ pub(crate) fn an_empty_mount_point_gives_errors_until_the_share_is_back(setup: S
         begin(&writer, "b=1").await.expect("locked").commit().await.expect("committed");
         exchange(&setup.storage, &mount_point);
         let value = reader.read("a").await;
-        assert!(matches!(&value, Err(Error::Storage(error)) if error.to_string().contains("mount its")), "{value:?}");
+        assert!(matches!(&value, Err(Error::Storage(error)) if error.to_string().contains("mounted,")), "{value:?}");
         assert!(writer.flush().await.is_err());
         let committed = begin(&writer, "b=2").await.expect("cached").commit().await;
         assert!(matches!(committed, Err(Error::Uncertain(_))), "{committed:?}");

@@ -41,7 +41,7 @@ fn a_wrong_command_line_gives_one_line_and_status_2() {
     for (arguments, expected) in [
         (&["--lunch"][..], "unexpected argument '--lunch'"),
         (&["--id", "4", "--cluster", "1=127.0.0.1:1", "--data-dir", &at], "member 4 is not in the list"),
-        (&["--id", "1", "--cluster", "1=nowhere", "--data-dir", &at], "write HOST:PORT"),
+        (&["--id", "1", "--cluster", "1=nowhere", "--data-dir", &at], "use HOST:PORT"),
         (&["--id", "1", "--cluster", "1=a:1,1=a:2", "--data-dir", &at], "twice"),
         (
             &["--id", "1", "--cluster", "1=127.0.0.1:1", "--data-dir", &at, "--durability", "epoch"],
@@ -112,7 +112,7 @@ fn an_error_repeats_a_mistyped_path_but_no_secret() {
         }
         if secret.contains("MIG") {
             let output = check_config("").env("LOCK_SERVER_NAME", &secret).output().expect("it runs");
-            assert!(complaint(&output).ends_with("looks like a key; choose a short name"), "{output:?}");
+            assert!(complaint(&output).ends_with("looks like a secret key; choose a short name"), "{output:?}");
         }
         check("a line of the file", check_config(&secret).output());
         for flag in ["--config", "--id", "--cluster"] {
@@ -517,7 +517,7 @@ fn check_config_warns_of_each_directory_that_the_member_cannot_write() {
 fn a_bootstrap_code_without_quotes_is_refused_with_the_remedy_and_not_repeated() {
     for code in ["1234567890123456", "12345678901234e5"] {
         let line = complaint(&check_settings(&format!("bootstrap-code = {code}")));
-        assert!(line.contains("toml:4: write the bootstrap code in quotes") && !line.contains("2345678"), "{line}");
+        assert!(line.contains("toml:4: put the bootstrap code in quotes") && !line.contains("2345678"), "{line}");
     }
 }
 

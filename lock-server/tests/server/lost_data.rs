@@ -172,7 +172,7 @@ fn a_member_stops_at_an_op_of_a_later_version_and_again_after_each_start() {
         for command in [vec![1, 99], vec![2, 99], vec![3, 0]] {
             let cluster = Cluster::stopped(1);
             let line = server_after(&cluster, command).await.wait().await.expect_err("it stops");
-            assert!(line.contains("this version does not know it"), "{line}");
+            assert!(line.contains("was written by a newer version"), "{line}");
             let ended = output(&[
                 "--id=1",
                 &format!("--cluster=1={}", cluster.endpoints[0]),

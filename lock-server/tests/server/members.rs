@@ -75,7 +75,7 @@ fn members_are_added_removed_and_replaced_while_a_lock_is_held() {
         let removed = (1..=3).find(|id| *id != primary).expect("there are three");
         change(&cluster, MemberChange::Remove { member: removed as u64 }).await.expect("it is removed");
         assert_eq!(ended(&mut cluster, removed).await.code(), Some(2), "systemd must not restart it");
-        assert!(cluster.logged(removed).contains(&format!("lists no member {removed}")));
+        assert!(cluster.logged(removed).contains(&format!("{removed} cannot continue")));
         cluster.spawn(removed);
         assert_eq!(ended(&mut cluster, removed).await.code(), Some(2), "it ends at each start");
 

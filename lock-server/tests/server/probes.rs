@@ -75,7 +75,7 @@ fn a_member_that_opens_its_store_is_alive_and_not_ready() {
             cluster.spawn(1);
             loop {
                 match try_get(ports[0], "/readyz").await {
-                    Some((status, line)) if line == "not ready: opening the store\n" => {
+                    Some((status, line)) if line == "not ready: opening the data directory\n" => {
                         assert_eq!(status, "503");
                         let alive = try_get(ports[0], "/healthz").await.expect("an answer");
                         assert_eq!(alive, ("200".to_owned(), "alive\n".to_owned()));

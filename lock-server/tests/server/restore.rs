@@ -277,7 +277,7 @@ fn a_restore_warns_of_a_backup_that_does_not_show_the_members() {
         let (_, file) = backup(&cluster, 1).await;
         for flags in [&[&file, "--add-members"][..], &[&file, "--no-add-members"]] {
             let text = restore_elsewhere(flags).expect("restored");
-            assert_says(&text, &["stored members: unknown", "no source shows the last members"]);
+            assert_says(&text, &["stored members: unknown", "last member list is unknown"]);
         }
     });
 }
@@ -781,7 +781,10 @@ fn an_interrupted_restore_continues_with_the_files_that_it_has_put_aside() {
         let source = old(&cluster, 1);
         restore(&cluster, 1, &[&source]).expect("restored");
         remove_files(&cluster.data_dir(1));
-        assert_says(&restore(&cluster, 1, &[&source]).expect_err("it had ended"), &["has no store", "before-restore-"]);
+        assert_says(
+            &restore(&cluster, 1, &[&source]).expect_err("it had ended"),
+            &["contains no member data", "before-restore-"],
+        );
         fs::create_dir(cluster.data_dir(1).join("restoring")).expect("created");
         assert_says(&restore(&cluster, 1, &[&source]).expect("restored"), &["was interrupted", "restored: 1;"]);
     });
@@ -805,7 +808,7 @@ fn a_directory_of_the_first_version_is_a_source() {
     let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/../contrib/package-tests/data-7230c01.tar.xz");
     assert!(Command::new("tar").args(["xf", archive, "-C"]).arg(dir.path()).status().expect("tar runs").success());
     let text = restore_elsewhere(&[&format!("--old-data-dir={}/plumeria", dir.path().display())]).expect("restored");
-    assert_says(&text, &["plumeria has the state at op"]);
+    assert_says(&text, &["plumeria has the state at log position"]);
     assert!(!text.contains("damaged"), "{text}");
 }
 

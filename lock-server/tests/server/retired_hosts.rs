@@ -87,7 +87,7 @@ fn a_retired_host_that_returns_empty_does_not_push_out_its_successor() {
             start_successor(&mut cluster);
             until_joined(&cluster, SUCCESSOR).await;
         }
-        assert!(cluster.logged(1).contains("an empty member 3 answers there"));
+        assert!(cluster.logged(1).contains("member 3 is running at that address with no data"));
     });
 }
 

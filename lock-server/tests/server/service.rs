@@ -324,7 +324,7 @@ fn outdated_clients_and_connections_to_the_wrong_cluster_or_member_are_refused_w
         let standby = Hello { role: wire::Role::Client, cluster: 0, sender: client.session.0, secret: client.nonce };
         assert!(refused(standby).await.contains("this client is too old for the cluster: upgrade"));
         let peer = Hello { role: wire::Role::Peer, cluster: 0, sender: 9, secret: 0 };
-        assert!(refused(peer).await.contains("does not know a member 9"));
+        assert!(refused(peer).await.contains("does not recognize member 9"));
 
         let backup = primary % 3 + 1;
         let service = dial(&cluster.endpoints[backup - 1]).await.expect("it listens");

@@ -47,7 +47,10 @@ fn each_directory_is_valid_and_private_and_a_later_member_never_creates_a_cluste
     let before = read();
     fs::remove_file(dir.join("bootstrap-code")).expect("removed, as lockctl init does");
     let (is_ok, text) = setup(&dir, &format!("--cluster {THREE},4=10.0.0.4:7101 --name orders --client shop"));
-    assert!(is_ok && text.contains("member-1: exists and is kept") && !text.contains("lockctl init"), "{text}");
+    assert!(
+        is_ok && text.contains("member-1: already exists and was not changed") && !text.contains("lockctl init"),
+        "{text}"
+    );
     assert_eq!(read(), before);
     assert!(check(&dir.join("member-4")).contains("bootstrap   forbidden"));
     assert!(dir.join("shop/lockctl.toml").exists() && !dir.join("bootstrap-code").exists());
@@ -60,7 +63,7 @@ fn each_directory_is_valid_and_private_and_a_later_member_never_creates_a_cluste
 
     fs::rename(dir.join("ca"), parent.path().join("safe")).expect("moved");
     let (is_ok, text) = setup(&dir, &format!("--cluster {THREE}"));
-    assert!(!is_ok && text.contains("has no CA; put back") && !dir.join("bootstrap-code").exists(), "{text}");
+    assert!(!is_ok && text.contains("has no CA; restore") && !dir.join("bootstrap-code").exists(), "{text}");
 }
 
 #[test]
@@ -73,8 +76,8 @@ fn a_kept_directory_is_named_with_the_settings_that_it_lacks() {
     let (is_ok, text) = setup(&dir, &second);
     assert!(is_ok, "{text}");
     for expected in [
-        r#"member-2: exists and is kept, so it lacks preferred-primaries = [1] and forward-listen = "db2.example:7121";"#,
-        r#"shop: exists and is kept, so it lacks endpoints = "locks.example:7121";"#,
+        r#"member-2: already exists and was not changed, so it lacks preferred-primaries = [1] and forward-listen = "db2.example:7121";"#,
+        r#"shop: already exists and was not changed, so it lacks endpoints = "locks.example:7121";"#,
     ] {
         assert!(text.contains(expected), "{text}");
     }
@@ -90,7 +93,7 @@ fn a_kept_directory_of_a_member_with_another_address_is_named() {
     let dir = parent.path().join("locks");
     assert!(setup(&dir, &format!("--cluster {THREE}")).0);
     let (is_ok, text) = setup(&dir, &format!("--cluster {}", THREE.replace("db2", "db9")));
-    let expected = "member-2: exists and is kept, but it is for db2.example:7101, not db9.example:7101; delete it";
+    let expected = "member-2: already exists, but it is for db2.example:7101, not db9.example:7101; delete it";
     assert!(is_ok && text.contains(expected) && text.matches("but it is for").count() == 1, "{text}");
 }
 
@@ -98,8 +101,8 @@ fn a_kept_directory_of_a_member_with_another_address_is_named() {
 fn what_no_member_could_start_with_is_refused_before_a_file_is_written() {
     let parent = directory();
     for (flags, expected) in [
-        ("--cluster 1=0.0.0.0:7101", "write the address of the member's host"),
-        ("--cluster 1=unix:/run/a", "write HOST:PORT"),
+        ("--cluster 1=0.0.0.0:7101", "use the address of the member's host"),
+        ("--cluster 1=unix:/run/a", "use HOST:PORT"),
         ("--cluster 1=a:65530", "choose a port from 1024"),
         ("--cluster 1=a:80", "choose a port from 1024"),
         ("--cluster 1=a:7101/witness", "must be fewer than half"),

@@ -122,7 +122,9 @@ fn an_acquire_of_a_ticket_is_denied_and_the_ticket_stays_valid_and_out_of_the_lo
         let mut user = User::open(&secured, "shop", 1).await;
         assert_eq!(user.park(&secured, "a/1", 600_000).await, Ok(PARKED));
         let ticket = Ticket::new(1, name("a/1"), SECRET).to_string();
-        let denied = Outcome::Denied { reason: "this name is a ticket: claim it".into() };
+        let reason = "this is a transfer ticket, not a lock name; claim it with 'lockctl run --claim FILE NAME' or \
+                      your library's claim call";
+        let denied = Outcome::Denied { reason: reason.into() };
         assert_eq!(user.client.acquire(user.session, 3, &ticket).await, Ok(denied));
         assert!(matches!(user.client.acquire(user.session, 4, "plt1_other").await, Ok(Outcome::Granted { .. })));
         user.number = 4;

@@ -25,24 +25,24 @@ fn an_error_in_the_command_line_is_one_line_and_exit_2() {
         (&["run", "a", "--", ""], "command not found"),
         (&["--nonsense", "status"], "--nonsense"),
         (&["nonsense"], "nonsense"),
-        (&["--endpoints", "localhost", "status"], "write HOST:PORT"),
+        (&["--endpoints", "localhost", "status"], "use HOST:PORT"),
         (&["--endpoints", "h:1,h:x", "locks"], "port"),
-        (&["run", "--lease", "10", "a", "--", "true"], "write 500ms, 30s, 5m"),
+        (&["run", "--lease", "10", "a", "--", "true"], "such as 500ms, 30s, 5m"),
         (&["run", "--lease", "2h", "a", "--", "true"], "it must be between 500 ms and 1 h"),
         (&["run", "--lease", "600ms", "a", "--", "true"], "a lease of 600 ms is too short"),
-        (&["run", "--wait", "1M", "a", "--", "true"], "write 500ms, 30s, 5m"),
-        (&["run", "--timeout", "1H", "a", "--", "true"], "write 500ms, 30s, 5m"),
+        (&["run", "--wait", "1M", "a", "--", "true"], "such as 500ms, 30s, 5m"),
+        (&["run", "--timeout", "1H", "a", "--", "true"], "such as 500ms, 30s, 5m"),
         (&["run", "--try", "--wait", "1s", "a", "--", "true"], "cannot be used with"),
         (&["run", "a", "a", "--", "true"], "the name 'a' is given twice"),
-        (&["run", "a"], "write '--' before the command"),
-        (&["run", "mylock", "./job.sh"], "write '--' before the command"),
-        (&["run", "mylock", "./job.sh", "--fast"], "write '--' before the command"),
-        (&["run", "--once-per", "1h", "a", "pg_dump", "-h", "db1"], "write '--' before the command"),
+        (&["run", "a"], "put '--' before the command"),
+        (&["run", "mylock", "./job.sh"], "put '--' before the command"),
+        (&["run", "mylock", "./job.sh", "--fast"], "put '--' before the command"),
+        (&["run", "--once-per", "1h", "a", "pg_dump", "-h", "db1"], "put '--' before the command"),
         (&["run", "-x", "--", "true"], "lockctl run -- -x -- COMMAND"),
         (&["run", "--", "./job.sh"], "the lock name is missing"),
         (&["inspect", "-x"], "lockctl inspect -- -x"),
-        (&["members", "add", "4", "4=127.0.0.1:7104"], "without '4='"),
-        (&["members", "replace", "4", "0.0.0.0:7104"], "use one that all members can reach"),
+        (&["members", "add", "4", "4=127.0.0.1:7104"], "omit '4='"),
+        (&["members", "replace", "4", "0.0.0.0:7104"], "an address that all members can reach"),
     ];
     for (arguments, expected) in cases {
         let (exit, stdout, stderr) = output(NO_SERVER, arguments);
@@ -190,7 +190,7 @@ fn a_lock_is_taken_from_its_holder_with_its_token_and_not_with_another() {
     assert!(exit == 1 && stdout.is_empty() && stderr.contains("no session holds 'orders' with token"), "{stderr}");
     assert!(guard.is_valid());
     let (exit, stdout, stderr) = output(&endpoints, &["force-release", "orders", "--token", &token.to_string()]);
-    assert!(exit == 0 && stdout.contains("lost it; free when that session confirms") && stderr.is_empty(), "{stderr}");
+    assert!(exit == 0 && stdout.contains("free once that session acknowledges") && stderr.is_empty(), "{stderr}");
     until("the guard is invalid", || !guard.is_valid());
     let (exit, stdout, stderr) = output(&endpoints, &["run", "--wait", "10s", "orders", "--", "echo", "mine"]);
     assert!(exit == 0 && stdout == "mine\n", "{stderr}");
@@ -256,11 +256,11 @@ fn a_member_without_a_majority_does_not_serve_and_exit_69() {
     let members = member::start(1);
     let (exit, stdout, _) = output(&members.addresses[0], &["status"]);
     assert_eq!(exit, 69, "{stdout}");
-    assert!(stdout.contains("not serving: 1 of 3 members answers, 2 are needed\n"), "{stdout}");
+    assert!(stdout.contains("not serving: 1 of 3 members is responding, 2 are needed\n"), "{stdout}");
     let (exit, stdout, stderr) = output(&members.addresses[0], &["status", "--json"]);
     let status: Value = serde_json::from_str(&stdout).expect("JSON");
     assert_eq!((exit, &status["view"]["in_sync"]), (69, &serde_json::json!([1])));
-    assert!(stderr.contains("1 of 3 members answers, 2 are needed"), "{stderr}");
+    assert!(stderr.contains("1 of 3 members is responding, 2 are needed"), "{stderr}");
 }
 
 #[test]
@@ -291,7 +291,7 @@ fn a_member_that_names_itself_as_the_primary_is_reported_once() {
 fn a_promotion_whose_result_is_unknown_is_repeated_until_it_has_finished() {
     let members = member::start(2);
     let (exit, stdout, stderr) = output(&members.addresses[0], &["members", "promote", "3"]);
-    assert_eq!((exit, stdout.as_str()), (0, "member 3 is the primary of view 5\n"), "{stderr}");
+    assert_eq!((exit, stdout.as_str()), (0, "member 3 is now the primary (view 5)\n"), "{stderr}");
 }
 
 #[test]
@@ -378,6 +378,6 @@ fn a_prefix_with_a_wildcard_that_selects_no_lock_gets_a_hint() {
     let cluster = Cluster::start(1);
     let _held = ["orders/1", "stars/*"].map(|name| held_elsewhere(&cluster, name));
     let (exit, stdout, stderr) = output(&endpoints(&cluster), &["locks", "orders/*"]);
-    assert!(exit == 0 && stdout.lines().count() == 1 && stderr.ends_with("; write orders/\n"), "{stdout}{stderr}");
+    assert!(exit == 0 && stdout.lines().count() == 1 && stderr.ends_with("; use orders/\n"), "{stdout}{stderr}");
     assert_eq!(output(&endpoints(&cluster), &["locks", "stars/*"]).2, "");
 }

@@ -96,7 +96,7 @@ fn only_the_first_init_creates_a_cluster_and_none_after_the_loss_of_all_data() {
     let mut deployment = Deployment::new();
     (1..=3).for_each(|id| deployment.start(id));
     deployment.wait_until_all_ask_for_init();
-    deployment.expect("members wait --timeout 1s", 69, "the cluster has no view yet");
+    deployment.expect("members wait --timeout 1s", 69, "the cluster has not formed yet");
     deployment.expect("init bootstrap-code", 0, "3 of 3 members in sync");
     assert!(!deployment.path("bootstrap-code").exists());
     deployment.expect("init bootstrap-code", 0, "the cluster already exists, and bootstrap-code was not found");
@@ -152,7 +152,7 @@ fn members_with_their_own_configuration_wait_for_init_at_the_first_start_and_aft
     deployment.0.extra[2].push("--no-bootstrap".into());
     deployment.0.spawn(3);
     expect("init", 2, "member 3: no-bootstrap forbids a new cluster");
-    expect("members wait --timeout=1s", 69, "the cluster has no view yet");
+    expect("members wait --timeout=1s", 69, "the cluster has not formed yet");
 }
 
 #[test]
@@ -160,16 +160,16 @@ fn an_init_with_a_missing_member_or_another_code_changes_nothing() {
     let mut deployment = Deployment::new();
     (1..=2).for_each(|id| deployment.start(id));
     deployment.expect("init bootstrap-code --timeout 1s", 69, &deployment.0.endpoints[2].to_string());
-    deployment.expect("init bootstrap-code --timeout 1s", 69, "repeat this command");
-    deployment.expect("init bootstrap-code --timeout 8s", 69, "waiting for at most 8");
+    deployment.expect("init bootstrap-code --timeout 1s", 69, "run this command again");
+    deployment.expect("init bootstrap-code --timeout 8s", 69, "waiting up to 8");
     deployment.start(3);
     fs::write(deployment.path("other"), "0123456789abcdef\n").expect("written");
-    deployment.expect("init other", 2, "another bootstrap-code");
+    deployment.expect("init other", 2, "a different bootstrap-code");
     deployment.expect("init", 2, "pass the file with that code");
     deployment.wait_until_all_ask_for_init();
     deployment.expect("init bootstrap-code", 0, "3 of 3 members in sync");
-    deployment.expect("init other", 2, "another bootstrap-code");
-    deployment.expect("init ca/ca.key", 2, "another bootstrap-code");
+    deployment.expect("init other", 2, "a different bootstrap-code");
+    deployment.expect("init ca/ca.key", 2, "a different bootstrap-code");
     assert!(deployment.path("other").exists() && deployment.path("ca/ca.key").exists());
 }
 
@@ -180,10 +180,10 @@ fn the_consent_from_a_failed_init_expires() {
     deployment.wait_until_all_ask_for_init();
     let endpoints = &deployment.0.endpoints;
     for some in [format!("{},{}", endpoints[0], endpoints[1]), endpoints[2].to_string()] {
-        deployment.expect(&format!("init bootstrap-code --timeout 2s --endpoints {some}"), 69, "no view yet");
+        deployment.expect(&format!("init bootstrap-code --timeout 2s --endpoints {some}"), 69, "not formed yet");
         deployment.wait_until_all_ask_for_init();
     }
-    deployment.expect("init bootstrap-code", 0, "after an interruption, repeat this command");
+    deployment.expect("init bootstrap-code", 0, "if interrupted, run this command again");
 }
 
 #[test]
@@ -257,12 +257,12 @@ fn one_server_grows_to_three_while_a_client_with_one_variable_keeps_its_lock() {
 
     deployment.setup(3, &[]);
     for id in [2, 3] {
-        deployment.expect(&format!("members add {id} {}", deployment.0.endpoints[id - 1]), 0, "lists member");
+        deployment.expect(&format!("members add {id} {}", deployment.0.endpoints[id - 1]), 0, "was added");
         deployment.start(id);
         deployment.expect(&format!("members wait {id}"), 0, "serving");
     }
     deployment.expect(&format!("members replace 3 {}", deployment.0.endpoints[2]), 0, "nothing changed");
-    deployment.expect("members promote 3", 0, "member 3 is the primary");
+    deployment.expect("members promote 3", 0, "member 3 is now the primary");
     drop(holder.0.stdin.take());
     assert_eq!(exit_of(&mut holder.0), Some(0));
 }
@@ -298,7 +298,7 @@ fn a_member_without_the_rules_file_of_the_others_cannot_take_part_in_a_new_clust
     let mut deployment = Deployment::new();
     deployment.set_rules(1, "[[rule]]\nclient = 'operator'\nmay = ['list', 'members']\n");
     deployment.start(1);
-    until("member 1 answers", || deployment.lockctl("status").1.contains("member 1: the store is new"));
+    until("member 1 answers", || deployment.lockctl("status").1.contains("member 1: the data directory is new"));
     deployment.start(2);
     deployment.expect_exit_for_missing_rules(2);
 }
@@ -312,7 +312,7 @@ fn a_new_member_without_the_rules_file_does_not_join_and_an_old_one_causes_a_war
     deployment.start(1);
     deployment.expect("init bootstrap-code", 0, "in sync");
     deployment.setup(2, &[]);
-    deployment.expect(&format!("members add 2 {}", deployment.0.endpoints[1]), 0, "lists member");
+    deployment.expect(&format!("members add 2 {}", deployment.0.endpoints[1]), 0, "was added");
     deployment.start(2);
     deployment.expect_exit_for_missing_rules(2);
 
@@ -373,5 +373,5 @@ fn a_list_of_removals_that_would_fail_halfway_removes_no_member() {
     server.cluster.kill(4);
     assert_refused(&server, &["5", "3", "2", "4"], "only 1 of 2 members would be up");
     let said = server.text(&["members", "remove", "4", "5"]);
-    assert!(said.contains("no longer lists member 5") && said.contains("update 'cluster'"), "{said}");
+    assert!(said.contains("member 5 was removed") && said.contains("update 'cluster'"), "{said}");
 }

@@ -80,7 +80,7 @@ fn the_settings_apply_and_a_member_that_stops_writes_its_last_records() {
     restart_with(&mut server, "--history-mib=0");
     server.connect().close().expect("the session ends");
     let (exit, _, stderr) = output(&server.endpoint, &["history"]);
-    assert!(exit == 69 && stderr.contains("the history is off"), "{stderr}");
+    assert!(exit == 69 && stderr.contains("history recording is disabled"), "{stderr}");
 
     restart_with(&mut server, "--history-mib=1");
     server.connect().close().expect("the session ends");
@@ -88,7 +88,7 @@ fn the_settings_apply_and_a_member_that_stops_writes_its_last_records() {
 
     server.kill(0);
     let (exit, _, stderr) = output(&server.endpoint, &["history"]);
-    assert!(exit == 69 && stderr.contains("no member answered"), "{stderr}");
+    assert!(exit == 69 && stderr.contains("no member responded"), "{stderr}");
     let (exit, _, stderr) = output(&server.endpoint, &["history", "--since", "0200"]);
     assert!(exit == 2 && stderr.contains("\"0200\" is not a time"), "{stderr}");
 }

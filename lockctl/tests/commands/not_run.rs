@@ -109,7 +109,7 @@ fn a_holder_without_a_run_gives_the_status_0_only_if_the_cluster_knows_the_sched
     let _held = ["known", "new"].map(|name| client.acquire(name, Mode::Exclusive).expect("it is free"));
     in_parallel(&[("known -- false", 0), ("new -- false", 75)], |(rest, status)| {
         let (exit, _, stderr) = output(&server.endpoint, &leap_job(rest));
-        assert!(exit == status && stderr.contains("no run is known"), "{rest}: {stderr}");
+        assert!(exit == status && stderr.contains("no run has been recorded"), "{rest}: {stderr}");
     });
 }
 

@@ -269,7 +269,7 @@ fn a_quiet_call_fails_for_a_holder_without_a_run_and_for_a_mark_of_another_lengt
     let _foreign = client.acquire("held", Mode::Exclusive).expect("it is free");
     assert_eq!(output(&server.endpoint, &["run", "--once-per", "7d", "weekly", "--", "true"]).0, 0);
     for (name, status, expected) in
-        [("held", 75, "no run is known for this period"), ("weekly", 78, "lockctl delete-mark weekly")]
+        [("held", 75, "no run has been recorded"), ("weekly", 78, "lockctl delete-mark weekly")]
     {
         let (exit, stdout, stderr) = today.run(&server, &format!("--quiet {name}"), "echo ran");
         assert!(exit == status && stdout.is_empty() && stderr.contains(expected), "{stderr}");
@@ -286,7 +286,7 @@ fn a_quiet_call_gives_a_faster_host_time_to_begin_its_run() {
     let mut call = call.stderr(Stdio::piped()).spawn().expect("it starts");
     let log = program::Lines::of(call.stderr.take());
     let mut log = std::iter::from_fn(|| log.next());
-    assert!(log.any(|line| line.contains("has not started a run")));
+    assert!(log.any(|line| line.contains("has not started the job")));
     mark(&faster, today.from_s);
     assert_eq!(log.find(|line| line.contains("skipped")), None);
     assert!(call.wait().expect("it ends").success());

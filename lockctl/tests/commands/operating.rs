@@ -47,8 +47,8 @@ fn every_command_of_an_operator_works_while_the_cluster_refuses_new_clients() {
     for (line, expected) in [
         ("locks", "job"),
         ("inspect job", "mark of job"),
-        ("why", "no client waits"),
-        ("deadlocks", "no clients wait"),
+        ("why", "no clients are waiting"),
+        ("deadlocks", "no deadlocks found"),
         ("semaphores", "NAME"),
         ("marks", "job"),
         ("sessions", "ENTRIES\n"),
@@ -57,7 +57,7 @@ fn every_command_of_an_operator_works_while_the_cluster_refuses_new_clients() {
         ("members", "primary"),
         (&format!("snapshot save {}/backup", server.cluster.dir.path().display()), ""),
         ("delete-mark job", "deleted"),
-        (&format!("force-release job --token {}", run.guard().token()), "lost it"),
+        (&format!("force-release job --token {}", run.guard().token()), "revoked from"),
         (&format!("end-session --now {session}"), "ended session"),
     ] {
         let text = server.text(&words(line));
@@ -78,7 +78,7 @@ fn the_locks_of_an_ended_session_stay_taken_for_its_lease_unless_the_operator_sa
 
     let (exit, stdout, stderr) = output(&server.endpoint, &["end-session", "--now", &session, "999999"]);
     assert_eq!((exit, stdout), (1, format!("ended session {session}\n")));
-    assert!(stderr.contains("only fencing tokens") && stderr.contains("session 999999 is not live"), "{stderr}");
+    assert!(stderr.contains("only fencing tokens") && stderr.contains("session 999999 is not active"), "{stderr}");
     server.text(&words("run --wait 20s a -- true"));
     assert_eq!(output(&server.endpoint, &words("end-session --identity nobody")).0, 1);
 }
@@ -137,7 +137,7 @@ async fn marks_of_several_pages_are_listed_and_deleted_by_prefix() {
     assert_eq!(server.json(&["marks", "order/"]).as_array().map(Vec::len), Some(orders));
     assert_eq!(server.text(&["marks", "order/"]).lines().count(), 1 + orders);
     let (exit, _, stderr) = output(&server.endpoint, &words("delete-mark --prefix order/*"));
-    assert!(exit == 1 && stderr.contains("do not support wildcards; write order/"), "{stderr}");
+    assert!(exit == 1 && stderr.contains("do not support wildcards; use order/"), "{stderr}");
     assert_eq!(server.json(&words("delete-mark --prefix order/")), json!({ "prefix": "order/", "deleted": orders }));
     assert_eq!(used(&server, "marks"), 2);
 }
@@ -191,7 +191,7 @@ fn the_wait_of_an_inner_run_for_a_permit_is_counted_and_continues_the_chain() {
     let steps = &server.json(&["why", "a"])["steps"];
     let outer = &steps[0]["holders"][0]["session"];
     assert_eq!(steps[1]["waiters"][0]["inside"], json!([outer]));
-    assert!(server.text(&["why", "a"]).contains(&format!("for semaphore disks, inside the run of session {outer}\n")));
+    assert!(server.text(&["why", "a"]).contains(&format!("disks (started by 'lockctl run', session {outer})\n")));
 }
 
 #[test]
@@ -238,7 +238,7 @@ fn two_clusters_at_the_endpoints_are_loud() {
     for arguments in [words("status"), words("members wait --timeout 2s"), save] {
         let (exit, stdout, stderr) = output(&both, &arguments);
         let text = stdout + &stderr;
-        assert!(exit == 69 && text.contains("unsafe: 2 clusters serve"), "{arguments:?}: {exit}: {text}");
+        assert!(exit == 69 && text.contains("unsafe: 2 clusters are active"), "{arguments:?}: {exit}: {text}");
     }
     assert!(!file.exists());
     let (exit, _, stderr) = output(&both, &["members"]);
@@ -263,5 +263,5 @@ fn a_wait_for_outdated_members_fails_at_once_with_the_upgrade_step() {
     cluster.control.is_first_version.store(true, std::sync::atomic::Ordering::SeqCst);
     let (status, _, said) = output(&cluster.addresses().join(","), &["members", "wait", "--timeout=20s"]);
     assert_eq!(status, 69, "{said}");
-    assert!(said.contains("to 0.1.9 first") && !said.contains("waiting for"), "{said}");
+    assert!(said.contains("to 0.1.9 first") && !said.contains("waiting up to"), "{said}");
 }

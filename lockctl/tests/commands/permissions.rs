@@ -87,7 +87,7 @@ fn without_a_rules_file_only_the_operator_and_the_members_manage_the_cluster() {
     site.expect("operator", "snapshot save saved", 0, "cluster plumeria");
     site.expect("operator", "delete-mark job", 0, "job");
     site.expect("operator", "upgrade --yes", 0, "");
-    site.expect("operator", &force, 0, "lost it");
+    site.expect("operator", &force, 0, "revoked from");
 }
 
 #[test]

@@ -103,7 +103,7 @@ fn unreserve_fails_and_names_the_take_while_one_of_its_holder_waits() {
     for arguments in ["a", "a --name job-1", "a --limit 1", "--any b --any a"] {
         let mut take = waiting_take(&server, &format!("{arguments} --as pr-7"));
         let text = shell(&server, "lockctl unreserve a --as pr-7", 75);
-        assert!(text.contains(&format!("pid {})", take.0.id())) && text.contains("stop each"), "{text}");
+        assert!(text.contains(&format!("pid {})", take.0.id())) && text.contains("cancel each"), "{text}");
         shell(&server, "lockctl unreserve a --as pr; lockctl unreserve a --as pr-70; lockctl unreserve c --as pr-7", 0);
         signal(&take.0, Signal::TERM);
         assert_eq!(exit_of(&mut take.0), Some(143));
@@ -208,7 +208,7 @@ fn unreserve_needs_no_right_to_list_and_says_what_it_cannot_see() {
     };
     assert_eq!(messages(&["reserve", "a", "--as=ann", "--forever"]), "");
     assert_eq!(messages(&["unreserve", "a", "--as=ann"]), "");
-    assert!(messages(&["unreserve", "a", "--as=ann"]).contains("whether this holder still has a waiting request"));
+    assert!(messages(&["unreserve", "a", "--as=ann"]).contains("whether the holder is still waiting"));
 }
 
 #[test]
@@ -216,7 +216,7 @@ fn reserve_rejects_a_star_and_warns_of_a_question_mark() {
     let (server, _client) = Server::serving();
     for (name, status) in [("'deploy/*'", 2), ("'web-?'", 0)] {
         let text = shell(&server, &format!("lockctl reserve {name} --as freeze --forever"), status);
-        assert!(text.contains("names have no wildcards"), "{text}");
+        assert!(text.contains("do not support wildcards"), "{text}");
     }
 }
 
@@ -283,8 +283,8 @@ fn a_mistake_is_refused_with_its_cause() {
         ("reserve a --as ann --for 1h --note $(printf %0513d 0)", "at most 512 bytes"),
         ("reserve a --for 1h --as $(printf %0129d 0)", "at most 128 bytes"),
         ("reserve a --as ann --for 1h --limit 2 --take-over", "--take-over"),
-        ("end-session 1.7988597662402e+15", "may have been rounded; write all its digits"),
-        ("force-release a --token 1.79885976624016E+15", "may have been rounded; write all its digits"),
+        ("end-session 1.7988597662402e+15", "may have been rounded; use all its digits"),
+        ("force-release a --token 1.79885976624016E+15", "may have been rounded; use all its digits"),
         ("run --as ann a b -- true", "one lock"),
         ("run --as ann --shared a -- true", "--shared"),
         ("run --as ann --transfer t --within 1m a -- true", "--as"),

@@ -27,7 +27,7 @@ fn a_restore_on_the_only_living_host_needs_the_command_that_it_names_and_old_tic
         ("run --connect-timeout=2s a -- true", 69, named),
         ("members add 4 unix:/nowhere/4", 2, named),
         ("members remove 2 9", 2, "no member 9"),
-        ("members remove 2 2", 2, "named twice"),
+        ("members remove 2 2", 2, "more than once"),
         ("members remove 2 3", 2, "member 2 has not joined the restored cluster"),
         ("members replace 3 unix:/nowhere/3", 2, "pass --data-destroyed"),
         ("members replace 3 unix:/nowhere/3 --data-destroyed", 0, ""),
@@ -72,7 +72,7 @@ fn a_restore_from_a_file_on_new_hosts_prints_no_warning() {
     // The installation has started the member, which leaves an empty store.
     let mut new = Launcher::<ThisProgram>::stopped(3);
     new.spawn(1);
-    until("it waits for the others", || output(&new.endpoints[0].to_string(), &["status"]).1.contains("no view yet"));
+    until("it waits for the others", || output(&new.endpoints[0].to_string(), &["status"]).1.contains("not formed"));
     new.kill(1);
     let own = format!("--old-data-dir={}", new.data_dir(1).display());
     let flags = ["restore", &file, &own, "--add-members", "--max-lease=15s"].map(str::to_owned);
@@ -95,7 +95,7 @@ fn a_restored_cluster_that_waits_is_not_serving_but_its_operator_can_work() {
     for arguments in [&["status"][..], &["status", "--json"]] {
         let (exit, stdout, stderr) = output(&server.endpoint, arguments);
         let said = stdout + &stderr;
-        assert!(exit == 69 && said.contains("not serving: waits after a restore"), "{exit}: {said}");
+        assert!(exit == 69 && said.contains("not serving: waiting after a restore"), "{exit}: {said}");
         assert!(said.contains("1 of 1 members in sync"), "{said}");
     }
     assert!(server.text(&["members", "wait"]).starts_with("not serving"));

@@ -688,7 +688,7 @@ fn a_command_with_its_own_dashes_is_not_mistaken_for_lock_names() {
         assert!(stderr.contains(&format!("lockctl {start} migrate -- kubectl ...;")), "{stderr}");
         assert!(!stderr.contains("exec") && !stderr.contains("echo"), "{stderr}");
 
-        let (_, corrected) = stderr.trim_end().rsplit_once("write: lockctl ").expect("a line with --all");
+        let (_, corrected) = stderr.trim_end().rsplit_once("use: lockctl ").expect("a line with --all");
         let corrected = corrected.replace("...", "exec db -- echo ran");
         assert_eq!(run(&corrected), (0, "ran\n".to_owned(), String::new()), "{corrected}");
     }

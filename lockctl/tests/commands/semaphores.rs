@@ -107,7 +107,7 @@ fn a_forced_permit_ends_its_command_before_the_next_one_starts_and_a_watch_shows
     until_waiting(&client, "s", 1);
     let wrong = (started.token + 1000).to_string();
     assert_eq!(output(&server.endpoint, &["force-release", "s", "--token", &wrong]).0, 1);
-    assert!(server.text(&["force-release", "s", "--token", &started.token.to_string()]).contains("lost it"));
+    assert!(server.text(&["force-release", "s", "--token", &started.token.to_string()]).contains("revoked"));
     next.started();
     assert!(!runs(started.pid));
     assert_eq!(forced.exit(), Some(76));
@@ -149,8 +149,8 @@ fn options_that_contradict_each_other_are_refused_in_one_line() {
         ("--weight 2 a", "--limit"),
         ("--weight 2 --shared a", "cannot be used with"),
         ("--limit 2 --shared a", "cannot be used with"),
-        ("--limit 2 a b", "--limit takes one name"),
-        ("--once-per 1h a b", "--once-per takes one name"),
+        ("--limit 2 a b", "--limit requires a single name"),
+        ("--once-per 1h a b", "--once-per requires a single lock name"),
         ("--once-per 1h --limit 2 a", "cannot be used with"),
         ("--once-per 1h --try a", "cannot be used with"),
         ("--once-per 1h --offset 1h a", "shorter than the period"),

@@ -33,7 +33,7 @@ fn a_backup_is_complete_private_and_can_be_described() {
     let file = dir.path().join("backup");
     let at = file.display().to_string();
     let (exit, text) = lockctl(&members.addresses[1], &["snapshot", "save", &at]);
-    assert!(exit == Some(0) && text.contains("cluster test") && text.contains("op 9 of view 4"), "{text}");
+    assert!(exit == Some(0) && text.contains("cluster test") && text.contains("position 9, view 4"), "{text}");
     assert_eq!(lockctl("127.0.0.1:1", &["snapshot", "show", &at]), (exit, text), "no cluster is asked");
     let bytes = fs::read(&file).expect("it is there");
     assert_eq!(BackupHeader::read(&bytes), Ok((backup_header(), STATE)));
@@ -53,7 +53,7 @@ fn overwrite_puts_a_backup_of_another_cluster_or_of_a_later_state_aside() {
     let members = member::start(2);
     for (old, expected) in [
         (BackupHeader { cluster: 8, op: 1, ..backup_header() }, Some("was a backup of another cluster")),
-        (BackupHeader { view: 5, op: 1, ..backup_header() }, Some("was a later state")),
+        (BackupHeader { view: 5, op: 1, ..backup_header() }, Some("was newer than this backup")),
         (BackupHeader { op: 8, ..backup_header() }, None),
     ] {
         let dir = tempfile::tempdir().expect("a directory");
@@ -84,7 +84,7 @@ fn a_backup_of_an_outdated_member_has_the_time_of_its_state_and_a_warning() {
     let members = member::start(2);
     let (exit, text) =
         lockctl(&members.addresses[0], &["snapshot", "save", "/dev/null", "--member", &members.addresses[0]]);
-    assert!(exit == Some(0) && text.contains("state of 1970-") && text.contains(" old, because"), "{text}");
+    assert!(exit == Some(0) && text.contains("state as of 1970-") && text.contains(" old, because"), "{text}");
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn a_failure_is_one_line_and_leaves_no_file() {
             &"127.0.0.1:1".to_owned(),
             &["snapshot", "save", "--connect-timeout", "100ms", &file],
             69,
-            "no member answered",
+            "no member responded",
         ),
         (second, &["snapshot", "save", &format!("{file}\r")], 2, "Windows line end"),
         (second, &["snapshot", "show", &file], 2, "No such file"),
@@ -165,12 +165,12 @@ fn a_dash_stands_for_standard_output_and_input() {
     };
     let saved = program().args(["snapshot", "save", "-"]).output().expect("it runs");
     assert_eq!(BackupHeader::read(&saved.stdout), Ok((backup_header(), STATE)));
-    assert!(String::from_utf8_lossy(&saved.stderr).contains("op 9 of view 4"));
+    assert!(String::from_utf8_lossy(&saved.stderr).contains("position 9, view 4"));
     assert_eq!(files(dir.path()), [""; 0], "no file named '-'");
     fs::write(dir.path().join("backup"), &saved.stdout).expect("written");
     let input = fs::File::open(dir.path().join("backup")).expect("it is there");
     let shown = program().args(["snapshot", "show", "-"]).stdin(input).output().expect("it runs");
-    assert!(shown.status.success() && String::from_utf8_lossy(&shown.stdout).contains("op 9 of view 4"));
+    assert!(shown.status.success() && String::from_utf8_lossy(&shown.stdout).contains("position 9, view 4"));
 }
 
 #[test]
@@ -179,7 +179,7 @@ fn a_backup_comes_from_the_primary_behind_its_published_port() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("backup").display().to_string();
     let (exit, text) = lockctl(&members.addresses[..2].join(","), &["snapshot", "save", &file]);
-    assert!(exit == Some(0) && text.contains("op 9 of view 4"), "{text}");
+    assert!(exit == Some(0) && text.contains("position 9, view 4"), "{text}");
 }
 
 #[test]

@@ -119,9 +119,9 @@ fn a_client_with_rights_for_one_prefix_can_run_jobs_and_ask_why_only_there() {
         ("run --limit 2 team/s -- echo ran", 0, "ran"),
         ("run --once-per 1d team/job -- echo ran", 0, "ran"),
         ("inspect team/job", 0, "mark of team/job"),
-        ("why team/s", 0, "the chain may be incomplete; pass a --prefix"),
-        ("why --prefix team/", 0, "no client waits"),
-        ("deadlocks team/", 0, "no clients wait"),
+        ("why team/s", 0, "may not be shown; pass a --prefix"),
+        ("why --prefix team/", 0, "no clients are waiting"),
+        ("deadlocks team/", 0, "no deadlocks found"),
         ("why --prefix team/ other", 2, "does not start with"),
         ("why other", 77, "no access rule allows"),
         ("run --limit 2 other -- echo ran", 77, "no access rule allows"),
@@ -180,7 +180,7 @@ fn an_operator_whose_own_quota_is_used_up_sees_that_and_ends_the_sessions_of_the
         ("run b -- true", 69, "quota"),
         ("usage", 0, " 1/1 "),
         ("__complete -- lockctl end-session --identity m", 0, "me\t"),
-        ("end-session --identity m", 1, "has no live session"),
+        ("end-session --identity m", 1, "has no active sessions"),
         ("end-session --identity me", 0, "stay held until the lease expires"),
     ] {
         let (exit, text) = said(&mut command(line));
@@ -240,7 +240,7 @@ fn any_certificate_is_packed_into_a_line_and_no_flag_accepts_a_private_key() {
         assert!(exit == Some(2) && text.contains("LOCK_CREDENTIALS") && !text.contains(&line[10..30]), "{text}");
     }
     let (exit, text) = said(&mut lockctl("", &["--credentials", "LOCK_CREDENTIALS=plc1_SECRET", "status"]));
-    assert!(exit == Some(2) && text.contains("takes a path") && !text.contains("SECRET"), "{text}");
+    assert!(exit == Some(2) && text.contains("must be a path") && !text.contains("SECRET"), "{text}");
     let key = read("member.key");
     let secret = key.lines().nth(1).expect("a line of base64");
     for flag in ["--credentials", "--tls-key", "--tls-cert", "--tls-ca", "--config"] {

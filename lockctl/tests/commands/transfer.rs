@@ -90,12 +90,12 @@ fn an_operator_sees_the_sender_and_the_deadline_and_ends_a_parked_lock() {
     until("it waits", || server.json(&["why", "a"])["blockers"][0]["parked"]["sender"]["client"] == "build");
     for command in ["inspect", "why"] {
         let text = server.text(&[command, "a"]);
-        assert!(text.contains("parked for 10m by build") && text.contains("unless its ticket is claimed"), "{text}");
+        assert!(text.contains("parked for 10m by build") && text.contains("transfer ticket is claimed"), "{text}");
     }
     let parked = &server.json(&["inspect", "a"])["parked"];
     assert!(parked["left_ms"].as_u64().is_some_and(|ms| (1..=600_000).contains(&ms)), "{parked}");
     let forced = shell(&server, &format!("lockctl force-release a --token {}", parked["token"]), 0);
-    assert!(forced.ends_with("free immediately\n") && forced.lines().count() == 1, "{forced}");
+    assert!(forced.ends_with("it is now free\n") && forced.lines().count() == 1, "{forced}");
     waiter.started();
     shell(&server, CLAIM, 76);
     let is_recorded = |line: &str| line.contains("held, forced") && line.contains("parked for 10m by build");

@@ -27,7 +27,7 @@ fn a_watch_reports_that_the_cluster_is_silent_and_that_it_answers_again() {
     let server = Server::start();
     let ((_json, events), (_text, lines)) = (watch(&server, &["--json"]), watch(&server, &[]));
     assert_eq!(event(&events)["event"], "state");
-    assert!(lines.next().is_some_and(|line| line.starts_with("state after op ")));
+    assert!(lines.next().is_some_and(|line| line.starts_with("current state: ")));
     signal(server.cluster.pid(1), Signal::STOP);
     assert_eq!(events.next().as_deref(), Some(r#"{"event":"silent"}"#));
     assert!(lines.next().is_some_and(|line| line.starts_with("silent: ")));

@@ -21,12 +21,12 @@ fn named(server: &Server, name: &str) -> blocking::LockClient {
 fn the_chain_leads_from_a_job_through_a_lock_and_a_semaphore_to_the_process_that_blocks_it() {
     let server = Server::start();
     let middle = named(&server, "\u{1b}[31mmigration");
-    assert_eq!(server.text(&["why"]), "no client waits\n");
+    assert_eq!(server.text(&["why"]), "no clients are waiting\n");
     let culprit = Job::spawn(&server, "--name backup --limit 1 disks");
     let token = culprit.started().token;
     let guard = middle.acquire("deploy/web", Mode::Exclusive).expect("it is free");
     let text = server.text(&["why", "deploy/web"]);
-    assert!(text.starts_with("no client waits for deploy/web\n") && text.contains("migration"), "{text}");
+    assert!(text.starts_with("no clients are waiting for 'deploy/web'\n") && text.contains("migration"), "{text}");
     let waiting = std::thread::spawn(move || {
         drop(middle.semaphore("disks", 1).expect("a valid limit").acquire().expect("a permit"));
         drop(guard);
@@ -81,7 +81,7 @@ fn two_clients_that_wait_for_each_other_are_listed_and_keep_waiting() {
     links.sort();
     assert_eq!(links, [r#""left" "b" "right""#, r#""right" "a" "left""#]);
     assert!(server.text(&["why", "a"]).contains("possible deadlock"));
-    assert_eq!(server.text(&["deadlocks", "a"]), "no clients wait for each other in a cycle\n");
+    assert_eq!(server.text(&["deadlocks", "a"]), "no deadlocks found\n");
     assert!(guards.iter().all(|guard| guard.is_valid()) && !waits.iter().any(|wait| wait.is_finished()));
     drop(guards);
     assert!(waits.into_iter().all(|wait| wait.join().expect("it ends")));

@@ -146,10 +146,10 @@ pub(crate) mod tests {
         let cases: &[(&[&str], &str)] = &[
             (&["--lunch"], "unexpected argument '--lunch'"),
             (&["--id", "x"], "invalid value 'x'"),
-            (&["--cluster", "1=127.0.0.1"], "write HOST:PORT"),
+            (&["--cluster", "1=127.0.0.1"], "use HOST:PORT"),
             (&["--cluster", "1=a:1,1=b:2"], "member 1 is in the list twice"),
             (&["--durability", "rong"], "nvm, full-ss, epoch-ss, ring"),
-            (&["--listen", "here"], "write HOST:PORT"),
+            (&["--listen", "here"], "use HOST:PORT"),
             (&["--data-dir", "~/plumeria"], "'~' is not expanded"),
             (&["--tls-cert="], "it is empty"),
             (&["--otlp-endpoint", "https://a:1"], "only plain http"),

@@ -138,7 +138,7 @@ fn a_store_of_one_mode_is_refused_in_another() {
             wrong.durability = other;
             let runtime = tokio::runtime::Handle::current();
             let error = Node::start(wrong, Words::default(), runtime.clone()).expect_err("refused").to_string();
-            assert!(error.ends_with("another durability mode: start the member with its previous mode"), "{error}");
+            assert!(error.ends_with("another durability mode; start the member with its previous mode"), "{error}");
             assert!(Node::start(right, Words::default(), runtime).is_ok());
         }
     });
@@ -163,6 +163,6 @@ fn settings_that_do_not_fit_the_mode_are_refused() {
             settings.durability = Durability::Ring;
             settings.memory_dir = std::path::PathBuf::new();
         });
-        assert!(nowhere.contains("choose a directory on tmpfs"), "{nowhere}");
+        assert!(nowhere.contains("to a directory on tmpfs"), "{nowhere}");
     });
 }

@@ -46,7 +46,7 @@ fn members_are_added_and_removed() {
         assert_eq!(cluster.remember("three").await, 3);
         cluster.restart(gone).await;
         let line = cluster.members[&gone].node.wait().await.expect_err("it stops");
-        assert!(line.contains(&format!("lists no member {gone}")), "{line}");
+        assert!(line.contains(&format!("member {gone} cannot continue, because it was removed")), "{line}");
         cluster.kill(gone).await;
         cluster.agree(3).await;
     });

@@ -202,7 +202,7 @@ fn a_store_of_another_member_is_refused() {
     settings.member = MemberId(2);
     settings.members.push((MemberId(2), "127.0.0.1:2".parse().expect("an address"), Kind::Replica));
     let line = start_error(settings);
-    assert!(line.contains("belongs to member 1, not 2: correct the id or the data directory"), "{line}");
+    assert!(line.contains("belongs to member 1, not 2; check --id and --data-dir"), "{line}");
 }
 
 #[test]
@@ -255,7 +255,7 @@ fn settings_that_do_not_fit_are_refused_before_anything_is_written() {
     let small = NodeSettings { ring_bytes: 4096, ..good.clone() };
     assert!(start_error(small).contains("must be at least 4194304"));
     let volatile = NodeSettings { backend: Backend::Shm, ..good };
-    assert!(start_error(volatile).contains("allow a volatile store explicitly"));
+    assert!(start_error(volatile).contains("set allow-volatile"));
     assert!(!path.exists());
 }
 

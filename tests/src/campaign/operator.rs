@@ -106,6 +106,11 @@ pub(crate) fn farewell(log: &str) -> Option<u64> {
 }
 
 fn dismissal(line: &str) -> Option<u64> {
+    if let Some((_, reason)) = line.split_once(" cannot continue, because it was ") {
+        let (_, view) = reason.split_once("(view ")?;
+        return view.split([',', ')']).next()?.parse().ok();
+    }
+    // The wording of version 0.1.9.
     let (before, listed) = line.split_once(" lists ")?;
     let (_, number) = before.rsplit_once("view ")?;
     (listed.starts_with("no member") || listed.starts_with("another store")).then(|| number.parse().ok())?
@@ -279,7 +284,7 @@ mod tests {
 
     #[test]
     fn a_removed_members_last_log_line_names_the_view() {
-        let removed = "lock-server: view 7 lists no member 3 (view 6 did): it was removed from the cluster\n";
+        let removed = "lock-server: member 3 cannot continue, because it was removed (view 7, last listed in view 6)\n";
         let replaced = "x\nlock-server: view 12 lists another store for member 3 than this one (listed in view 11)\n";
         assert_eq!(farewell(removed), Some(7));
         assert_eq!(farewell(replaced), Some(12));

@@ -77,7 +77,7 @@ impl Return {
             first_ack: value(line, "first_ack_ms").map(|_| time(line, "first_ack_ms")).transpose()?,
             elapsed: time(line, "elapsed_ms")?,
         };
-        let found = match (line_with(" store opened "), line_with(" starts without log and state")) {
+        let found = match (line_with(" store opened "), line_with(" starting with an empty log and state")) {
             (Some(line), None) => Some(Found {
                 outcome: value(line, "outcome").unwrap_or_default().to_owned(),
                 snapshot_op: number(line, "snapshot_op")?,
@@ -190,7 +190,7 @@ mod tests {
 
     const RECOVERED: &str = "t INFO rsm::shell::store: store opened dir=/d member=1 outcome=Torn { dropped_bytes: 64 } volatile=false \
          snapshot_op=40 snapshot_bytes=900 last_op=50 scanned_frames=20 scanned_bytes=4096 replayed_entries=10 skipped_entries=10 elapsed_ms=1.5";
-    const EMPTY: &str = "t INFO rsm: starts without log and state, as a new incarnation member=1 view=3";
+    const EMPTY: &str = "t INFO rsm: starting with an empty log and state member=1 view=3";
     const CAUGHT_UP: &str = "t INFO rsm::shell::rejoin: caught up member=1 view=3 primary=false had_op=50 installed_op=0 \
          installed_bytes=0 appended_entries=7 executed_op=57 first_ack_ms=3.25 elapsed_ms=12.5";
 

@@ -57,7 +57,7 @@ fn a_member_whose_host_crashed_returns_with_its_incarnation() {
             cluster.launch(id)?;
             cluster.agree(&any()).await?;
             let line = last_start(&cluster, id)?;
-            assert!(line.contains("log and state are restored from the mirror"), "{line}");
+            assert!(line.contains("log and state were restored from the mirror"), "{line}");
             keeper.still_holds(&cluster).await?;
         }
         keeper.hand_over(&cluster).await
@@ -77,8 +77,8 @@ fn after_two_of_three_hosts_crash_every_lock_still_has_its_holder() {
         keeper.still_holds(&cluster).await?;
         cluster.agree(&any()).await?;
         let lines = [last_start(&cluster, 1)?, last_start(&cluster, 2)?];
-        assert!(lines[0].contains("log and state are restored from the mirror"), "{lines:?}");
-        assert!(lines[1].contains("starts without log and state, as a new incarnation"), "{lines:?}");
+        assert!(lines[0].contains("log and state were restored from the mirror"), "{lines:?}");
+        assert!(lines[1].contains("starting with an empty log and state"), "{lines:?}");
         keeper.hand_over(&cluster).await
     });
 }

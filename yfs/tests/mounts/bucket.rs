@@ -169,7 +169,7 @@ fn an_outage_of_the_bucket_gives_errors_and_loses_nothing() {
         assert_eq!(read.join().expect("it ends").map_err(|error| error.raw_os_error()), Err(Some(libc::EIO)));
     });
     let log = || fs::read_to_string(cluster.dir().join("mount-1.log")).expect("read");
-    wait_until("the log names the cause", || log().contains("retrying: the bucket s3://test"));
+    wait_until("the log names the cause", || log().contains("retrying: cannot use the bucket s3://test"));
     link.set_cut(true);
     kill_process(pid, Signal::CONT).expect("resumed");
     std::thread::sleep(Duration::from_secs(1));

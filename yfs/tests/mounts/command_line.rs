@@ -34,7 +34,7 @@ fn variables_are_read_as_env_files_leave_them() {
     let line = status("127.0.0.1;1", "");
     assert!(line.contains("the variable YFS_STORE: ") && line.contains("';'"), "{line}");
     let line = status(&first, "/x.key");
-    assert!(line.contains("TLS needs --tls-cert"), "{line}");
+    assert!(line.contains("--tls-ca must be used together"), "{line}");
 }
 
 /// No server runs, so a command that checked its input too late would report another error.

@@ -51,7 +51,8 @@ pub(crate) fn assert_has_old_files(cluster: &Cluster) {
 }
 
 fn upgrade(cluster: &Cluster) {
-    let expected = "the store now uses the current format, with a database and replays after an outage\n";
+    let expected = "the store now uses the current format, which keeps metadata on disk and lets mounts replay \
+                    unsaved changes after an outage\n";
     assert_eq!(cluster.ask(&["upgrade"]), expected);
     wait_until("the database exists", || cluster.dir().join("store-1/state.redb").exists());
 }

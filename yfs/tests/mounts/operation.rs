@@ -144,7 +144,7 @@ fn a_backup_under_load_is_restored_with_the_files_of_one_moment() {
     let member = cluster.start_member(1);
     open.write_all_at(b"late", 0).unwrap_or_default();
     let log = || fs::read_to_string(cluster.dir().join("mount-1.log")).expect("read");
-    wait_until("the old mount is refused", || log().contains("now holds a different file system"));
+    wait_until("the old mount is refused", || log().contains("contains a different file system"));
     assert_eq!((&cluster.status()["mounts"], &*cluster.check()), (&serde_json::json!([]), "no errors\n"));
     cluster.signal("mount 1", Signal::KILL);
     drop((open, member));

@@ -169,7 +169,7 @@ fn a_use_by_another_mount_ends_the_replay_and_the_mount_refuses_changes_until_it
         assert_eq!(code(reader.sync_all()), Some(libc::EIO));
         assert_eq!(fs::read(mount.dir.join("own/after")).expect("read"), b"old");
     }
-    assert!(!mount.log().contains("cannot replay"));
+    assert!(!mount.log().contains("can be lost in an outage"));
     assert!(mount.log().contains("lost changes: /own/after"));
     assert_eq!(losses(&mount.dir.join("own"), &[]).0, Some(2));
     assert_eq!(cluster.check(), "no errors\n");
@@ -179,7 +179,7 @@ fn a_use_by_another_mount_ends_the_replay_and_the_mount_refuses_changes_until_it
 fn an_older_store_gets_replays_with_its_upgrade() {
     let Some(cluster) = old_store() else { return };
     let mount = start(&cluster, &["--errors", "continue"]);
-    wait_until("the mount asks for the upgrade", || mount.log().contains("cannot replay changes after an outage"));
+    wait_until("the mount asks for the upgrade", || mount.log().contains("changes can be lost in an outage"));
     for (name, is_replayed) in [("own/before", false), ("own/after", true)] {
         // The first new file of a session needs the store.
         fs::write(mount.dir.join(name).with_extension("first"), "")

@@ -264,7 +264,7 @@ fn no_process_commits_after_another_mount_has_opened_its_database_during_an_outa
         database.assert_count(&own, 15);
     }
     assert_eq!([0, 1, 2].map(|index| plain.run(&format!("os.write(files[{index}], b'late')"))), [libc::EIO; 3]);
-    assert!(mount.log().contains("lost its claim on /own/env/lock.mdb"));
+    assert!(mount.log().contains("lost exclusive access to the database file /own/env/lock.mdb"));
 }
 
 #[test]

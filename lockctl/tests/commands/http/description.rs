@@ -171,7 +171,7 @@ fn every_answer_is_as_its_description_says() {
     let status = api.check(&alone, ("get", "/v1/status", 200), &[], "");
     assert_eq!(
         (&status["serving"], &status["summary"][0]),
-        (&false.into(), &"no member of the cluster answers".into())
+        (&false.into(), &"no member of the cluster is responding".into())
     );
     check_tickets(&mut api, &service, &alone);
     check_reservations(&mut api, &server, &service, &alone);

@@ -40,7 +40,7 @@ fn the_page_shows_a_silent_cluster() {
     test_cluster::signal(server.cluster.pid(1), Signal::STOP);
     page.wait(&format!("{HEALTH} === 'Not serving'"));
     assert_eq!(page.value("document.getElementById('window').classList.contains('stale')"), true);
-    page.shows("#list-old", "Old data");
+    page.shows("#list-old", "Stale data");
     test_cluster::signal(server.cluster.pid(1), Signal::CONT);
     page.wait(&format!("{HEALTH} === 'Healthy' && document.getElementById('list-old').textContent === ''"));
 }
@@ -51,7 +51,7 @@ fn the_page_tells_two_clusters_from_an_outage() {
     let service = Service::start(&format!("{},{}", first.endpoint, second.endpoint));
     let Some(page) = Browser::open(&service.url, 1280, "light") else { return };
     page.wait(&format!("{HEALTH} === 'Unsafe'"));
-    page.shows("#notices", "2 clusters serve");
+    page.shows("#notices", "2 clusters are active");
     page.wait("document.getElementById('list-old').textContent === ''");
     second.kill(0);
     page.shows("#events", "The cluster is serving");
@@ -150,7 +150,7 @@ fn among_many_locks_the_page_leads_from_a_waiting_job_to_the_process_that_blocks
     page.search("NIGHTLY");
     page.wait(&format!("{ROWS}.length === 1"));
     page.value(&format!("{ROWS}[0].querySelector('.name').click()"));
-    page.wait(&format!("{DETAILS}.includes('The chain ends at {long_name} on')"));
+    page.wait(&format!("{DETAILS}.includes('Ultimately blocked by {long_name} on')"));
     assert_eq!(page.value("location.hash.includes('semaphore=zone%2Fgpu')"), true);
 
     let _closes_the_cycle = service.wait_in_background(&last, permit);
@@ -181,10 +181,10 @@ fn the_page_counts_waiting_permits_and_follows_the_wait_of_an_inner_run() {
     until("the inner run waits", || service.waiters("locks", "b") == ["inner"]);
     let _waits = [permit, "/v1/locks?name=a"].map(|path| service.wait_in_background(&job, path));
     page.shows("#figures", "Waiting3");
-    page.shows("#details .chain", "its inner run inner");
-    page.shows("#details-content .notice", "The chain ends at admin");
+    page.shows("#details .chain", "its nested command inner");
+    page.shows("#details-content .notice", "Ultimately blocked by admin");
     page.shows("#details-content .notice", "OPS-7");
     let _closes_the_cycle = service.wait_in_background(&admin, "/v1/locks?name=a");
-    page.shows("#deadlocks", "inside the run of outer");
+    page.shows("#deadlocks", "started by outer");
     page.shows("#deadlocks", "held by admin OPS-7");
 }

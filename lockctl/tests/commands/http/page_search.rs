@@ -74,8 +74,8 @@ fn a_search_finds_inner_waits_borrowed_reservations_copied_text_and_every_holder
     page.shows("#rows", "waiting for db/schema");
     finds(&page, &page.text("#rows .who"), "nightly");
     page.click("#rows .name");
-    page.shows("#details .chain", "its inner run migrate");
-    page.shows("#details-content .notice", "The chain ends at pg-dump");
+    page.shows("#details .chain", "its nested command migrate");
+    page.shows("#details-content .notice", "Ultimately blocked by pg-dump");
     page.value("location.hash = ''");
 
     assert_eq!(page.value("document.getElementById('search').maxLength"), -1);

@@ -217,7 +217,7 @@ fn an_id_or_token_that_may_have_been_rounded_is_refused_on_each_route() {
             ] {
                 let (status, answer) =
                     service.ask(method, &format!("{path}{query}"), &[("Authorization", &operator)], &body);
-                let has_remedy = answer.to_string().contains("write all its digits");
+                let has_remedy = answer.to_string().contains("use all its digits");
                 assert!(status == 400 && has_remedy, "{method} {path}{query} {body}: {status} {answer}");
             }
         }
@@ -269,14 +269,14 @@ fn the_page_shows_a_reservation_as_text_and_says_what_a_forced_release_does() {
     page.shows(".reservation", "borrowed");
     page.shows(".holder", &format!("token {}", borrowed.0.token().0));
     page.click(".take");
-    page.shows("#force-text", "The reservation of <i>al stays");
+    page.shows("#force-text", "It returns to <i>al");
     drop(borrowed);
     page.shows(".holder", "reserved by");
     page.click(".take");
-    page.shows("#force-text", "Its holder is not notified");
+    page.shows("#force-text", "The holder is not notified");
     page.value(&format!("document.getElementById('force-token').value = '{}'", service.token));
     page.click("#force .danger");
-    page.shows("#force-result", "The reservation ends when its guaranteed time is up");
+    page.shows("#force-result", "The reservation ends when its guaranteed validity expires");
     page.shows(".reservation", "taken by force");
     call(&service, "PUT", &format!("id={}&for=1h", first["id"]), 410);
     assert_eq!(page.errors(), [""; 0]);

@@ -61,7 +61,7 @@ fn a_wrong_request_keeps_the_lock_or_ticket_and_its_answer_has_no_ticket() {
     let answer = service.of(&web, "POST", TRANSFER).1;
     let ticket = answer["ticket"].as_str().expect("a ticket");
     for ((status, refusal), cause) in [
-        (service.of(&web, "POST", &format!("/v1/claim?ticket={ticket}")), "no query"),
+        (service.of(&web, "POST", &format!("/v1/claim?ticket={ticket}")), "could leak"),
         (claim(&service, &web, &json!({ "ticket": answer })), "must be a string"),
         (claim(&service, &web, &json!({ "ticket": ticket[..50] })), "damaged"),
     ] {

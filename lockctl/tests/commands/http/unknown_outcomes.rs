@@ -53,17 +53,17 @@ fn without_a_majority_changes_have_an_unknown_outcome_and_the_page_keeps_its_las
     page.shows("#force-result", "The outcome is unknown");
     page.shows("#events", "Outcome unknown");
     assert_eq!(page.value("document.getElementById('force').hidden"), true, "it must not offer to keep the lock");
-    page.shows("#details-old", "Old data");
+    page.shows("#details-old", "Stale data");
     page.value("location.hash = ''");
     until("the service knows that its copy is old", || service.get("/v1/search")["stale"] == true);
     page.reload();
-    page.shows("#list-old", "Old data: last updated");
+    page.shows("#list-old", "Stale data: last updated");
     let updated = &service.get("/v1/search")["updated_ms"];
     let time = page.value(&format!("new Date({updated}).toLocaleTimeString('en-GB')"));
     page.shows("#list-old", time.as_str().expect("a time"));
     page.shows("#rows", "Reserved");
     page.shows("#deadlocks", "Possible deadlock");
-    page.shows("#deadlocks", "This is the result from");
+    page.shows("#deadlocks", "Showing the last result");
 }
 
 #[test]

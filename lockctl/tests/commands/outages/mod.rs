@@ -178,7 +178,7 @@ fn a_success_in_an_outage_is_reported_and_its_lock_released_when_the_cluster_is_
     server.text(&words(&format!("release {acquire}")));
     all.iter().chain([&interrupted]).for_each(|run| run.says(NO_ANSWER));
     interrupted.signal(Signal::TERM);
-    interrupted.says("it can run again");
+    interrupted.says("the job may run again");
     // It takes another 2.5 s, so the outage outlasts the timeout of each single request.
     assert_eq!(interrupted.exit(), Some(69));
     sleep(Duration::from_millis(500));

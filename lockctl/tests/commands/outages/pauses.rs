@@ -151,7 +151,7 @@ fn signals_wait_for_the_end_of_a_pause() {
     [Signal::CONT, Signal::TERM].into_iter().for_each(|with| run.signal(with));
     run.says("will receive the signal when it resumes");
     run.signal(Signal::TSTP);
-    run.says("it cannot be suspended");
+    run.says("cannot be suspended");
     assert!(is_stopped(work) && run.work() == before);
     resume(&server);
     assert_eq!((run.exit(), run.stdout.next().as_deref()), (Some(9), Some("terminated")));

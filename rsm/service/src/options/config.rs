@@ -255,10 +255,10 @@ mod tests {
                 b"data-dir = \"~/plumeria\"\n".to_vec(),
                 "counter.toml:1: '~/plumeria' is not a path: '~' is not expanded",
             ),
-            (b"data-dir = \"$HOME/x\"\n".to_vec(), "but variables are not expanded here"),
+            (b"data-dir = \"$HOME/x\"\n".to_vec(), "but variables are not expanded"),
             (b"data-dir = \"\"\n".to_vec(), "counter.toml:1: '' is not a path: it is empty"),
             (b"data-dir = '\"/srv/x\"'\n".to_vec(), "remove '\"' (character 1)"),
-            (b"data-dir = \"/srv/x\\r\"\n".to_vec(), "it ends with the carriage return of a Windows line end"),
+            (b"data-dir = \"/srv/x\\r\"\n".to_vec(), "it ends with a carriage return from a Windows line ending"),
         ] {
             let line = with_file(&[], &text).expect_err("refused");
             assert!(line.contains(expected) && !line.contains('\n'), "wanted: {expected}\n{line}");

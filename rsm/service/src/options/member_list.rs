@@ -97,7 +97,7 @@ mod tests {
             ("", "the list is empty"),
             ("127.0.0.1:1", "use ID=HOST:PORT"),
             ("one=a:1", "as in 1=HOST:PORT"),
-            ("1=127.0.0.1", "write HOST:PORT"),
+            ("1=127.0.0.1", "use HOST:PORT"),
             ("1=a:1,1=b:2", "member 1 is in the list twice"),
             ("1=a:1,2=a:1", "members 1 and 2 have the same address"),
             ("1=a:1;2=b:2", "member 1: 'a:1;2=b:2' is not an address: it has ';' (character 4)"),

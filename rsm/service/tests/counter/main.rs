@@ -155,7 +155,7 @@ fn refuse_wrong_settings() -> anyhow::Result<()> {
             "",
             "counter: the setting cluster is missing; use --cluster, the variable COUNTER_CLUSTER",
         ),
-        (["--id=1", "--log-mib=8"], "1", "counter: the variable COUNTER_CLUSTER: '1' is not a member"),
+        (["--id=1", "--log-mib=8"], "1", "counter: the variable COUNTER_CLUSTER: '1' is not a valid member"),
     ] {
         let mut command = Command::new(std::env::current_exe()?);
         let output = command.args(arguments).env("COUNTER_CLUSTER", OsStr::new(variable)).output()?;

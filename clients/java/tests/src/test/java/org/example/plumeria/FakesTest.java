@@ -49,7 +49,7 @@ class FakesTest {
             assertTrue(assertThrows(
                             FenceException.class, () -> Fence.run(db, FakeGuards.guard("a", 6), connection -> {}))
                     .getMessage()
-                    .contains("leave out its token"));
+                    .contains("without a token"));
             guard.publish("value");
             assertTrue(guard.isValid() && !guard.validFor().isZero());
             assertThrows(UnsupportedOperationException.class, () -> guard.transfer(Duration.ofSeconds(1)));

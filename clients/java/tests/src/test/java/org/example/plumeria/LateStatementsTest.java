@@ -67,7 +67,7 @@ class LateStatementsTest {
                 return tx.prepareStatement(INCREMENT);
             });
             String late = assertThrows(FenceException.class, kept::execute).getMessage();
-            assertTrue(late.contains("prepare a statement again in each block"));
+            assertTrue(late.contains("prepare statements inside each callback"));
             assertTrue(assertThrows(FenceException.class, () -> Fence.run(db, guard, Connection::close))
                     .getMessage()
                     .contains("try-with-resources"));

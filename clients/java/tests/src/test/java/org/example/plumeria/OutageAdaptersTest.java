@@ -136,7 +136,7 @@ class OutageAdaptersTest {
             });
             db.isArmed.set(true);
             get(inThread(() -> {
-                assertLost("a later holder", () -> Fence.run(db, guard, connection -> {}));
+                assertLost("another client", () -> Fence.run(db, guard, connection -> {}));
                 return true;
             }));
         }

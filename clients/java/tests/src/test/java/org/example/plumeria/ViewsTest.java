@@ -159,7 +159,7 @@ class ViewsTest {
             Throwable failure =
                     assertThrows(ExecutionException.class, () -> get(work)).getCause();
             assertFalse(second.isDone());
-            assertTrue(failure instanceof InUseException && failure.getMessage().contains("retry outside it"));
+            assertTrue(failure instanceof InUseException && failure.getMessage().contains("from outside it"));
             assertFalse(get(inThread(() -> outer.tryLock())));
             get(client.request("outer").useAsync(guard -> CompletableFuture.completedFuture(1)));
             assertThrows(LockLostException.class, outer::unlock);

@@ -138,7 +138,7 @@ class WarningsTest {
                     client.clerk.step(() -> guard.state.lose(Loss.LEASE_ENDED));
                     get(inThread(() -> client.acquire("passed", DEADLINE))).close();
                 }));
-        awaitLine("passed", "is returning the lock");
+        awaitLine("passed", "may overlap with the");
     }
 
     @Test
