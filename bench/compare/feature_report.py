@@ -58,17 +58,26 @@ def table(heads: list[str], rows: Iterable[list[str]]) -> str:
     return "\n".join(f"| {' | '.join(row)} |" for row in [heads, rule, *rows])
 
 
-def ends(results: Results, key: str) -> Iterator[tuple[str, float, float]]:
-    """Each interface's cost with its smallest size and with its largest."""
+def ends(results: Results, key: str) -> Iterator[tuple[str, Cell, Cell]]:
+    """Each interface's result with its smallest size and with its largest."""
     rows = list(results.get(key, {}).values())
     for interface in rows[0] if rows else ():
-        small, *larger = (row[interface].cost for row in rows if interface in row)
+        small, *larger = (row[interface] for row in rows if interface in row)
         if larger:
             yield interface, small, larger[-1]
 
 
 def growth(results: Results, key: str) -> Values:
-    return {interface: large / small for interface, small, large in ends(results, key)}
+    """Compares ratios to a plain acquire, because the load can change between sizes.
+
+    CPU time does not depend on that load.
+    """
+    return {
+        interface: large.cost / small.cost
+        if key == "cpu"
+        else large.ratio / small.ratio
+        for interface, small, large in ends(results, key)
+    }
 
 
 def beside_peer(row: dict[str, Cell], peer: str) -> Values:
@@ -96,7 +105,9 @@ def goals(results: Results) -> Iterator[tuple[str, float, Values]]:
     yield "busy try / etcd's", 0.5, beside_peer(busy, "etcd")
     yield "free try / plain", 1.2, {i: cell.ratio for i, cell in free.items()}
     yield "shared lock with / without a writer", 2, growth(results, "try-writer")
-    added = {i: (many - one) / 1e6 for i, one, many in ends(results, "watches")}
+    added = {
+        i: (many.cost - one.cost) / 1e6 for i, one, many in ends(results, "watches")
+    }
     yield "p99 delay that the most watches add, in ms", 10, added
     yield "CPU time on a busy / quiet host", 1.3, growth(results, "cpu")
     yield "`lockctl run` / `etcdctl lock`", 0.5, beside_peer(plain, "etcdctl")
