@@ -199,8 +199,7 @@ final class FenceRows {
             String detail = "; the fence has token " + greatest + " for '" + claim.name()
                     + "', and this lock had token " + claim.token();
             state.checkNotLost(detail);
-            throw LockLostException.inOutage(
-                    state.name, "another client acquired the lock during an outage" + detail);
+            throw LockLostException.inOutage(state.name, "another client acquired the lock during an outage" + detail);
         }
 
         // The lock is valid, so an ordinary loss does not explain the greater token.

@@ -109,7 +109,7 @@ public final class Watch implements AutoCloseable {
     }
 
     /**
-     * Like {@link #next}, but runs on one of the client's threads.
+     * Like {@link #next}, but does not block. The future completes on one of the client's threads.
      *
      * @return a future; cancelling it closes the watch
      */
@@ -121,14 +121,42 @@ public final class Watch implements AutoCloseable {
                 close();
             }
         });
-        clerk.callbacks.execute(() -> {
-            try {
-                event.complete(next());
-            } catch (InterruptedException | RuntimeException | Error e) {
-                event.completeExceptionally(e);
-            }
-        });
+        clerk.callbacks.execute(() -> advance(event));
         return event;
+    }
+
+    /** Completes the future if an event is ready, and otherwise arranges to be called again. */
+    private void advance(CompletableFuture<Event> event) {
+        try {
+            while (true) {
+                Event next = step(0);
+                Promise<?> call = pending;
+                if (next != null) {
+                    event.complete(next);
+                    return;
+                } else if (call != null) {
+                    clerk.step(() -> advanceAfter(call, event));
+                    return;
+                }
+            }
+        } catch (InterruptedException | RuntimeException | Error e) {
+            event.completeExceptionally(e);
+        }
+    }
+
+    /** Waits for the answer or for an outage. It takes no thread, because a client can have thousands of watches. */
+    private void advanceAfter(Promise<?> call, CompletableFuture<Event> event) {
+        Promise<Boolean> wait = new Promise<>();
+        if (!isSilent) {
+            Timer silence = clerk.after(untilSilenceCheck(), wait::cancel);
+            wait.onDone(silence::cancel);
+        }
+        wait.onDone(() -> clerk.callbacks.execute(() -> advance(event)));
+        wait.cancelOn(call);
+    }
+
+    private long untilSilenceCheck() {
+        return Math.max(clerk.leaseLeft(), SILENCE_CHECK_INTERVAL);
     }
 
     /**
@@ -166,7 +194,7 @@ public final class Watch implements AutoCloseable {
             call = ask();
             pending = call;
         }
-        long untilSilence = Math.max(clerk.get(clerk::leaseLeft), SILENCE_CHECK_INTERVAL);
+        long untilSilence = clerk.get(this::untilSilenceCheck);
         // Another thread can close the watch at any time, which cancels the call.
         if (!isClosed && call.await(Math.min(wait, untilSilence)) && !isClosed) {
             pending = null;

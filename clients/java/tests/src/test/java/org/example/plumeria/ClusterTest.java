@@ -137,10 +137,14 @@ class ClusterTest {
     @Test
     void aWatchReportsAnOutageAndItsEnd() throws Exception {
         try (Plumeria client = cluster.builder().lease(Duration.ofSeconds(4)).connect();
-                Watch watch = client.watch("quiet")) {
+                Watch watch = client.watch("quiet");
+                Watch other = client.watch("quiet")) {
             watch.next();
+            other.next();
+            Future<Watch.Event> event = other.nextAsync();
             List.of(1, 2, 3).forEach(cluster::stopMember);
             assertEquals(Watch.Kind.SILENT, watch.next().kind());
+            assertEquals(Watch.Kind.SILENT, get(event).kind());
             List.of(1, 2, 3).forEach(cluster::startMember);
             waitUntil(() -> watch.next().kind() == Watch.Kind.RESUMED);
             client.awaitSession();

@@ -18,6 +18,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.ArrayList;
+import java.util.Arrays;
 import java.util.List;
 import java.util.Optional;
 import java.util.Set;
@@ -342,6 +343,25 @@ class WaitsTest {
             assertEquals(1, client.clerk.get(client.clerk.queries::size));
         }
         assertEquals(0, client.clerk.get(client.clerk.queries::size));
+    }
+
+    @Test
+    void hundredsOfAsynchronousWatchesWaitAtThePrimaryWithoutThreads(Plumeria client) throws Exception {
+        List<Future<Watch.Event>> events = new ArrayList<>();
+        for (int i = 0; i < 300; i++) {
+            Watch watch = client.watch("many");
+            watch.next();
+            events.add(watch.nextAsync());
+        }
+        waitUntil(() -> client.clerk.get(client.clerk.queries::size) == 300);
+        waitUntil(() -> Thread.getAllStackTraces().values().stream()
+                        .filter(stack -> Arrays.toString(stack).contains(Watch.class.getName()))
+                        .count()
+                < 100);
+        client.acquire("many").close();
+        for (Future<Watch.Event> event : events) {
+            assertEquals(Watch.Kind.GRANTED, get(event).kind());
+        }
     }
 
     @Test
