@@ -89,7 +89,7 @@ func (o options) check() error {
 	} else if o.maxWait < 0 {
 		return negative("MaxWait", readable(o.maxWait))
 	} else if o.allowed&allowsUnknown != 0 {
-		return invalid(`Allow accepts only "no-table" and "release-before-commit"`)
+		return invalid(`Allow was given an unknown warning; use plumeria.NoTable ("no-table")`)
 	}
 	if err := checkOutageGrace(o.grace); err != nil {
 		return err

@@ -34,7 +34,8 @@ func isConflict(err error) bool {
 // withTableRemedy takes the error of a statement of the fence.
 func withTableRemedy(err error) error {
 	if sqlState(err) == "42P01" || missingTable.MatchString(err.Error()) {
-		return fmt.Errorf("%w; create the plumeria_fences table with CreateTable, or in a migration", err)
+		return fmt.Errorf("the plumeria_fences table was not found; create it with CreateTable, or in a migration "+
+			"(cause: %w)", err)
 	}
 	return err
 }

@@ -24,6 +24,7 @@ const CREATE_IF_ABSENT = `DO $$ BEGIN IF to_regclass('{schema}.plumeria_fences')
 
 /** Serialization failures and deadlocks, and a missing table, in PostgreSQL and MySQL. */
 const [CONFLICTS, NO_TABLE] = [['40001', '40P01', '1020', '1213'], ['42P01', '1146']];
+const MISSING_TABLE = 'the plumeria_fences table was not found; create it with createTable, or in a migration';
 /** PostgreSQL's SQLSTATE for a statement that would change one row twice. */
 const CARDINALITY_VIOLATION = '21000';
 /** Most attempts of a transaction in which the fence's own statements meet a conflict. */
@@ -59,9 +60,10 @@ const fenced = async (db, held, work, options = {}) => {
       if (hasBegun) throw error;
       if (error instanceof Error && (hasCode(error, NO_TABLE) || error.message.includes('no such table'))) {
         // The error keeps its class and code, because programs may test those.
-        const [before, remedy] = [error.message, '; create the plumeria_fences table with createTable, or in a migration'];
-        Reflect.set(error, 'stack', error.stack?.replace(before, () => before + remedy));
-        Reflect.set(error, 'message', before + remedy);
+        const before = error.message;
+        const after = `${MISSING_TABLE} (cause: ${before})`;
+        Reflect.set(error, 'stack', error.stack?.replace(before, () => after));
+        Reflect.set(error, 'message', after);
       }
       if (hasCode(error, CONFLICTS) ? ++conflicts >= ATTEMPTS_MAX : !(error instanceof Suspended)) throw error;
     }

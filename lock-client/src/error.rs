@@ -87,7 +87,7 @@ pub enum ConnectError {
     #[error("the client's background thread could not be started: {0}")]
     Thread(#[from] io::Error),
     /// The client's thread exited before responding. This is a bug.
-    #[error("the client's background thread exited unexpectedly")]
+    #[error("the client's background thread exited unexpectedly; this is a bug, so please report it with the log")]
     ThreadEnded,
 }
 

@@ -93,7 +93,10 @@ _OLD_SNAPSHOT = (
     "this transaction read data before the fence check, so its snapshot is missing "
     "changes made under the lock; roll back, and begin a new transaction with fenced()"
 )
-_CREATE_IT = "create it with plumeria.sql.create_table() or in a migration"
+_MISSING_TABLE = (
+    "the plumeria_fences table was not found; create it with "
+    "plumeria.sql.create_table(), or in a migration"
+)
 _WRONG_TABLE = (
     "the plumeria_fences table must store names of up to 255 bytes, compare them byte "
     "by byte, have the primary key (name, slot), and use InnoDB in MySQL; match the "
@@ -196,7 +199,10 @@ def present(dialect: Dialect, claims: list[Claim]) -> Steps[Passage]:
         is_missing = _has_code(error, _UNDEFINED_TABLE, _NO_SUCH_TABLE)
         if error.args and (is_missing or "no such table" in str(error)):
             # The error keeps its class, because programs may catch that.
-            error.args = (*error.args[:-1], f"{error.args[-1]}; {_CREATE_IT}")
+            error.args = (
+                *error.args[:-1],
+                f"{_MISSING_TABLE} (cause: {error.args[-1]})",
+            )
         raise
     # A later holder may have read in a transaction whose rollback removed its token.
     for claim in claims:

@@ -145,7 +145,8 @@ impl Semaphore {
     }
 
     async fn wait(&self, asked: &Asked) -> Result<Permit, PermitError> {
-        let refused = || PermitError::Unsupported("the server did not queue a request that may wait".into());
+        let problem = "the cluster neither granted nor queued the request; this is a bug, so please report it";
+        let refused = || PermitError::Unsupported(problem.into());
         self.ask(true, asked).await?.ok_or_else(refused)
     }
 

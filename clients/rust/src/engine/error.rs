@@ -11,6 +11,9 @@ use lock_client::{
 
 const OUTAGE_REMEDY: &str = "; set outage_grace to wait out outages";
 const CONNECT_REMEDY: &str = "check that the cluster is running, and that the endpoints (LOCK_ENDPOINTS) are correct";
+const QUOTA_REMEDY: &str = "reduce its usage (see 'lockctl usage'), or raise the quota in the access rules";
+const LOCKS_REMEDY: &str = "release some locks, or retry later";
+const SESSIONS_REMEDY: &str = "close unused clients (see 'lockctl usage'), or retry later";
 
 /// The category of an error, for deciding how to handle it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -156,9 +159,10 @@ impl Error {
     /// Takes the text of any error or message.
     #[doc(hidden)]
     pub fn new(kind: ErrorKind, message: impl fmt::Display) -> Self {
+        let message = message.to_string();
         Error {
             kind,
-            message: message.to_string(),
+            message: if kind == ErrorKind::Limit { explain_limit(&message) } else { message },
             name: None,
             is_outage: false,
             loss: None,
@@ -260,11 +264,37 @@ impl Error {
 
     /// Changes the kind if the cause is a limit. Members report most limits as the text of a general refusal.
     fn or_limit(self, is_limit: bool) -> Self {
-        if is_limit { Error { kind: ErrorKind::Limit, is_outage: self.is_unavailable(), ..self } } else { self }
+        if !is_limit {
+            return self;
+        }
+        let message = explain_limit(&self.message);
+        Error { kind: ErrorKind::Limit, is_outage: self.is_unavailable(), message, ..self }
     }
 
     pub(crate) fn with_message(self, message: impl fmt::Display) -> Self {
         Error { message: message.to_string(), ..self }
+    }
+}
+
+/// Rewords the lock table's replies about limits, and adds a remedy. Members hash those replies, so they cannot change
+/// them. Any other text is returned as it is.
+fn explain_limit(message: &str) -> String {
+    let around = |start: &str, end: &str| {
+        let (before, rest) = message.split_once(start)?;
+        rest.split_once(end).map(|(inside, after)| (before, inside, after))
+    };
+    if let Some((before, inside, after)) = around("the quota ", " is used up")
+        && let Some((quota, client)) = inside.split_once(" of ")
+    {
+        let quoted = client.strip_prefix("the client ").map(|name| format!("the client '{name}'"));
+        let client = quoted.as_deref().unwrap_or(client);
+        format!("{before}{client} has used up its quota ({quota}){after}; {QUOTA_REMEDY}")
+    } else if let Some((before, most, after)) = around("busy: at most ", " sessions") {
+        format!("{before}the cluster allows at most {most} sessions{after}; {SESSIONS_REMEDY}")
+    } else if let Some((before, what, most)) = around("limit reached: ", ": at most ") {
+        format!("{before}limit reached: the number of {what} cannot exceed {most}; {LOCKS_REMEDY}")
+    } else {
+        message.to_owned()
     }
 }
 

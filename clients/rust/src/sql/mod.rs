@@ -291,7 +291,7 @@ const ABORTED: &str = "a statement failed inside the fenced transaction, so noth
     propagate, or wrap the statement in a savepoint";
 const WRONG_TABLE: &str =
     "the plumeria_fences table must compare names byte by byte; match the definition in create_table";
-const NO_TABLE: &str = "the plumeria_fences table does not exist; create it with create_table, or in a migration";
+const NO_TABLE: &str = "the plumeria_fences table was not found; create it with create_table, or in a migration";
 const NO_ROW: &str = "the adapter's `value` method must return the text that its statement selects";
 const NO_TRANSACTION: &str =
     "the adapter runs its statements outside a transaction; `begin` must begin one, and `value` must use it";

@@ -159,7 +159,8 @@ final class Closing {
         }
         clerk.log(
                 Level.ERROR,
-                "an internal error closed the client; its locks will be freed when the lease expires",
+                "an internal error closed the client; its locks will be freed when the lease expires. "
+                        + "Restart the application, and report this error with its stack trace",
                 clerk.failure);
         clerk.stop();
         clerk.callbacks.execute(clerk.settings.onSessionLost());

@@ -68,8 +68,9 @@ final class FenceAttempts {
         } catch (SQLException e) {
             HAS_CONFLICT.set(hasCode(e, CONFLICTS) && e.getErrorCode() != LOCK_WAIT_TIMEOUT && !isInTransaction());
             if (hasCode(e, NO_TABLE) || e.toString().contains("no such table")) {
-                String remedy = "; create the table with Fence.createTable, or in a migration";
-                throw new SQLSyntaxErrorException(e.getMessage() + remedy, e.getSQLState(), e.getErrorCode(), e);
+                String message =
+                        "the plumeria_fences table was not found; create it with Fence.createTable, or in a migration";
+                throw new SQLSyntaxErrorException(message, e.getSQLState(), e.getErrorCode(), e);
             }
             throw e;
         }

@@ -122,7 +122,7 @@ final class Link {
         } catch (RuntimeException | Error e) {
             // Outside a step, a lack of memory damages only the connection.
             clerk.step(() -> end(new IOException("an internal error occurred in the client: " + e, e)));
-            clerk.log(Level.WARNING, "the connection to the cluster failed", e);
+            clerk.log(Level.WARNING, "the connection to the cluster failed; the client will reconnect", e);
         }
     }
 

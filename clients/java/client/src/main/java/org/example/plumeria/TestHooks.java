@@ -90,7 +90,7 @@ public final class TestHooks {
      */
     public void lose(Guard guard) {
         if (!guard.isFake()) {
-            throw new IllegalArgumentException("this guard is real; use loseLocks with its client");
+            throw new IllegalArgumentException("this is not a fake guard; call loseLocks with its client instead");
         }
         guard.state.clerk.step(() -> guard.state.invalidate(Loss.SESSION_LOST));
     }

@@ -46,7 +46,7 @@ public final class Turn implements AutoCloseable {
      */
     public Guard guard() {
         if (run == null) {
-            throw new IllegalStateException("this call skips the job");
+            throw new IllegalStateException("the job was skipped, so it has no guard; check status() first");
         }
         return run.guard;
     }
