@@ -31,7 +31,7 @@ function tree(chain) {
 const waitingSessions = (step) => (step.waiter ? [step.waiter.session, ...step.outer_sessions] : []);
 
 function showWait(step, session) {
-  const inner = step.waiter.session === session ? [] : ['its nested command ', who(step.waiter), ' '];
+  const inner = step.waiter.session === session ? ['this client '] : ['its nested command ', who(step.waiter), ' '];
   const note = step.cycle ? [' ', pill('bad', 'possible deadlock')] : step.repeated ? [' ', quiet('(see above)')] : [];
   return element('li', {}, ...inner, `has waited ${age(step.waiter.since_ms)} for the ${step.kind} `, nameLink(step), ...note,
     ...(step.repeated ? [] : [showHolders(step)]));

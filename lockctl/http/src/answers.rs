@@ -12,6 +12,7 @@ use lock_client::{ClaimError, QueryError};
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use crate::limits::explain_limit;
 use crate::protection::Refused;
 use crate::routes::File;
 use crate::sessions::Refusal;
@@ -49,7 +50,7 @@ pub(crate) fn json_answer(status: StatusCode, value: &impl Serialize) -> HttpAns
         Ok(text) => answer(status, "application/json", full(text)),
         Err(error) => Problem::new(
             StatusCode::INTERNAL_SERVER_ERROR,
-            format!("internal error: cannot encode the response as JSON ({error})"),
+            format!("internal error: cannot encode the response as JSON ({error}); please report this bug"),
         )
         .into(),
     }
@@ -145,7 +146,9 @@ impl From<Refusal> for Problem {
                  already released the lock",
             ),
             Refusal::Conflict(reason) => Problem::new(StatusCode::BAD_REQUEST, reason),
-            Refusal::Limit(reason) => Problem::new(StatusCode::TOO_MANY_REQUESTS, reason),
+            Refusal::Limit(reason) => {
+                Problem::new(StatusCode::TOO_MANY_REQUESTS, explain_limit(&reason).unwrap_or(reason))
+            }
             Refusal::Denied(reason) => Problem::new(StatusCode::FORBIDDEN, reason),
             Refusal::Unavailable(reason) => Problem::new(StatusCode::SERVICE_UNAVAILABLE, reason),
             Refusal::Unknown(reason) => Problem::unavailable(reason, "unknown"),

@@ -38,7 +38,7 @@ pub(crate) async fn acquire(options: &Acquire, common: &Common) -> Result<u8, Fa
     let mut holder = again(HOLDS_FOR, &options.pid.to_string());
     let mut holder = holder.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().map_err(cannot)?;
     let (Some(mut to_holder), Some(from_holder)) = (holder.stdin.take(), holder.stdout.take()) else {
-        return Err(Failure::system("cannot communicate with the background process that holds the lock"));
+        return Err(Failure::system("cannot communicate with the background process that holds the lock; try again"));
     };
 
     // The background process writes one line when it has the lock.

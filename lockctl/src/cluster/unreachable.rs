@@ -33,6 +33,12 @@ pub(crate) async fn no_cluster(what: &str, waited: Duration, tried: &[(String, S
             "check that a Plumeria member is listening at that address"
         }
         Some(_) => "check LOCK_TLS_CERT, LOCK_TLS_CA and LOCK_TLS_CLUSTER, or LOCK_CREDENTIALS",
+        None if tried.iter().any(|(_, answer)| answer.contains("at most ") && answer.ends_with(" sessions")) => {
+            "the cluster has reached its session limit, so run 'lockctl usage' to see which clients have sessions"
+        }
+        None if tried.iter().any(|(_, answer)| answer.contains("restored from a backup")) => {
+            "try again after the waiting period, which 'lockctl status' shows"
+        }
         None if may_be_own_port(tried.iter().map(|(_, answer)| &**answer)) => NO_OWN_PORT,
         None => "check that the cluster is running, and that --endpoints or LOCK_ENDPOINTS lists its addresses",
     };

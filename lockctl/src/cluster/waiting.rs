@@ -258,6 +258,10 @@ fn permit_usage(holders: &[&PermitEntry], limit: u32, may_have_more: bool, reser
 
 /// Describes one holder: a process, a reservation, or a process that has borrowed the lock from a reservation.
 fn holding(session: SessionId, process: &str, since_ms: u64, reserved: &[Reservation]) -> String {
+    // The lock table gives a transferred lock's holder a name such as "parked for 10m by shop".
+    if process.starts_with("parked for ") {
+        return format!("{process} {} ago, until its transfer ticket is claimed", readable_ms(since_ms));
+    }
     let held = format!("held by {process} for {}", readable_ms(since_ms));
     match reserved.iter().find(|it| it.id == session || it.borrower == Some(session)) {
         Some(reservation) if reservation.id == session => describe(reservation),

@@ -116,9 +116,9 @@ async fn parking_sessions(client: &Operator) -> Result<Vec<SessionId>, Failure> 
         // The right to end sessions does not include the right to list them.
         Err(QueryError::Denied(_)) => Err(Failure::new(
             exit::DENIED,
-            "no session was ended, because this client needs the 'list' permission for all names to check for parked \
-             locks (locks that are being transferred); grant that permission, or pass --parked to free parked locks \
-             too",
+            "no session was ended, because this client cannot check whether that would cancel a lock transfer; give \
+             it the 'list' permission on all locks, or pass --parked to skip the check (a lock that is being \
+             transferred is then freed, and its ticket stops working)",
         )),
         Err(error) => Err(error.into()),
     }
@@ -188,7 +188,8 @@ impl Report {
             return Ok(());
         }
         let line = format!(
-            "skipped {} (transferred, but not claimed yet); pass --parked to free parked locks too",
+            "skipped {} (transferred, but not claimed yet); pass --parked to free such locks too, which invalidates \
+             their transfer tickets",
             count(self.parked.len() as u64, "parked lock")
         );
         if self.ended.is_empty() && self.not_found.is_empty() {

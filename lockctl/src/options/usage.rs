@@ -220,8 +220,8 @@ impl<'a> CommandLine<'a> {
                  one command, use 'lockctl run NAME -- COMMAND'"
             }
             "release" if lacks_argument && wrong_argument.contains("--pid") => {
-                "pass the same --pid that you passed to 'acquire', as in 'lockctl release --pid $$ NAME', or use \
-                 'lockctl run' instead of both"
+                "use the same --pid as for 'lockctl acquire', as in 'lockctl release --pid $$ NAME' ('lockctl run' \
+                 needs no --pid)"
             }
             _ => return None,
         };

@@ -53,7 +53,12 @@ pub(crate) struct Failure {
 
 impl Failure {
     pub(crate) fn new(exit: u8, line: impl fmt::Display) -> Self {
-        let line = one_line(&line.to_string());
+        let mut line = one_line(&line.to_string());
+        if exit == exit::UNAVAILABLE
+            && let Some(explained) = lock_http::explain_limit(line.trim_end_matches(SEE_STATUS))
+        {
+            line = explained;
+        }
         // These lines repeat settings. The others name locks, whose names are public and can look random.
         Failure {
             exit,

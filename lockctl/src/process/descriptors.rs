@@ -16,7 +16,7 @@ pub(crate) fn check() -> Result<(), Failure> {
     let opened: io::Result<Vec<File>> = (0..NEEDED).map(|_| File::open("/dev/null")).collect();
     opened.map(drop).map_err(|error| {
         Failure::system(format!(
-            "lockctl must be able to open {NEEDED} more files ({error}); raise the limit with 'ulimit -n'"
+            "cannot open the {NEEDED} additional files that lockctl needs ({error}); raise the limit with 'ulimit -n'"
         ))
     })
 }

@@ -52,7 +52,7 @@ fn check_in(command: &OsStr, path: Option<&OsStr>) -> Result<(), Failure> {
     if has_unusable_file {
         return Err(not_executable(command));
     }
-    Err(not_found(command, "it is not in PATH"))
+    Err(not_found(command, NOT_IN_PATH))
 }
 
 /// Refuses a script that begins with `#!/usr/bin/env NAME` and CR LF. `env` would report only that
@@ -88,6 +88,8 @@ fn state(file: &Path) -> FileState {
     }
 }
 
+const NOT_IN_PATH: &str = "not in PATH";
+
 /// The failure for a missing command. It has a remedy if the command looks like an option, a file in the working
 /// directory, or a line for a shell.
 fn not_found(command: &OsStr, why: &str) -> Failure {
@@ -98,10 +100,12 @@ fn not_found(command: &OsStr, why: &str) -> Failure {
         "; to run the file in the current directory, put './' before its name"
     } else if SHELL_WORDS.contains(&&*command) || command.contains(|it| " \t\n=;&|<>$~*".contains(it)) {
         "; to run a shell command line, use: lockctl run NAME -- sh -c 'LINE'"
+    } else if why == NOT_IN_PATH {
+        "; install it, or use its full path"
     } else {
         ""
     };
-    Failure::new(exit::NOT_FOUND, format!("{command}: command not found: {why}{remedy}"))
+    Failure::new(exit::NOT_FOUND, format!("{command}: command not found ({why}){remedy}"))
 }
 
 fn not_executable(command: &OsStr) -> Failure {
@@ -174,7 +178,7 @@ mod tests {
     fn a_line_of_the_shell_or_an_option_in_place_of_the_command_names_its_remedy() {
         let line = |command: &str| check_in(command.as_ref(), Some("/none".as_ref())).expect_err("not found").line;
         assert!(["./job && echo", "cd", "FOO=1"].iter().all(|command| line(command).contains("sh -c")));
-        assert!(line("-v").contains("directly before") && line("job").ends_with("not in PATH"));
+        assert!(line("-v").contains("directly before") && line("job").contains("not in PATH"));
     }
 
     #[test]

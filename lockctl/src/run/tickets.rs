@@ -57,7 +57,8 @@ fn read(file: Option<&PathBuf>, variable: Option<&String>) -> Result<Option<(Str
     let (source, text) = match (file, variable) {
         (Some(path), _) => {
             refuse_ticket(path)?;
-            secret::check_file(path).map_err(|problem| Failure::usage(format!("the ticket file: {problem}")))?;
+            secret::check_file(path)
+                .map_err(|problem| Failure::usage(format!("cannot use the ticket file: {problem}")))?;
             (format!("the file {}", path.display()), input::read_text(path, FILE_MAX_BYTES))
         }
         (None, Some(name)) => {
@@ -69,7 +70,7 @@ fn read(file: Option<&PathBuf>, variable: Option<&String>) -> Result<Option<(Str
     };
     match text.and_then(|text| text.parse::<Ticket>().map_err(|error| error.to_string())) {
         Ok(ticket) => Ok(Some((source, ticket))),
-        Err(problem) => Err(Failure::usage(format!("{source}: {problem}"))),
+        Err(problem) => Err(Failure::usage(format!("cannot read a ticket from {source}: {problem}"))),
     }
 }
 

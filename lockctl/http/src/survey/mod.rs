@@ -101,7 +101,12 @@ impl Survey {
                 spawn_blocking(move || search::marks(&marks, &search))
             }
         };
-        searched.await.map_err(|_| Refusal::Unavailable("internal error: the search failed".to_owned()))
+        searched.await.map_err(|_| {
+            Refusal::Unavailable(
+                "internal error: the search failed; retry, and please report this bug with the service's log"
+                    .to_owned(),
+            )
+        })
     }
 
     /// Starts a search among the locks and semaphores. Its answer is `partial` if it covers only those with waiters,

@@ -37,7 +37,11 @@ impl Cluster {
         let mut warnings = Vec::new();
         for (op, hashes) in hashes.iter().filter(|(_, hashes)| hashes.len() > 1) {
             let members: Vec<String> = hashes.iter().map(|(hash, id)| format!("member {id} has hash {hash}")).collect();
-            warnings.push(format!("the members' states differ at log position {op}: {}", members.join(", ")));
+            warnings.push(format!(
+                "the members' states differ at log position {op} ({}); follow 'A member has diverged' in \
+                 docs/operate/troubleshooting.md",
+                members.join(", ")
+            ));
         }
         warnings
     }

@@ -232,7 +232,7 @@ fn on_threads<T: Send>(
     std::thread::scope(|scope| {
         // All threads must start before the first join, or they would run one after the other.
         let workers: Vec<_> = clients.iter().map(|client| scope.spawn(move || run(client))).collect();
-        let panicked = |_| Failure::system("a benchmark thread panicked");
+        let panicked = |_| Failure::system("a benchmark thread panicked; please report this bug with the output above");
         workers.into_iter().map(|worker| worker.join().map_err(panicked)?).collect()
     })
 }

@@ -41,11 +41,11 @@ pub(crate) struct Schedule {
 /// The lease leaves no time for the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "a lease of {} is too short: it must cover a safety margin of {}, {} to exit after SIGTERM, {} for SIGKILL \
-     and {} for two renewals; use a longer --lease{}",
-    readable(*lease), readable(lease_margin(*lease)), readable(*grace), readable(KILL_MARGIN),
-    readable(*lease / RENEWALS_PER_LEASE * RENEWALS_BEFORE_END),
-    if *grace > *lease / 5 { " or a shorter --grace; to survive an outage, use --outage-grace" } else { "" }
+    "a lease of {} is too short to give the command {} to exit after SIGTERM, because lockctl needs {} of it for \
+     renewals and safety margins; use a longer --lease{}",
+    readable(*lease), readable(*grace),
+    readable(lease_margin(*lease) + KILL_MARGIN + *lease / RENEWALS_PER_LEASE * RENEWALS_BEFORE_END),
+    if *grace > *lease / 5 { " or a shorter --grace (to survive an outage, use --outage-grace instead)" } else { "" }
 )]
 pub(crate) struct TooShort {
     lease: Duration,
