@@ -200,7 +200,11 @@ impl Stream {
                 let lines = queue.dropped_lines - reported_lines;
                 reported_lines = queue.dropped_lines;
                 drop(queue);
-                tracing::warn!(lines, "output was dropped because {name} could not be written");
+                tracing::warn!(
+                    lines,
+                    "some output was dropped because {name} was blocked or not writable; check the \
+                     process or file that receives it"
+                );
             }
         }
     }

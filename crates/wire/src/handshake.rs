@@ -222,7 +222,7 @@ fn certificate_words(problem: &CertificateError, whose: &str) -> String {
         CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
             format!("{whose} {}", signatures::unsupported_key())
         }
-        CertificateError::BadEncoding => format!("{whose} is damaged"),
+        CertificateError::BadEncoding => format!("{whose} is damaged; replace it with a fresh copy"),
         CertificateError::Other(other) if matches!(other.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity)) => {
             format!("{whose} is a CA certificate; use one that the CA has issued")
         }

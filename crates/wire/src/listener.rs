@@ -136,7 +136,10 @@ fn is_not_local(error: &io::Error) -> bool {
 async fn remove_dead_socket(path: &Path) -> io::Result<()> {
     let Ok(found) = fs::symlink_metadata(path) else { return Ok(()) };
     if !found.file_type().is_socket() {
-        return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the path exists and is not a socket"));
+        return Err(io::Error::new(
+            io::ErrorKind::AlreadyExists,
+            "the path exists and is not a socket; remove that file, or choose another path",
+        ));
     }
     // Any other result may come from a live process, for example one whose queue is full.
     match UnixStream::connect(path).await {

@@ -224,7 +224,11 @@ fn make_room(names: &mut BTreeMap<String, Name>, address: &str) -> io::Result<()
     let oldest = idle.min_by_key(|(_, name)| name.started_at).map(|(address, _)| address.clone());
     match oldest {
         Some(oldest) => drop(names.remove(&oldest)),
-        None => return Err(io::Error::other(format!("too many DNS lookups are in progress ({NAMES_MAX})"))),
+        None => {
+            return Err(io::Error::other(format!(
+                "too many DNS lookups are in progress ({NAMES_MAX}); check that the DNS server is responding"
+            )));
+        }
     }
     Ok(())
 }

@@ -45,7 +45,7 @@ pub(crate) fn certificates(bytes: Vec<u8>) -> Result<Vec<(usize, CertificateDer<
         }
     }
     if found.is_empty() {
-        return Err(format!("no certificate in PEM; {}", content(&sections)));
+        return Err(format!("no certificate in PEM format; {}", content(&sections)));
     }
     Ok(found)
 }
@@ -54,7 +54,7 @@ pub(crate) fn certificates(bytes: Vec<u8>) -> Result<Vec<(usize, CertificateDer<
 pub(crate) fn private_key(bytes: Vec<u8>) -> Result<PrivateKeyDer<'static>, String> {
     let sections = sections(bytes)?;
     let Some(key) = sections.iter().find(|section| section.label.ends_with("PRIVATE KEY")) else {
-        return Err(format!("no private key in PEM; {}", content(&sections)));
+        return Err(format!("no private key in PEM format; {}", content(&sections)));
     };
     let line = key.line;
     if key.label.starts_with("ENCRYPTED") || key.body.contains("ENCRYPTED") {
@@ -144,7 +144,7 @@ fn check_outside(text: &str, part: Range<usize>) -> Result<(), String> {
 /// Describes the content of a file that lacks the expected section, for an error.
 fn content(sections: &[Section]) -> String {
     match sections {
-        [] => "the file has no line '-----BEGIN ...-----'".into(),
+        [] => "the file has no '-----BEGIN' line".into(),
         [section, ..] => format!("the file contains a {}", section.label.to_lowercase()),
     }
 }
@@ -193,7 +193,7 @@ mod tests {
     #[test]
     fn a_damaged_file_is_refused_with_the_position_and_the_cause() {
         for (text, expected) in [
-            (String::new(), "no certificate in PEM; the file has no line '-----BEGIN"),
+            (String::new(), "no certificate in PEM format; the file has no '-----BEGIN' line"),
             (
                 format!("{CERTIFICATE}-----BEGIN CERTIFICATE-----\nMAAB\n"),
                 "line 5: the certificate that begins on this line has no END",
@@ -223,7 +223,7 @@ mod tests {
     fn a_private_key_that_cannot_be_used_is_refused_with_the_cause() {
         let key = |label: &str| CERTIFICATE.replace("CERTIFICATE", label);
         for (text, expected) in [
-            (key("CERTIFICATE"), "no private key in PEM; the file contains a certificate"),
+            (key("CERTIFICATE"), "no private key in PEM format; the file contains a certificate"),
             (key("ENCRYPTED PRIVATE KEY"), "line 1: the private key is encrypted"),
             (
                 key("RSA PRIVATE KEY").replace("MAAB", "Proc-Type: 4,ENCRYPTED\n\nMAAB"),

@@ -25,8 +25,8 @@ fn remedy(member: MemberId, known: &str, configured: &Endpoint, listen: &Endpoin
     match listen.to_string() == known {
         true => correct,
         false => format!(
-            "if {known} is this member's address, {correct}; otherwise run 'lockctl members replace {member} \
-             {configured}' and start the member with an empty data directory"
+            "if this member has not moved, {correct}; if it has, run 'lockctl members replace {member} {configured}' \
+             and restart it with an empty data directory"
         ),
     }
 }

@@ -64,11 +64,12 @@ impl fmt::Display for Obstacle {
                  space on the members' disks",
             ),
             Obstacle::SessionLimit => f.write_str(
-                "opens no sessions: the limit on sessions is reached; close unused \
-                 clients, or share one client per process",
+                "opens no sessions: the cluster has reached its session limit; close unused clients, or share one \
+                 client per process",
             ),
             Obstacle::ConnectionLimit => f.write_str(
-                "accepts no new clients: max-connections is reached; raise it, or share connections between clients",
+                "accepts no new clients: the max-connections limit has been reached; raise it, or share connections \
+                 between clients",
             ),
         }
     }

@@ -48,7 +48,7 @@ async fn check_rules(node: &NodeSettings, has_rules: bool) -> Result<(), StartEr
     while let Some((endpoint, level)) = answers.next().await {
         if level.is_some_and(|level| level.rules_fingerprint != Access::fingerprint(None)) {
             return Err(StartError::Settings(format!(
-                "this member has no access-rules file, but the member at {endpoint} has one: copy that file to this \
+                "this member has no access-rules file, but the member at {endpoint} has one; copy that file to this \
                  host, and set access-rules to its path"
             )));
         }

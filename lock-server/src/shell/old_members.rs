@@ -43,8 +43,8 @@ impl fmt::Display for OldMembers {
             Some(running) => write_advice(f, running),
             None => write!(
                 f,
-                "start {them} without the old data and with the running members in the 'cluster' setting, or run \
-                 'lockctl members remove {} --data-destroyed' if that data is gone for good",
+                "start {them} without the old data, using a 'cluster' setting that lists the running members; if \
+                 that data is gone for good, you can instead run 'lockctl members remove {} --data-destroyed'",
                 ids.join(" "),
             ),
         }

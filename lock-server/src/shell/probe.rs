@@ -53,7 +53,11 @@ async fn ask(address: Endpoint, tls: Option<&Tls>) -> Option<Answer> {
         Ok(report) => report.filter(|(status, _)| status.cluster != 0)?,
         // A member that is too old to be asked is not silent, and its cluster may be granting locks.
         Err(error @ DialError::Outdated { cluster, .. }) if cluster != 0 => {
-            tracing::warn!(%address, %error, "cannot ask a member whether its cluster is active");
+            tracing::warn!(
+                %address,
+                %error,
+                "a member is too old to report whether its cluster is active, so that cluster is assumed to be active"
+            );
             let (address, cluster) = (address.to_string(), ClusterId(cluster));
             return Some(Answer { address, cluster, name: None, activity: Activity::Presumed, listed: Vec::new() });
         }

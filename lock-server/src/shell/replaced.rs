@@ -36,8 +36,8 @@ pub(crate) async fn other_cluster(node: &NodeSettings) -> Option<String> {
     if starter.is_replaced_by(other)
         && let Err(error) = record(dir, &finding)
     {
-        tracing::error!(%error, "cannot record that another cluster has replaced this one; stop this member, or it \
-             may later grant the same locks");
+        tracing::error!(%error, "cannot record that another cluster has replaced this one; stop this member, because \
+             it could otherwise grant the same locks as that cluster");
     }
     if let Some(line) = recorded(dir) {
         return Some(line);

@@ -68,7 +68,7 @@ where
         let connection = match listener.accept().await {
             Ok(connection) => connection.with_stall_limit(limits.unread_max),
             Err(error) => {
-                tracing::warn!(%error, "cannot accept an HTTP connection");
+                tracing::warn!(%error, "cannot accept an HTTP connection; retrying");
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             }

@@ -243,7 +243,10 @@ impl Tls {
     /// Reloads the files, even if they have not changed.
     pub fn read_again(&self) {
         if let Err(problem) = self.try_to_read() {
-            tracing::warn!(%problem, "the new TLS files are invalid; still using the old ones");
+            tracing::warn!(
+                %problem,
+                "the new TLS files are invalid; the previous ones stay in use until you correct the files"
+            );
         }
     }
 

@@ -223,13 +223,21 @@ pub fn not_serving(member: MemberId, view: Option<&View>) -> Refusal {
 
 fn reply(bytes: &[u8]) -> Result<Reply, Refusal> {
     Reply::decode(bytes).map_err(|error| {
-        tracing::error!(%error, "cannot decode the reply to a log entry; this is a bug, please report it");
+        tracing::error!(
+            %error,
+            "cannot decode the reply to a log entry; this is a bug, so please report it with \
+             this log, and restart this member if it happens again"
+        );
         Refusal::Unknown
     })
 }
 
 fn unexpected(reply: &Reply) -> Refusal {
-    tracing::error!(?reply, "a log entry received the wrong type of reply; this is a bug, please report it");
+    tracing::error!(
+        ?reply,
+        "a log entry received the wrong type of reply; this is a bug, so please report it with \
+         this log, and restart this member if it happens again"
+    );
     Refusal::Unknown
 }
 

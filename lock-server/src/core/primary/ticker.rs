@@ -215,7 +215,8 @@ impl<A> Ticker<A> {
             other => {
                 tracing::error!(
                     ?other,
-                    "a clock tick received the wrong type of reply; this is a bug, please report it"
+                    "a clock tick received the wrong type of reply; this is a bug, so please report it with this \
+                     log, and restart this member if it happens again"
                 );
                 None
             }

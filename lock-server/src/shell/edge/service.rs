@@ -182,7 +182,7 @@ impl LockService for Service {
         }
         reasons.extend(status.waits_for.take());
         if self.edge.handle.is_disk_full() {
-            reasons.push(format!("{}: free space on its disk", Condition::DiskFull));
+            reasons.push(format!("{}; free up disk space on this member", Condition::DiskFull));
         }
         if !reasons.is_empty() {
             status.waits_for = Some(reasons.join("; "));

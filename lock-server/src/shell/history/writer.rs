@@ -170,7 +170,12 @@ impl Writer {
         let result = files::append(&self.dir, self.history_bytes, path, lines);
         match (std::mem::replace(&mut self.is_failing, result.is_err()), result) {
             (false, Err(error)) => {
-                tracing::warn!(%error, "dropping history records until {} can be written", path.display())
+                tracing::warn!(
+                    %error,
+                    "cannot write to {}, so history records are being dropped (locks are not \
+                     affected); check the disk's free space and the file's permissions",
+                    path.display()
+                )
             }
             (true, Ok(())) => tracing::info!("history records are being written again"),
             _ => {}

@@ -137,7 +137,8 @@ impl LockSettings {
     pub(crate) fn check_bootstrap_code(&self, text: &str) -> Result<(), &'static str> {
         match self.bootstrap_code {
             None if text.is_empty() => Ok(()),
-            None => Err("it has no bootstrap-code, so the file belongs to another deployment; check the endpoints"),
+            None => Err("it has no bootstrap-code, so the file that you passed belongs to another deployment; check \
+                 the endpoints"),
             Some(_) if text.is_empty() => {
                 Err("it requires a bootstrap-code; for a new cluster, pass the file with that code, as in 'lockctl \
                      init locks/bootstrap-code'; if the cluster had data, check the volumes or restore a backup")

@@ -65,7 +65,7 @@ async fn start_and_watch(flags: &DevFlags) -> Result<ExitCode, String> {
 
     // The listeners exist until all ports are found, so that all ports differ.
     let (open_port, ports) = if flags.insecure_listen_anywhere {
-        let problem = |error| format!("port {}: {error}; choose another --base-port", flags.base_port);
+        let problem = |error| format!("cannot listen on port {}: {error}; choose another --base-port", flags.base_port);
         (Some(OpenPort::bind(flags.base_port).await.map_err(problem)?), Vec::new())
     } else {
         (None, free_ports("--base-port", flags.base_port, flags.replicas)?)

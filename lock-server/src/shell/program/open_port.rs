@@ -46,7 +46,7 @@ impl OpenPort {
                 match self.listener.accept().await {
                     Ok(client) => drop(tokio::spawn(relay(client, upstream, choose()))),
                     Err(error) => {
-                        PROGRAM.warn(&format!("port {} cannot accept a connection: {error}", self.number));
+                        PROGRAM.warn(&format!("cannot accept a connection on port {}: {error}; retrying", self.number));
                         tokio::time::sleep(ACCEPT_PAUSE).await;
                     }
                 }

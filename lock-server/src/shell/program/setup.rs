@@ -455,7 +455,7 @@ fn split(endpoint: &Endpoint) -> Result<(&str, u16), String> {
     }
     let last = u16::MAX - METRICS_PORT_OFFSET;
     let port = port.parse().ok().filter(|port| (1024..=last).contains(port));
-    port.map(|port| (host, port)).ok_or_else(|| format!("{address}: choose a port from 1024 to {last}"))
+    port.map(|port| (host, port)).ok_or_else(|| format!("cannot use {address}; choose a port from 1024 to {last}"))
 }
 
 /// Reads a file with one line. Returns `None` if the file does not exist.

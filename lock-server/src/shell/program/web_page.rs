@@ -51,7 +51,8 @@ impl WebPage {
         // and forwards it to a local socket of the service.
         let socket = dir.join("web.sock");
         let (open_port, listen, protection) = if flags.insecure_listen_anywhere {
-            let open_port = OpenPort::bind(port).await.map_err(|error| format!("port {port}: {error}"))?;
+            let open_port =
+                OpenPort::bind(port).await.map_err(|error| format!("cannot listen on port {port}: {error}"))?;
             // `--require-token` makes the service demand its token in each request, and accept any host name. By
             // default it refuses the names under which other hosts reach this one.
             (Some(open_port), format!("unix:{}", socket.display()), "--require-token")

@@ -28,8 +28,8 @@ pub(super) fn warnings(node: &NodeSettings) -> String {
             && let Err(error) = access(existing, Access::WRITE_OK | Access::EXEC_OK)
         {
             lines += &format!(
-                "warning     this user cannot write to the {key} {at}: {error}; the directory must belong to the \
-                 member's user\n"
+                "warning     this user cannot write to the {key} {at}: {error}; make sure that the user who runs the \
+                 member owns the directory\n"
             );
         }
     }

@@ -187,7 +187,10 @@ impl Access {
                 self.log_warnings();
             }
             Err(problem) => {
-                tracing::warn!(problem, "the new access rules are invalid; still using the old ones");
+                tracing::warn!(
+                    problem,
+                    "the new access rules are invalid; the previous rules stay in effect until you correct the file"
+                );
             }
         }
     }
@@ -219,7 +222,7 @@ impl Caller {
     pub(crate) fn foreign_take_over(&self, reservation: &Reservation) -> Refusal {
         let (name, identity) = (&reservation.name, quoted(&reservation.identity));
         Refusal::Denied(format!(
-            "{NO_RULE} {self} to take over '{name}', whose reservation belongs to the identity {identity}; {}",
+            "{NO_RULE} {self:#} to take over '{name}', whose reservation belongs to the identity {identity}; {}",
             built_in::remedy()
         ))
     }
@@ -267,7 +270,7 @@ impl Caller {
     pub(crate) fn may_anything(&self, action: &str) -> Result<(), Refusal> {
         match self.access.as_ref().is_none_or(|access| access.0.rules.read().allow_anything(self.names())) {
             true => Ok(()),
-            false => Err(Refusal::Denied(format!("{NO_RULE} {self} to {action}"))),
+            false => Err(Refusal::Denied(format!("{NO_RULE} {self:#} to {action}"))),
         }
     }
 
@@ -301,7 +304,7 @@ impl Caller {
     }
 
     fn check(&self, action: Action, target: &str) -> Result<(), String> {
-        let denial = || format!("{NO_RULE} {self} to {}", action.on(target));
+        let denial = || format!("{NO_RULE} {self:#} to {}", action.on(target));
         if self.is_unprivileged && !built_in::is_allowed_for_all(action) {
             return Err(format!("{}; {}", denial(), built_in::remedy()));
         }
@@ -322,10 +325,12 @@ pub(super) fn check_size(what: &str, text: &str, most_bytes: usize) -> Result<()
     }
 }
 
+/// The alternate form (`{:#}`) quotes the names, for use in a sentence. The plain form is for log fields.
 impl fmt::Display for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.names() {
             [] => f.write_str("a client without a DNS name or URI in its certificate"),
+            names if f.alternate() => write!(f, "the client '{}'", names.join("', '")),
             names => write!(f, "the client {}", names.join(", ")),
         }
     }

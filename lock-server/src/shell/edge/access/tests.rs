@@ -151,7 +151,7 @@ fn only_the_requests_that_acquire_a_lock_are_refused() {
         denied.iter().map(Option::is_some).collect::<Vec<_>>(),
         [true, false, false, false, false, false, false]
     );
-    let reason = "no access rule allows the client indexer-7 to acquire 'billing/a'";
+    let reason = "no access rule allows the client 'indexer-7' to acquire 'billing/a'";
     assert_eq!(denied[0], Some(Outcome::Denied { reason: reason.into() }));
 }
 

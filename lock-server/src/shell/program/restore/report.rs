@@ -207,8 +207,8 @@ fn parked_locks(count: usize, names: &[String]) -> String {
     let locks = if count == 1 { "lock" } else { "locks" };
     let more = if count > names.len() { ", ..." } else { "" };
     format!(
-        "the restore drops {count} parked {locks} ({}{more}): after the waiting period, any client can acquire these \
-         locks, and their transfer tickets no longer work",
+        "the restore drops {count} parked {locks} ({}{more}); these locks were being transferred, so their transfer \
+         tickets no longer work, and any client can acquire them after the waiting period",
         printable(&names.join(", ")).trim_end()
     )
 }

@@ -142,8 +142,8 @@ impl Shares {
         match own < FEW_CONNECTIONS || (!is_path_full && self.connections.load(Relaxed) < unreserved) {
             true => Ok(()),
             false => Err(format!(
-                "the client {identity} already has {own} connections, and this member reserves its remaining ones \
-                 for other clients; close or share connections"
+                "the client '{identity}' already has {own} connections, and this member reserves its remaining ones \
+                 for other clients; close some of this client's connections, or share them"
             )),
         }
     }
