@@ -104,7 +104,7 @@ pub(crate) fn write_over(medium: &mut impl Medium, offset: u64, bytes: &[u8]) ->
 
 #[cold]
 fn write_pages(medium: &mut impl Medium, offset: u64, bytes: &[u8]) -> io::Result<()> {
-    tracing::warn!(offset, "replacing an unreadable page");
+    tracing::warn!(offset, "overwriting an unreadable page; check the disk, because it may be failing");
     let start = offset - offset % medium.page_bytes();
     let end = (offset + bytes.len() as u64).next_multiple_of(medium.page_bytes());
     if medium.size() < end {

@@ -35,7 +35,7 @@ pub enum Error {
         dir: PathBuf,
     },
     /// The directory already contains a store or parts of one.
-    #[error("{} already contains data, which was not overwritten; open it, or choose an empty \
+    #[error("{} already contains data, which was not overwritten; to start from scratch, choose an empty \
         directory", dir.display())]
     Exists {
         /// The directory.
@@ -118,10 +118,7 @@ pub enum Error {
     #[error("writes are disabled after an earlier disk failure; check the disk, then restart")]
     Poisoned,
     /// The log buffer has no room for the frame. Nothing was written.
-    #[error(
-        "the log is full ({need_bytes} bytes needed, {free_bytes} free); write a snapshot and release the log entries \
-         that it covers"
-    )]
+    #[error("the log is full ({need_bytes} bytes needed, {free_bytes} free); nothing was written")]
     Full {
         /// Bytes that the frame needs, with padding at the end of the buffer.
         need_bytes: u64,
@@ -129,7 +126,7 @@ pub enum Error {
         free_bytes: u64,
     },
     /// A frame body, control blob or snapshot exceeds its limit. Nothing was written.
-    #[error("the {what} is {bytes} bytes long, but the limit is {limit_bytes}; make it smaller")]
+    #[error("the {what} is {bytes} bytes long, but the limit is {limit_bytes}; nothing was written")]
     TooLarge {
         /// Name of the part that is too large.
         what: &'static str,
@@ -139,7 +136,7 @@ pub enum Error {
         limit_bytes: u64,
     },
     /// The log has damaged ops. It accepts no other change before they are repaired.
-    #[error("log entries {first_op} to {last_op} are damaged; repair them from a peer, or install a snapshot")]
+    #[error("log entries {first_op} to {last_op} are damaged; nothing can be written until they are repaired")]
     Unrepaired {
         /// First op that may be missing.
         first_op: u64,
@@ -155,7 +152,7 @@ pub enum Error {
     /// The frame does not follow the last op, or it has no ops. Nothing was written.
     #[error(
         "cannot append {count} entries at log position {first_op} (after {previous_op}), because the log ends at \
-         {last_op}; append the next entry, or truncate the log first"
+         {last_op}; nothing was written"
     )]
     NotContiguous {
         /// First op of the frame.
@@ -168,10 +165,10 @@ pub enum Error {
         last_op: u64,
     },
     /// No snapshot was begun, or the last one is finished. Nothing was written.
-    #[error("no snapshot is in progress; begin one first")]
+    #[error("no snapshot is in progress; nothing was written")]
     NoSnapshot,
     /// The call does not allow this op. Nothing was written.
-    #[error("cannot {doing} log position {op}; choose a position from {low} to {high}")]
+    #[error("cannot {doing} log position {op}, which is outside the range {low} to {high}; nothing was written")]
     OutOfRange {
         /// What the call does.
         doing: &'static str,

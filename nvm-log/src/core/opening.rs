@@ -194,7 +194,7 @@ fn read_snapshot<M: Medium>(
         {
             return Ok(Some((stored.meta, data)));
         }
-        tracing::warn!(op = stored.meta.op, "ignoring a snapshot that is damaged or too old");
+        tracing::warn!(op = stored.meta.op, "ignoring a snapshot that is damaged or too old; recovering without it");
         record.snapshots[area] = None;
     }
     if record.head.op > 0 {

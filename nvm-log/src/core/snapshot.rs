@@ -306,7 +306,7 @@ impl<M: Medium> Store<M> {
             if area.size() > area_bytes
                 && let Err(error) = area.resize(area_bytes)
             {
-                tracing::warn!(%error, "cannot free the space of an unfinished snapshot");
+                tracing::warn!(%error, "cannot reclaim the disk space of an unfinished snapshot; no data is affected");
             }
         }
         self.poison_on_io(written)

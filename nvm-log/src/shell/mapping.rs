@@ -95,7 +95,7 @@ impl Drop for SynchronousMap {
     fn drop(&mut self) {
         // SAFETY: this value owns the whole mapping, and no reference to the memory exists.
         if let Err(error) = unsafe { munmap(self.start.as_ptr().cast(), self.len) } {
-            tracing::warn!(%error, "cannot unmap a closed store");
+            tracing::warn!(%error, "cannot unmap a data file after closing it; no data is affected");
         }
     }
 }

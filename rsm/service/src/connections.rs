@@ -421,7 +421,7 @@ impl<C: Clients> Edge<C> {
         let _connected = Connected::new(&self.counters, Peer::Forwarded);
         let report = |problem: &str| {
             if self.may_log_refusal() {
-                tracing::warn!(problem, "cannot forward a client to the primary");
+                tracing::warn!(problem, "cannot forward a client to the primary; if this persists, check the primary");
             }
         };
         primary.forward(connection, &self.handle, report).await

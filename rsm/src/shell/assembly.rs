@@ -179,7 +179,7 @@ pub(super) fn writer<S: RecordStore>(
     let thread = spawn("log-writer", move || {
         let run = std::panic::AssertUnwindSafe(|| log_writer::run(writer, &waiting, &inbox));
         if std::panic::catch_unwind(run).is_err() {
-            inbox.fail("the log writer failed an assertion: this is a bug".into());
+            inbox.fail(failed_assertion("log writer"));
         }
     })?;
     Ok((Writer::Thread(groups, thread.thread().clone()), Some(thread)))
@@ -277,7 +277,7 @@ impl Supervisor {
             }
         });
         if std::panic::catch_unwind(run).is_err() {
-            inbox.fail("the replica failed an assertion: this is a bug".into());
+            inbox.fail(failed_assertion("replica"));
         }
         if let Some(log_writer) = log_writer {
             drop(log_writer.join());
@@ -293,6 +293,11 @@ impl Supervisor {
         }
         ended.send_replace(Some(fault.map_or(Ok(()), Err)));
     }
+}
+
+/// The reason why the member stops after a panic in `part`.
+pub(super) fn failed_assertion(part: &str) -> String {
+    format!("the {part} failed an assertion (this is a bug); restart the member, and report the bug with its log")
 }
 
 pub(super) fn spawn(

@@ -56,7 +56,7 @@ impl LogFormat {
         tracing_subscriber::registry().with(layers).init();
         if let Some(problem) = problem {
             let problem = wire::secret::hide_in(&problem);
-            tracing::warn!("the variable RUST_LOG: {problem}; using {default}");
+            tracing::warn!("ignoring RUST_LOG, because {problem}");
         }
     }
 }
@@ -83,7 +83,7 @@ fn filter(program: &Program, text: &str) -> Result<EnvFilter, String> {
     if let Some(level) = own_level(program, &directives) {
         all = format!("{OWN_CRATE}={level},{all}");
     }
-    EnvFilter::builder().parse(all).map_err(|error| format!("{}: {error}", quoted(text)))
+    EnvFilter::builder().parse(all).map_err(|error| format!("{} is not a valid filter ({error})", quoted(text)))
 }
 
 /// Refuses a wrong separator, a crate with '-' in place of '_', and a mistyped level. The library would treat each as
@@ -140,7 +140,7 @@ impl FromStr for LogFormat {
         match name.to_ascii_lowercase().as_str() {
             "text" => Ok(LogFormat::Text),
             "json" => Ok(LogFormat::Json),
-            _ => Err(format!("{} is not a log format; use text or json", quoted(name))),
+            _ => Err(format!("the log format must be text or json, not {}", quoted(name))),
         }
     }
 }
@@ -180,7 +180,7 @@ mod tests {
             ("info rsm=debug", "a space (character 5)"),
             ("wran", "'wran' is not a level"),
             ("rsm-service=info", "'rsm-service' is not a module; use rsm_service"),
-            ("info,rsm=loud", "'info,rsm=loud': "),
+            ("info,rsm=loud", "'info,rsm=loud' is not a valid filter"),
         ] {
             let line = filter(&PROGRAM, text).expect_err(text);
             assert!(line.contains(expected), "wanted: {expected}\n{line}");

@@ -353,7 +353,11 @@ impl<M: StateMachine> Replica<M> {
             && !mutant::is(Mutant::TransferForgets)
             && let Err(problem) = self.state.restore(&image)
         {
-            return self.fail(format!("a snapshot from another member is unusable: {problem}"), out);
+            let line = format!(
+                "a snapshot from another member is unusable ({problem}); restart this member with the newest version \
+                 that has run in the cluster, and report the error if it persists"
+            );
+            return self.fail(line, out);
         }
         let image = Arc::new(image);
         let viewstamp = image.viewstamp;

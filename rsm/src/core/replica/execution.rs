@@ -18,6 +18,9 @@ use crate::core::limits::HASHES_KEPT;
 use crate::mutant::{self, Mutant};
 use crate::{Entry, MemberId, Message, Micros, Output, Payload, SnapshotImage, StateMachine, Viewstamp};
 
+/// The advice for a member whose state has diverged.
+const DIVERGED: &str = "keep its data directory, and see 'A member has diverged' in the troubleshooting guide";
+
 /// After this many stall times without a majority for one state, all members stop. The *stall time* is how long a
 /// primary with work may make no progress.
 const JUDGEMENT_TIMEOUT: u64 = 2;
@@ -213,7 +216,7 @@ impl<M: StateMachine> Replica<M> {
         }
         if majority_differs || both_sides_stop {
             let who: Vec<String> = primary.differing.keys().map(MemberId::to_string).collect();
-            self.fail(format!("its state differs from that of members {}", who.join(", ")), out);
+            self.fail(format!("its state differs from that of members {}; {DIVERGED}", who.join(", ")), out);
         }
     }
 
@@ -224,7 +227,7 @@ impl<M: StateMachine> Replica<M> {
             _ => self.state.hash_at(op),
         };
         if self.is_primary_of_view(from) && own.is_some_and(|own| own != hash) {
-            self.fail(format!("its state at log position {op} differs from the majority's"), out);
+            self.fail(format!("its state at log position {op} differs from the majority's; {DIVERGED}"), out);
         }
     }
 }

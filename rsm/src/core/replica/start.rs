@@ -24,6 +24,10 @@ use crate::core::log::Log;
 use crate::mutant::{self, Mutant};
 use crate::{Bootstrap, Entry, Identity, Kind, Micros, Settings, StateMachine, StoredState, View, Viewstamp};
 
+/// The advice for a data directory whose contents are inconsistent.
+const START_EMPTY: &str =
+    "if the rest of the cluster is available, move the directory away and start the member with an empty one";
+
 impl<M: StateMachine> Replica<M> {
     /// Creates the replica of a member that starts, from what its store holds. `seed` determines
     /// the random part of delays, and the id of a new cluster.
@@ -50,7 +54,9 @@ impl<M: StateMachine> Replica<M> {
         if let Some(image) = &snapshot {
             // A witness keeps the snapshot only for others (S13).
             if kind == Kind::Replica {
-                machine.restore(&image.joined()).map_err(|problem| format!("the snapshot is unusable: {problem}"))?;
+                machine
+                    .restore(&image.joined())
+                    .map_err(|problem| format!("the snapshot is unusable ({problem}); {START_EMPTY}"))?;
             }
             executed = image.viewstamp;
         }
@@ -149,14 +155,14 @@ fn recovered_log(entries: Vec<Entry>, executed: Viewstamp) -> Result<Log, String
     if log.base().op > executed.op {
         return Err(format!(
             "the log starts after position {}, but the snapshot ends at position {}, so the entries in between are \
-             missing",
+             missing; {START_EMPTY}",
             log.base().op,
             executed.op
         ));
     }
     for entry in entries {
         if !entry.is_sound() || entry.previous != log.last() {
-            return Err(format!("the log has a gap or a damaged entry at {}", entry.viewstamp));
+            return Err(format!("the log has a gap or a damaged entry at {}; {START_EMPTY}", entry.viewstamp));
         }
         log.append(Arc::new(entry));
     }
@@ -164,7 +170,7 @@ fn recovered_log(entries: Vec<Entry>, executed: Viewstamp) -> Result<Log, String
         return Ok(Log::starting_after(executed));
     }
     if !log.contains(executed) {
-        return Err(format!("the log does not contain the snapshot's last entry {executed}"));
+        return Err(format!("the log does not contain the snapshot's last entry {executed}; {START_EMPTY}"));
     }
     Ok(log)
 }

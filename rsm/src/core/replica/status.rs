@@ -79,7 +79,7 @@ impl<M: StateMachine> Replica<M> {
         match &self.role {
             Role::Bootstrapping(bootstrap) => Some(self.bootstrap_waits_for(bootstrap)),
             Role::Outsider { refused, .. } => Some(match refused {
-                Some(reason) => format!("was refused as a member: {reason}"),
+                Some(reason) => format!("waiting to join: {reason}"),
                 None => {
                     "the data directory is new; waiting for the primary to accept this member. If half of the members \
                      or more have lost their data, restore the cluster"

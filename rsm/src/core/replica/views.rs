@@ -269,8 +269,8 @@ impl<M: StateMachine> Replica<M> {
         if is_listed_store_alive {
             primary.joins.remove(&member);
             let reason = format!(
-                "member {member} was running with a different data directory a moment ago; unless another process \
-                 uses the same --id, this process will be accepted within seconds"
+                "another process with --id {member} and a different data directory was running a moment ago; if \
+                 that process has stopped, this one will be accepted within seconds"
             );
             return self.send(member, Message::JoinRefused { reason }, out);
         }

@@ -213,7 +213,7 @@ impl MessageStream {
         if let Err(error) =
             wire::add_frame(&mut self.frames, &(envelope.cluster, &envelope.message, self.clock.readings()))
         {
-            tracing::warn!(%error, "dropped a message that does not fit into a frame");
+            tracing::warn!(%error, "dropped a message to another member, because it is too large; please report this");
         }
     }
 

@@ -148,7 +148,7 @@ impl<S: RecordStore> ReplicaThread<S> {
 
     /// Stops the member after a failed assertion.
     pub(super) fn fail(&self) {
-        self.inbox.fail("the replica failed an assertion: this is a bug".into());
+        self.inbox.fail(crate::shell::assembly::failed_assertion("replica"));
     }
 
     /// Ends the member after its last round.
@@ -493,7 +493,12 @@ impl<S: RecordStore> ReplicaThread<S> {
 /// Logs the first failed attempts of an election, and then ever fewer.
 fn log_failed_attempt(FailedAttempt { setback, failures, timeout, flush }: FailedAttempt) {
     if failures <= FAILURES_LOGGED || failures.is_power_of_two() {
-        tracing::warn!(failures, next_timeout_ms = timeout / 1000, flush_ms = flush / 1000, "{setback}");
+        tracing::warn!(
+            failures,
+            next_timeout_ms = timeout / 1000,
+            flush_ms = flush / 1000,
+            "{setback}; another election will follow"
+        );
     }
 }
 

@@ -165,8 +165,13 @@ fn finish<S: RecordStore>(writer: RecordWriter<S>, inbox: &Inbox) {
 
 /// The reason why the member stops.
 pub(crate) fn fault_line(error: &nvm_log::Error) -> String {
-    use nvm_log::Error::{NoRoom, NoSpace};
+    use nvm_log::Error::{Full, NoRoom, NoSnapshot, NoSpace, NotContiguous, OutOfRange, TooLarge, Unrepaired};
     let what = match error {
+        Full { .. } | NoSnapshot | NotContiguous { .. } | OutOfRange { .. } | TooLarge { .. } | Unrepaired { .. } => {
+            return format!(
+                "cannot write to the data directory: {error}. Restart this member, and report the error with its log"
+            );
+        }
         error if !error.is_for_want_of_room() => return format!("cannot write to the data directory: {error}"),
         NoSpace { bytes } => format!("a snapshot of {bytes} bytes from another member does not fit"),
         NoRoom { bytes, .. } => format!("a new log of {bytes} bytes does not fit"),

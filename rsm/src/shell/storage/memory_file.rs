@@ -35,7 +35,7 @@ pub(super) fn write(dir: &Path, incarnation: Incarnation, memory: MemoryId) -> R
             _ => Err(error),
         })
     };
-    write().map_err(|source| nvm_log::Error::Io { doing: "recording the current memory", source })
+    write().map_err(|source| nvm_log::Error::Io { doing: "recording the location of the in-memory log", source })
 }
 
 /// Replaces the file atomically.

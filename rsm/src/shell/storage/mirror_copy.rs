@@ -203,7 +203,7 @@ fn alone<T: Send>(work: impl Future<Output = Result<T, String>> + Send) -> Resul
         result
     };
     let result = std::thread::scope(|scope| scope.spawn(run).join());
-    result.unwrap_or_else(|_| Err("the attempt failed an assertion: this is a bug".into()))
+    result.unwrap_or_else(|_| Err("the attempt failed an assertion; this is a bug, please report it".into()))
 }
 
 /// Why an attempt failed.

@@ -152,12 +152,16 @@ impl<M: Medium + Send + 'static> RecordStore for Store<M> {
         let need_bytes: u64 = frames.iter().map(|frame| frame.body.len() as u64 + FRAME_OVERHEAD_BYTES).sum();
         let used_bytes = Store::statistics(self).ring_used_bytes;
         if used_bytes + need_bytes > self.log_bytes() / 2 {
-            tracing::warn!(used_bytes, need_bytes, "the log has no room for a repair");
+            tracing::warn!(
+                used_bytes,
+                need_bytes,
+                "the damaged log is too full to be repaired, so this member will copy the others' state"
+            );
             return Ok(false);
         }
         match Store::repair(self, &frames) {
             Err(error @ (Full { .. } | NotContiguous { .. } | OutOfRange { .. })) => {
-                tracing::warn!(%error, "the log cannot be repaired");
+                tracing::warn!(%error, "the log cannot be repaired, so this member will copy the others' state");
                 Ok(false)
             }
             result => result.map(|()| true),
