@@ -39,7 +39,7 @@ pub(crate) enum StoreError {
     /// The store refused the request itself.
     #[error("{0}")]
     Refused(Refusal),
-    #[error("unexpected response from the store's primary; please report this as a bug")]
+    #[error("unexpected response from the store's primary; try again, and report this as a bug if it persists")]
     WrongAnswer,
 }
 

@@ -301,7 +301,7 @@ pub(crate) enum Denial {
     #[error("another mount has taken over the lock on inode {0}")]
     StaleLock(Ino),
     /// The record contradicts the state of the store. This is a bug or damage.
-    #[error("the store rejected an invalid change: {0}")]
+    #[error("{}", explain_invalid(.0))]
     Invalid(String),
     /// The mount uses another lock service than the mounts that exist.
     #[error(
@@ -310,6 +310,52 @@ pub(crate) enum Denial {
     )]
     OtherLocks,
     /// An operator's command is not possible now.
-    #[error("{0}")]
+    #[error("{}", explain_impossible(.0))]
     Impossible(String),
+}
+
+/// Rewords the text of a [`Denial::Invalid`] for display. Members hash their replies, so the text itself cannot change.
+fn explain_invalid(text: &str) -> String {
+    if text.starts_with("file data is in a bucket;") {
+        return "the file system stores its data in a bucket, which this mount is not using; mount it again with the \
+                current version of yfs"
+            .into();
+    }
+    if text == "the command is unknown or malformed" {
+        return "the store does not support this request; upgrade its members to this version of yfs".into();
+    }
+    let rejected = match text.strip_prefix("inode ").and_then(|rest| rest.split_once(' ')) {
+        Some((ino, problem)) => {
+            let reason = match problem {
+                "is changed without its lock" => "the mount did not hold its lock",
+                "exists already" => "the inode already exists",
+                "does not exist" => "the inode does not exist",
+                "gets an invalid name" => "a name is empty or too long",
+                "gets data outside a block" | "is cleared backwards" => "the byte range is invalid",
+                "gets too large a block" => "a data block is too large",
+                "gets an invalid extent" => "the block range is invalid",
+                _ => text,
+            };
+            format!("a change to inode {ino} because {reason}")
+        }
+        None => format!("a change because {text}"),
+    };
+    format!("the store rejected {rejected}; run 'yfs check', and report this as a bug with the mount's log")
+}
+
+/// Rewords the text of a [`Denial::Impossible`] for display, like [`explain_invalid`].
+fn explain_impossible(text: &str) -> String {
+    if let Some(rest) = text.strip_prefix("file data is in ") {
+        return format!("the file system already uses the bucket {rest}");
+    }
+    if let Some(rest) = text.strip_prefix("the file system is mounted at ") {
+        return format!("cannot set a bucket while the file system is mounted at {rest}");
+    }
+    match text {
+        "the store has no database; run 'yfs upgrade' first" => {
+            "the store uses an older format; run 'yfs upgrade' first".into()
+        }
+        "the store has no bucket" => "this mount expects a bucket, but the store has none; mount again".into(),
+        _ => text.into(),
+    }
 }

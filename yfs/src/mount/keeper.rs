@@ -98,7 +98,7 @@ pub(crate) enum OpenError {
         "too few store addresses were given; the store has {0} members, so list all of them in --store or /etc/fstab"
     )]
     FewMembers(u64),
-    #[error("cannot reach any lock server ({0}); check that they are running and that their addresses are correct")]
+    #[error("cannot reach any lock server ({0}); check that the servers are running and their addresses are correct")]
     NoLocks(String),
 }
 
@@ -249,7 +249,7 @@ impl Mount {
         // An operation that waited for a lock can have made a change after the flush.
         let has_lost_changes = flushed.is_err() || session.log.has_changes_of_programs();
         if has_lost_changes {
-            return Err("the mount lost its session before it could store them".to_owned());
+            return Err("the mount lost its session before it could save them".to_owned());
         }
         Ok(())
     }
@@ -275,7 +275,7 @@ impl Mount {
 
             self.current.send_replace(None);
             self.kernel.suspend();
-            tracing::error!("this mount has lost its session ({reason})");
+            tracing::error!("this mount has lost its session ({reason}); reconnecting automatically");
             session.log.fail(reason);
             // `abandon_now` lets another mount recover the session at once.
             drop(session.locks.abandon_now().await);

@@ -363,7 +363,7 @@ impl Log {
                 match store.execute_all(encoded.clone()).await {
                     Ok(results) => break results,
                     Err(StoreError::Refused(refusal)) => return self.on_refused(refusal.to_string()),
-                    Err(error) => tracing::warn!("cannot store changes yet, retrying: {error}"),
+                    Err(error) => tracing::warn!("cannot save changes yet, retrying: {error}"),
                 }
             };
             let mut bytes = 0;
@@ -476,7 +476,7 @@ impl Log {
         };
         let is_needed = || !self.state.lock().pending.is_abandoned(extent);
         while let Err(failure) = bucket.put(extent, &data, is_needed).await {
-            bucket.warn(&format!("cannot store changes yet, retrying: {failure}"));
+            bucket.warn(&format!("cannot save changes yet, retrying: {failure}"));
             self.progress.send_modify(|progress| progress.is_bucket_full |= failure.is_full());
             self.divert(RecordNumber::MAX, failure.is_full());
             sleep(BUCKET_PAUSE).await;

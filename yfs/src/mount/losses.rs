@@ -93,7 +93,7 @@ impl Losses {
             state.count += 1;
         } else {
             drop(state);
-            let reason = format!("cannot write back a memory-mapped file: {error}");
+            let reason = format!("a memory-mapped file could not be saved: {error}");
             self.report(&HashSet::from([ino]), &files, &BTreeSet::from([path]), &reason);
             if error == Errno::NOSPC && self.on_loss == OnLoss::Refuse {
                 tracing::error!(

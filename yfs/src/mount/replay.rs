@@ -91,7 +91,7 @@ impl Mount {
                         "the store no longer has a record of the session, or now uses different lock servers".into()
                     });
                 }
-                Err(error @ StoreError::NoPrimary(_)) => tracing::warn!("cannot store changes yet, retrying: {error}"),
+                Err(error @ StoreError::NoPrimary(_)) => tracing::warn!("cannot save changes yet, retrying: {error}"),
                 Err(error) => return Err(error.to_string()),
             }
         }

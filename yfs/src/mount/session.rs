@@ -445,7 +445,7 @@ pub(super) fn refused(what: impl Display, error: &AcquireError) -> Errno {
     if matches!(error, AcquireError::SessionLost | AcquireError::Closed) {
         return INTERRUPTED;
     }
-    tracing::warn!("cannot lock {what}: {error}");
+    tracing::warn!("a file operation failed because the mount cannot lock {what}: {error}");
     if matches!(error, AcquireError::Timeout { .. }) { TIMED_OUT } else { Errno::IO }
 }
 
@@ -455,6 +455,6 @@ pub(crate) fn unavailable(error: &StoreError) -> Errno {
     if matches!(error, StoreError::Refused(Refusal::Denied(_))) {
         return INTERRUPTED;
     }
-    tracing::warn!("a request to the store failed: {error}");
+    tracing::warn!("a file operation failed: {error}");
     if matches!(error, StoreError::NoPrimary(_)) { TIMED_OUT } else { Errno::IO }
 }

@@ -191,7 +191,7 @@ async fn save(
     let (files, all) = (counted(saved.totals.inodes, "file"), counted(contents.extents.len(), "extent"));
     let mut summary = format!("saved {files} to {}; copied {copied} of {all}", dir.display());
     if !problems.is_empty() {
-        summary += "; the backup includes the damage listed above";
+        summary += "; some data is damaged (see above)";
     }
     if let Some(earlier) = &earlier
         && has_new_damage(&contents, &lost, earlier)

@@ -39,7 +39,7 @@ pub(super) async fn start(
     // Each reason is reported once, so that a long wait does not fill the log.
     let mut report = |reason: String| {
         if reported.len() < REASONS_MAX && !reported.contains(&reason) {
-            tracing::info!("waiting: {reason}");
+            tracing::info!("waiting to mount: {reason}");
             tell_helper(flags, &format!("{} is waiting: {reason}", directory.display()));
             reported.insert(reason);
         }

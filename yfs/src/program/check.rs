@@ -120,7 +120,11 @@ async fn check_data(
     // This erases the progress line before a warning is printed.
     drop(progress);
 
-    skipped.extend(silent.iter().map(|problem| format!("a member was not checked: {problem}")));
+    skipped.extend(
+        silent
+            .iter()
+            .map(|problem| format!("a member was not checked ({problem}); run the check again once it is reachable")),
+    );
     if bad_copies > 0 {
         let copies = counted(bad_copies, "missing or damaged extent replica");
         PROGRAM.warn(&format!("found {copies}; the members will repair this automatically"));
@@ -195,7 +199,7 @@ pub(super) async fn check_rows(reader: Reader) -> Result<Checker, String> {
 async fn read_rows(reader: Reader, mut visit: impl FnMut(&Bytes, &[u8])) -> Result<(), String> {
     let mut progress = Progress::new("rows checked", None);
     loop {
-        let hint = |line| format!("{line}; check that member's log, because a member exits if its database is damaged");
+        let hint = |line| format!("{line}; check that member's log for signs of a damaged database");
         let page = reader.next_page().await.map_err(hint)?;
         progress.add(page.rows.len() as u64);
         page.rows.iter().for_each(|(key, value)| visit(key, value.as_deref().unwrap_or_default()));

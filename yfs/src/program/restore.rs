@@ -87,7 +87,10 @@ fn make(backup: &Path, work: &Path, settings: &NodeSettings) -> Result<Outcome, 
     if let Some(damage) = &contents.damage {
         // The salvage always creates a root directory, so one inode does not count as a result.
         if contents.saved.is_none() && image.totals.inodes <= 1 {
-            return Err(format!("{FILE}: {damage}, and no files can be recovered; use another backup").into());
+            return Err(format!(
+                "the backup's database is damaged ({damage}) and no files can be recovered; use another backup"
+            )
+            .into());
         }
         if contents.has_gaps {
             problems.insert(0, format!("{FILE}: {damage}; some files may be lost"));
@@ -115,10 +118,10 @@ fn make(backup: &Path, work: &Path, settings: &NodeSettings) -> Result<Outcome, 
 
     let problems = [problems, contents.name_files(&lost)?, contents.problems].concat();
     let summary = format!(
-        "restored {} into {}{}; start member {}, then add the others with 'yfs members add'",
+        "restored {} into {}{}; start member {}, then add the other members with 'yfs members add'",
         counted(saved.totals.inodes, "file"),
         data_dir.display(),
-        if problems.is_empty() { "" } else { ", with the damage listed above" },
+        if problems.is_empty() { "" } else { ", but the backup was damaged (see above)" },
         settings.member
     );
     Ok(Outcome { problems, summary })

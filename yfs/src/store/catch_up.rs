@@ -61,10 +61,11 @@ impl CatchUp {
                 let copied = self.copy_from(&source, marker).await;
                 drop(self.files.set_copy(None));
                 if let Err(error) = database::remove(&self.files.path(COPY)) {
-                    tracing::warn!(%error, "cannot remove an unused copy of the database");
+                    tracing::warn!(%error, "cannot remove a temporary copy of the database; check the disk");
                 }
-                is_copied =
-                    copied.inspect_err(|line| tracing::warn!("cannot copy the database from {source}: {line}")).is_ok();
+                is_copied = copied
+                    .inspect_err(|line| tracing::warn!("cannot copy the database from {source}, retrying: {line}"))
+                    .is_ok();
                 if is_copied {
                     break;
                 }

@@ -114,9 +114,8 @@ impl Copier {
     /// Registers this member's directory in the store, so that its copies count (Y6). Returns whether that succeeded.
     async fn register(&self) -> bool {
         let command = Command::Extents { member: self.handle.member().0, copy: self.dir.id() };
-        let warn = |error: &_| {
-            tracing::warn!("cannot register this member's extents directory with the store, retrying: {error}")
-        };
+        let warn =
+            |error: &_| tracing::warn!("cannot register this member's file data with the store, retrying: {error}");
         self.primary.execute(&command).await.inspect_err(warn).is_ok()
     }
 
@@ -149,7 +148,7 @@ impl Copier {
         let dir = Arc::clone(&self.dir);
         let remove = move || unused.into_iter().try_for_each(|extent| dir.remove(extent));
         if let Ok(Err(error)) = tokio::task::spawn_blocking(remove).await {
-            tracing::warn!(%error, "cannot delete unused file data from this member's disk");
+            tracing::warn!(%error, "cannot delete unused file data; check this member's disk and its permissions");
         }
     }
 

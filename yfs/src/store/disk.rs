@@ -279,7 +279,7 @@ impl MemberDisk {
             let write = std::panic::AssertUnwindSafe(|| writer.write_all(&waiting, &finished));
             // redb can panic in a damaged file.
             let written =
-                std::panic::catch_unwind(write).unwrap_or_else(|_| Err(io::Error::other("it may be damaged")));
+                std::panic::catch_unwind(write).unwrap_or_else(|_| Err(io::Error::other("the file may be damaged")));
             if let Err(error) = written {
                 stop(&format!(
                     "cannot write to the database {}: {error}; check the disk and its free space, then restart the \

@@ -51,7 +51,7 @@ fn encode(value: &impl serde::Serialize, bytes: Vec<u8>) -> Vec<u8> {
 
 /// Reads a snapshot.
 pub(super) fn read(snapshot: &[u8]) -> Result<(Head, Image), String> {
-    let malformed = |_: postcard::Error| "the snapshot is damaged";
+    let malformed = |_: postcard::Error| "the snapshot is damaged; replace this member, or restore a backup";
     let Some(rest) = snapshot.strip_prefix(START) else {
         return Err("the snapshot is not from a yfs store, or was written by a newer version; check --data-dir, or \
                     upgrade yfs"
