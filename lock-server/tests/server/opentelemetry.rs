@@ -249,7 +249,7 @@ fn wrong_variables_for_spans_and_logs_are_reported_and_the_member_serves() {
         let log = cluster.logged(1);
         for expected in [
             "ignoring OTEL_TRACES_SAMPLER_ARG='1%': it must be a number from 0 to 1",
-            "the variable RUST_LOG: 'info;x' has ';' (character 5)",
+            "ignoring RUST_LOG, because 'info;x' contains ';' (character 5)",
         ] {
             assert!(log.contains(expected), "wanted: {expected}\n{log}");
         }

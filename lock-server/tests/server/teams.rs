@@ -147,7 +147,7 @@ fn a_client_that_no_rule_names_gets_few_sessions_and_cannot_use_that_of_another_
         for nonce in 100..116 {
             other.open(nonce).await;
         }
-        let reason = "no access rule allows the client spiffe://example.org/shop to open a session";
+        let reason = "no access rule allows the client 'spiffe://example.org/shop' to open a session";
         assert_eq!(other.refused_open().await, Refusal::Denied(reason.into()));
         assert!(matches!(other.keep_alive(session).await, Err(Refusal::Denied(_))));
         assert!(matches!(other.service.usage(context(), None).await, Ok(Err(Refusal::Denied(_)))));

@@ -273,7 +273,7 @@ fn access_rules_apply_to_semaphores_and_marks_as_to_locks() {
         let secured = Secured::start(&[("LOCK_SERVER_ACCESS_RULES", &path.display().to_string())]);
         let (indexer, operator) = (secured.connect("indexer-7").await, secured.connect("operator").await);
         let acquire = async |name| indexer.semaphore(name, 9).expect("a semaphore").acquire().await;
-        let reason = "no access rule allows the client indexer-7 to acquire 'billing/a'";
+        let reason = "no access rule allows the client 'indexer-7' to acquire 'billing/a'";
         let denied = PermitError::Acquire(AcquireError::Denied(reason.into()));
         assert_eq!(acquire("billing/a").await.expect_err("before the first permit"), denied);
         until_async("all members are connected", async || acquire("index/a").await.is_ok()).await;
@@ -319,7 +319,7 @@ fn a_request_that_no_access_rule_allows_is_refused_with_the_reason() {
         };
         let guard = indexer.acquire("index/a", Mode::Exclusive).await.expect("allowed");
         let line = denied(&indexer, "billing/a").await;
-        assert_eq!(line, "no access rule allows the client indexer-7 to acquire 'billing/a'");
+        assert_eq!(line, "no access rule allows the client 'indexer-7' to acquire 'billing/a'");
         denied(&operator, "index/b").await;
         // Both in one submission: a refused request does not affect an allowed one.
         let (refused, allowed) =
