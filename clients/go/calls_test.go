@@ -166,7 +166,7 @@ func TestC9TheStateAndTheLogFollowTheSession(t *testing.T) {
 	}
 	becomes(StateConnected, "is open")
 	n.reset(true)
-	becomes(StateDisconnected, "leaves")
+	becomes(StateDisconnected, "is disconnected")
 	n.reset(false)
 	becomes(StateConnected, "is connected again")
 	check(t, client.loseSession(limited(t)))

@@ -57,7 +57,7 @@ func TestC11ABareAcquireAndANestedBlockPassOnlyAtTheirOwnLocksOfASet(t *testing.
 	}), ErrLost, "")
 	use(t, other, name+"/kept")
 	for _, passed := range []string{"/bare", "/nested"} {
-		one.lines.await(t, passed+`": a new acquire`)
+		one.lines.await(t, passed+`": a critical section that lost the lock`)
 	}
 	equal(t, one.lines.count("may overlap with the"), 2)
 }

@@ -158,7 +158,7 @@ mod tests {
             &settings,
             &Admission { access: Some(Access::read(&path).expect("valid")), ..Admission::default() },
         );
-        assert!(text.contains("warning     access rule 1: the client '*.a' has '*'"), "{text}");
+        assert!(text.contains("warning     access rule 1: the client '*.a' contains '*'"), "{text}");
     }
 
     #[test]

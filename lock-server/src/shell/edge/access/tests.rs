@@ -182,10 +182,10 @@ fn a_wrong_file_is_refused_with_its_place_and_cause() {
 fn a_rule_with_a_star_is_valid_and_has_a_warning() {
     let rule = |client, prefix| format!("[[rule]]\nclient = \"{client}\"\nprefix = \"{prefix}\"\nmay = [\"list\"]");
     for (text, expected) in [
-        (rule("a", "backup/*"), "rule 1: the prefix 'backup/*' has '*'"),
-        (rule("*.example.org", ""), "rule 1: the client '*.example.org' has '*'"),
-        (rule("CN=a b", ""), "rule 1: the client 'CN=a b' has '='"),
-        (rule("spiffe://a/*", ""), "rule 1: the client 'spiffe://a/*' has '*'"),
+        (rule("a", "backup/*"), "rule 1: the prefix 'backup/*' contains '*'"),
+        (rule("*.example.org", ""), "rule 1: the client '*.example.org' contains '*'"),
+        (rule("CN=a b", ""), "rule 1: the client 'CN=a b' contains '='"),
+        (rule("spiffe://a/*", ""), "rule 1: the client 'spiffe://a/*' contains '*'"),
         (String::new(), "all clients are refused"),
     ] {
         let warnings = access(&text).1.expect("valid").warnings();
