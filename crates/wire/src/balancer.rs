@@ -8,6 +8,9 @@ pub const NO_HTTP: &str = "use a member's port, usually 7101; \
     a load balancer must forward TCP, not HTTP, to port 7121 (forward-listen), not 7111";
 /// Remedy for a handshake that may have been made with a load balancer.
 pub const NO_TERMINATION: &str = "a load balancer must not terminate TLS";
+/// Remedy for a member's certificate that the client does not trust.
+pub(crate) const OTHER_CA: &str =
+    "check that the client has this cluster's CA, and that load balancers do not terminate TLS";
 /// Remedy for a connection that ends without an answer.
 pub const PASS_THROUGH: &str = "a load balancer must pass TCP through";
 /// Likely cause of a connection that is closed before any answer. A client cannot tell it from other causes.

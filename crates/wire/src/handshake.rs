@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector, TlsStream};
 
-use crate::balancer::{NO_HTTP, NO_PROXY, NO_ROOM, NO_TERMINATION};
+use crate::balancer::{NO_HTTP, NO_PROXY, NO_ROOM, NO_TERMINATION, OTHER_CA};
 use crate::connection::Socket;
 use crate::tls::{Expected, Tls, is_member_name, signatures};
 use crate::{DialError, HELLO_TIMEOUT, HandshakeQueue, Wanted, readable};
@@ -143,6 +143,7 @@ fn balancer_remedy(error: &Error) -> Option<&'static str> {
         // The member has read other bytes before those of the client.
         Error::AlertReceived(AlertDescription::DecodeError) => Some(NO_PROXY),
         Error::InvalidCertificate(ExpiredContext { .. } | NotValidYetContext { .. }) => None,
+        Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => Some(OTHER_CA),
         _ => Some(NO_TERMINATION),
     }
 }
@@ -182,8 +183,8 @@ pub(crate) fn words(error: &Error, whose: &str) -> String {
             | AlertDescription::CertificateUnknown
             | AlertDescription::CertificateRevoked => {
                 format!(
-                    "the other side rejected this side's certificate ({alert:?}); check its names and extended key \
-                     usage"
+                    "the other side rejected this side's certificate ({alert:?}); check the other side's CA \
+                     file, and this certificate's names and extended key usage"
                 )
             }
             other => format!("the other side aborted the TLS handshake ({other:?}); check its log"),

@@ -129,6 +129,8 @@ func handshakeError(err error) error {
 	case strings.HasSuffix(err.Error(), "error decoding message"):
 		// The member has read other bytes before those of the client. The type of alerts is not exported.
 		return fmt.Errorf("%w: %v; %s", ErrTLS, err, noProxy)
+	case errors.As(err, new(x509.UnknownAuthorityError)):
+		return fmt.Errorf("%w: %v; %s", ErrTLS, err, otherCA)
 	case errors.As(err, new(x509.CertificateInvalidError)):
 		return fmt.Errorf("%w: %v", ErrTLS, err)
 	}

@@ -9,6 +9,8 @@ public final class Balancer {
             + "a load balancer must forward TCP, not HTTP, to port 7121 (forward-listen), not 7111";
     static final String NO_TERMINATION = "a load balancer must not terminate TLS";
     static final String PASS_THROUGH = "a load balancer must pass TCP through";
+    private static final String OTHER_CA =
+            "check that the client has this cluster's CA, and that load balancers do not terminate TLS";
     private static final String NO_PROXY = "a load balancer must not send the PROXY protocol";
     private static final String NO_OWN_PORT =
             "a load balancer or tunnel must point to port 7121 (forward-listen), not 7101";
@@ -33,6 +35,8 @@ public final class Balancer {
             remedy = NO_PROXY;
         } else if (text.contains("nrecognized SSL message") || text.contains("plaintext connection")) {
             remedy = NO_HTTP;
+        } else if (text.contains("PKIX path")) {
+            remedy = OTHER_CA;
         }
         return new SSLException(text + "; " + remedy, failure.getCause());
     }
