@@ -103,7 +103,10 @@ export function patch(target, children) {
 
 export const quiet = (...children) => element('span', { className: 'quiet' }, ...children);
 export const pill = (kind, text) => element('span', { className: `pill ${kind}` }, text);
-export const problemOf = (error) => (error.status ? error.message : 'The service is not responding.');
+export function problemOf(error) {
+  if (error.status === 401) return 'Sign in with the access token.';
+  return error.status ? error.message : 'The service is not responding.';
+}
 
 /** A session with its host and process. */
 export const who = (it) => element('span', { className: 'who' },

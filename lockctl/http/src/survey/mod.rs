@@ -125,7 +125,12 @@ impl Survey {
             None => self.index_of_queues(prefixes).await?,
         };
 
-        let (now_ms, cluster) = (self.now_ms(), Arc::clone(&self.cluster));
+        // Stale rows keep the ages of their last update, because nobody knows whether those holds have continued.
+        let stale_ms = match updated_ms {
+            Some(updated_ms) if is_stale && !is_partial => crate::jobs::now_ms().saturating_sub(updated_ms),
+            _ => 0,
+        };
+        let (now_ms, cluster) = (self.now_ms().saturating_sub(stale_ms), Arc::clone(&self.cluster));
         Ok(spawn_blocking(move || {
             let mut found =
                 index.search(&search, now_ms, &facts.unwrap_or_default(), |session| cluster.is_caller(session));
