@@ -258,8 +258,8 @@ class BaseClient:
             self.__setstate__(settings)
         except TypeError:
             # These checks give a clearer message than the native module.
-            _check_times(lease=lease, lock_delay=lock_delay)
-            _check_times(connect_timeout=connect_timeout)
+            check_times(lease=lease, lock_delay=lock_delay)
+            check_times(connect_timeout=connect_timeout)
             _check_cache(cache)
             _check_types("a str", str, credentials=credentials, tls_cluster=tls_cluster)
             paths = {"tls_cert": tls_cert, "tls_key": tls_key, "tls_ca": tls_ca}
@@ -316,7 +316,7 @@ def _script_name() -> str:
 def check_options(options: _native.RequestOptions) -> None:
     """Names the argument after a `TypeError` of the native module, which does not."""
     timeout, cache, max_hold, outage_grace, _ = options
-    _check_times(timeout=timeout, max_hold=max_hold, outage_grace=outage_grace)
+    check_times(timeout=timeout, max_hold=max_hold, outage_grace=outage_grace)
     _check_cache(cache)
 
 
@@ -338,7 +338,7 @@ def _shown(value: object) -> str:
     return repr(value) if is_short or isinstance(value, int) else type(value).__name__
 
 
-def _check_times(**times: object) -> None:
+def check_times(**times: object) -> None:
     _check_types("a number of seconds", SupportsFloat, **times)
 
 

@@ -7,6 +7,7 @@ import types
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, TypeVar
 
+from plumeria._session import check_times
 from plumeria._waiting import wait, wait_async, wait_at_most
 
 if TYPE_CHECKING:
@@ -148,6 +149,7 @@ class Watch(_Watching):
 
     def poll(self, timeout: float) -> WatchEvent | None:
         """Returns the next event, or None after `timeout` seconds, which may be 0."""
+        check_times(timeout=timeout)
         self._session.prepare()
         update = wait_at_most(self._native.next(), timeout)
         if update is None:

@@ -12,6 +12,11 @@ pub(crate) fn text<'a>(what: &str, value: &'a Bound<'_, PyAny>) -> PyResult<&'a 
     string.to_str().map_err(|_| invalid(format!("{what} must be valid Unicode")))
 }
 
+/// Returns the value of the argument `what`, which is true or false.
+pub(crate) fn flag(what: &str, value: &Bound<'_, PyAny>) -> PyResult<bool> {
+    value.extract().map_err(|_| wrong_type(what, "a bool", value))
+}
+
 /// Returns the value of the argument `what`, which counts a semaphore's units.
 pub(crate) fn units(what: &str, value: &Bound<'_, PyAny>) -> PyResult<u32> {
     value.extract().map_err(|error: PyErr| {

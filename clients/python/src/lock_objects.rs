@@ -9,7 +9,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 
 use crate::acquire::{self, Periods};
-use crate::arguments::{text, units};
+use crate::arguments::{flag, text, units};
 use crate::client::Client;
 use crate::confirm_request::{self, Ending};
 use crate::errors::{exception, invalid};
@@ -30,10 +30,10 @@ impl LockRequest {
     fn new(
         client: Py<Client>,
         name: &Bound<'_, PyAny>,
-        shared: bool,
+        shared: &Bound<'_, PyAny>,
         options: RequestOptions,
     ) -> PyResult<PyClassInitializer<Self>> {
-        let lock = binding::Request::lock(text("the name", name)?, shared).map_err(exception)?;
+        let lock = binding::Request::lock(text("the name", name)?, flag("shared", shared)?).map_err(exception)?;
         Ok(Request::base(client, vec![lock], Kind::Locks, options)?.add_subclass(LockRequest))
     }
 }
@@ -47,10 +47,10 @@ impl ReentrantRequest {
     fn new(
         client: Py<Client>,
         name: &Bound<'_, PyAny>,
-        shared: bool,
+        shared: &Bound<'_, PyAny>,
         options: RequestOptions,
     ) -> PyResult<PyClassInitializer<Self>> {
-        let lock = binding::Request::lock(text("the name", name)?, shared).map_err(exception)?;
+        let lock = binding::Request::lock(text("the name", name)?, flag("shared", shared)?).map_err(exception)?;
         Ok(Request::base(client, vec![lock], Kind::Reentrant, options)?.add_subclass(LockRequest).add_subclass(Self))
     }
 }
@@ -78,12 +78,12 @@ impl TicketRequest {
     fn new(
         client: Py<Client>,
         name: &Bound<'_, PyAny>,
-        shared: bool,
+        shared: &Bound<'_, PyAny>,
         options: RequestOptions,
         ticket: &str,
     ) -> PyResult<PyClassInitializer<Self>> {
         let (lock, ticket) = (
-            binding::Request::lock(text("the name", name)?, shared).map_err(exception)?,
+            binding::Request::lock(text("the name", name)?, flag("shared", shared)?).map_err(exception)?,
             ticket.parse().map_err(invalid)?,
         );
         let mut request = Request::new(client, vec![lock], Kind::Locks, options)?;
