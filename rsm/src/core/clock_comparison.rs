@@ -141,17 +141,17 @@ mod tests {
     }
 
     fn problems(comparison: &ClockComparison) -> Vec<String> {
-        comparison.problems().map(|line| line.replace(": synchronize the clocks", "")).collect()
+        comparison.problems().map(|line| line.replace("; synchronize the clocks", "")).collect()
     }
 
     #[test]
     fn a_primary_that_differs_from_an_agreeing_majority_takes_its_time_and_names_itself() {
         let found = compare(&view(3), 0, &[-600, 0, 1], 0);
         assert_eq!((found.correction_us, found.successor), (Some(601 * SECOND_US), Some(MemberId(1))));
-        assert_eq!(problems(&found), ["the clock of member 0 is 601 s behind the majority's; synchronize the clocks"]);
+        assert_eq!(problems(&found), ["the clock of member 0 is 601 s behind the majority's"]);
         let found = compare(&view(3), 1, &[-600, 0, 1], 0);
         assert_eq!((found.correction_us, found.successor), (None, None));
-        assert_eq!(problems(&found), ["the clock of member 0 is 600 s behind the primary's; synchronize the clocks"]);
+        assert_eq!(problems(&found), ["the clock of member 0 is 600 s behind the primary's"]);
     }
 
     #[test]
