@@ -110,7 +110,7 @@ def test_only_a_certain_deadlock_is_reported(client, name):
         with pytest.raises(plumeria.Deadlock), client.lock(name):
             pass
     semaphore = client.semaphore(name, 3, weight=2)
-    with semaphore, pytest.raises(plumeria.Deadlock, match="use 2 of the 3"):
+    with semaphore, pytest.raises(plumeria.Deadlock, match="hold 2 of the 3"):
         semaphore.acquire()
     with pytest.raises(plumeria.Deadlock):
         client.run_once(name, lambda run: client.lock(name).acquire(), period=60)

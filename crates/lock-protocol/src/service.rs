@@ -35,7 +35,7 @@ pub enum Refusal {
     #[error("busy: {0}")]
     Busy(String),
     /// The member stopped being primary while executing the request, which may or may not take effect.
-    #[error("the primary changed during the request, so its outcome is unknown")]
+    #[error("the primary changed before it could confirm the request")]
     Unknown,
     /// The session has ended.
     #[error("the session has ended")]

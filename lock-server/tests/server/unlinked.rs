@@ -20,7 +20,7 @@ fn members_whose_directories_are_deleted_say_so_and_keep_their_locks_through_a_r
             wait_for(port, "plumeria_store_unlinked", |unlinked| unlinked == 1.0).await;
             let (code, line) = get(port, "/readyz").await;
             assert!(code == "503" && line.contains("/store was deleted or replaced"), "{line}");
-            assert!(line.contains("save a backup now, then restart it"), "{line}");
+            assert!(line.contains("save a backup now, then restart the member"), "{line}");
             let remarks = cluster.status(id).await.and_then(|status| status.waits_for);
             assert!(remarks.is_some_and(|line| line.contains("will lose its data when it stops")));
         }

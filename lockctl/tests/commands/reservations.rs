@@ -285,7 +285,7 @@ fn a_mistake_is_refused_with_its_cause() {
         ("reserve a --as ann --for 1h --limit 2 --take-over", "--take-over"),
         ("end-session 1.7988597662402e+15", "may have been rounded; use all its digits"),
         ("force-release a --token 1.79885976624016E+15", "may have been rounded; use all its digits"),
-        ("run --as ann a b -- true", "one lock"),
+        ("run --as ann a b -- true", "a single lock name"),
         ("run --as ann --shared a -- true", "--shared"),
         ("run --as ann --transfer t --within 1m a -- true", "--as"),
     ] {

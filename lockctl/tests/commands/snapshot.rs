@@ -61,7 +61,7 @@ fn overwrite_puts_a_backup_of_another_cluster_or_of_a_later_state_aside() {
         fs::write(&file, &bytes).expect("written");
         let (exit, text) =
             lockctl(&members.addresses[0], &["snapshot", "save", "--overwrite", &file.display().to_string()]);
-        assert!(exit == Some(0) && text.contains(expected.unwrap_or("op 9")), "{text}");
+        assert!(exit == Some(0) && text.contains(expected.unwrap_or("log position 9")), "{text}");
         assert_eq!(BackupHeader::read(&fs::read(&file).expect("it is there")), Ok((backup_header(), STATE)));
         let others = files(dir.path()).into_iter().filter(|name| name != "backup");
         let kept: Vec<_> = others.map(|name| fs::read(dir.path().join(name)).expect("it is there")).collect();

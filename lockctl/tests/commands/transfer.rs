@@ -56,7 +56,7 @@ fn a_mistake_is_refused_before_the_ticket_is_used() {
         ("--claim $(cat ticket) a", "command line"),
         ("--claim-env $(cat ticket) a", "command line"),
         ("--claim ticket b", "another lock, 'a'"),
-        ("--claim ticket a b", "a single name"),
+        ("--claim ticket a b", "a single lock name"),
         ("--claim ticket --shared a", "cannot be used with"),
         ("--claim ticket --transfer next a", "--within"),
         ("--claim ticket --transfer next --within 2h a", "between 1 ms and 1 h"),

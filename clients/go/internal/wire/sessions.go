@@ -70,7 +70,7 @@ func (r *Refusal) Error() string {
 	case RefusedBusy:
 		return "busy: " + r.Text
 	case RefusedUnknown:
-		return "the primary changed during the request, so its outcome is unknown"
+		return "the primary changed before it could confirm the request"
 	case RefusedSessionGone:
 		return "the session has ended"
 	}

@@ -45,6 +45,11 @@ fn without_a_majority_changes_have_an_unknown_outcome_and_the_page_keeps_its_las
     in_parallel(&changes, |(method, path)| {
         let answer = ask(&agent, url, method, path, &[("Authorization", &operator)], "");
         let (status, answer) = answer.expect("an answer");
+        // The deletion first reads the mark, so it is never sent.
+        if path.starts_with("/v1/marks") {
+            assert!(status == 503 && answer["outcome"] == "not_executed", "{status} {answer}");
+            return;
+        }
         let says_so = answer["error"].as_str().is_some_and(|text| text.contains("may still take effect"));
         assert!(status == 503 && answer["outcome"] == "unknown" && says_so, "{method} {path}: {status} {answer}");
     });

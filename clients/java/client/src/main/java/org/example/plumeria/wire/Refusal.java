@@ -30,7 +30,7 @@ public final class Refusal extends IOException {
                     case NOT_PRIMARY -> "not the primary" + (text.isEmpty() ? "" : " (ask " + text + ")");
                     case VIEW_CHANGING -> "a view change is under way";
                     case BUSY -> "busy: " + text;
-                    case UNKNOWN -> "the primary changed during the request, so its outcome is unknown";
+                    case UNKNOWN -> "the primary changed before it could confirm the request";
                     case SESSION_GONE -> "the session has ended";
                     case INVALID, DENIED -> text;
                 });
