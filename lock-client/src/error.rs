@@ -34,6 +34,17 @@ fn describe_search(waited: Duration, tried: &[Tried]) -> String {
     }
 }
 
+/// Why a forked child cannot connect through its parent's background thread.
+pub(crate) const FORKED: &str =
+    "cannot use a connection that was created before fork(); create a new one in the child process";
+
+fn describe_thread_failure(error: &io::Error) -> String {
+    match error.to_string() {
+        cause if cause == FORKED => cause,
+        cause => format!("the client's background thread could not be started: {cause}; check the process's limits"),
+    }
+}
+
 /// See [`ConnectError::is_outage`].
 fn is_outage(tried: &[Tried]) -> bool {
     let count = |cause| tried.iter().filter(|tried| tried.cause == cause).count();
@@ -67,7 +78,7 @@ pub enum ConnectError {
     #[error(transparent)]
     Endpoint(#[from] EndpointError),
     /// The list of endpoints is empty.
-    #[error("no endpoint was given")]
+    #[error("no endpoint was given; specify the address of at least one server")]
     NoEndpoint,
     /// No server opened the session.
     #[error("{}", describe_search(*waited, tried))]
@@ -84,10 +95,10 @@ pub enum ConnectError {
     #[error("invalid recovery group: {0}")]
     Group(NameError),
     /// The client's threads could not be started.
-    #[error("the client's background thread could not be started: {0}")]
+    #[error("{}", describe_thread_failure(.0))]
     Thread(#[from] io::Error),
     /// The client's thread exited before responding. This is a bug.
-    #[error("the client's background thread exited unexpectedly; this is a bug, so please report it with the log")]
+    #[error("the client's background thread exited; this is a bug, so report it with the log and create a new client")]
     ThreadEnded,
 }
 
@@ -133,7 +144,7 @@ pub enum AcquireError {
 }
 
 /// The reason of an [`AcquireError::Timeout`] if the server or a local user has reported that.
-pub(crate) const IN_USE: &str = "it is in use; retry later, or wait longer";
+pub(crate) const IN_USE: &str = "it is in use; retry later, or increase the timeout";
 
 impl AcquireError {
     /// Returns whether this timeout was caused by an outage or an unanswered request, in which case the
@@ -223,7 +234,9 @@ pub enum TransferError {
     #[error("limit reached: {0}")]
     Limit(String),
     /// The client could not send the request in time.
-    #[error("the lock was not transferred, because no primary was reached or the revoke hook did not succeed in time")]
+    #[error(
+        "the lock was not transferred, because the cluster was unreachable or the revoke hook did not succeed in time"
+    )]
     Unsent,
     /// The request went unanswered. If the lock was parked, the same client can claim it back; another
     /// client's claim could arrive before the transfer does.
@@ -258,7 +271,7 @@ pub enum CloseError {
     SessionLost,
     /// The revoke hook did not succeed for some locks, which the session still holds. Retry the close, or
     /// abandon the session.
-    #[error("cannot close until the revoke hook succeeds for '{first}' ({count} pending in total); call close again")]
+    #[error("cannot close the client until the revoke hook succeeds for '{first}' ({count} pending); call close again")]
     Unflushed {
         /// The number of unflushed locks.
         count: usize,
@@ -267,7 +280,7 @@ pub enum CloseError {
     },
     /// No primary confirmed the end of the session, so the locks remain held until the lease expires. If
     /// `close` returned this error, everything was flushed.
-    #[error("closing the session was not confirmed ({0}); the locks will be freed when the lease expires")]
+    #[error("the session may still be open ({0}); its locks will be freed when its lease expires")]
     Unconfirmed(QueryError),
 }
 

@@ -74,7 +74,7 @@ impl<F> Drop for Confined<'_, F> {
 /// process has inherited a client.
 pub(crate) fn hint() -> &'static str {
     match FIRST.get().is_some_and(Origin::is_forked) {
-        true => " (this process is a child of fork() and cannot use a client of its parent)",
+        true => " (a client created before fork() cannot be used in the child process)",
         false => "",
     }
 }

@@ -105,7 +105,7 @@ function checkTicket(ticket) {
 /** @param {unknown[]} values The arguments of `acquire` after the name. */
 function rejectCallback(...values) {
   if (values.some((value) => typeof value === 'function')) {
-    throw new InvalidArgumentError('acquire does not take a callback; use request, which runs it and then releases the lock');
+    throw new InvalidArgumentError('acquire does not take a callback; use request(), which runs the callback and then releases the lock');
   }
 }
 

@@ -16,8 +16,8 @@ R = TypeVar("R")
 
 _UNPROTECTED = (
     "{!r} returns before its body runs, so the lock would not protect it; "
-    "await a coroutine with AsyncClient, and consume a generator inside a with block; "
-    "for a web response, see docs/clients/python.md#stream-an-answer"
+    "use AsyncClient for a coroutine, or consume a generator inside a with block "
+    "(for streaming responses, see docs/clients/python.md#stream-an-answer)"
 )
 _UNFINISHED = (
     "{!r} returned a future or task that is not done, so its work would continue after "
@@ -81,4 +81,7 @@ def check_is_coroutine(function: Callable[..., object]) -> None:
     """Refuses a function that an asynchronous decorator cannot await."""
     if not any(map(inspect.iscoroutinefunction, (function, inspect.unwrap(function)))):
         check_runs_at_once(function)
-        raise TypeError(f"{function!r} is not a coroutine function; use Client")
+        raise TypeError(
+            f"{function!r} is not a coroutine function; use Client instead of "
+            "AsyncClient"
+        )

@@ -267,7 +267,10 @@ class RLock(_native.ReentrantRequest, Lock):
         thread = threading.get_ident()
         while (waiting := self._confirm_outer(thread)) is not None:
             if wait_at_most(waiting, timeout) is None:
-                message = f"'{self.name}' is suspended, and no primary has responded"
+                message = (
+                    f"the lock '{self.name}' is suspended by an outage that outlasted "
+                    "the timeout; call confirm() to wait for the cluster"
+                )
                 error = UnavailableTimeout(message)
                 error.name = self.name
                 raise error

@@ -63,8 +63,8 @@ _RELEASE_IN_ATOMIC = (
     "with ATOMIC_REQUESTS also decorate the view with @transaction.non_atomic_requests"
 )
 _TEMPLATE = (
-    "the name is not a template, so all calls would share one lock; for one lock "
-    "per {}, pass a function that builds the name from the call's arguments"
+    "placeholders in a lock name are not expanded, so all calls would share one lock; "
+    "for one lock per {}, pass a function that builds the name from the arguments"
 )
 
 # Shortest wait on an event loop that is reported, in s. A first connection is shorter.

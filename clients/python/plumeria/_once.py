@@ -124,5 +124,5 @@ def _seconds(what: str, time: datetime.datetime) -> float:
     if not isinstance(time, datetime.datetime):
         raise TypeError(f"the {what} must be a datetime, not {time!r}")
     if time.utcoffset() is None:
-        raise InvalidArgument(f"the {what} needs a time zone, so that all hosts agree")
+        raise InvalidArgument(f"the {what} must be a datetime with a time zone")
     return time.timestamp()

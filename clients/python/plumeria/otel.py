@@ -67,7 +67,10 @@ class Listener:
     def __reduce__(self) -> tuple[type[Listener], tuple[list[str]]]:
         """A copy uses the global providers of its own process."""
         if any(self._providers):
-            raise TypeError("a listener with its own providers cannot be pickled")
+            raise TypeError(
+                "a listener with its own providers cannot be pickled; "
+                "use the global OpenTelemetry providers instead"
+            )
         return type(self), (self._prefixes,)
 
     def __call__(self, event: UseEvent | StateEvent) -> None:

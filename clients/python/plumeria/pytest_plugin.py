@@ -77,7 +77,7 @@ def _plumeria_sharing(request: pytest.FixtureRequest) -> Iterator[None]:
         if owner and marked[0] not in owner.listchain():
             pytest.fail(
                 f"the cluster is shared by the whole {scope}, so a test cannot set "
-                "the plumeria marker"
+                "the plumeria marker; apply the marker to the whole scope instead"
             )
     if scope == "function" or "plumeria_cluster" not in request.fixturenames:
         yield

@@ -87,7 +87,10 @@ class Driver(coordination.CoordinationDriver):
         super().__init__(member_id, parsed_url, options)
         unknown = sorted(options.keys() - {"lease", "connect_timeout"})
         if unknown:
-            raise tooz.ToozError(f"the Plumeria driver has no option {unknown[0]!r}")
+            raise tooz.ToozError(
+                f"the Plumeria driver has no option {unknown[0]!r}; "
+                "the supported options are 'lease' and 'connect_timeout'"
+            )
         self._endpoints: str | None = parsed_url.netloc or None
         self._options: dict[str, Any] = {
             key: float(values[-1]) for key, values in options.items()
@@ -110,5 +113,5 @@ class Driver(coordination.CoordinationDriver):
     def get_lock(self, name: bytes) -> Lock:
         """Returns the lock with this name."""
         if self._client is None:
-            raise tooz.ToozError("the coordinator is not started")
+            raise tooz.ToozError("the coordinator is not started; call start() first")
         return Lock(name, self._client)

@@ -395,9 +395,9 @@ fn check_no_deadlock(this: &Bound<'_, Request>, caller: Caller) -> PyResult<()> 
         let cause = if holds.iter().all(|hold| encloses_call(hold, &stack)) {
             conflict.as_str()
         } else {
-            "because it blocks the event loop on which another task holds it; use AsyncClient"
+            "because waiting would block the event loop of the task that holds it; use AsyncClient"
         };
-        let message = format!("this thread or task would wait forever for '{name}', {cause}");
+        let message = format!("acquiring '{name}' would deadlock, {cause}");
         return Err(about(name, Class::Deadlock.new_err(message)));
     }
     Ok(())
@@ -456,14 +456,14 @@ fn describe_conflict(kind: Kind, mode: Mode, holds: &[Hold]) -> Option<String> {
         let used: u64 = holds.iter().map(|hold| weight(hold.kind)).sum();
         let limit = size.limit();
         if used + weight(kind) > u64::from(limit) {
-            return Some(format!("because its enclosing with blocks already hold {used} of the {limit} permits"));
+            return Some(format!("because enclosing `with` blocks already hold {used} of the {limit} permits"));
         }
         return None;
     }
 
     for hold in holds {
         if mode == Mode::Exclusive || hold.lock().mode() == Mode::Exclusive {
-            return Some("which it holds in an enclosing with block".to_owned());
+            return Some("because an enclosing `with` block already holds it".to_owned());
         }
     }
     None

@@ -129,7 +129,9 @@ pub(crate) fn not_held(request: &Request, name: &LockName) -> PyErr {
     let message = match request.kind {
         Kind::Permit(_) => format!("this thread or task holds no permit for '{name}'; pass the permit to release()"),
         Kind::Locks | Kind::Reentrant => {
-            format!("the lock '{name}' is not held here; call release() once per acquire(), on the same lock object")
+            format!(
+                "the lock '{name}' is not held by the caller; call release() once per acquire(), on the same object"
+            )
         }
     };
     about(name, Class::NotHeld.new_err(message))
@@ -142,8 +144,9 @@ pub(crate) fn of_objects(request: &Request, objects: &[Py<Held>]) -> Released {
         match released.end_by_key(request, name, object) {
             Some(true) => request.has_released_block.store(true, Ordering::Relaxed),
             Some(false) => {}
-            None => released
-                .fail(about(name, Class::NotHeld.new_err(format!("this is not a currently held permit for '{name}'")))),
+            None => {
+                released.fail(about(name, Class::NotHeld.new_err(format!("the given permit is not held for '{name}'"))))
+            }
         }
     }
     released
@@ -201,10 +204,10 @@ fn end_hold_of_call(this: &Bound<'_, Request>, name: &LockName, caller: Caller, 
     // guess would free a lock that is still in use.
     let may_mean_transfer = !request.transferred.lock().is_empty();
     if may_mean_transfer && handed_over(request.holds().of(name), this).is_some() {
-        let advice = "nothing was released; use a separate lock object for each acquisition";
+        let advice = "use a separate lock object for each acquisition";
         let message = format!(
-            "cannot tell whether this release is for the transferred acquisition of '{name}' or a \
-            later one, so {advice}"
+            "'{name}' was not released, because release() could refer to either the transferred acquisition or a \
+            later one; {advice}"
         );
         released.fail(about(name, Class::NotHeld.new_err(message)));
         return;

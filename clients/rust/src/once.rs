@@ -87,7 +87,9 @@ impl Job {
                     .map_err(|error| Error::invalid_period(error, length, offset))
             }
             (Periods::Between(start, end), None) => engine::period_between(ms(start)?, ms(end)?),
-            (Periods::Between(..), Some(_)) => Err(Error::invalid("offset cannot be combined with a start and an end")),
+            (Periods::Between(..), Some(_)) => {
+                Err(Error::invalid("an offset cannot be combined with explicit start and end times"))
+            }
         }
     }
 }

@@ -41,13 +41,13 @@ pub enum TicketError {
     #[error("the ticket is empty")]
     Empty,
     /// The string does not start with the ticket prefix.
-    #[error("this is not a ticket: tickets start with {PREFIX}")]
+    #[error("this is not a ticket; transfer tickets start with '{PREFIX}'")]
     NotATicket,
     /// The string differs from the one that the transfer returned.
     #[error("the ticket is damaged: it was truncated or altered; pass it exactly as the transfer returned it")]
     Damaged,
     /// The lock was parked in another cluster, or before a restore from a backup.
-    #[error("the ticket belongs to another cluster ({ticket:032x}), not this client's ({client:032x})")]
+    #[error("the ticket belongs to another cluster ({ticket:032x}), but this client uses {client:032x}")]
     OtherCluster {
         /// Id of the ticket's cluster.
         ticket: u128,

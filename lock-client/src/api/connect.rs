@@ -267,7 +267,7 @@ impl Builder {
                 }
             }
         };
-        let forked = ConnectError::Thread(std::io::Error::other("it belongs to the parent of this forked process"));
+        let forked = ConnectError::Thread(std::io::Error::other(crate::error::FORKED));
         link.origin.confine(forked, connect).await
     }
 

@@ -104,9 +104,9 @@ fn check_not_awaited(member: u64, status: &MemberStatus) -> Result<(), Refusal> 
     }
     if Condition::AwaitsOldMembers.is_reported_by(status) {
         return Err(Refusal::Invalid(format!(
-            "member {member} has not joined the restored cluster, and could revive the old one, so two clusters would \
-             grant the same locks. Start the member with an empty data directory. If its old data is permanently \
-             gone, pass --data-destroyed to lockctl"
+            "member {member} has not joined the restored cluster; start it with an empty data directory. Use lockctl's \
+             --data-destroyed only if its old data is permanently gone, because that data could revive the old \
+             cluster, which would grant the same locks"
         )));
     }
     Ok(())

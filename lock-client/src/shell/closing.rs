@@ -180,7 +180,7 @@ impl SessionParts {
         // Without a hook there is nothing to flush, and the program may be about to exit.
         let closed = if self.locks.context.has_revoke_hook() { self.close().await } else { self.end_flushed().await };
         if let Err(error) = closed {
-            tracing::warn!(%error, "a dropped client could not close its session cleanly");
+            tracing::warn!(%error, "could not close a dropped client's session, so it will expire with its lease");
             self.end(Stage::Closed);
         }
     }

@@ -242,8 +242,8 @@ impl Error {
     /// A call inside a fenced transaction would have to wait for the end of an outage.
     #[doc(hidden)]
     pub fn in_transaction(name: &LockName) -> Self {
-        let message = "it is suspended, and a wait inside a fenced transaction would block the next holder; \
-            confirm it before or after the transaction";
+        let message = "the lock is suspended by an outage, and waiting for it inside a fenced transaction would \
+            block the next holder; call confirm() before or after the transaction instead";
         Error::new(ErrorKind::Unavailable, message).about(name)
     }
 

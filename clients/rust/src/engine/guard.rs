@@ -38,7 +38,7 @@ pub(super) async fn failed(hold: &Hold) -> Result<(), Error> {
 pub(super) async fn succeeded(hold: &Hold) -> Result<(), Error> {
     match hold {
         Hold::Run(run) => Ok(run.succeeded().await?),
-        Hold::Lock(_) | Hold::Permit(_) => Err(Error::invalid("this call is only for run-once jobs")),
+        Hold::Lock(_) | Hold::Permit(_) => Err(Error::invalid("this call is supported only for run-once jobs")),
     }
 }
 

@@ -14,9 +14,8 @@ use lock_client::{LockName, Mode};
 use super::{Error, ErrorKind, EventKind, Mutex, Session, Sessions, Wait};
 
 const IN_USE: &str = "it is in use by a critical section in this client that lost the lock but is still running";
-const STUCK: &str = "gave up waiting for a critical section in this client that lost the lock but is still running, \
-    to avoid a possible deadlock. Make that code stop when the lock is lost, and retry from outside it. To wait \
-    longer, set a timeout";
+const STUCK: &str = "gave up waiting for a critical section in this client that lost the lock but is still running; \
+    make that code stop when the lock is lost and retry outside it, or set a timeout to wait longer";
 const GOES_BACK: &str = "a critical section that lost the lock is still running, and may overlap with the next \
     holder; make it stop when the lock is lost";
 

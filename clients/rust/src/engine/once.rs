@@ -19,8 +19,8 @@ use super::{Error, EventKind, Held, Purpose, Sessions, Wait, WaitLimits};
 use crate::listener::Kind;
 
 /// Warning for a job that another schedule blocks.
-const OTHER_SCHEDULE: &str = "the job was skipped, because a run with another period or offset already covers the \
-    current period; give each job its own name, or run 'lockctl delete-mark' after changing the schedule";
+const OTHER_SCHEDULE: &str = "the job was skipped, because a job with the same name has already run on a \
+    different schedule; give each job its own name, or run 'lockctl delete-mark' if you changed its period or offset";
 
 /// Returns the period between two times in ms since 1970.
 ///

@@ -251,7 +251,7 @@ impl Sessions {
             match self.timer()?.within(limit.saturating_sub(began.elapsed()), self.open()).await {
                 Some(next) => opened = next,
                 None => {
-                    let message = format!("the outage has lasted {}: {error}", readable(limit));
+                    let message = format!("gave up after retrying for {}: {error}", readable(limit));
                     return Err(error.clone().with_message(message));
                 }
             }

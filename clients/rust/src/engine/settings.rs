@@ -150,7 +150,7 @@ pub(super) fn check_length(what: &str, text: &str) -> Result<(), Error> {
 /// Returns the addresses of the members, and the TLS settings if there are any. The line with credentials, or else the
 /// environment variables, supply what the options leave out. The error is a message for the user.
 fn endpoints_and_tls(options: &Options, credentials: Option<&str>) -> Result<(Vec<String>, Option<TlsSource>), String> {
-    let parse = |list: &str| list.parse().map_err(|problem| format!("the endpoints: {problem}"));
+    let parse = |list: &str| list.parse().map_err(|problem| format!("invalid endpoints: {problem}"));
     let given = ClientSettings {
         endpoints: options.endpoints.as_deref().map(parse).transpose()?,
         certificate: options.tls_cert.clone().map(Pem::File),
@@ -162,13 +162,14 @@ fn endpoints_and_tls(options: &Options, credentials: Option<&str>) -> Result<(Ve
     // The variables may describe a real cluster, so the client of a test cluster ignores them.
     let mut settings = if credentials == Some(OF_TEST_CLUSTER) { given } else { given.complete(credentials)? };
     for (file, variable) in settings.files() {
-        check_file(file).map_err(|problem| format!("{variable} or its option: {problem}"))?;
+        check_file(file)
+            .map_err(|problem| format!("invalid TLS file ({variable} or the equivalent option): {problem}"))?;
         // The program can change its working directory before it opens a session.
         *file = std::path::absolute(&file).map_err(|error| format!("'{}': {error}", file.display()))?;
     }
 
     let endpoints = settings.endpoints().0.iter().map(ToString::to_string).collect();
     let tls = settings.tls(["the certificate (LOCK_TLS_CERT)", "the key (LOCK_TLS_KEY)", "the CA (LOCK_TLS_CA)"]);
-    let tls = tls.map_err(|missing| format!("TLS needs a certificate, a key and a CA: {missing} is missing"))?;
+    let tls = tls.map_err(|missing| format!("TLS needs a certificate, a key and a CA, but {missing} is missing"))?;
     Ok((endpoints, tls))
 }

@@ -141,7 +141,9 @@ fn check_same_cluster(members: &[Member]) -> Result<(), HistoryError> {
     let clusters: BTreeSet<u128> =
         members.iter().map(|member| member.connected.cluster).filter(|id| *id != 0).collect();
     if clusters.len() > 1 {
-        return Err(HistoryError::Unavailable("the endpoints belong to different clusters".into()));
+        return Err(HistoryError::Unavailable(
+            "the endpoints belong to different clusters; use only one cluster's addresses".into(),
+        ));
     }
     Ok(())
 }

@@ -141,8 +141,8 @@ impl Cluster {
         if let Err(error) = &dialled
             && Cause::from(error) == Cause::TlsMismatch
         {
-            let caveat = "a grace period will not help if all members reject this client";
-            self.identity.set_refusal(Some(format!("{caveat}; last rejection: {endpoint}: {error}")));
+            let caveat = "check the TLS settings, since a grace period will not help if all members reject this client";
+            self.identity.set_refusal(Some(format!("{caveat} (last rejection: {endpoint}: {error})")));
         }
         let connected = Connected::new(endpoint, dialled?);
 

@@ -112,7 +112,9 @@ impl Recoverer {
     ) {
         match ended {
             Ok(()) => tracing::info!(%session, %token, "recovered a dead session"),
-            Err(error) => tracing::error!(%session, %token, %error, "this client could not recover a dead session"),
+            Err(error) => {
+                tracing::error!(%session, %token, %error, "the recovery hook failed, so this client skips the session")
+            }
         }
         self.running.lock().remove(&(session, token));
         core.on_hook_ended(session, token, ended.is_ok());

@@ -82,7 +82,8 @@ impl Locks {
     /// Counts waiters until the result is dropped. Returns an error if they exceed [`WAITERS_MAX`].
     pub(super) fn count_waiters(&self, count: usize) -> Result<Counted<'_>, AcquireError> {
         let (before, counted) = (self.waiters.fetch_add(count, Ordering::Relaxed), Counted(self, count));
-        let limit = || AcquireError::Limit(format!("{WAITERS_MAX} calls are already waiting in this client"));
+        let limit =
+            || AcquireError::Limit(format!("{WAITERS_MAX} calls are already waiting in this client; retry later"));
         (before + count <= WAITERS_MAX).then_some(counted).ok_or_else(limit)
     }
 

@@ -9,12 +9,12 @@ use super::{Held, State};
 use crate::engine::{Error, Loss};
 
 const SUSPENDED: &str = "is suspended until a primary renews its lease; call confirm() to wait for the renewal";
-const RELEASED: &str = "is lost: it was released while it was suspended by an outage, so the work may not have been \
-    protected; next time, call confirm() before releasing it";
+const RELEASED: &str = "may not have protected your work, because it was released while it was suspended by an \
+    outage; next time, call confirm() before releasing it";
 const GRACE_IS_OVER: &str = "is lost: its lease could not be renewed within its outage grace period; stop the work \
     and reacquire the lock";
-const UNCONFIRMED: &str = "is lost: the work may be incomplete, because the application saw the lock as invalid \
-    during an outage; next time, call confirm() before continuing";
+const UNCONFIRMED: &str = "is treated as lost, because your code found it invalid during an outage and did not call \
+    confirm() afterwards; the work may be incomplete, so check its results";
 
 /// What the library knows of the work under a use with a grace period.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
