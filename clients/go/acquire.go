@@ -186,7 +186,7 @@ func (c *Client) acquireSet(ctx context.Context, locks map[string]Mode, given []
 	}
 	for _, option := range given {
 		if _, isMode := option.(Mode); isMode {
-			return nil, invalid("a lock set does not take the Mode option; set each lock's mode in the map")
+			return nil, invalid("a lock set does not accept the Mode option; set each lock's mode in the map")
 		} else if _, isTicket := option.(Ticket); isTicket {
 			return nil, invalid("a ticket can only be used with a single exclusive lock")
 		}

@@ -50,7 +50,7 @@ func (c *Client) claim(ctx context.Context, text string, o options) (*Guard, err
 	} else if o.mode != Exclusive {
 		return nil, invalid("a claim cannot be Shared, because transferred locks are exclusive")
 	} else if o.ticket != nil {
-		return nil, invalid("a claim does not take the Ticket option; pass the ticket as its argument")
+		return nil, invalid("a claim does not accept the Ticket option; remove it, and pass the ticket as an argument")
 	}
 	return c.present(ctx, ticket, o)
 }

@@ -176,7 +176,7 @@ func (c *Config) variable(name string) string {
 }
 
 func (c *Config) completeCredentials() (err error) {
-	source, line := "Credentials", c.Credentials
+	source, line := "Config.Credentials", c.Credentials
 	if line == "" {
 		source, line = "LOCK_CREDENTIALS", variable("LOCK_CREDENTIALS")
 	}
@@ -184,7 +184,7 @@ func (c *Config) completeCredentials() (err error) {
 		return nil
 	}
 	if c.line, err = parseCredentials(line); err != nil {
-		return invalid("%s: %v", source, err)
+		return invalid("%s %v", source, err)
 	}
 	return nil
 }
@@ -279,7 +279,7 @@ func (c *Config) readCertificates() (*certificates, error) {
 	if len(c.TLSCluster) > nameMaxBytes {
 		return nil, tooLong("TLSCluster (LOCK_TLS_CLUSTER)", c.TLSCluster, nameMaxBytes)
 	} else if canBeSecret(c.TLSCluster) && (len(c.TLSCluster) > 63 || strings.ContainsAny(c.TLSCluster, "+/=:")) {
-		return nil, invalid("TLSCluster (LOCK_TLS_CLUSTER): %s is not a valid cluster name", hidden)
+		return nil, invalid("TLSCluster (LOCK_TLS_CLUSTER) must be a cluster name, not %s", hidden)
 	}
 	files := &certificates{cert: c.TLSCert, key: c.TLSKey, ca: c.TLSCA, cluster: c.TLSCluster}
 	names := []string{"TLSCert (LOCK_TLS_CERT)", "TLSKey (LOCK_TLS_KEY)", "TLSCA (LOCK_TLS_CA)"}
@@ -296,10 +296,10 @@ func (c *Config) readCertificates() (*certificates, error) {
 			continue
 		}
 		if *path == "" {
-			return nil, invalid("TLS needs a certificate, a key and a CA: %s is missing", names[i])
+			return nil, invalid("%s is missing; TLS requires a certificate, a key and a CA", names[i])
 		}
 		if _, err = os.Stat(*path); err != nil && canBeSecret(*path) {
-			return nil, invalid("%s: there is no such file; pass the path of a file, not its content", names[i])
+			return nil, invalid("%s is not an existing file; set it to the file's path, not its content", names[i])
 		}
 		// The program can change its working directory later.
 		if *path, err = filepath.Abs(*path); err != nil {

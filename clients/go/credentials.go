@@ -16,7 +16,7 @@ type credentials struct {
 	ca, cert, key string
 }
 
-// parseCredentials returns an error that repeats no part of the text.
+// parseCredentials returns an error that repeats no part of the text, and is worded to follow the setting's name.
 func parseCredentials(text string) (credentials, error) {
 	const (
 		prefix                     = "plc1_"
@@ -24,14 +24,14 @@ func parseCredentials(text string) (credentials, error) {
 		lengthBytes, checksumBytes = 3, 4
 	)
 	wrong := func(problem string, arguments ...any) (credentials, error) {
-		return credentials{}, fmt.Errorf("the line "+problem+"; copy the whole 'credentials' file", arguments...)
+		return credentials{}, fmt.Errorf(problem+"; copy the whole 'credentials' file", arguments...)
 	}
 	line := strings.Trim(strings.NewReplacer(" ", "", "\t", "", "\r", "", "\n", "", "\ufeff", "").Replace(text), `"'`)
 	encoded := strings.TrimPrefix(line, prefix)
 	switch {
 	case encoded == line:
-		return credentials{}, errors.New("it does not begin with " + prefix + "; use the contents of the " +
-			"'credentials' file")
+		return credentials{}, errors.New("does not begin with " + prefix + "; set it to the contents of the " +
+			"'credentials' file, not its path")
 	case strings.Trim(encoded, alphabet) != "":
 		return wrong("has a character other than letters, digits, '-' and '_'")
 	case len(encoded) < 4:
@@ -42,9 +42,9 @@ func parseCredentials(text string) (credentials, error) {
 		length = length<<6 | strings.IndexRune(alphabet, character)
 	}
 	if len(line) < length {
-		return wrong("is cut off: it has %d characters instead of %d", len(line), length)
+		return wrong("is cut off (%d characters instead of %d)", len(line), length)
 	} else if len(line) > length {
-		return wrong("is too long: it has %d characters instead of %d", len(line), length)
+		return wrong("is too long (%d characters instead of %d)", len(line), length)
 	}
 	content, err := base64.RawURLEncoding.DecodeString(encoded)
 	end := len(content) - checksumBytes

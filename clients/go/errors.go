@@ -78,13 +78,28 @@ func (e *Error) Error() string {
 	} else if e.Name != "" {
 		parts = append(parts, fmt.Sprintf("%q", e.Name))
 	}
-	parts = append(parts, e.Kind.Error())
+	if !e.reasonStandsAlone() {
+		parts = append(parts, e.Kind.Error())
+	}
 	if e.Reason != "" && e.Kind == ErrLimit {
 		parts = append(parts, explainLimit(e.Reason))
 	} else if e.Reason != "" {
 		parts = append(parts, e.Reason)
 	}
 	return strings.Join(parts, ": ")
+}
+
+// reasonStandsAlone reports whether the kind's text would only repeat the reason, or contradict it.
+func (e *Error) reasonStandsAlone() bool {
+	switch e.Kind {
+	case ErrInvalid:
+		return e.Reason != ""
+	case ErrInUse:
+		return strings.Contains(e.Reason, "in use")
+	case ErrLost:
+		return e.Reason == suspendedReason
+	}
+	return false
 }
 
 const (

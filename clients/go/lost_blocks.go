@@ -27,15 +27,15 @@ type gate struct {
 
 // These errors send a waiter from the queue to the gate.
 var (
-	errBehindLostBlock  = errors.New("a lost block has the grant")
-	errAgainstLostBlock = errors.New("a lost block has the lock in a conflicting mode")
+	errBehindLostBlock  = errors.New("a critical section that lost the lock is still running")
+	errAgainstLostBlock = errors.New("a critical section that lost the lock is still running in a conflicting mode")
 )
 
 const lostBlockReason = "in use by a critical section in this client that lost the lock but is still running"
 
-const stuckReason = "gave up waiting for a critical section in this client that lost the lock but is still running, " +
-	"to avoid a possible deadlock. Make that code stop when its context is cancelled, and retry from outside it. To " +
-	"wait longer, set MaxWait"
+const stuckReason = "gave up waiting for a critical section in this client that lost the lock but is still running " +
+	"(possible deadlock). Make that critical section stop when its context is cancelled, and retry from outside " +
+	"it, or set MaxWait to wait longer"
 
 // loseAll invalidates the selected holds at the end of the lease, of their grace period or of the session. Their users
 // can rely on the grants until the monotonic time promised.

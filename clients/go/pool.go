@@ -8,7 +8,7 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-var errReplaced = errors.New("another connection leads to the same member")
+var errReplaced = errors.New("the client has another connection to the same member")
 
 // pool has a client's spare connections, and the dials that open them. Only one goroutine may use it.
 //

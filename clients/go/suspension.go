@@ -46,7 +46,7 @@ const (
 		"the lock"
 	incompleteReason = "the work may be incomplete, because the application saw the lock as invalid during an " +
 		"outage; next time, call Confirm before continuing"
-	suspendedReason      = "it is suspended until a primary renews its lease; call Confirm to wait for the renewal"
+	suspendedReason      = "the lock is suspended until a primary renews its lease; call Confirm to wait for the renewal"
 	endedSuspendedReason = "it was released while it was suspended by an outage, so the work may not have been " +
 		"protected; next time, call Confirm before releasing it"
 )

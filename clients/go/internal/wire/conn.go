@@ -239,7 +239,7 @@ func (c *Conn) read() error {
 		delete(c.unanswered, id)
 		c.mu.Unlock()
 		if !wasUsed {
-			d.fail("no call has the id %d", id)
+			d.fail("a response has the unknown request ID %d", id)
 		} else if answered == nil {
 			// The answer has crossed the cancel of its call.
 			continue
@@ -312,7 +312,7 @@ func readEnvelope(d *decoder) uint64 {
 
 func (call Call[T]) readAnswer(d *decoder) (answer T, refusal *Refusal) {
 	if method := d.uint(); method != call.method {
-		d.fail("call %d has the answer of call %d", call.method, method)
+		d.fail("request %d got the response to request %d", call.method, method)
 	}
 	if !call.neverRefused && d.bool() {
 		refusal = readRefusal(d)
@@ -320,7 +320,7 @@ func (call Call[T]) readAnswer(d *decoder) (answer T, refusal *Refusal) {
 		answer = call.decode(d)
 	}
 	if len(d.bytes) > 0 {
-		d.fail("%d bytes follow the answer", len(d.bytes))
+		d.fail("the response has %d trailing bytes", len(d.bytes))
 	}
 	return answer, refusal
 }

@@ -135,7 +135,7 @@ func Close(session uint64) Call[struct{}] {
 // one reads a list that must have one element, because the client has asked about one session.
 func (d *decoder) one() {
 	if n := d.length(); n != 1 {
-		d.fail("a call for one session has %d answers", n)
+		d.fail("a request for one session got %d responses", n)
 	}
 }
 

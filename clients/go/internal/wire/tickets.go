@@ -89,7 +89,7 @@ func withTickets(plain Call[[]Outcome], requests []Request) Call[[]Outcome] {
 	}
 	decode := func(d *decoder) []Outcome {
 		if d.uint() != addedOutcomes {
-			d.fail("the answer to a submission has no outcomes")
+			d.fail("the response contains no results")
 		}
 		return readOutcomes(d)
 	}

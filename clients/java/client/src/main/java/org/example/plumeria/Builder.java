@@ -142,7 +142,7 @@ public final class Builder {
      * @return this builder
      */
     public Builder credentials(String line) {
-        credentials = Credentials.parse("the credentials", line);
+        credentials = Credentials.parse("the credentials string", line);
         return this;
     }
 
@@ -326,7 +326,7 @@ public final class Builder {
                 parts.add(new PemFiles.Part(Path.of("in the credentials"), text));
             } else {
                 throw new IllegalArgumentException(
-                        "TLS needs a certificate, a key and a CA: " + variables.get(i) + " is missing");
+                        variables.get(i) + " is missing; TLS requires a certificate, a key and a CA");
             }
         }
         return new PemFiles(parts);

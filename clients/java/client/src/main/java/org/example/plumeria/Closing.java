@@ -64,7 +64,7 @@ final class Closing {
             try {
                 closeWhen(clerk, Long.MAX_VALUE, () -> !clerk.blocks.needSession());
             } catch (PlumeriaException e) {
-                clerk.log(Level.WARNING, "the client did not close cleanly", e);
+                clerk.log(Level.WARNING, "the client did not close cleanly; its locks will expire with its lease", e);
             }
         });
     }
@@ -147,7 +147,7 @@ final class Closing {
         clerk.keeper.stop();
         Link link = clerk.link;
         if (link != null) {
-            link.end(new IOException("the client has failed"));
+            link.end(new IOException("the client closed after an internal error"));
         }
         for (HoldState hold : clerk.holds()) {
             hold.invalidate(Loss.CLOSED);

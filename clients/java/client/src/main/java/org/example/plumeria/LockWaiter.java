@@ -18,9 +18,9 @@ import org.jspecify.annotations.Nullable;
  */
 sealed class LockWaiter extends Waiter<Guard> permits Claim {
     private static final String STUCK =
-            "gave up waiting for a critical section in this client that lost the lock but is still running, "
-                    + "to avoid a possible deadlock. Make that code stop when the lock is lost, "
-                    + "and retry from outside it. To wait longer, set a timeout";
+            "gave up waiting for a critical section in this client that lost the lock but is still running "
+                    + "(possible deadlock). Make that critical section stop when the lock is lost, "
+                    + "and retry from outside it, or set a timeout to wait longer";
 
     final Caching caching;
     private final SortedMap<String, Mode> modes;

@@ -298,7 +298,7 @@ public final class ThreadLock implements Lock {
         owned.guard.state.release(false);
         request.clerk.log(
                 Level.WARNING,
-                "the lost lock '" + name + "' was released without an unlock, because tryLock returned false",
+                "the lost lock '" + name + "' was released without an unlock() call, after tryLock() returned false",
                 null);
     }
 

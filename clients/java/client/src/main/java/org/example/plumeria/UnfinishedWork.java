@@ -33,7 +33,7 @@ final class UnfinishedWork {
             throw new IllegalArgumentException(
                     "'" + hold.name() + "': the function passed to call returned a "
                             + result.getClass().getName()
-                            + " that has not completed, so its work would run after the release; call useAsync instead, which holds the lock until the work completes; if that work needs no lock, add .allow(Warning.UNFINISHED_WORK) to the request");
+                            + " that has not completed, so its work would continue after the lock is released. Call useAsync instead, which holds the lock until the work completes. If that work needs no lock, add .allow(Warning.UNFINISHED_WORK) to the request");
         }
     }
 

@@ -19,7 +19,7 @@ public record Credentials(String endpoints, String cluster, String authority, St
         String line = text.replaceAll("[ \t\r\n\\x{FEFF}]", "").replaceAll("^[\"']+|[\"']+$", "");
         if (!line.startsWith(PREFIX)) {
             throw new IllegalArgumentException(
-                    source + ": it does not begin with " + PREFIX + "; use the contents of the 'credentials' file");
+                    source + " does not begin with " + PREFIX + "; set it to the contents of the 'credentials' file");
         }
         String encoded = line.substring(PREFIX.length());
         if (!encoded.matches("[A-Za-z0-9_-]*")) {
@@ -31,7 +31,7 @@ public record Credentials(String endpoints, String cluster, String authority, St
         int length = new BigInteger(1, Base64.getUrlDecoder().decode(encoded.substring(0, 4))).intValue();
         if (line.length() != length) {
             String problem = line.length() < length ? "is cut off" : "is too long";
-            throw wrong(source, problem + ": it has " + line.length() + " characters instead of " + length);
+            throw wrong(source, problem + " (" + line.length() + " characters instead of " + length + ")");
         }
         byte[] bytes =
                 encoded.length() % 4 == 1 ? new byte[0] : Base64.getUrlDecoder().decode(encoded);
@@ -53,7 +53,7 @@ public record Credentials(String endpoints, String cluster, String authority, St
     }
 
     private static IllegalArgumentException wrong(String source, String problem) {
-        return new IllegalArgumentException(source + ": the line " + problem + "; copy the whole 'credentials' file");
+        return new IllegalArgumentException(source + " " + problem + "; copy the whole 'credentials' file");
     }
 
     private static byte[] sha256(byte[] bytes) {

@@ -64,7 +64,7 @@ public final class Decoder {
         try {
             return UTF_8.newDecoder().decode(bytes).toString();
         } catch (CharacterCodingException e) {
-            throw new ProtocolException("malformed answer: a text is not UTF-8");
+            throw new ProtocolException("malformed response: a string is not UTF-8");
         }
     }
 
@@ -98,7 +98,7 @@ public final class Decoder {
 
     static void require(boolean holds, String problem) throws ProtocolException {
         if (!holds) {
-            throw new ProtocolException("malformed answer: " + problem);
+            throw new ProtocolException("malformed response: " + problem);
         }
     }
 }

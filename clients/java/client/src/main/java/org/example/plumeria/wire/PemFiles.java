@@ -28,7 +28,7 @@ import org.jspecify.annotations.Nullable;
 /** The TLS files of a client. Each connection reads them again, and damaged files never replace working ones. */
 public final class PemFiles implements Supplier<SSLContext> {
     private static final List<String> NAMES =
-            List.of("the certificate (LOCK_TLS_CERT)", "the key (LOCK_TLS_KEY)", "the CA (LOCK_TLS_CA)");
+            List.of("the TLS certificate (LOCK_TLS_CERT)", "the TLS key (LOCK_TLS_KEY)", "the TLS CA (LOCK_TLS_CA)");
 
     /** A file, or a text from the credentials with a description in place of its path. */
     public record Part(Path path, @Nullable String text) {
@@ -61,7 +61,7 @@ public final class PemFiles implements Supplier<SSLContext> {
             Path path = parts.get(i).path();
             if (Secrets.canBeSecret(path.toString()) && !Files.exists(path)) {
                 throw new IllegalArgumentException(
-                        NAMES.get(i) + ": there is no such file; pass the path of a file, not its content");
+                        NAMES.get(i) + " is not an existing file; set it to the file's path, not its content");
             }
         }
         last = read(parts);
@@ -127,7 +127,7 @@ public final class PemFiles implements Supplier<SSLContext> {
     /** The JDK's messages name its classes, or only repeat the path. */
     private static String problem(Exception error) {
         if (error instanceof NoSuchFileException) {
-            return "there is no such file";
+            return "the file does not exist";
         } else if (error instanceof AccessDeniedException) {
             return "permission denied";
         } else if (error instanceof CertificateExpiredException) {

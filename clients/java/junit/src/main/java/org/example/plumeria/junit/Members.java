@@ -113,7 +113,7 @@ final class Members {
             process.getOutputStream().flush();
             String answer = answers.readLine();
             if (!"ok".equals(answer)) {
-                throw new IllegalStateException("the cluster answered '" + command + "' with: " + answer);
+                throw new IllegalStateException("the cluster responded to '" + command + "' with: " + answer);
             }
         } catch (IOException e) {
             throw new UncheckedIOException(e);

@@ -56,7 +56,7 @@ public record PlumeriaProperties(
             builder.tls(tlsCert, tlsKey, tlsCa);
         } else if (tlsCert != null || tlsKey != null || tlsCa != null) {
             throw new IllegalArgumentException(
-                    "TLS needs all of plumeria.tls-cert, plumeria.tls-key and plumeria.tls-ca");
+                    "TLS requires all of plumeria.tls-cert, plumeria.tls-key and plumeria.tls-ca");
         }
     }
 
