@@ -43,12 +43,12 @@ pub(crate) fn text(dead: &[RetainedLocks], layout: Layout) -> String {
 fn line(dead: &RetainedLocks) -> String {
     let RetainedLocks { session, client, host, pid, locks, .. } = dead;
     let who = one_line(&format!("{client} on {host}, pid {pid}"));
-    format!("dead session {session} ({who}) retains {}: {}", count(*locks, "lock"), reason(dead))
+    format!("dead session {session} ({who}) still holds {}; {}", count(*locks, "lock"), reason(dead))
 }
 
 fn reason(dead: &RetainedLocks) -> String {
     let Some(recovery) = &dead.recovery else {
-        return format!("waiting for its lock delay, which expires in {}", readable_ms(dead.delay_left_ms));
+        return format!("waiting for its lock delay to expire in {}", readable_ms(dead.delay_left_ms));
     };
     match &recovery.by {
         Some(by) => {
@@ -81,8 +81,8 @@ mod tests {
 
     #[test]
     fn each_dead_session_has_a_line_with_the_reason_why_its_locks_are_not_free() {
-        let line = "dead session 3 (indexer-7 [31m on db1, pid 42) retains 12 locks: waiting for its lock delay, which \
-                expires in 1.5 s\n";
+        let line = "dead session 3 (indexer-7 [31m on db1, pid 42) still holds 12 locks; waiting for its lock delay \
+             to expire in 1.5 s\n";
         assert_eq!(text(&[dead(1_500)], Layout::default()), line);
         let group = GroupName::new("volume-7").expect("a name");
         let by = Recoverer { session: SessionId(5), token: RecoveryToken(77), patience_ms: 1 };
@@ -93,7 +93,7 @@ mod tests {
             recovering(None),
             "waiting for a client in recovery group 'volume-7' to connect and recover its work"
         );
-        assert!(text(&[RetainedLocks { locks: 1, ..dead(0) }], Layout::default()).contains("retains 1 lock:"));
+        assert!(text(&[RetainedLocks { locks: 1, ..dead(0) }], Layout::default()).contains("still holds 1 lock;"));
         assert_eq!(among(vec![dead(1)], |session| session == SessionId(4)), []);
     }
 

@@ -78,8 +78,8 @@ fn text(cycles: &[Deadlock], layout: Layout) -> String {
                 },
             );
             if let Some(inner) = inner {
-                text +=
-                    &layout.wrap_indented(6, &format!("which is waiting for a nested 'lockctl run' (session {inner})"));
+                text += &layout
+                    .wrap_indented(6, &format!("that client is waiting for a nested 'lockctl run' (session {inner})"));
             }
         }
         text.push('\n');

@@ -17,7 +17,7 @@ use crate::cluster::session::operator;
 use crate::options::arguments::Common;
 use crate::options::operating::EndSession;
 use crate::output::failure::{Failure, exit};
-use crate::output::reservation::sentence;
+use crate::output::reservation::summary;
 use crate::output::table::Layout;
 use crate::output::text::{count, quoted, readable_ms};
 use crate::output::{layout, print, print_json, say};
@@ -116,9 +116,9 @@ async fn parking_sessions(client: &Operator) -> Result<Vec<SessionId>, Failure> 
         // The right to end sessions does not include the right to list them.
         Err(QueryError::Denied(_)) => Err(Failure::new(
             exit::DENIED,
-            "no session was ended, because this client cannot check whether that would cancel a lock transfer; give \
-             it the 'list' permission on all locks, or pass --parked to skip the check (a lock that is being \
-             transferred is then freed, and its ticket stops working)",
+            "no session was ended, because checking for pending lock transfers requires the 'list' permission on all \
+             locks. Grant that permission, or pass --parked to skip the check, at the risk of cancelling a transfer \
+             and freeing its lock",
         )),
         Err(error) => Err(error.into()),
     }
@@ -167,7 +167,7 @@ impl Report {
 
         reservations.retain(|reservation| self.ended.iter().any(|ended| ended.session == reservation.id));
         for reservation in &reservations {
-            say(&format!("this also ended the reservation of {}", sentence(reservation)));
+            say(&format!("this also ended the reservation of {}", summary(reservation)));
         }
 
         // A reservation has no process that could open a new session.
@@ -175,9 +175,9 @@ impl Report {
         if has_ended_clients {
             let identity = options.identity.as_deref().map_or_else(|| "their identity".to_owned(), quoted);
             say(&format!(
-                "clients that are still running will open new sessions and queue again; to prevent that, stop them or \
-                 set 'quota = {{ sessions = 0 }}' in the access rule for {identity} on all members, then end the \
-                 sessions again"
+                "clients that are still running will reconnect and can acquire locks again. To keep them out, stop \
+                 them, or set 'quota = {{ sessions = 0 }}' in the access rule for {identity} on all members and then \
+                 end their new sessions"
             ));
         }
     }
@@ -188,8 +188,8 @@ impl Report {
             return Ok(());
         }
         let line = format!(
-            "skipped {} (transferred, but not claimed yet); pass --parked to free such locks too, which invalidates \
-             their transfer tickets",
+            "skipped {} (being transferred to another process); pass --parked to cancel pending transfers and free \
+             their locks",
             count(self.parked.len() as u64, "parked lock")
         );
         if self.ended.is_empty() && self.not_found.is_empty() {
@@ -214,7 +214,7 @@ impl Report {
         } else {
             let [first, others @ ..] = &self.not_found[..] else { return Ok(()) };
             let others = if others.is_empty() { "is".to_owned() } else { format!("and {} more are", others.len()) };
-            format!("session {first} {others} not active; run 'lockctl sessions --all' to list the sessions")
+            format!("session {first} {others} not active; run 'lockctl sessions --all' to list all sessions")
         };
         Err(change.not_found(&line))
     }

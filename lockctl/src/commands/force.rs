@@ -46,7 +46,7 @@ pub(crate) async fn release(options: &arguments::ForceRelease, common: &Common) 
         print(&text(name, &ended, layout(false)))
     };
     if ended.is_empty() {
-        let who = if *without_recovery { "no dead session retains" } else { "no session holds" };
+        let who = if *without_recovery { "no dead session holds" } else { "no session holds" };
         let (name, argument) = (quoted(name.as_str()), shell_argument(name.as_str()));
         let line = format!(
             "{who} {name} with token {token}; run 'lockctl inspect {argument}' to see the current holder and token"
@@ -77,12 +77,12 @@ fn say_consequences(options: &arguments::ForceRelease, ended: &[ForcedGrant], re
         // The HTTP service promises the holder of a reservation that it may work for a time, `valid_ms`. `withheld_ms`
         // is set if the lock stays blocked until that promise ends.
         let wait = if first.withheld_ms.is_some() {
-            ", so the lock stays blocked for as long as it was guaranteed to that holder; use --now to free it \
-             immediately"
+            ", so the lock stays blocked until the time guaranteed to that holder runs out; --now frees it \
+             immediately, but the holder may still be using it"
         } else {
             ""
         };
-        say(&format!("the reservation's holder will not notice the release until its next request{wait}"));
+        say(&format!("the reservation's holder is not notified of the release{wait}"));
     } else if options.without_recovery {
         say("the lock was freed without recovery, so any work that the dead session left unfinished may be lost");
     } else if ended.iter().any(|grant| may_overlap_next_holder(grant, options.token)) {
@@ -127,7 +127,7 @@ fn text(name: &LockName, ended: &[ForcedGrant], layout: Layout) -> String {
         let free = match ended.withheld_ms {
             Some(ms) => {
                 format!(
-                    "it will be free once that session acknowledges, or in {} at the latest",
+                    "it will be free once that session acknowledges the release, or in {} at the latest",
                     readable(Duration::from_millis(ms))
                 )
             }
@@ -157,8 +157,8 @@ mod tests {
         let ended = |withheld_ms| ForcedGrant { session: SessionId(3), withheld_ms };
         assert_eq!(
             text(&name, &[ended(Some(2_200)), ended(None)], Layout::default()),
-            "a: revoked from session 3; it will be free once that session acknowledges, or in 2.2 s at the latest\na: \
-             revoked from session 3; it is now free\n"
+            "a: revoked from session 3; it will be free once that session acknowledges the release, or in 2.2 s at \
+             the latest\na: revoked from session 3; it is now free\n"
         );
         let report = Report { name: &name, token: FencingToken(7), ended: &[ended(Some(1))] };
         let json = serde_json::to_string(&report).expect("plain data");

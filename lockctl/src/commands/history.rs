@@ -115,7 +115,7 @@ impl Report<'_> {
         let mut text = layout.wrap(&format!("history {}", self.span(since_ms, until_ms)));
         if records.is_empty() {
             text += &layout.wrap(&format!(
-                "no records found; locks that were held or waited for less than {} are not recorded",
+                "no records found; locks held for less than {0} and waits shorter than {0} are not recorded",
                 readable_ms(threshold_ms)
             ));
         } else {
@@ -234,9 +234,9 @@ fn style(record: &Record) -> Style {
 /// "held", "waited, gave up", "ran, failed (3)".
 fn what(record: &Record) -> String {
     let verb = match (record.kind, record.outcome) {
-        (Kind::Wait, Ended::Ongoing) => "still waits",
-        (Kind::Hold, Ended::Ongoing) => "still holds",
-        (Kind::Run, Ended::Ongoing) => "still runs",
+        (Kind::Wait, Ended::Ongoing) => "still waiting",
+        (Kind::Hold, Ended::Ongoing) => "still held",
+        (Kind::Run, Ended::Ongoing) => "still running",
         (Kind::Wait, _) => "waited",
         (Kind::Hold, _) => "held",
         (Kind::Run, _) => "ran",

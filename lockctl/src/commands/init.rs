@@ -52,7 +52,7 @@ async fn create_cluster_and_delete(
     begun: Instant,
     common: &Common,
 ) -> Result<(), Failure> {
-    let repeat = format!("run this command again so that it can delete {} once the cluster exists", file.display());
+    let repeat = format!("run this command again to finish the setup and delete {}", file.display());
     create_cluster(Some(&Code { text, repeat }), options, begun, common).await?;
     fs::remove_file(file).map_err(|error| {
         Failure::system(format!(
@@ -128,16 +128,16 @@ async fn find_existing_cluster(file: &Path, options: &Init, begun: Instant, comm
         let cluster = gather(common).await;
         if cluster.status.view.is_some() {
             say(&format!(
-                "the cluster already exists, and {file} was not found; if the bootstrap code is stored elsewhere, run \
-                 this command again with that path so that the file is deleted"
+                "the cluster already exists. {file} was not found, which is normal because 'lockctl init' deletes it; \
+                 if the bootstrap code is still stored elsewhere, run this command again with that path to delete it"
             ));
             return Ok(());
         }
         if cluster.silent_addresses().is_empty() {
             return Err(Failure::usage(format!(
-                "{file} does not exist, and the members have no data. If this is a new cluster, check the path. If the \
-                 cluster was created before, its data is lost or not mounted; check the volumes, or restore from a \
-                 backup (see docs/operate/backup.md)"
+                "{file} does not exist, and the members have no data. For a new cluster, check the path to the \
+                 bootstrap code. If the cluster existed before, its data is lost or not mounted, so check the volumes \
+                 or restore from a backup (see docs/operate/backup.md)"
             )));
         }
         pause_unless_timed_out(&cluster, options, begun, common).await?;

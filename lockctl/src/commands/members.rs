@@ -208,7 +208,7 @@ fn check_removal(ids: &[u64], cluster: &Cluster) -> Result<(), Failure> {
             )));
         }
         if let Some(reason) = why_not_removable(*id, earlier, cluster) {
-            return Err(Failure::usage(format!("nothing was changed, because after removing member {id}, {reason}")));
+            return Err(Failure::usage(format!("no members were removed, because without member {id}, {reason}")));
         }
     }
     Ok(())
@@ -235,7 +235,9 @@ fn why_not_removable(id: u64, earlier: &[u64], cluster: &Cluster) -> Option<Stri
     }
     // A witness votes, but has no state. The members with the state must remain a majority.
     if 2 * witnesses >= voters {
-        return Some(format!("{witnesses} of {voters} members would be witnesses; remove a witness first"));
+        return Some(format!(
+            "{witnesses} of {voters} members would be witnesses, which must be a minority; remove a witness first"
+        ));
     }
 
     // An outage is no reason to refuse, because `make` waits for a primary. Other members can be in sync by then, so
@@ -249,8 +251,8 @@ fn why_not_removable(id: u64, earlier: &[u64], cluster: &Cluster) -> Option<Stri
     let keeps_majority = 2 * in_sync > voters;
     if removes_in_sync_member && !keeps_majority {
         return Some(format!(
-            "only {in_sync} of {voters} members would be up and in sync; start or remove the members that are down \
-             first"
+            "only {in_sync} of {voters} members would be up and in sync, which is not a majority; first start or \
+             remove the members that are down"
         ));
     }
     None

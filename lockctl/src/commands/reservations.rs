@@ -18,7 +18,7 @@ use crate::options::locking::LockOptions;
 use crate::options::reservations::{Reserve, Unreserve};
 use crate::options::usage::wildcard_hint_for;
 use crate::output::failure::{Failure, exit};
-use crate::output::reservation::{ReservationJson, sentence, subject};
+use crate::output::reservation::{ReservationJson, sentence, subject, summary};
 use crate::output::table::{Align, Table};
 use crate::output::text::{age, count, lock_name, one_line, process, quoted};
 use crate::output::{ignore_closed_pipe, layout, print, print_json, say};
@@ -59,8 +59,8 @@ pub(crate) fn reserve(options: &Reserve, common: &Common) -> Result<u8, Failure>
         let Reserved { reservation, replaced, .. } = *Box::pin(change.make(reserved)).await?;
         if let Some(old) = &replaced {
             say(&format!(
-                "took over an existing reservation, which will not be restored afterwards: {}",
-                sentence(old)
+                "took over the reservation of {}; the previous holder will not get it back automatically",
+                summary(old)
             ));
         }
         if options.note.as_ref().is_some_and(|note| *note != reservation.note) {
@@ -106,8 +106,8 @@ pub(crate) async fn unreserve(options: &Unreserve, common: &Common) -> Result<u8
             Vec::new()
         }
         Err(error) => {
-            say("the holder has no reservation now, but checking for its waiting requests failed; run this command \
-                    again");
+            say("the holder no longer has a reservation, but lockctl could not check whether it is still waiting for \
+                 one; run this command again");
             return Err(error.into());
         }
     };
@@ -147,10 +147,11 @@ async fn report_no_reservation(client: &Operator, options: &Unreserve, common: &
     let Unreserve { name, holder } = options;
     let others = client.reservations_of(name).await.unwrap_or_default();
     if let Some(other) = others.iter().find(|other| other.holder == *holder) {
-        let remedy = format!("use that identity's certificate, or run 'lockctl end-session {}'", other.id);
+        let remedy =
+            format!("use that identity's certificate, or end the reservation with 'lockctl end-session {}'", other.id);
         return Err(Failure::new(
             exit::DENIED,
-            format!("the reservation was made by another identity ({}); {remedy}", sentence(other)),
+            format!("another identity made the reservation of {}; {remedy}", summary(other)),
         ));
     }
     let other = others.first().map(|other| format!("; {}", sentence(other))).unwrap_or_default();
@@ -175,17 +176,17 @@ fn still_waiting(Unreserve { name, holder }: &Unreserve, takes: &[User]) -> Fail
     for take in takes {
         if take.client == *holder {
             // The session's process is the service, which other callers still need.
-            callers.push(format!("a request to the HTTP service on {}", one_line(&take.host)));
+            callers.push(format!("the HTTP service on {}", one_line(&take.host)));
         } else {
             callers.push(process(&take.client, &take.host, take.pid));
         }
     }
     let line = format!(
-        "{} may still reserve {}, because it has {}: {}; cancel each waiting 'lockctl reserve' or HTTP request, then \
-         run this command again",
+        "{} is still waiting to reserve {}, with {} from {}; cancel each waiting 'lockctl reserve' or HTTP request, \
+         then run this command again",
         quoted(holder),
         quoted(name.as_str()),
-        count(takes.len() as u64, "waiting request"),
+        count(takes.len() as u64, "pending request"),
         callers.join(", ")
     );
     Failure::new(exit::NOT_HAD, line)

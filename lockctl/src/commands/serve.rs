@@ -87,7 +87,7 @@ fn end_with_parent(parent: Pid) -> Result<(), Failure> {
     let requested = signal_at_end_of_parent(Signal::TERM);
     // A parent that has ended before the request causes no signal.
     if requested.is_err() || getppid() != Some(parent) {
-        return Err(Failure::system("the process that started the service has exited"));
+        return Err(Failure::system("not starting the HTTP service, because its parent process has already exited"));
     }
     Ok(())
 }

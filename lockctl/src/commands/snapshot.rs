@@ -60,9 +60,9 @@ pub(crate) async fn save(save: &Save, common: &Common) -> Result<u8, Failure> {
         && let Some(age) = age_if_outdated(&header)
     {
         say(&format!(
-            "the backed-up state is {age}, because member {} is not receiving updates from a primary; if its \
-             durability mode is nvm or full-ss, its data directory may contain newer data, which you can restore with \
-             'lock-server restore --old-data-dir'",
+            "the data in this backup is {age}, because member {} is not receiving updates from a primary. If that \
+             member uses nvm or full-ss durability, 'lock-server restore --old-data-dir' may recover newer data from \
+             its data directory",
             header.member
         ));
     }

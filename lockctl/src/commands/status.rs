@@ -49,7 +49,7 @@ pub(crate) async fn show(options: &Status, common: &Common) -> Result<u8, Failur
         text += &cluster.verdict_for_clients().render(layout);
         text += &dead_sessions::text(&retained, layout);
         if has_more_dead_sessions {
-            text += "more dead sessions are not shown\n";
+            text += "more dead sessions are not shown; run 'lockctl sessions' to see more\n";
         }
         ignore_closed_pipe(print(&text))?;
         for warning in cluster.warnings() {

@@ -16,8 +16,8 @@ use crate::output::{layout, print, print_json};
 pub(crate) async fn run(is_confirmed: bool, common: &Common) -> Result<u8, Failure> {
     if !is_confirmed {
         return Err(Failure::usage(
-            "this upgrade cannot be undone, and switches to 16-digit, clock-based fencing tokens unless the members \
-             are configured with 'tokens = counter'; pass --yes to confirm",
+            "this upgrade cannot be undone; pass --yes to confirm. It switches the cluster to 16-digit, clock-based \
+             fencing tokens, unless the members are configured with 'tokens = counter'",
         ));
     }
     // `gather` asks each member only once. Connecting first waits for an election to end, and gives the usual

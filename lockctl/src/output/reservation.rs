@@ -66,6 +66,12 @@ pub(crate) fn describe(reservation: &Reservation) -> String {
     parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
 
+/// "'staging' (reserved by alice ..., id 7)", for use inside a message.
+pub(crate) fn summary(reservation: &Reservation) -> String {
+    let permit = reservation.permit.map_or("", |_| "a permit of ");
+    format!("{permit}{} ({}, id {})", quoted(reservation.name.as_str()), describe(reservation), reservation.id)
+}
+
 /// "staging: reserved by alice ... (id 7)".
 pub(crate) fn sentence(reservation: &Reservation) -> String {
     format!("{}: {} (id {})", subject(reservation), describe(reservation), reservation.id)

@@ -227,7 +227,9 @@ fn on_threads<T: Send>(
 ) -> Result<Vec<T>, Failure> {
     let run = |client| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.map_err(|error| Failure::system(format!("cannot start the runtime: {error}")))?.block_on(work(client))
+        runtime
+            .map_err(|error| Failure::system(format!("cannot start a benchmark thread: {error}")))?
+            .block_on(work(client))
     };
     std::thread::scope(|scope| {
         // All threads must start before the first join, or they would run one after the other.
@@ -280,7 +282,8 @@ async fn primary_to_kill(common: &Common) -> Result<Pid, Failure> {
     if !is_local(&primary.address) {
         let address = &primary.address;
         return Err(Failure::usage(format!(
-            "--kill-primary works only on the primary's host; run the benchmark on the host of {address}"
+            "--kill-primary works only on the primary's host, but the primary is at {address}; run the benchmark \
+             there"
         )));
     }
     let pid = primary.pid.and_then(|pid| i32::try_from(pid).ok());
