@@ -177,7 +177,7 @@ fn acquired_already(owner: Pid, name: &LockName) -> Failure {
     let argument = shell_argument(name.as_str());
     Failure::usage(format!(
         "process {owner} already holds '{name}', or is waiting for it; run 'lockctl release --pid {owner} {argument}' \
-         first (subshells share the same $$, so use 'lockctl run' in them instead)"
+         first. In subshells, which all share the same $$, use 'lockctl run' instead"
     ))
 }
 

@@ -13,9 +13,9 @@ pub(crate) fn check(owner: Pid) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::usage(format!(
-        "--pid {owner} is this lockctl process, so the lock would be released immediately; pass a process that keeps \
-         running, or use 'lockctl run' (if the call is inside $(...), save $BASHPID in a variable outside it and \
-         pass that)"
+        "--pid {owner} is lockctl's own process id, so the lock would be released immediately; pass the id of a \
+         process that keeps running, or use 'lockctl run'. If you use $BASHPID, save it in a variable outside \
+         $(...) first"
     )))
 }
 

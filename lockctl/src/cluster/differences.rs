@@ -104,8 +104,8 @@ fn compare(members: &[Setup]) -> Vec<String> {
         differ(
             members,
             "forward-listen settings",
-            "set forward-listen on all members, or the cluster's shared address will stop working whenever the \
-             members that do set it are down",
+            "set forward-listen on all members, so that the cluster's shared address keeps working when a \
+             member is down",
             |it| Some(if it.forwards? { "set" } else { "not set" }.into()),
         ),
     ];

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::lock_request::LockRequest;
 use crate::options::arguments::Common;
-use crate::output::text::lock_name;
+use crate::output::text::quoted;
 
 /// A JSON list of [`OuterRun`], the outermost first.
 const VARIABLE: &str = "LOCKCTL_HELD";
@@ -82,17 +82,17 @@ fn inherited() -> Vec<OuterRun> {
 
 fn conflict(name: &LockName, request: &LockRequest<'_>, runs: &[OuterRun]) -> Option<String> {
     let mut holders = runs.iter().filter(|run| run.names.contains(name));
-    let name = lock_name(name.as_str());
+    let name = quoted(name.as_str());
     if let Some(size) = request.permit {
         let used = holders.filter_map(|run| run.weight).map(u64::from).sum();
         let (limit, weight) = (size.limit(), size.weight());
         return (!size.fits(used)).then(|| {
             format!(
-                "this call can never get a permit of {name}: it needs {weight} of the {limit} permits, but the \
+                "this nested call can never get a permit for {name}: it needs {weight} of the {limit} permits, but the \
                  enclosing 'lockctl run' commands already hold {used}"
             )
         });
     }
     let pid = holders.find(|run| run.weight.is_none() && [run.mode, request.mode].contains(&Mode::Exclusive))?.pid;
-    Some(format!("this call can never get the lock {name}: the enclosing 'lockctl run' (pid {pid}) holds it"))
+    Some(format!("this nested call can never get {name}, because the enclosing 'lockctl run' (pid {pid}) holds it"))
 }

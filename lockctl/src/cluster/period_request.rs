@@ -251,7 +251,7 @@ pub(crate) async fn record_failure(
         Err(_) => {
             return Err(Failure::new(
                 status,
-                "the job's lock is in use, or a run recorded for another period blocks this one (see 'lockctl marks')",
+                "the job's lock is in use, or a conflicting run is recorded for another period (see 'lockctl marks')",
             ));
         }
     };

@@ -5,7 +5,7 @@ use lock_client::reservation::Reservation;
 
 use crate::cluster::users;
 use crate::output::reservation::sentence;
-use crate::output::text::{lock_name, process, quoted};
+use crate::output::text::{process, quoted};
 
 /// A warning if the name may be meant as a pattern. Names that come from URLs contain `?` too, so it is no error.
 pub(super) fn of_wildcard(reservation: &Reservation) -> Option<String> {
@@ -39,9 +39,9 @@ pub(super) async fn of_other_kind(operator: &Operator, reservation: &Reservation
         None => ("without --limit".to_owned(), "without --limit".to_owned()),
     };
     Some(format!(
-        "a lock and a semaphore do not exclude each other, and {} uses {} {how}; to block such clients, reserve it \
-         {remedy}",
+        "this reservation does not block {}, which uses {} {how}, because locks and semaphores do not exclude each \
+         other; to block that client, reserve the name {remedy}",
         process(&user.client, &user.host, user.pid),
-        lock_name(name.as_str())
+        quoted(name.as_str())
     ))
 }

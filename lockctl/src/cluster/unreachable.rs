@@ -34,7 +34,7 @@ pub(crate) async fn no_cluster(what: &str, waited: Duration, tried: &[(String, S
         }
         Some(_) => "check LOCK_TLS_CERT, LOCK_TLS_CA and LOCK_TLS_CLUSTER, or LOCK_CREDENTIALS",
         None if tried.iter().any(|(_, answer)| answer.contains("at most ") && answer.ends_with(" sessions")) => {
-            "the cluster has reached its session limit, so run 'lockctl usage' to see which clients have sessions"
+            "the cluster has reached its session limit (run 'lockctl usage' to see which clients have sessions)"
         }
         None if tried.iter().any(|(_, answer)| answer.contains("restored from a backup")) => {
             "try again after the waiting period, which 'lockctl status' shows"

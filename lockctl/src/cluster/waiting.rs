@@ -125,7 +125,7 @@ impl<'a> Waiting<'a> {
         let (subject, waited) = (self.subject("is", "are"), readable(self.elapsed()));
         Failure::new(
             exit::UNAVAILABLE,
-            format!("could not find out within {waited} whether {subject} in use: {why}{SEE_STATUS}"),
+            format!("could not determine within {waited} whether {subject} in use: {why}{SEE_STATUS}"),
         )
     }
 

@@ -145,6 +145,10 @@ Examples:
 /// Refuses the empty text, which is what a script passes if its variable is not set.
 fn selector(everything: &'static str) -> impl Fn(&str) -> Result<String, String> + Clone {
     move |text| {
-        if text.is_empty() { Err(format!("it is empty, which would select {everything}")) } else { short_text(text) }
+        if text.is_empty() {
+            Err(format!("an empty value is not allowed, because it would select {everything}"))
+        } else {
+            short_text(text)
+        }
     }
 }

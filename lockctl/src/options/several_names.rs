@@ -30,8 +30,8 @@ pub(crate) fn check(arguments: &[OsString], has_all: bool) -> Result<(), String>
     };
     let after_run = (1..second).find(|end| count_names(&arguments[..*end]).is_some()).unwrap_or(second);
     Err(format!(
-        "every word before '--' is a lock name, and multiple names must be preceded by --all; for one lock, use: {} \
-         ...; for all of them, use: {} ...",
+        "found several lock names before '--', but no --all in front of them. If you meant one lock, use: {} ...; to \
+         acquire all of them, use: {} ...",
         with("--", second),
         with("--all", after_run)
     ))

@@ -243,8 +243,8 @@ fn remedy_for_unknown_word(command: &str, word: &str) -> Option<String> {
                 Some("to run a command, use 'lockctl run NAME -- COMMAND'; for several locks, add --all".to_owned())
             }
             "release" => Some(
-                "'release' takes one name and no token; for another process's lock, use 'lockctl force-release NAME \
-                 --token TOKEN'"
+                "'release' accepts only one lock name, and no token; to release another process's lock, use 'lockctl \
+                 force-release NAME --token TOKEN'"
                     .to_owned(),
             ),
             _ => None,
@@ -359,7 +359,7 @@ mod tests {
             (&["run", "-n", "a", "--", "true"], "if you meant the flock option, use --try"),
             (&["acquire", "a", "--", "./job"], "lockctl run NAME -- COMMAND"),
             (&["acquire", "--outage-grace", "1m", "a"], "only 'run' supports --outage-grace"),
-            (&["release", "a", "17"], "takes one name and no token"),
+            (&["release", "a", "17"], "only one lock name, and no token"),
             (&["force-release", "a"], "'lockctl inspect NAME' shows the holder's token"),
             (&["run", "a", "-c", "echo a"], "sh -c 'LINE'"),
             (&["run", "a", "./job", "-s"], "unknown option '-s'; put '--' before"),

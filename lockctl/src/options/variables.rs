@@ -50,7 +50,7 @@ pub(crate) fn complete_with<T>(
         Ok(Some(tls)) => read(tls, endpoints).map(Some).map_err(|error| format!("{error}{hint}")),
         Err(missing) => {
             let in_files: String =
-                config_files.iter().map(|file| format!(", and {} does not set it", file.display())).collect();
+                config_files.iter().map(|file| format!(" (it is not set in {} either)", file.display())).collect();
             Err(format!("TLS needs a certificate, a key and a CA, but {missing} is missing{in_files}"))
         }
     }
@@ -87,7 +87,7 @@ fn hint_at_sources(common: &Common, config_files: &[PathBuf]) -> String {
         return String::new();
     }
     let in_files: String = config_files.iter().map(|file| format!(", and {}", file.display())).collect();
-    format!(" (see the variables LOCK_TLS_CERT, LOCK_TLS_KEY and LOCK_TLS_CA{in_files})")
+    format!(" (check the variables LOCK_TLS_CERT, LOCK_TLS_KEY and LOCK_TLS_CA{in_files})")
 }
 
 /// Rejects a `--credentials` that is not a path, even for commands that would not read it. The error never repeats the

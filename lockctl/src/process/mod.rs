@@ -9,7 +9,8 @@ use crate::output::failure::Failure;
 /// kernel kills a guarded command when the thread that started it ends.
 pub(crate) fn on_main_thread<R>(work: impl Future<Output = Result<R, Failure>>) -> Result<R, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| Failure::system(format!("cannot start the runtime: {error}")))?;
+    let runtime =
+        runtime.map_err(|error| Failure::system(format!("cannot initialize lockctl's event loop: {error}")))?;
     let outcome = runtime.block_on(work);
     // Does not wait for the look-up of a host name, which may still run.
     runtime.shutdown_background();

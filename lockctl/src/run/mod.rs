@@ -109,7 +109,7 @@ fn record_failed_start(once: &RunRequest, request: &LockRequest<'_>, status: u8,
     };
     let recorded = descriptors::check().and_then(|()| with_signals(record));
     if let Err(failure) = recorded {
-        say(&format!("the cluster may have no record of this failure: {}", failure.line));
+        say(&format!("this failure may not have been recorded in the cluster: {}", failure.line));
     }
 }
 

@@ -11,7 +11,7 @@ use crate::output::failure::{Failure, exit};
 use crate::output::text::{lock_name, process, readable_ms, shell_argument, utc};
 use crate::run::calendar::Calendar;
 
-const ONE_SCHEDULE: &str = "give each job its own name, and the same schedule on all hosts";
+const ONE_SCHEDULE: &str = "check that all hosts use the same schedule, and that no other job uses this name";
 
 /// The run that a call at the time `now` asks for, or `None` if it is no scheduled job.
 pub(super) fn request(options: &Run, now: SystemTime) -> Result<Option<RunRequest>, Failure> {
@@ -51,15 +51,15 @@ pub(super) fn skipped(name: &LockName, period: Period, skip: &Skip) -> String {
     let consequence = match skip {
         _ if skip.has_run_of(period) => format!("; the period ends at {}", utc(period.until_ms())),
         Skip::Done { mark, .. } if skip.exit(period) == exit::OTHER_SCHEDULE => format!(
-            "; that run is for {}, not for this period ({}); {ONE_SCHEDULE}, or if you have changed the schedule, \
+            ". That run is for {}, not for this period ({}); {ONE_SCHEDULE}. If you changed the schedule on purpose, \
              run: lockctl delete-mark {}",
             span(mark.period),
             span(period),
             shell_argument(name.as_str())
         ),
         Skip::Done { mark, .. } => format!(
-            "; that run was recorded for {}, not for this period ({}); compare the hosts' clocks and options, or run: \
-             lockctl delete-mark {}",
+            ". That run was recorded for {}, not for this period ({}); check that the hosts' clocks and options \
+             match. To discard the record, run: lockctl delete-mark {}",
             span(mark.period),
             span(period),
             shell_argument(name.as_str())
@@ -75,7 +75,8 @@ pub(super) fn skipped(name: &LockName, period: Period, skip: &Skip) -> String {
 /// The warning of a run whose period overlaps that of the previous run.
 pub(super) fn schedule_changed(previous: &Mark, period: Period) -> String {
     format!(
-        "the schedule of {} has changed: {} for {}, and this run is for {}; if this repeats, {ONE_SCHEDULE}",
+        "the schedule of {} has changed: {} for the period {}, but this run is for {}; if that is unexpected, \
+         {ONE_SCHEDULE}",
         lock_name(previous.name.as_str()),
         started(previous),
         span(previous.period),

@@ -76,9 +76,9 @@ impl Reports {
     pub(super) fn lingering(&self, processes: &[Descendant]) {
         if !processes.is_empty() {
             say(&format!(
-                "the command has exited, but left {} running; waiting up to 1 h with the lock held. To avoid the \
-                 wait, start servers and helpers with 'setsid -f PROGRAM >/dev/null 2>&1', or pass --linger 0 to \
-                 terminate them (the command's exit code is then kept even if their work is unfinished)",
+                "the command has exited, but left {} running; keeping the lock and waiting up to 1 h. To avoid \
+                 the wait, start daemons with 'setsid -f PROGRAM >/dev/null 2>&1', or use --linger 0 to terminate \
+                 leftover processes without failing the run",
                 names(processes)
             ));
         }
@@ -94,13 +94,12 @@ impl Reports {
     pub(super) fn sigterm(&mut self, cause: Cause, includes_daemons: bool, processes: &[&Descendant]) {
         let (reason, remedy) = match cause {
             Cause::Leftovers if includes_daemons => (
-                "a timeout or signal aborted the command, so its daemons are terminated too",
-                "; to keep a daemon, start it with a service manager",
+                "the command was aborted by a timeout or signal, so its daemons must stop too",
+                "; to keep a daemon running, start it with a service manager",
             ),
             Cause::Leftovers => (
-                "terminating the processes that the command left running",
-                "; to keep a server running, start it with 'setsid -f PROGRAM >/dev/null 2>&1', or wait longer with \
-                 --linger (the command's exit code is then kept even if processes are terminated)",
+                "the command left processes running",
+                "; raise --linger to let them finish, or start daemons with 'setsid -f PROGRAM >/dev/null 2>&1'",
             ),
             Cause::MaxHold => ("--max-hold has expired", ""),
             Cause::Lease | Cause::NoPause | Cause::Sigterm => {
@@ -120,10 +119,7 @@ impl Reports {
     pub(super) fn sigkill(&mut self, cause: Cause, held: &HeldLocks, processes: &[&Descendant]) {
         let (reason, remedy) = match cause {
             Cause::Leftovers if held.valid_for() <= KILL_MARGIN => ("the command exited during an outage", ""),
-            Cause::Leftovers => (
-                "some processes outlived the command",
-                "; wait longer with --linger (the command's exit code is then kept even if processes are terminated)",
-            ),
+            Cause::Leftovers => ("some processes outlived the command", "; raise --linger to let them finish"),
             _ if held.valid_for() > KILL_MARGIN => ("--grace has expired", ""),
             Cause::Sigterm => ("lockctl received SIGTERM while the command was paused", ""),
             Cause::MaxHold => ("--max-hold has expired", ""),

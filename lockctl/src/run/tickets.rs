@@ -106,7 +106,7 @@ pub(super) async fn transfer(options: &TicketOptions, names: &[LockName], held: 
     let (ticket, result) = match held.transfer(within).await {
         Ok(ticket) => (ticket, Ok(())),
         Err(TransferError::Unknown(ticket)) => {
-            let mut unknown = Change::of_lock("transfer", ticket.name()).unanswered("no primary answered in time");
+            let mut unknown = Change::of_lock("transfer", ticket.name()).unanswered("no primary responded in time");
             unknown.line += &format!(
                 "; if the transfer took effect, claim the lock with 'lockctl run --claim {} NAME -- COMMAND'",
                 path.display()

@@ -381,8 +381,8 @@ impl Cluster {
         }
         let line = |status: &MemberStatus| {
             format!(
-                "member {} can reach the primary, but this host cannot; add an address that leads to the primary to \
-                 --endpoints",
+                "member {} can reach the primary, but this host cannot; add a reachable address for the primary \
+                 to --endpoints",
                 status.id
             )
         };
@@ -395,7 +395,7 @@ impl Cluster {
     /// Says that only one member was asked. It notices the end of another one after 10 s.
     pub(crate) fn one_address_note(&self) -> Option<String> {
         Some(format!(
-            "this address leads only to member {}, whose report may be up to 10 s old",
+            "this address reaches only member {}, so the status of the other members may be up to 10 s old",
             self.status.reported_by?
         ))
     }
@@ -412,7 +412,7 @@ impl Cluster {
     pub(crate) fn check_direct(&self) -> Result<(), Failure> {
         let Some(id) = self.status.reported_by else { return Ok(()) };
         Err(Failure::usage(format!(
-            "this command must reach every member, but the address leads only to member {id}; pass the members' own \
+            "this command must contact every member, but the endpoint reaches only member {id}; pass the members' own \
              addresses in --endpoints"
         )))
     }

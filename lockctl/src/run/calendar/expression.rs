@@ -136,8 +136,8 @@ fn needs_both_days(day: &str, weekday: &str) -> Result<bool, String> {
     let (both, either) = if in_cron { ("cron", "Kubernetes") } else { ("Kubernetes", "cron") };
     let (days, weekdays) = (day.replace('*', "1-31"), weekday.replace('*', "0-6"));
     Err(format!(
-        "the day fields are ambiguous, because {both} starts the job on days that match both '{day}' and '{weekday}', \
-         but {either} on days that match either; in --schedule, use '{day}' and '+{weekday}' for {both}, or '{days}' \
+        "the day fields are ambiguous, because {both} requires both '{day}' and '{weekday}' to match, while {either} \
+         requires only one of them. In those fields, use '{day}' and '+{weekday}' for {both}, or '{days}' \
          and '{weekdays}' for {either}"
     ))
 }
