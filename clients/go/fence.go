@@ -202,10 +202,10 @@ func (h *hold) refusal(name string, numbers *FenceError) error {
 				"create the fake lock with plumeriatest.AnyToken, or with a higher token", numbers.Greatest, numbers.Token)}
 	}
 	return &Error{Name: name, Kind: ErrTokenRegressed, inner: numbers, Reason: fmt.Sprintf(
-		`the fence has token %d, but this lock is valid and has token %d. If the cluster has lost its data, restore `+
-			`it with "lock-server restore --token-floor N", where N is the highest value of plumeria_fences.seen. `+
-			`Otherwise, check whether two clusters share this table, or someone has just run `+
-			`"lockctl force-release --now"`, numbers.Greatest, numbers.Token)}
+		`the database has already seen token %d, but this lock is valid and has the lower token %d. If the lock `+
+			`cluster has lost its data, restore it with "lock-server restore --token-floor N", where N is the `+
+			`highest value of plumeria_fences.seen. Otherwise, check whether two clusters share that table, or `+
+			`someone has just run "lockctl force-release --now"`, numbers.Greatest, numbers.Token)}
 }
 
 // raisedRow is a row in the result of postgresqlRaise.

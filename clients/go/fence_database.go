@@ -253,11 +253,11 @@ const (
 	transactionEnclosed = "the fenced transaction must be the outermost one, but a transaction is already open " +
 		"and could commit after the lock is released; commit or roll back the open transaction first, " +
 		"or use plumeriatest.RolledBack in a test"
-	transactionUnfenced = "Fence only adds a second lock to a transaction that is already fenced; " +
+	transactionUnfenced = "Fence cannot protect a transaction that you started yourself; " +
 		"use plumeria.SQL(db, dialect, nil).Fenced(ctx, guard, work) instead of Begin, Fence and Commit"
-	transactionEnded = "the fenced transaction ended early, so later statements were not " +
-		"fenced and may have been committed; remove the commit, rollback or (in MySQL) DDL statement from the callback, " +
-		"and let database errors propagate"
+	transactionEnded = "the transaction was committed or rolled back inside the callback, so later statements " +
+		"were not fenced and may have been committed; remove the commit or rollback, and do not ignore database " +
+		"errors (in MySQL, DDL statements also commit)"
 	transactionAborted = "a statement failed inside the fenced transaction, so nothing was committed; " +
 		"let the error propagate, or wrap the statement in a savepoint"
 )

@@ -21,8 +21,9 @@ const MESSAGES = {
     'the fenced transaction must be the outermost one, but a transaction is already open and could commit after the ' +
     'lock is released; commit or roll back the open transaction first, and use a pool for concurrent transactions',
   ended:
-    'the fenced transaction ended early, so later statements were not fenced and may have been committed; remove the ' +
-    'commit, rollback or (in MySQL) DDL statement from the callback, and let database errors propagate',
+    'the transaction was committed or rolled back inside the callback, so later statements were not fenced and may ' +
+    'have been committed; remove the commit or rollback, and do not ignore database errors (in MySQL, DDL statements ' +
+    'also commit)',
   aborted:
     'a statement failed inside the fenced transaction, so nothing was committed; let the error propagate, or wrap ' +
     'the statement in a savepoint',

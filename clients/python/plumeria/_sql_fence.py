@@ -81,9 +81,9 @@ ENCLOSED = (
     "open and could commit after the lock is released; "
 )
 ENDED = (
-    "the fenced transaction ended early, so later statements were not "
-    "fenced and may have been committed; remove the commit, rollback or (in "
-    "MySQL) DDL statement from the `with` block, and let database errors propagate"
+    "the transaction was committed or rolled back inside the `with` block, so later "
+    "statements were not fenced and may have been committed; remove the commit or "
+    "rollback, and do not ignore database errors (in MySQL, DDL statements also commit)"
 )
 ABORTED = (
     "a statement failed inside the fenced transaction, so nothing was committed; let "
@@ -321,10 +321,11 @@ def _judge(claim: Claim, seen: int, written: int) -> None:
         )
     elif is_valid:
         error = TokenRegressed(
-            f"{start}, but this lock is valid and has token {token}. If the cluster "
+            f'lock "{name}": the database has already seen token {greatest}, but this '
+            f"lock is valid and has the lower token {token}. If the lock cluster "
             'has lost its data, restore it with "lock-server restore --token-floor N", '
             "where N is the highest value of plumeria_fences.seen. Otherwise, check "
-            "whether two clusters share this table, or someone has just run "
+            "whether two clusters share that table, or someone has just run "
             '"lockctl force-release --now"'
         )
     else:

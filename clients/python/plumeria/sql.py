@@ -111,7 +111,9 @@ class fenced:
         # On a second connection of its pool, it would wait for its caller's row.
         db = self._connection
         if isinstance(db, Adapter) and is_in_transaction_of(db):
-            raise UnsafeTransaction(steps.ENCLOSED + "use the open transaction instead")
+            raise UnsafeTransaction(
+                steps.ENCLOSED + "run these statements in the open transaction instead"
+            )
         return steps.claims_of(self._locks)
 
     def __enter__(self) -> Any:
@@ -291,7 +293,7 @@ def _open(connection: Any, dialect: Dialect | None) -> Database:
     name = dialect or known
     if name is None:
         raise TypeError(
-            f"{kind} is from an unknown driver; use SQLAlchemy or an Adapter "
-            "(create_table() also accepts dialect=)"
+            f"the database driver of {kind} is not supported; use it through "
+            "SQLAlchemy or an Adapter (for create_table(), you can also pass dialect=)"
         )
     return DRIVERS.get(name, Database)(connection, dialect_of(name))

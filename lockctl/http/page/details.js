@@ -47,7 +47,7 @@ function showHolder(it) {
 }
 
 function showParked({ sender, left_ms: leftMs }) {
-  return element('p', { className: 'notice' }, 'Parked by ', who(sender), `. It is released in ${age(leftMs)} unless its ticket is claimed.`);
+  return element('p', { className: 'notice' }, 'Parked by ', who(sender), `. It will be released in ${age(leftMs)} unless a client claims its transfer ticket.`);
 }
 
 function showReservation(it) {
@@ -104,7 +104,7 @@ export async function updateDetails() {
     element('div', {}, ...(parked ? [showParked(parked)] : [])),
     element('div', {}, ...section('Reservations', reservations, showReservation)),
     element('div', {}, ...(why.value ? showChain(why.value, holders) : [element('p', { className: 'problem' }, `Cannot load the chain of waits: ${problemOf(why.reason)}`)])),
-    element('div', {}, ...(holders.length > 0 ? section('Holders', holders, showHolder) : [element('p', {}, 'Nobody holds it at the moment.')])),
+    element('div', {}, ...(holders.length > 0 ? section('Holders', holders, showHolder) : [element('p', {}, 'There are no holders at the moment.')])),
     ...section('Waiters, in order', waiters, (it) => element('li', {}, who(it), ` for ${age(it.since_ms)}, ${share(it)}`)),
   ]);
   if (changes.value) patch($('details-history'), showHistory(changes.value));

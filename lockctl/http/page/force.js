@@ -31,15 +31,15 @@ const namesOf = (holders) => holders.map((it) => it.reservation?.holder ?? `${it
 
 /** What follows if the operator confirms. @param {Holder[]} losers */
 function consequence(losers) {
-  if (state.parked) return 'The transfer ticket becomes invalid immediately.';
+  if (state.parked) return 'The lock is being transferred to another client, which will no longer be able to claim it.';
   if (losers[0].reservation) {
-    return 'The reservation ends immediately, unless it was guaranteed to an HTTP client for longer (up to about '
-      + '15 minutes). The holder is not notified, and can make a new reservation.';
+    return 'The reservation will end immediately, or within about 15 minutes if an HTTP client may still be relying '
+      + 'on it. The holder is not notified, and can make a new reservation.';
   }
-  if (losers.length !== state.holders?.length) return 'The other holders keep it.';
+  if (losers.length !== state.holders?.length) return 'The other holders are not affected.';
   const lender = state.reservations.find((it) => it.borrower === losers[0].session);
-  const next = lender ? `It returns to ${lender.holder}’s reservation` : 'The next client gets it';
-  return `${next} once the holder confirms the loss or its lease expires.`;
+  const next = lender ? `It returns to ${lender.holder}’s reservation` : 'The next client can acquire it';
+  return `${next} once the holder acknowledges the forced release or its lease expires.`;
 }
 
 /** @param {Grant} grant */
@@ -61,7 +61,7 @@ function show() {
   const isGone = losers.length === 0;
   // The request names the token, so it could not affect a later holder.
   write($('force-text'), isGone ? `The holder has changed: ${goneText(chosen)} Check the holders above.`
-    : `This takes “${state.name}” from ${namesOf(losers)}. ${consequence(losers)}`);
+    : `This will take “${state.name}” away from ${namesOf(losers)}. ${consequence(losers)}`);
   [$('force-fields').hidden, $('force-confirm').hidden] = [isGone, isGone];
   // Closing the form does not stop an earlier request.
   write($('force-cancel'), isGone || result?.status === 'unknown' ? 'Close' : 'Keep it');
@@ -94,8 +94,10 @@ async function send({ kind, name }, grant) {
   try {
     /** @type {{ended: {withheld_ms: number | null}[]}} */
     const { ended: [{ withheld_ms: withheldMs }] } = await ask('v1/force-release', { token: field.value, body: { kind, name, token: grant.token } });
-    const [what, when] = grant.isReservation ? ['reservation', 'its guaranteed validity expires'] : ['grant', 'the holder confirms the loss'];
-    const next = withheldMs === null ? `The ${what} has ended.` : `The ${what} ends when ${when}, in ${age(withheldMs)} at the latest.`;
+    const [what, when] = grant.isReservation ? ['reservation', 'no HTTP client can still be relying on it']
+      : [kind === 'lock' ? 'lock' : 'permit', 'the holder acknowledges the forced release'];
+    const next = withheldMs === null ? `The ${what} has been released.`
+      : `The ${what} will be released when ${when}, in ${age(withheldMs)} at the latest.`;
     report(`“${name}” was taken from ${grant.names}`);
     return { grant, status: 'done', text: `This ${kind === 'lock' ? 'lock' : 'permit'} was taken from ${grant.names}. ${next}` };
   } catch (error) {

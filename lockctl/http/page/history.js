@@ -35,8 +35,8 @@ function showMore({ more, next, records }) {
   const turn = (text, page) => [' ', element('a', { href: link({ page }) }, text)];
   return [element('p', { className: 'notice pages' },
     isFirst ? `Showing only the latest ${number(records.length)} records.` : `Showing ${count(records.length, 'earlier record')}.`,
-    ...(next ? turn('Show earlier ones', listKey() + next) : more ? [' Choose a shorter time range to see the others.'] : []),
-    ...(isFirst ? [] : turn('Show the latest ones', '')))];
+    ...(next ? turn('Show earlier records', listKey() + next) : more ? [' Choose a shorter time range to see the others.'] : []),
+    ...(isFirst ? [] : turn('Back to the latest', '')))];
 }
 
 /** @param {HistoryRecord[]} records */

@@ -39,7 +39,7 @@ const LISTS = {
   locks: {
     title: 'Locks and semaphores',
     sort: 'waiting',
-    empty: ['No locks are held. To take one, run:', 'lockctl run demo -- sleep 60'],
+    empty: ['No locks are held. To acquire one, run:', 'lockctl run demo -- sleep 60'],
     columns: [
       { title: 'Name', sort: ['name', 'ascending'], cell: (row) => [
         nameLink(row), ...(row.kind === 'semaphore' ? [' ', pill('', 'semaphore')] : []), ...(row.value ? [small(row.value)] : [])] },

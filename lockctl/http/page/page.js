@@ -41,7 +41,7 @@ function showNotices(lines, kind) {
 function showMember(member, version) {
   const [kind, role] = HEALTH[member.role] ?? ['warn', member.role];
   const behind = member.lag_ops > 0 ? `${count(member.lag_ops, 'operation')} behind` : 'up to date';
-  const state = member.role === 'unreachable' ? 'not responding' : member.lag_ops === null ? 'no copy of the lock data' : behind;
+  const state = member.role === 'unreachable' ? 'not responding' : member.lag_ops === null ? 'stores no lock data' : behind;
   return element('li', { className: 'card' },
     element('h3', {}, `Member ${member.id ?? '?'}`, element('span', { className: `pill ${kind}` }, role)),
     element('p', { className: 'line' }, element('span', { className: 'quiet' }, member.address), element('span', {}, state)),
@@ -79,8 +79,8 @@ function isUnsafe(status) {
 }
 
 function condition(status) {
-  if (isUnsafe(status)) return 'More than one cluster is serving';
-  return status.serving ? 'The cluster is serving' : 'The cluster is not serving';
+  if (isUnsafe(status)) return 'More than one cluster is active, so a lock could be granted twice';
+  return status.serving ? 'The cluster is available' : 'The cluster is unavailable';
 }
 
 function reportChanges(status) {

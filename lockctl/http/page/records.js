@@ -56,8 +56,8 @@ const CAUSES = {
 const IMPACTS = {
   no_sessions: 'No sessions were open.',
   harmless: 'The outage was too short for any lease to expire.',
-  lease_at_risk: 'Holders without a grace period may have lost locks.',
-  lease_exceeded: 'Holders with that lease and no grace period lost their locks.',
+  lease_at_risk: 'Clients may have lost their locks, unless they had an outage grace period.',
+  lease_exceeded: 'Clients with that lease lost their locks, unless they had an outage grace period.',
 };
 
 export const VERBS = { wait: 'waited', hold: 'held', run: 'ran' };
@@ -150,5 +150,5 @@ export const omissions = ({ gaps, unanswered, threshold_ms: thresholdMs }) => [
   ...gaps.slice(-GAPS_SHOWN).map(gapText),
   ...(gaps.length > GAPS_SHOWN ? [`Not shown: ${count(gaps.length - GAPS_SHOWN, 'earlier gap')}.`] : []),
   ...unanswered.map((member) => `No response from ${member}, so some records may be missing.`),
-  ...(thresholdMs > 0 ? [`A lock is only recorded if it was held or awaited for at least ${thresholdMs / 1000} s.`] : []),
+  ...(thresholdMs > 0 ? [`Locks are only recorded if a client held or waited for them for at least ${thresholdMs / 1000} s.`] : []),
 ];

@@ -154,7 +154,8 @@ impl From<Refusal> for Problem {
             Refusal::Unknown(reason) => Problem::unavailable(reason, "unknown"),
             Refusal::Stopping => Problem::new(
                 StatusCode::SERVICE_UNAVAILABLE,
-                "the service is stopping, and only serves sessions that hold a lock; retry once it has restarted",
+                "the service is shutting down, so only sessions that already hold a lock can use it; retry once it \
+                 has restarted",
             ),
             Refusal::Spent => Problem::new(StatusCode::CONFLICT, ClaimError::Spent.to_string()),
             Refusal::Concurrent => Problem::new(
@@ -178,7 +179,8 @@ impl From<Refused> for Problem {
             Refused::Foreign(reason) => Problem::new(StatusCode::FORBIDDEN, reason),
             Refused::TokenUnset => Problem::new(
                 StatusCode::FORBIDDEN,
-                "this request needs an access token, but the service has none; restart it with --token-file FILE",
+                "this operation is disabled because the service has no access token; restart the service with \
+                 --token-file FILE",
             ),
             Refused::NoToken => {
                 let reason = "the access token is missing or wrong; send the header 'Authorization: Bearer TOKEN', \

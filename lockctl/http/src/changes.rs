@@ -54,4 +54,4 @@ impl Change {
     }
 }
 
-const REPEAT: &str = "repeat the request to find out";
+const REPEAT: &str = "repeat the request to get the result";

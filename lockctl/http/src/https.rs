@@ -45,7 +45,11 @@ impl Certificate {
     pub(crate) fn warning(&self, now: SystemTime) -> Option<String> {
         let (start, end) = (*self.validity.start(), *self.validity.end());
         if now < start {
-            return Some(format!("the HTTPS certificate is not valid before {}", format_rfc3339_seconds(start)));
+            return Some(format!(
+                "the HTTPS certificate is not valid before {}, so clients will reject it until then; check this \
+                 host's clock, or use another certificate",
+                format_rfc3339_seconds(start)
+            ));
         }
         let (life, left) = (end.duration_since(start).unwrap_or_default(), end.duration_since(now).unwrap_or_default());
         let verb = if left.is_zero() { "expired" } else { "expires" };

@@ -113,7 +113,7 @@ impl Server {
         let is_public = matches!(&address, Endpoint::Tcp(host) if !is_this_host(host));
         let unprotected = || {
             StartError::Settings(format!(
-                "other hosts can reach {address}, so it requires HTTPS and an access token; use --https-cert, \
+                "other hosts can reach {address}, so HTTPS and an access token are required; use --https-cert, \
                  --https-key and --token-file, or listen on 127.0.0.1"
             ))
         };

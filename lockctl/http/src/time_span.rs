@@ -49,12 +49,12 @@ pub fn time_span(since: Option<&str>, until: Option<&str>, now: &ZonedDateTime) 
     let shown = |time: Timestamp| time.to_zoned_datetime(now.time_zone().clone()).strftime("%F %T %Z").to_string();
     if let Some(start) = start {
         if start > now.timestamp() {
-            return Err(format!("the start {} is in the future", shown(start)));
+            return Err(format!("the start time {} is in the future", shown(start)));
         }
         if let Some(end) = end
             && end < start
         {
-            return Err(format!("the end {} is before the start {}", shown(end), shown(start)));
+            return Err(format!("the end time {} is before the start time {}", shown(end), shown(start)));
         }
     }
 
@@ -216,8 +216,8 @@ mod tests {
             ("90 minutes", "-", "25 07:30 -"),
             ("2026-10-01", "2026-10-02T06:00", "30 23:00 02 05:00"),
             ("2026-10-01T02:00:00Z", "2026-10-01 09:00:00+05:30", "01 02:00 01 03:30"),
-            ("2026-10-26", "-", "the start 2026-10-26 00:00:00 GMT is in the future"),
-            ("1h", "2h", "the end 2026-10-25 07:00:00 GMT is before the start 2026-10-25 08:00:00 GMT"),
+            ("2026-10-26", "-", "the start time 2026-10-26 00:00:00 GMT is in the future"),
+            ("1h", "2h", "the end time 2026-10-25 07:00:00 GMT is before the start time 2026-10-25 08:00:00 GMT"),
         ] {
             assert_eq!(shown(since, until), expected, "{since} {until}");
         }

@@ -254,10 +254,10 @@ fn refusal(held: &impl Claims, Claim { name, token, .. }: &Claim, greatest: i64)
         return loss.with_message(message);
     }
     let message = format!(
-        "'{name}': the fence has token {greatest}, but this lock is valid and has token {token}. If the cluster has \
-         lost its data, restore it with 'lock-server restore --token-floor N', where N is the highest value of \
-         plumeria_fences.seen. Otherwise, check whether two clusters share this table, or someone has just run \
-         'lockctl force-release --now'"
+        "'{name}': the database has already seen token {greatest}, but this lock is valid and has the lower token \
+         {token}. If the lock cluster has lost its data, restore it with 'lock-server restore --token-floor N', where \
+         N is the highest value of plumeria_fences.seen. Otherwise, check whether two clusters share that table, or \
+         someone has just run 'lockctl force-release --now'"
     );
     Error::new(ErrorKind::Other, message)
 }
@@ -283,10 +283,10 @@ const IN_FAILED_TRANSACTION: &str = "25P02";
 
 const TOKEN_ZERO: &str =
     "the lock was released before its fencing token was read; run the fenced transaction before you release the lock";
-const ENCLOSED: &str = "the fenced transaction must be the outermost one, but a transaction is already open; use the \
-    open transaction instead";
-const ENDED: &str = "the fenced transaction ended early, so later statements were not fenced \
-    and may have been committed; remove the commit or rollback from the closure";
+const ENCLOSED: &str = "the fenced transaction must be the outermost one, but a transaction is already open; run \
+    these statements in the open transaction instead";
+const ENDED: &str = "the transaction was committed or rolled back inside the closure, so later statements were not \
+    fenced and may have been committed; remove the commit or rollback";
 const ABORTED: &str = "a statement failed inside the fenced transaction, so nothing was committed; let the error \
     propagate, or wrap the statement in a savepoint";
 const WRONG_TABLE: &str =

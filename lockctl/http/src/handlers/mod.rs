@@ -63,7 +63,7 @@ impl Api {
     pub(crate) fn answer_probe(&self, request: &Request<Incoming>) -> HttpAnswer {
         match routes::find(request.method().as_str(), request.uri().path()) {
             Ok(Route::Probe(probe)) => self.probes.answer(probe, &self.service, &self.secrets),
-            _ => Problem::new(StatusCode::NOT_FOUND, "this address only serves GET /healthz, /readyz and /metrics")
+            _ => Problem::new(StatusCode::NOT_FOUND, "this address only supports GET /healthz, /readyz and /metrics")
                 .into(),
         }
     }

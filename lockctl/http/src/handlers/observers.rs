@@ -164,7 +164,7 @@ async fn list_jobs(Page { names, after, limit }: Page, reader: &Operator) -> Res
 
 pub(super) fn other_answer() -> Problem {
     QueryError::Refused(
-        "the cluster sent an unexpected response; check that its version matches the service".to_owned(),
+        "the cluster sent an unexpected response; check that lock-server and lockctl are the same version".to_owned(),
     )
     .into()
 }

@@ -140,7 +140,7 @@ fn promised(Reserved { reservation, promise_ms, .. }: &Reserved) -> HttpAnswer {
         let cause = if reservation.token.is_none() {
             "'lockctl run --as' is using the lock"
         } else {
-            "another holder is taking it over"
+            "another client is taking over the lock"
         };
         answer["error"] = json!(format!(
             "the reservation was extended, but {cause}; do not start any work until an extension returns status 200"

@@ -139,7 +139,7 @@ impl Input<'_> {
         let lease = given.number("lease_ms", ms(LEASE_MIN)..=ms(LEASE_MAX))?.map_or(LEASE, Duration::from_millis);
         let name = given.text("name")?.unwrap_or("http").to_owned();
         if name.is_empty() || name.len() > NAME_MAX_BYTES {
-            return Err(format!("name must be 1 to {NAME_MAX_BYTES} bytes long, not {}", name.len()));
+            return Err(format!("'name' must be 1 to {NAME_MAX_BYTES} bytes long, not {}", name.len()));
         }
         Ok(NewSession { name, lease, request_id: request_id(&given)? })
     }
@@ -174,7 +174,7 @@ impl Input<'_> {
         }
         let given = self.with(&["ticket", "request_id"])?;
         // The usual error would quote the value.
-        let text = required("ticket", given.text("ticket").map_err(|_| "ticket must be a string")?)?;
+        let text = required("ticket", given.text("ticket").map_err(|_| "'ticket' must be a string")?)?;
         let ticket = text.parse::<Ticket>().map_err(|error| error.to_string())?;
         let (items, id) = (vec![Item::Lock(ticket.name().clone())], request_id(&given)?);
         // With a wait, the grant is kept for a repeated request.
@@ -297,7 +297,7 @@ fn choice<T: Copy>(given: &Parameters, key: &str, choices: &[(&str, T)]) -> Resu
     let word = given.word(key)?.unwrap_or(choices[0].0);
     choices.iter().find(|(known, _)| known.eq_ignore_ascii_case(word)).map(|(_, value)| *value).ok_or_else(|| {
         let known: Vec<String> = choices.iter().map(|(known, _)| format!("'{known}'")).collect();
-        format!("{key} must be {}, not '{word}'", known.join(" or "))
+        format!("'{key}' must be {}, not '{word}'", known.join(" or "))
     })
 }
 
@@ -305,7 +305,8 @@ fn request_id(given: &Parameters) -> Result<Option<String>, String> {
     let request_id = given.text("request_id")?.map(str::to_owned);
     if request_id.as_ref().is_some_and(|id| !(REQUEST_ID_MIN_BYTES..=NAME_MAX_BYTES).contains(&id.len())) {
         return Err(format!(
-            "request_id must be {REQUEST_ID_MIN_BYTES} to {NAME_MAX_BYTES} bytes long; use a random one, such as a UUID"
+            "'request_id' must be {REQUEST_ID_MIN_BYTES} to {NAME_MAX_BYTES} bytes long; use a random value, such as \
+             a UUID"
         ));
     }
     Ok(request_id)
@@ -335,7 +336,7 @@ fn locks(given: &Parameters) -> Result<Vec<Item>, String> {
 fn permit(given: &Parameters) -> Result<Item, String> {
     match given.text("id")?.unwrap_or_default() {
         id if id.len() > NAME_MAX_BYTES => {
-            Err(format!("id must be at most {NAME_MAX_BYTES} bytes long, not {}", id.len()))
+            Err(format!("'id' must be at most {NAME_MAX_BYTES} bytes long, not {}", id.len()))
         }
         id => Ok(Item::Permit { name: name(given)?, id: id.to_owned() }),
     }
@@ -473,7 +474,7 @@ mod tests {
             (r#"{"request_id": "1"}"#, "random"),
             (r#"{"name": ""}"#, "1 to 255 bytes"),
             (r#"{"lease": 1}"#, "unknown parameter 'lease'"),
-            (r#"{"name": 7}"#, "name must be a string"),
+            (r#"{"name": 7}"#, "'name' must be a string"),
             ("[]", "must be a JSON object"),
             ("{", "not valid JSON"),
         ] {

@@ -66,7 +66,9 @@ impl Parameters {
     /// All values of a parameter.
     pub(crate) fn texts(&self, key: &str) -> Result<Vec<&str>, String> {
         let values = self.values.iter().filter(|(known, _)| known == key);
-        values.map(|(_, value)| value.as_str().ok_or_else(|| format!("{key} must be a string, not {value}"))).collect()
+        values
+            .map(|(_, value)| value.as_str().ok_or_else(|| format!("'{key}' must be a string, not {value}")))
+            .collect()
     }
 
     /// A text, which can be empty.
@@ -89,7 +91,7 @@ impl Parameters {
         match whole_number(text).filter(|number| range.contains(number)) {
             Some(number) => Ok(Some(number)),
             None => {
-                Err(format!("{key} must be a whole number from {} to {}, not '{text}'", range.start(), range.end()))
+                Err(format!("'{key}' must be a whole number from {} to {}, not '{text}'", range.start(), range.end()))
             }
         }
     }
@@ -103,7 +105,7 @@ impl Parameters {
     /// A time with its unit. `M` is a month, as `docs/reference/limits.md` promises for `period` and `offset`.
     pub(crate) fn duration(&self, key: &str) -> Result<Option<Duration>, String> {
         let Some(text) = self.as_written(key) else { return Ok(None) };
-        let wrong = |_| format!("{key} must be a duration with a unit, such as 500ms, 30s or 1h, not '{text}'");
+        let wrong = |_| format!("'{key}' must be a duration with a unit, such as 500ms, 30s or 1h, not '{text}'");
         humantime::parse_duration(text).map(Some).map_err(wrong)
     }
 
@@ -114,7 +116,7 @@ impl Parameters {
             Some(Value::Bool(flag)) => Ok(Some(*flag)),
             Some(Value::String(text)) if text.is_empty() || text.eq_ignore_ascii_case("true") => Ok(Some(true)),
             Some(Value::String(text)) if text.eq_ignore_ascii_case("false") => Ok(Some(false)),
-            Some(other) => Err(format!("{key} must be true or false, not {other}")),
+            Some(other) => Err(format!("'{key}' must be true or false, not {other}")),
         }
     }
 }
@@ -184,7 +186,7 @@ mod tests {
         }
         assert_eq!((number("18446744073709551615"), number("null")), (Ok(Some(u64::MAX)), Ok(None)));
         for json in ["2500.5", "-1", "1e19", "true", "[1]", r#""NaN""#] {
-            assert!(number(json).expect_err(json).starts_with("n must be a whole number"), "{json}");
+            assert!(number(json).expect_err(json).starts_with("'n' must be a whole number"), "{json}");
         }
     }
 

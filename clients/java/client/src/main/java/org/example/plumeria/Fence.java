@@ -35,9 +35,9 @@ public final class Fence {
     private static final String ENCLOSED =
             "the fenced transaction must be the outermost one, but a transaction is already open and could commit after the lock is released; commit or roll back the open transaction first (in SQLite, also enable auto-commit)";
     private static final String UNFENCED =
-            "Fence.enter only adds a second lock to a transaction that is already fenced; use Fence.run(connection, guard, work) or Spring's FencedTransactions instead of enter and commit";
+            "Fence.enter cannot protect a transaction that you started yourself; use Fence.run(connection, guard, work) or Spring's FencedTransactions instead of enter and commit";
     static final String ENDED =
-            "the fenced transaction ended early, so later statements were not fenced and may have been committed; remove the commit, rollback or (in MySQL) DDL statement from the callback, and let database errors propagate";
+            "the transaction was committed or rolled back inside the callback, so later statements were not fenced and may have been committed; remove the commit or rollback, and do not ignore database errors (in MySQL, DDL statements also commit)";
     private static final String ABORTED =
             "a statement failed inside the fenced transaction, so nothing was committed; let the error propagate, or wrap the statement in a savepoint";
 
@@ -266,7 +266,9 @@ public final class Fence {
                     throw lost;
                 }
                 throw new SQLRecoverableException(
-                        "the connection broke inside the fenced transaction", CONNECTION_FAILURE, e);
+                        "the database connection was lost during the fenced transaction; retry with a new connection",
+                        CONNECTION_FAILURE,
+                        e);
             }
             throw e;
         } finally {
@@ -325,7 +327,8 @@ public final class Fence {
     public static void createTable(Connection connection, String schema) throws SQLException {
         FenceConnection db = new FenceConnection(connection);
         if (db.dialect != Dialect.POSTGRESQL) {
-            throw new IllegalArgumentException("a schema requires PostgreSQL; call createTable(connection) instead");
+            throw new IllegalArgumentException(
+                    "the schema argument is only supported with PostgreSQL; call createTable(connection) instead");
         } else if (!schema.matches("[^\"'\\\\$]*")) {
             throw new IllegalArgumentException(
                     "the schema name must not contain quotes, backslashes or $, but is '" + schema + "'");

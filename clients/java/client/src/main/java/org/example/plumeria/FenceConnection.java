@@ -80,7 +80,7 @@ final class FenceConnection {
     void checkNotReplayed() throws SQLException {
         if (replayMark != null && !replayMark.equals(value("SELECT @plumeria_replay"))) {
             throw new SQLRecoverableException(
-                    "the connection broke inside the fenced transaction, and the driver replayed the transaction without the fence; retry the transaction",
+                    "the database connection was lost during the fenced transaction, and the driver replayed its statements without the fence; retry the transaction",
                     Fence.CONNECTION_FAILURE);
         }
     }
@@ -136,7 +136,8 @@ final class FenceConnection {
             connection.rollback();
             connection.setAutoCommit(autoCommit);
         } catch (SQLException | RuntimeException failure) {
-            cause.addSuppressed(new SQLException("the rollback failed, so the connection is closed", failure));
+            cause.addSuppressed(new SQLException(
+                    "the rollback failed, so the connection was closed; retry with a new connection", failure));
             try {
                 connection.close();
             } catch (SQLException e) {

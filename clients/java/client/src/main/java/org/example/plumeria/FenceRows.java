@@ -211,7 +211,8 @@ final class FenceRows {
         }
         throw new FenceException(
                 claim.name(),
-                "the fence has token " + greatest + ", but this lock is valid and has token " + claim.token()
-                        + ". If the cluster has lost its data, restore it with 'lock-server restore --token-floor N', where N is the highest value of plumeria_fences.seen. Otherwise, check whether two clusters share this table, or someone has just run 'lockctl force-release --now'");
+                "the database has already seen token " + greatest + ", but this lock is valid and has the lower token "
+                        + claim.token()
+                        + ". If the lock cluster has lost its data, restore it with 'lock-server restore --token-floor N', where N is the highest value of plumeria_fences.seen. Otherwise, check whether two clusters share that table, or someone has just run 'lockctl force-release --now'");
     }
 }
