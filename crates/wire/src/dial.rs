@@ -52,7 +52,7 @@ pub enum DialError {
         revision: u32,
     },
     /// A round trip of the dial took longer than the caller's timeout.
-    #[error("no answer within {}", readable(*.0))]
+    #[error("no response within {}", readable(*.0))]
     Timeout(Duration),
 }
 
@@ -181,8 +181,14 @@ impl Dial<'_> {
             }
         }
         let failure = failures.into_iter().max_by_key(information);
-        Err(failure
-            .unwrap_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the host name has no address").into()))
+        Err(failure.unwrap_or_else(|| {
+            io::Error::new(
+                io::ErrorKind::InvalidInput,
+                "the host name does not resolve to any \
+                 address",
+            )
+            .into()
+        }))
     }
 
     async fn address(&self, address: SocketAddr) -> Result<Dialled, DialError> {

@@ -69,10 +69,10 @@ fn tcp(text: &str) -> Result<Endpoint, String> {
         return Err(format!("it is a URL; leave out '{scheme}://' and any path"));
     }
     if let Some(position) = find_character(text.trim_end(), |c| c.is_whitespace() || ";|".contains(c)) {
-        return Err(format!("it has {position}; separate several addresses with commas"));
+        return Err(format!("it contains {position}; separate several addresses with commas"));
     }
     if let Some(position) = find_character(text, |c| !c.is_alphanumeric() && !"-._:[]%".contains(c)) {
-        return Err(format!("it has {position}"));
+        return Err(format!("it contains {position}"));
     }
 
     check_host_and_port(text)?;
@@ -99,7 +99,7 @@ fn check_host_and_port(text: &str) -> Result<(), String> {
         if looks_like_ipv6 {
             return Err("an IPv6 address must be in brackets, as in [::1]:7101".into());
         }
-        return Err("it has several ports; separate several addresses with commas".into());
+        return Err("it contains more than one port; separate addresses with commas".into());
     }
 
     if port.parse::<u16>().is_err() {
@@ -153,18 +153,18 @@ mod tests {
             ("::1:7101", "an IPv6 address must be in brackets"),
             ("2001:db8:0:0:0:0:0:4:7101", "an IPv6 address must be in brackets"),
             ("[::1]", "the port is missing"),
-            ("a:7101:7102", "it has several ports; separate several addresses with commas"),
+            ("a:7101:7102", "it contains more than one port; separate addresses with commas"),
             ("unix:", "it is empty"),
             ("unix:~/socket", "'~' is not expanded"),
             ("http://127.0.0.1:7101", "it is a URL; leave out 'http://'"),
-            ("a:1;b:2", "it has ';' (character 4); separate several addresses with commas"),
-            ("a:1 b:2", "it has a space (character 4); separate several"),
-            ("a:1\r", "it has a carriage return (character 4)"),
-            ("\"a:1\"", "it has '\"' (character 1)"),
-            ("a:1/", "it has '/' (character 4)"),
-            ("*:7101", "it has '*' (character 1)"),
-            ("db\u{2013}1:80", "it has '\u{2013}' (U+2013) (character 3)"),
-            ("a\u{ff1a}1", "it has '\u{ff1a}' (U+FF1A) (character 2)"),
+            ("a:1;b:2", "it contains ';' (character 4); separate several addresses with commas"),
+            ("a:1 b:2", "it contains a space (character 4); separate several"),
+            ("a:1\r", "it contains a carriage return (character 4)"),
+            ("\"a:1\"", "it contains '\"' (character 1)"),
+            ("a:1/", "it contains '/' (character 4)"),
+            ("*:7101", "it contains '*' (character 1)"),
+            ("db\u{2013}1:80", "it contains '\u{2013}' (U+2013) (character 3)"),
+            ("a\u{ff1a}1", "it contains '\u{ff1a}' (U+FF1A) (character 2)"),
         ] {
             let error = text.parse::<Endpoint>().expect_err(text).to_string();
             assert!(error.contains(cause) && error.contains("use HOST:PORT"), "wanted: {cause}\n{error}");

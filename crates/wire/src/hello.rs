@@ -109,13 +109,13 @@ pub enum HelloError {
     #[error("this client is too old for the cluster: upgrade its Plumeria library or lockctl")]
     OutdatedClient,
     /// The frame contains an unknown role or code.
-    #[error("the other side sent a malformed greeting")]
+    #[error("the other side sent a malformed handshake message; check the address and port")]
     Malformed,
     /// The connection ended before the frame.
-    #[error("the connection closed before the other side's greeting: {0}")]
+    #[error("the connection closed during the protocol handshake: {0}")]
     Io(#[from] io::Error),
     /// No frame arrived within [`HELLO_TIMEOUT`].
-    #[error("no greeting from the other side within {}", crate::readable(HELLO_TIMEOUT))]
+    #[error("the other side did not start the protocol handshake within {}", crate::readable(HELLO_TIMEOUT))]
     Timeout,
 }
 

@@ -77,7 +77,7 @@ impl Section {
         let is_base_64 = |c: char| c.is_ascii_alphanumeric() || "+/=".contains(c);
         let problem = match find_character(&self.body, |c| !is_base_64(c)) {
             Some(position) => format!("it contains {position}, which is not base64"),
-            None => "its base64 text is incomplete".into(),
+            None => "its base64 text is incomplete; copy the whole file again".into(),
         };
         format!("line {}: the {} that begins on this line is damaged: {problem}", self.line, self.label.to_lowercase())
     }
@@ -208,7 +208,11 @@ mod tests {
                 "line 3: this END line has no matching",
             ),
             (format!("{CERTIFICATE}{}", &CERTIFICATE[1..]), "line 8: this END line has no matching"),
-            (CERTIFICATE.replace("AgME", "AgMEA"), "is damaged: its base64 text is incomplete"),
+            (
+                CERTIFICATE.replace("AgME", "AgMEA"),
+                "is damaged: its base64 text is incomplete; copy the whole file \
+                 again",
+            ),
             (CERTIFICATE.replace("CERTIFICATE-----\nM", "CERTIFICATE--\nM"), "line 1: the BEGIN line does not end"),
             (CERTIFICATE.replace("CERTIFICATE", "TRUSTED CERTIFICATE"), "an OpenSSL-specific format"),
             (CERTIFICATE.replace("CERTIFICATE", "RSA PRIVATE KEY"), "the file contains a rsa private key"),

@@ -50,26 +50,26 @@ impl Obstacle {
 impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Obstacle::OldMembers(old) => write!(f, "opens no sessions: {old}"),
+            Obstacle::OldMembers(old) => write!(f, "not accepting clients yet: {old}"),
             Obstacle::Restore(wait) => write!(
                 f,
-                "opens no sessions for {} s: {} of the old cluster may still run; if --max-lease was too long, stop all \
-                 members, and restore again from the original sources, as in 'Shorten the wait' in \
-                 docs/reference/restore.md",
+                "not accepting clients for another {} s: {} of the old cluster may still be valid; no action is \
+                 needed, but if --max-lease was too long, you can restore again from the original sources (see \
+                 'Shorten the wait' in docs/reference/restore.md)",
                 wait.as_millis().div_ceil(1000),
                 Condition::AwaitsOldLeases
             ),
             Obstacle::LogFull => f.write_str(
-                "opens no sessions and grants no locks: the log is full until a snapshot is written; check the free \
-                 space on the members' disks",
+                "not accepting new clients or granting locks, because the log is full until a snapshot is written; \
+                 check the free space on the members' disks",
             ),
             Obstacle::SessionLimit => f.write_str(
-                "opens no sessions: the cluster has reached its session limit; close unused clients, or share one \
-                 client per process",
+                "not accepting new clients, because the cluster has reached its session limit; close unused \
+                 clients, or share one client per process",
             ),
             Obstacle::ConnectionLimit => f.write_str(
-                "accepts no new clients: the max-connections limit has been reached; raise it, or share connections \
-                 between clients",
+                "not accepting new clients, because the max-connections limit has been reached; raise the limit, or \
+                 share connections between clients",
             ),
         }
     }

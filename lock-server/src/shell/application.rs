@@ -309,7 +309,8 @@ impl Application for LockApplication {
         if let Some(wait) = self.machine.waits_after_restore() {
             tracing::warn!(
                 ?wait,
-                "restored from a backup: sessions can be opened once the old cluster's leases have expired"
+                "the cluster was restored from a backup, and will accept clients once the old cluster's leases have \
+                 expired"
             );
         }
         self.beat(|_| Some(serving));

@@ -104,7 +104,9 @@ impl Backups {
         let taken_us = last_up_to_date_us(&self.handle, &self.up_to_date_us);
         let image = self.handle.snapshot().await;
         let image = image.ok_or_else(|| {
-            Refusal::Invalid("this member has no state to save; save the backup from an active replica instead".into())
+            Refusal::Invalid(
+                "this member has no data to back up; take the backup from an active replica instead".into(),
+            )
         })?;
         let summed = Arc::clone(&image);
         let checksum = tokio::task::spawn_blocking(move || summed.from(0).fold(0, crc32c::crc32c_append));

@@ -27,8 +27,8 @@ async fn check_durability(node: &NodeSettings, previous: Option<Durability>) -> 
     let answers: FuturesUnordered<_> = others(node).map(|endpoint| mode_of_primary(node, endpoint)).collect();
     match answers.filter_map(std::future::ready).next().await {
         Some(mode) if !may_join(node.durability, previous, mode) => Err(StartError::Settings(format!(
-            "this member's durability is {}, but the primary's is {mode}: set durability to {mode}; to change the \
-             cluster's mode, set previous-durability to {mode}, and follow 'Change the durability mode' in \
+            "this member's durability is {}, but the primary's is {mode}; set durability to {mode}. To change the \
+             cluster's mode instead, set previous-durability to {mode}, and follow 'Change the durability mode' in \
              docs/operate/members.md",
             node.durability
         ))),

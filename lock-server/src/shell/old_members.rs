@@ -38,13 +38,14 @@ impl fmt::Display for OldMembers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ids: Vec<_> = self.ids.iter().map(MemberId::to_string).collect();
         let (members, them) = if ids.len() == 1 { ("member", "it") } else { ("members", "them") };
-        write!(f, "{} {members} {}: ", Condition::AwaitsOldMembers, ids.join(", "))?;
+        write!(f, "{} {members} {}. ", Condition::AwaitsOldMembers, ids.join(", "))?;
         match &self.running {
             Some(running) => write_advice(f, running),
             None => write!(
                 f,
-                "start {them} without the old data, using a 'cluster' setting that lists the running members; if \
-                 that data is gone for good, you can instead run 'lockctl members remove {} --data-destroyed'",
+                "Start {them} without the old data, and with the running members listed in the 'cluster' setting. \
+                 If the old data is permanently lost, you can instead run 'lockctl members remove {} \
+                 --data-destroyed'",
                 ids.join(" "),
             ),
         }
@@ -53,41 +54,41 @@ impl fmt::Display for OldMembers {
 
 /// The members cannot compare the states of two restores.
 const UNLESS_OLDER: &str =
-    "(but if the restores printed different times after 'the state is from', keep the later one)";
+    "(exception: if one restore printed a later time after 'the state is from', keep its cluster)";
 
 fn write_advice(f: &mut fmt::Formatter<'_>, RunningMember { address, advice }: &RunningMember) -> fmt::Result {
     match advice {
         Advice::KeepActive => write!(
             f,
-            "another cluster is active at {address}, so keep that one: stop the members of this restored cluster, \
-             and restart them with empty data directories; if that address belongs to an unrelated cluster, stop its \
-             member there instead"
+            "Another cluster is already active at {address}, so keep that one: stop the members of this restored \
+             cluster, and restart them with empty data directories. If the other cluster is unrelated, stop its \
+             member at that address instead"
         ),
         // A joining member can make either restore active before the operator acts, so both steps have a condition.
         Advice::KeepThisRestore(kept) => write!(
             f,
-            "a second restored cluster is waiting at {address}, so keep this one (cluster {kept}); if the other one \
-             is still waiting for members, stop all its members and restart them with empty data directories \
-             {UNLESS_OLDER}"
+            "A second restored cluster is waiting at {address}, and only one can remain, so keep this one (cluster \
+             {kept}). If the other cluster is still waiting for members, stop all its members and restart them with \
+             empty data directories {UNLESS_OLDER}"
         ),
         Advice::KeepOtherRestore(kept) => write!(
             f,
-            "a second restored cluster is waiting at {address}, so keep that one (cluster {kept}); if this one is \
-             still waiting for members, stop all its members and restart them with empty data directories \
-             {UNLESS_OLDER}"
+            "A second restored cluster is waiting at {address}, and only one can remain, so keep that one (cluster \
+             {kept}). If this cluster is still waiting for members, stop all its members and restart them with \
+             empty data directories {UNLESS_OLDER}"
         ),
         Advice::AwaitPrimary => write!(
             f,
-            "the member at {address} runs in another cluster, whose primary is not responding; do not delete any \
+            "The member at {address} belongs to another cluster, whose primary is not responding. Do not delete any \
              member's data until that primary responds"
         ),
         // A restore with other addresses keeps that majority from starting (rule 5).
         Advice::KeepIfMajorityReturns => write!(
             f,
-            "the member at {address} runs in another cluster; if a majority of that cluster still has its data, stop \
-             the members of this restored cluster, start that majority, and once it is active, restart the restored \
-             members with empty data directories; otherwise restart the member at {address} with an empty data \
-             directory"
+            "The member at {address} belongs to another cluster. If a majority of that cluster's members still have \
+             their data, stop this restored cluster and start those members; once their cluster is active, restart \
+             the restored members with empty data directories. Otherwise, restart the member at {address} with an \
+             empty data directory"
         ),
     }
 }

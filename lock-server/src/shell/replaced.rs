@@ -32,7 +32,7 @@ pub(crate) async fn other_cluster(node: &NodeSettings) -> Option<String> {
     let other = starter.obstacle(&answers)?;
 
     // The record keeps this member stopped even if the other cluster does not answer at a later start.
-    let finding = format!("cluster {} serves at {}", other.cluster, other.address);
+    let finding = format!("cluster {} is active at {}", other.cluster, other.address);
     if starter.is_replaced_by(other)
         && let Err(error) = record(dir, &finding)
     {
@@ -50,9 +50,9 @@ pub(crate) async fn other_cluster(node: &NodeSettings) -> Option<String> {
         "; that address may belong to a retired host, so if a restore drill is running there, stop the drill"
     };
     Some(format!(
-        "another cluster could grant the same locks as the one in {} ({finding}); keep that directory, and check \
-         with 'lockctl status' which cluster is the right one; if the other one is a mistaken restore that still \
-         waits for members, stop its members{drill_advice}",
+        "another cluster could grant the same locks as the one in {} ({finding}). Keep that directory, and run \
+         'lockctl status' to see which cluster is the right one. If the other cluster was restored by mistake and \
+         is still waiting for members, stop its members{drill_advice}",
         dir.display()
     ))
 }
@@ -62,8 +62,8 @@ pub(crate) fn against_restore(dir: &Path) -> Option<String> {
     let finding = finding(dir)?;
     Some(format!(
         "{} belongs to a cluster that another one has replaced ({finding}), so it lacks that cluster's marks and \
-         reservations; restore from the other cluster's directory or backup file; if the other cluster was a mistake, \
-         or none of its data is left, delete {} and repeat the command",
+         reservations; restore from the other cluster's directory or backup file. If the other cluster was a \
+         mistake, or none of its data is left, delete {} and repeat the command",
         dir.display(),
         dir.join(FILE).display()
     ))
@@ -80,10 +80,10 @@ fn record(dir: &Path, finding: &str) -> io::Result<()> {
 fn recorded(dir: &Path) -> Option<String> {
     let finding = finding(dir)?;
     Some(format!(
-        "this member stays stopped, because it has seen another cluster that could grant the same locks ({finding}): \
-         if a restore has replaced this member's cluster, stop this member and start it with an empty data directory; \
-         if the other cluster is the mistake, stop all its members, wait until its leases have expired, and delete {} \
-         (this member's data is not affected)",
+        "this member stays stopped, because it detected another cluster that could grant the same locks \
+         ({finding}). If a restore has replaced this member's cluster, stop this member and start it with an empty \
+         data directory. If the other cluster was created by mistake, stop all its members, wait until its leases \
+         have expired, and delete {} (this member's data is not affected)",
         dir.join(FILE).display()
     ))
 }

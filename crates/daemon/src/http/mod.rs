@@ -147,7 +147,7 @@ async fn answer_all<F, B>(
 
 fn log_error(result: hyper::Result<()>) {
     if let Err(error) = result {
-        tracing::debug!(%error, "an HTTP connection broke");
+        tracing::debug!(%error, "an HTTP connection failed");
     }
 }
 

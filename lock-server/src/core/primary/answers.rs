@@ -26,11 +26,13 @@ const REWORDED: [(&str, &str); 5] = [
     ),
     (
         "its holder is dead and not recovered: let a session of its group do that, or say --without-recovery",
-        "its holder is dead and awaiting recovery: start a client in its recovery group, or use --without-recovery",
+        "the holder died and its work has not been recovered; start a client in its recovery group, or pass \
+         --without-recovery to free the lock even though that work may be incomplete",
     ),
     (
         "its holder is dead, and its lock delay is not over: wait for the end of it, or say --without-recovery",
-        "its holder is dead and its lock delay has not expired: wait for that, or use --without-recovery",
+        "the holder died, and the lock is freed automatically when the holder's lock delay expires; \
+         --without-recovery frees it now, but the holder's last writes may still be in flight",
     ),
     (
         "a session whose death requires a recovery ends by saying that its locks were flushed",

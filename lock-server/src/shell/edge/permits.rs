@@ -14,7 +14,8 @@ impl Service {
         let _turn = self.query_turn().await;
         let ended = answers::forced(&self.submit_one(Op::ForcePermit(force)).await?)?;
         for grant in &ended {
-            tracing::warn!(%name, op, session = %grant.session, client = %self.caller, "an operator took a permit of this semaphore by force");
+            tracing::warn!(%name, op, session = %grant.session, client = %self.caller,
+                "an operator force-released a semaphore permit");
         }
         Ok(ended)
     }

@@ -128,7 +128,8 @@ impl LockService for Service {
         };
         let ended = self.count(Request::ForceRelease, work).await;
         for grant in ended.iter().flatten() {
-            tracing::warn!(%name, op, session = %grant.session, client = %self.caller, "an operator took this lock by force");
+            tracing::warn!(%name, op, session = %grant.session, client = %self.caller,
+                "an operator force-released a lock");
         }
         ended
     }
@@ -340,7 +341,7 @@ impl LockService for Service {
                 tracing::warn!(
                     asked,
                     client = %self.caller,
-                    "an operator's membership change is not decided yet; check the result with 'lockctl status'"
+                    "an operator's membership change is still pending; check the result with 'lockctl status'"
                 )
             }
             Err(refusal) => {

@@ -120,7 +120,8 @@ impl Writer {
         if let Some(segments) = segments
             && let Err(error) = files::write_clock(&self.dir, &segments)
         {
-            tracing::debug!(%error, "cannot save the history's clock");
+            tracing::debug!(%error, "cannot save the history's timestamps, so start times may be inaccurate after a \
+                 restart (locks are not affected)");
         }
     }
 

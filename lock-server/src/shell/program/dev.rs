@@ -272,7 +272,7 @@ impl Cluster {
     /// shell.
     fn instructions(&self, statuses: &[MemberStatus], page: Result<&WebPage, &String>) -> String {
         let count = statuses.len();
-        let mut text = format!("# {count} members serve; data and logs are in {}\n", self.dir.display());
+        let mut text = format!("# {count} members are running; data and logs are in {}\n", self.dir.display());
         if let Some(port) = self.open_port {
             text += &format!("# other hosts can connect to port {port}, without encryption or authentication\n");
         }

@@ -175,7 +175,10 @@ impl Access {
         // again later.
         *last_read.lock() = stamp(path);
         let read = Rules::read(path).and_then(|read| match read.allow_nothing() {
-            true => Err(format!("{}: no rule allows anything, so all clients would be refused", path.display())),
+            true => Err(format!(
+                "{}: the file grants no permissions, so all clients would be refused; add at least one rule",
+                path.display()
+            )),
             false => Ok(read),
         });
         is_rejected.store(read.is_err(), Ordering::Relaxed);

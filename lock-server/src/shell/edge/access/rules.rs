@@ -69,7 +69,9 @@ impl Rules {
     /// One line for each rule that has a warning, and one if no rule allows anything.
     pub(super) fn warnings(&self) -> Vec<String> {
         let lines = (1..).zip(&self.rule).map(|(number, rule)| Some(format!("rule {number}: {}", rule.warning()?)));
-        let empty = self.allow_nothing().then(|| "rules: no rule allows anything, so all clients are refused".into());
+        let empty = self
+            .allow_nothing()
+            .then(|| "rules grant no permissions, so all clients are refused; add at least one rule".into());
         lines.flatten().chain(empty).collect()
     }
 

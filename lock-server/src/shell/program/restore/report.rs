@@ -74,7 +74,7 @@ impl Report<'_> {
         let plan = self.plan;
         let wait = plan.machine.waits_after_restore().unwrap_or_default();
         let mut text = format!(
-            "fencing tokens begin above {}; clients can connect after the member has served for {}\n",
+            "fencing tokens begin above {}; clients can connect after a waiting period of {}\n",
             plan.op,
             wire::readable(wait)
         );
@@ -88,8 +88,8 @@ impl Report<'_> {
     fn next_steps(&self) -> String {
         let mut text = "do not restore on other hosts: each restore creates a separate cluster\n".to_owned();
         if self.plan.has_moved {
-            text += "the stored members must never start again with their old data, because the new cluster does not \
-                 wait for them\n";
+            text += "the stored members must never start again with their old data, because two clusters could then \
+                 grant the same lock\n";
         }
         text += &format!(
             "next: start member {} with the same --cluster and --name, and the others with empty data directories; \
@@ -207,8 +207,9 @@ fn parked_locks(count: usize, names: &[String]) -> String {
     let locks = if count == 1 { "lock" } else { "locks" };
     let more = if count > names.len() { ", ..." } else { "" };
     format!(
-        "the restore drops {count} parked {locks} ({}{more}); these locks were being transferred, so their transfer \
-         tickets no longer work, and any client can acquire them after the waiting period",
+        "the restore drops {count} parked {locks} ({}{more}); parked locks were being transferred to another \
+         process, but their transfer tickets no longer work, so any client can acquire them after the waiting \
+         period",
         printable(&names.join(", ")).trim_end()
     )
 }
@@ -216,8 +217,8 @@ fn parked_locks(count: usize, names: &[String]) -> String {
 fn reservations(machine: &Machine) -> String {
     let (count, page) = (machine.reservation_count(), machine.reservations("", false, None));
     let head = format!(
-        "reservations restored: {count}; those made after this state are lost, and those released \
-         since then are held again\n"
+        "reservations restored: {count}; any that were made after the restored state was saved are lost, and any \
+         that were released since then are held again\n"
     );
     let lines = page.entries.iter().take(RESERVATIONS_SHOWN_MAX).map(|it| {
         printable(&format!("  {} {}, reserved by {}", it.permit.map_or("lock", |_| "permit of"), it.name, it.holder))
