@@ -57,8 +57,8 @@ pub enum Error {
     },
     /// The store is volatile and was written before the machine last started.
     #[error(
-        "the data was written to volatile storage before this machine last booted, so it may be incomplete; remove it \
-         and start the member with an empty data directory"
+        "the data is on volatile storage and may be incomplete, because the machine has rebooted; start the member \
+         with an empty data directory"
     )]
     OtherBoot,
     /// The store was formatted for another back end.
@@ -99,8 +99,8 @@ pub enum Error {
         source: io::Error,
     },
     /// The file system has no room for a new store. The unfinished files were removed.
-    #[error("not enough disk space in {} for a log of {bytes} bytes; free some space, or choose a smaller \
-        log", dir.display())]
+    #[error("not enough disk space in {} for a log of {bytes} bytes; free up space, or choose a smaller \
+             log", dir.display())]
     NoRoom {
         /// The directory.
         dir: PathBuf,
@@ -109,7 +109,7 @@ pub enum Error {
     },
     /// The file system has no room for a snapshot. The previous snapshot is still in place, and the
     /// store still works.
-    #[error("not enough disk space for a snapshot of {bytes} bytes; free some space, then try again")]
+    #[error("not enough disk space for a snapshot of {bytes} bytes; free up space, then try again")]
     NoSpace {
         /// Size of the snapshot, as far as it is known.
         bytes: u64,

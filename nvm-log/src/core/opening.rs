@@ -35,9 +35,8 @@ impl<M: Medium> Store<M> {
         if geometry.layout.end < Layout::for_pages(page_bytes).end {
             tracing::warn!(
                 page_bytes,
-                "the data directory was formatted for 4 KiB pages, but this host's pages are larger, so one damaged \
-                 page can destroy both copies of a record; to avoid this, recreate the member with an empty data \
-                 directory"
+                "the data directory is less protected against disk damage, because it was formatted for 4 KiB pages \
+                 and this host uses larger ones; to fix this, recreate the member with an empty data directory"
             );
         }
 
@@ -194,7 +193,7 @@ fn read_snapshot<M: Medium>(
         {
             return Ok(Some((stored.meta, data)));
         }
-        tracing::warn!(op = stored.meta.op, "ignoring a snapshot that is damaged or too old; recovering without it");
+        tracing::warn!(op = stored.meta.op, "the snapshot is damaged or too old; recovering without it");
         record.snapshots[area] = None;
     }
     if record.head.op > 0 {

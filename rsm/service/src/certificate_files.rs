@@ -126,7 +126,7 @@ impl Authority {
                     .map_err(|error| format!("{}: {error}; choose another directory", key.display()));
             }
         };
-        Err(format!("{missing} is missing; put it back beside {found}, or choose another directory for a new CA"))
+        Err(format!("{missing} is missing; restore it next to {found}, or choose another directory to create a new CA"))
     }
 
     /// Issues a certificate, and checks it as the members will.
@@ -138,8 +138,8 @@ impl Authority {
         let issued = issued.map_err(|error| format!("{}: {error}", holder.stem()))?;
         wire::check_issued(&issued.certificate, &self.issued().certificate).map_err(|problem| {
             format!(
-                "the CA in ca.crt and ca.key cannot issue certificates: {problem}; put back the right files, or choose \
-                 another directory for a new CA"
+                "the CA in ca.crt and ca.key cannot issue certificates: {problem}; restore the original files, or \
+                 choose another directory to create a new CA"
             )
         })?;
         Ok(issued)
@@ -286,7 +286,7 @@ mod tests {
             let before = count();
             for _ in 0..2 {
                 let line = write_all(&flags(dir.path(), &[2], &["nightly"])).expect_err("refused");
-                assert!(line.contains(&format!("{missing} is missing; put it back")), "{line}");
+                assert!(line.contains(&format!("{missing} is missing; restore it")), "{line}");
                 assert_eq!(count(), before);
             }
             fs::rename(&elsewhere, dir.path().join(missing)).expect("put back");

@@ -157,7 +157,7 @@ async fn accept<C: Clients>(listener: &Listener, port: Port, edge: &Arc<Edge<C>>
         let connection = match listener.accept().await {
             Ok(connection) => connection,
             Err(error) => {
-                tracing::warn!(%error, "cannot accept a connection");
+                tracing::warn!(%error, "cannot accept a connection; retrying");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             }
@@ -196,7 +196,7 @@ async fn serve<C: Clients>(
     let moved = if edge.network.is_home(&runtime) { Ok(connection) } else { connection.into_this_runtime() };
     let mut connection = match moved {
         Ok(connection) => connection,
-        Err(error) => return tracing::warn!(%peer, %error, "cannot serve a connection"),
+        Err(error) => return tracing::warn!(%peer, %error, "dropped a new connection, because it could not be set up"),
     };
     let wanted = match wait_for_first_message(&mut connection).await {
         Ok(wanted) => wanted,
@@ -239,7 +239,7 @@ async fn serve<C: Clients>(
         // Boxed, so that the task does not keep the memory of the handshake.
         connection = match Box::pin(connection.secured_in_turn(tls, queue)).await {
             Ok(Some(connection)) => connection,
-            Ok(None) => return tracing::debug!(%peer, "a client has given up on its handshake"),
+            Ok(None) => return tracing::debug!(%peer, "a client abandoned its handshake"),
             Err(problem) => return edge.refused_by_tls(&peer, &problem),
         };
     }
@@ -351,7 +351,8 @@ impl<C: Clients> Edge<C> {
             let most = self.sixteenths(SPARES_TAKEN_SIXTEENTHS);
             tracing::warn!(
                 most,
-                "too many connections to give every client a spare one for fast failover; raise the limit on open files"
+                "failover may be slower, because there are too many connections for every client to keep a spare \
+                 one; raise the limit on open files"
             );
         }
     }

@@ -19,7 +19,11 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// Reads changed files again, and all files on SIGHUP.
 pub(crate) fn watch_files<C: Clients>(tls: Option<Tls>, clients: Arc<C>) -> impl Future<Output = ()> + Send {
     let hang_up = signal(SignalKind::hangup());
-    let mut hang_up = hang_up.inspect_err(|error| tracing::warn!(%error, "cannot install a handler for SIGHUP")).ok();
+    let mut hang_up = hang_up
+        .inspect_err(
+            |error| tracing::warn!(%error, "cannot install a handler for SIGHUP; restart the member to try again"),
+        )
+        .ok();
     async move {
         let mut ticks = interval(INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

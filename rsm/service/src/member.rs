@@ -58,8 +58,8 @@ pub enum ServeError {
     },
     /// Other hosts can connect to the address, but there is no TLS.
     #[error(
-        "other hosts can connect to {address}, but there is no TLS; set certificates (--tls-cert), listen on loopback, \
-         or use --insecure-listen-anywhere"
+        "refusing to listen on {address} without TLS, because other hosts could connect; configure TLS \
+         (--tls-cert), use a loopback address, or allow unauthenticated access with --insecure-listen-anywhere"
     )]
     NotLoopback {
         /// The address.
@@ -291,7 +291,7 @@ fn check_reach(address: SocketAddr, anywhere: bool) -> Result<(), ServeError> {
 fn listen_advice(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::AddrInUse => {
-            "the address is in use; stop the process that uses it, or choose another one".into()
+            "the address is in use; stop the process that uses it, or choose another address".into()
         }
         io::ErrorKind::AddrNotAvailable => "this host has no interface with that address".into(),
         io::ErrorKind::PermissionDenied => "permission denied; choose a port above 1023, or another path".into(),

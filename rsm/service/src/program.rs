@@ -152,7 +152,7 @@ pub(crate) mod tests {
             (&["--listen", "here"], "use HOST:PORT"),
             (&["--data-dir", "~/plumeria"], "'~' is not expanded"),
             (&["--tls-cert="], "it is empty"),
-            (&["--otlp-endpoint", "https://a:1"], "only plain http"),
+            (&["--otlp-endpoint", "https://a:1"], "uses https"),
             (&["--log-mib", "3"], "must be from 4 to 65536"),
             (&["--allow-volatile=perhaps"], "invalid value 'perhaps'"),
         ];

@@ -188,7 +188,7 @@ async fn repeat<T>(
                 },
             };
             if last_line.is_none_or(|last| last.elapsed() >= RETRY_LINE_INTERVAL) {
-                tracing::warn!("{reason}; the member will start as soon as it can");
+                tracing::warn!("{reason}; the member will start automatically once this is resolved");
                 last_line = Some(Instant::now());
             }
             manager.waiting(&reason);
@@ -251,7 +251,7 @@ async fn log_election_timeout(handle: &Handle) -> Infallible {
         if has_others && timeout >= lowest_since_line * 3 / 2 {
             tracing::info!(
                 patience_ms = timeout.as_millis() as u64,
-                "raised the election timeout, because a member or the network has paused"
+                "raised the election timeout, because a member or the network stalled briefly"
             );
             lowest_since_line = timeout;
         }

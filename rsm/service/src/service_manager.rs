@@ -110,7 +110,7 @@ impl ServiceManager {
         if let Some(socket) = &self.socket
             && let Err(error) = socket.send(state.as_bytes())
         {
-            tracing::debug!(%error, state, "a report to the service manager was lost");
+            tracing::debug!(%error, state, "cannot notify the service manager");
         }
     }
 }

@@ -80,9 +80,9 @@ impl StoreFiles {
 fn warning(path: &Path, handle: &Handle) -> String {
     let survives_restart = handle.status().view.as_ref().is_some_and(|view| view.tolerated_failures() > 0);
     let next = if survives_restart {
-        "then restart the member while the others are in sync"
+        "then restart the member once all other members are in sync"
     } else {
-        "and restore the cluster from it, because there are too few members to survive a restart"
+        "and restore the cluster from it, because the cluster is too small to recover this member's data"
     };
     format!(
         "{} was deleted or replaced, so this member will lose its data when it stops; save a backup now, {next}",

@@ -76,6 +76,9 @@ pub enum ChangeError {
     Refused(String),
     /// The change was proposed, but the primary changed or the decision took too long. The change
     /// may still be made.
-    #[error("the change is not decided yet, but may still take effect; check the member list before you retry")]
+    #[error(
+        "the membership change has not been confirmed, but may still take effect; check the member list before \
+         you retry"
+    )]
     Unknown,
 }

@@ -315,7 +315,7 @@ impl Handle {
                 }
             };
             if tokio::time::timeout(HAND_OVER_MAX, handed_over).await.is_err() {
-                tracing::info!("stopping as primary, because no other member took over in time");
+                tracing::info!("shutting down while still primary, because no other member took over in time");
             }
         }
         self.shared.inbox.end(Ending::Clean);
@@ -339,7 +339,10 @@ impl Handle {
             }
         };
         if tokio::time::timeout(LEAVING_MAX, in_sync).await.is_err() {
-            tracing::warn!("stopping although member {other} is not in sync; do not stop another member until it is");
+            tracing::warn!(
+                "shutting down although member {other} is not in sync; wait for it to catch up before \
+                 you stop another member"
+            );
         }
     }
 

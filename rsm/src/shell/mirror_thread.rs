@@ -49,8 +49,8 @@ impl<S> Waiting<S> {
     pub(super) fn status(&self) -> Status {
         let mirror = self.fetcher.mirror.member;
         let line = format!(
-            "the in-memory log was lost; waiting for its copy from member {mirror}, or for an active majority of the \
-             members"
+            "the in-memory log was lost; it will be recovered once member {mirror} (its mirror) or a majority of \
+             the members is available"
         );
         Status { waits_for: Some(line), ..self.search.status() }
     }

@@ -416,7 +416,7 @@ fn check_storage(settings: &NodeSettings) -> Result<(), StartError> {
         return refuse(format!("the log size is {} bytes, but must be at least {LOG_MIN_BYTES}", settings.ring_bytes));
     }
     if settings.durability == Durability::FullSs && settings.backend != Backend::File {
-        return refuse(format!("full-ss needs the file back end, not {}", settings.backend));
+        return refuse(format!("durability 'full-ss' needs the file back end, not {}", settings.backend));
     }
     if settings.durability == Durability::Ring && settings.memory_dir.as_os_str().is_empty() {
         return refuse(

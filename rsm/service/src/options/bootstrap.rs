@@ -59,8 +59,8 @@ impl BootstrapPolicy {
     pub fn consent(&mut self) -> Result<bool, String> {
         match self {
             BootstrapPolicy::Forbidden => {
-                Err("no-bootstrap forbids a new cluster; check the volumes or restore a backup if the cluster had \
-                    data, or restart the member without no-bootstrap if this is its first start"
+                Err("no-bootstrap prevents creating a cluster. If the cluster is new, restart the member without \
+                     that setting; otherwise check its volumes or restore a backup"
                     .into())
             }
             BootstrapPolicy::ByOperator { consent_until } => {

@@ -145,12 +145,12 @@ impl MemberSettings {
         let members = MemberList(node.members.clone());
         let callers = match (&node.tls, listen_anywhere) {
             (Some(_), _) => ", with TLS",
-            (None, true) => ", for all hosts and without TLS",
-            (None, false) => ", for this host only",
+            (None, true) => ", open to all hosts without TLS",
+            (None, false) => ", local connections only",
         };
         let metrics = metrics_listen.as_ref().map_or_else(|| "off".into(), ToString::to_string);
         let log_mib = node.ring_bytes >> 20;
-        let volatile = if node.allow_volatile { ", may be in memory" } else { "" };
+        let volatile = if node.allow_volatile { " (allow-volatile is set, so a RAM disk is allowed)" } else { "" };
         let warning = list_warning(&node.members).map(|line| format!("warning     {line}\n")).unwrap_or_default();
         format!(
             "ok: member {} of the cluster {}\nmembers     {members}\nlistens     {listen}{callers}\nmetrics     {metrics}\n\

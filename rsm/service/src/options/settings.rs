@@ -91,7 +91,8 @@ impl CommonSettings {
             (true, true) if self.durability == Some(Durability::FullSs) => Ok(Backend::File),
             (true, true) => Ok(Backend::Shm),
             (true, false) => Err(format!(
-                "{} is in memory, so a power failure would erase it; choose another directory, or set allow-volatile",
+                "{} is in memory, so a power failure would erase it; choose a directory on disk, or set \
+                 allow-volatile to accept that risk",
                 data_dir.display()
             )),
         }
@@ -104,7 +105,7 @@ fn check_data_dir(data_dir: &Path) -> Result<(), String> {
         && !existing.is_dir()
     {
         return Err(format!(
-            "the data-dir cannot be {}, because {} is a file; choose another directory",
+            "cannot use {} as the data directory, because {} is a file; choose another directory",
             data_dir.display(),
             existing.display()
         ));
@@ -177,11 +178,11 @@ mod tests {
             (&["--id", "1", "--cluster", "1=a:1,2=b:2/witness", "--data-dir", DIR], "1 of 2 members are witnesses"),
             (
                 &["--id", "1", "--cluster", "1=10.0.0.1:7101", "--data-dir", DIR],
-                "other hosts can connect to 10.0.0.1:7101, but there is no TLS",
+                "refusing to listen on 10.0.0.1:7101 without TLS",
             ),
             (
                 &["--id", "2", "--cluster", LIST, "--data-dir", DIR, "--listen", "[::]:0"],
-                "other hosts can connect to [::]:0",
+                "refusing to listen on [::]:0",
             ),
         ];
         for (arguments, expected) in cases {

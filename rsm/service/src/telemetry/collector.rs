@@ -25,17 +25,15 @@ impl FromStr for Collector {
     fn from_str(text: &str) -> Result<Collector, String> {
         let refused = |problem: &str| {
             let text = quoted(text);
-            format!("{text} is not a collector URL: {problem}; use http://HOST:PORT, or http://HOST:PORT{PATH}")
+            format!("the collector URL {text} {problem}; use http://HOST:PORT or http://HOST:PORT{PATH}")
         };
         if text.starts_with("https:") {
-            return Err(refused(
-                "only plain http is supported (for TLS, forward the spans through a collector on this host)",
-            ));
+            return Err(refused("uses https, which is not supported (a local collector can forward spans over TLS)"));
         }
-        let rest = text.strip_prefix("http://").ok_or_else(|| refused("it does not begin with http://"))?;
+        let rest = text.strip_prefix("http://").ok_or_else(|| refused("does not begin with http://"))?;
         let (address, path) = rest.split_once('/').unwrap_or((rest, ""));
 
-        let malformed = "its host, port or path is invalid";
+        let malformed = "has an invalid host, port or path";
         let Ok(Endpoint::Tcp(address)) = address.parse() else { return Err(refused(malformed)) };
         let is_path_printable = path.bytes().all(|byte| byte.is_ascii_graphic());
         // Port 0 is valid only for a listener.
@@ -67,7 +65,7 @@ mod tests {
             assert_eq!(text.parse::<Collector>().map(|collector| collector.to_string()), Ok(expected.to_owned()));
         }
         for (text, expected) in [
-            ("https://c:4318", "only plain http"),
+            ("https://c:4318", "uses https"),
             ("c:4318", "does not begin with http://"),
             ("http://c", "use http://HOST:PORT"),
             ("http://:1", "use http://HOST:PORT"),

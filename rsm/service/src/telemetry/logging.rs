@@ -106,7 +106,7 @@ fn check_directive(program: &Program, directive: &str) -> Result<(), String> {
 
     let stands_alone = name == directive;
     if stands_alone && name.parse::<LevelFilter>().is_err() {
-        return Err(format!("{} is not a level; use off, error, warn, info, debug or trace", quoted(name)));
+        return Err(format!("{} is not a log level; use off, error, warn, info, debug or trace", quoted(name)));
     }
     Ok(())
 }
@@ -178,7 +178,7 @@ mod tests {
         for (text, expected) in [
             ("info;x", "';' (character 5)"),
             ("info rsm=debug", "a space (character 5)"),
-            ("wran", "'wran' is not a level"),
+            ("wran", "'wran' is not a log level"),
             ("rsm-service=info", "'rsm-service' is not a module; use rsm_service"),
             ("info,rsm=loud", "'info,rsm=loud' is not a valid filter"),
         ] {

@@ -270,8 +270,8 @@ impl Repair {
         let asked = asked.join(", ");
         let waits_for = if self.end_is_lost {
             format!(
-                "log entries {} are damaged and cannot be repaired; waiting for an active majority of the members, so \
-                 that their state can be copied",
+                "log entries {} are damaged and cannot be repaired; this member will copy the data from the others \
+                 once a majority of them is available",
                 self.ops
             )
         } else {

@@ -285,8 +285,8 @@ impl<M: StateMachine> Replica<M> {
         if self.may_bootstrap {
             self.bootstrap_deferred.unwrap_or("all members are new: creating the cluster").into()
         } else {
-            "the data directories of all members are empty, and no-bootstrap forbids a new cluster; check the volumes \
-             or restore a backup, or omit no-bootstrap if this is the first start"
+            "the data directories of all members are empty, and no-bootstrap prevents creating a cluster. If the \
+             cluster is new, restart without that setting; otherwise check the volumes or restore a backup"
                 .into()
         }
     }

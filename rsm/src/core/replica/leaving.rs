@@ -136,8 +136,8 @@ fn farewell(me: MemberId, view: Option<&View>, listed_in: Option<u64>) -> String
     let before = listed_in.map_or(String::new(), |former| format!(", last listed in view {former}"));
     match view.and_then(|view| view.slot(me)) {
         Some(_) => format!(
-            "member {me} cannot continue, because it was replaced and now has a different data directory (view \
-             {number}{before}); to rejoin, remove this data directory and restart"
+            "member {me} cannot continue, because it was replaced by an instance with a different data directory \
+             (view {number}{before}); to rejoin, remove this data directory and restart"
         ),
         None => format!(
             "member {me} cannot continue, because it was removed from the cluster (view {number}{before}); remove it \

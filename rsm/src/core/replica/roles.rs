@@ -241,12 +241,12 @@ impl Primary {
         let reports = self.reports.len();
         match &self.phase {
             _ if self.is_serving => None,
-            Phase::Collecting => Some(format!(
-                "waiting for reports from {majority} in-sync members to start its view ({reports} so far)"
-            )),
+            Phase::Collecting => {
+                Some(format!("becoming primary; waiting to hear from {majority} in-sync members ({reports} so far)"))
+            }
             Phase::Fetching { from, .. } => Some(format!("fetching missing entries from member {from}")),
             Phase::Started { .. } => {
-                Some(format!("waiting for {majority} in-sync members to store the first entry of its view"))
+                Some(format!("becoming primary; waiting for {majority} in-sync members to store the first log entry"))
             }
         }
     }

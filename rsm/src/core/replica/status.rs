@@ -81,14 +81,14 @@ impl<M: StateMachine> Replica<M> {
             Role::Outsider { refused, .. } => Some(match refused {
                 Some(reason) => format!("waiting to join: {reason}"),
                 None => {
-                    "the data directory is new; waiting for the primary to accept this member. If half of the members \
-                     or more have lost their data, restore the cluster"
+                    "the data directory is new; waiting for the primary to accept this member. If at least half of \
+                     the members have lost their data, restore the cluster from a backup or a surviving member"
                         .into()
                 }
             }),
             Role::Leaving(leaving) => Some(leaving.waits_for(self.view().map_or(1, View::majority))),
             Role::Retired { .. } => {
-                Some("was primary before it restarted or stepped down; waiting for the next election".into())
+                Some("no longer the primary after restarting or stepping down; waiting for the next election".into())
             }
             Role::Primary(primary) => primary.waits_for(self.view().map_or(1, View::majority)),
             Role::Backup(backup) => match backup.health {

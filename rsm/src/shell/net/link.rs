@@ -260,7 +260,7 @@ impl Link {
                         }
                         Broken::ByUs(why) => tracing::info!(to = %self.to, why, "connection closed"),
                         Broken::FormerAddress => {
-                            tracing::info!(to = %self.to, %endpoint, "leaving a former address");
+                            tracing::info!(to = %self.to, %endpoint, "disconnecting from a member's old address");
                             self.attempt += 1;
                         }
                     }
@@ -425,7 +425,7 @@ impl Link {
     /// Logs a problem once, not at each attempt.
     fn note(&mut self, endpoint: &Endpoint, problem: String) {
         if self.last_problems.get(endpoint) != Some(&problem) {
-            tracing::warn!(to = %self.to, %endpoint, problem, "cannot connect, trying again");
+            tracing::warn!(to = %self.to, %endpoint, problem, "cannot connect to another member; retrying");
             self.last_problems.insert(endpoint.clone(), problem);
         }
     }

@@ -50,7 +50,7 @@ impl<S: RecordStore> ReplicaThread<S> {
         }
         if serving == Some(true) {
             self.state.serving = true;
-            tracing::info!(view = self.state.view, "serving as primary");
+            tracing::info!(view = self.state.view, "this member is now the active primary");
             application.serving();
         }
     }

@@ -29,7 +29,7 @@ pub(crate) fn check(dir: &Path) -> Result<(), StartError> {
     let Ok(fault) = fs::read(dir.join(FILE)) else { return Ok(()) };
     let fault = String::from_utf8_lossy(&fault);
     let problem = format!(
-        "the member has diverged from the cluster and will not start; the file '{FILE}' says: {}",
+        "this member cannot start, because it has diverged from the cluster. According to the file '{FILE}', {}",
         fault.trim().replace('\n', " ")
     );
     Err(StartError::Content { dir: dir.to_owned(), problem })

@@ -177,7 +177,7 @@ pub(crate) fn fault_line(error: &nvm_log::Error) -> String {
         NoRoom { bytes, .. } => format!("a new log of {bytes} bytes does not fit"),
         _ => "the log cannot be written".into(),
     };
-    format!("the disk is full, so {what}; free some space and restart this member, which will then catch up")
+    format!("the disk is full, so {what}; free up space and restart this member, which will then catch up")
 }
 
 #[cfg(test)]
@@ -208,7 +208,7 @@ mod tests {
         for (error, what) in errors.into_iter().chain([(nvm_log::Error::NoRoom { dir, bytes: 4711 }, "4711")]) {
             let line = fault_line(&error);
             assert!(line.starts_with("the disk is full, ") && line.contains(what), "{line}");
-            assert!(line.contains("; free some space") && !line.contains('\n'), "{line}");
+            assert!(line.contains("; free up space") && !line.contains('\n'), "{line}");
         }
     }
 

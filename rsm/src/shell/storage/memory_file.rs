@@ -52,8 +52,8 @@ fn overwrite(dir: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = match File::options().write(true).open(dir.join(FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             tracing::warn!(
-                "not enough disk space for the file '{FILE}'; free some space and restart this member before you \
-                 change data-dir or memory-dir"
+                "cannot create the file '{FILE}', because the disk is full; free up space and restart this member, \
+                 and do not change data-dir or memory-dir until then"
             );
             return Ok(());
         }

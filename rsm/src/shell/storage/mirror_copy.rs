@@ -172,7 +172,7 @@ impl Fetcher {
             }
         }
         if problem != self.logged_problem {
-            tracing::warn!(mirror, problem, "the mirror sent no copy; trying again");
+            tracing::warn!(mirror, problem, "cannot fetch this member's log from its mirror; retrying");
             self.logged_problem = problem;
         }
         Fetched::Silent
@@ -188,7 +188,9 @@ impl Fetcher {
                 }
             }
         });
-        fetched.inspect_err(|why| tracing::warn!(why, "cannot ask the mirror for a copy")).unwrap_or(Fetched::Silent)
+        fetched
+            .inspect_err(|why| tracing::warn!(why, "cannot request a copy of this member's log from its mirror"))
+            .unwrap_or(Fetched::Silent)
     }
 }
 

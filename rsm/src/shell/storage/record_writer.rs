@@ -152,7 +152,7 @@ impl<S: RecordStore> RecordWriter<S> {
             _ => return Ok(true),
         };
         let Err(error @ nvm_log::Error::NoSpace { .. }) = written else { return written.map(|()| true) };
-        tracing::warn!(%error, "no room for a snapshot, so the log will keep growing; free some disk space");
+        tracing::warn!(%error, "no room for a snapshot, so the log will keep growing; free up disk space");
         if matches!(record, Record::SnapshotPart { .. }) {
             self.given_up = Some(viewstamp);
         }

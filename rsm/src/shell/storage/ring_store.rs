@@ -101,7 +101,8 @@ impl RingStore {
         let is_outdated = current.excludes(life.incarnation, id);
         let is_foreign = opened.identity != identity_of(Identity { member, incarnation: life.incarnation });
         if is_outdated || is_foreign {
-            tracing::info!(dir = %memory_dir.display(), "the log in this host's shared memory is not the current one");
+            tracing::info!(dir = %memory_dir.display(), "ignoring an outdated log in shared memory; this member \
+                 will recover automatically from the other members");
             drop((memory, opened)); // A new memory may be formatted in the same directory.
             return RingStore::open_from_mirror(ring_options, control, place, life, is_outdated);
         }
@@ -239,13 +240,14 @@ fn fetcher(ring_options: &RingOptions<'_>, identity: Identity, life: &Life) -> O
 /// The log in shared memory, if it is complete.
 fn complete_memory(dir: &Path, options: &Options) -> Option<(Store, MemoryId, StoreContents)> {
     let reject = |why: String| {
-        tracing::info!(dir = %dir.display(), "the log in this host's shared memory is not used: {why}");
+        tracing::info!(dir = %dir.display(), "no usable log in shared memory ({why}); this member will recover \
+             automatically from the other members");
         None
     };
     match Store::open(dir, options) {
         Ok((store, mut opened)) => {
             let Some(Ok(id)) = opened.control.take().map(|blob| format::memory_of(&blob)) else {
-                return reject("it was never filled".into());
+                return reject("it was never initialized".into());
             };
             match opened.outcome {
                 Outcome::Clean | Outcome::Torn { .. } | Outcome::Fresh => Some((store, id, opened)),
@@ -267,9 +269,9 @@ fn fill(memory: &mut Store, copied: &Copied) -> Result<(), nvm_log::Error> {
 
 fn outdated(ring_options: &RingOptions<'_>) -> StartError {
     let problem = format!(
-        "the log in {} is not the one recorded in the file '{}', and no mirror has sent a copy; start with the same \
-         memory-dir and data-dir as last time. If the paths are unchanged and you upgraded from a version before \
-         0.1.7, remove that file. Alternatively, if the cluster is available, remove the log's directory",
+        "the in-memory log in {} does not match this data directory, and no mirror has sent a copy. Start with the \
+         same memory-dir and data-dir as last time, or remove the log's directory if the cluster is available. If \
+         you only upgraded from a version before 0.1.7, remove the file '{}' instead",
         ring_options.memory_dir.display(),
         memory_file::FILE,
     );

@@ -155,13 +155,15 @@ impl<M: Medium + Send + 'static> RecordStore for Store<M> {
             tracing::warn!(
                 used_bytes,
                 need_bytes,
-                "the damaged log is too full to be repaired, so this member will copy the others' state"
+                "the damaged log is too full to be repaired; this member will recover by copying the data from the \
+                 others"
             );
             return Ok(false);
         }
         match Store::repair(self, &frames) {
             Err(error @ (Full { .. } | NotContiguous { .. } | OutOfRange { .. })) => {
-                tracing::warn!(%error, "the log cannot be repaired, so this member will copy the others' state");
+                tracing::warn!(%error, "the log cannot be repaired; this member will recover by copying the data \
+                     from the others");
                 Ok(false)
             }
             result => result.map(|()| true),
