@@ -8,7 +8,7 @@ use object_store::path::Path;
 #[non_exhaustive]
 pub enum Error {
     /// The journal was closed, or its session is lost. All confirmed transactions are safe.
-    #[error("the journal was closed or lost its session; committed transactions are safe, so reopen it to continue")]
+    #[error("the journal was closed or lost its session; reopen it to continue (committed transactions are safe)")]
     Ended,
     /// Writing a log entry failed, so the transaction was applied either completely or not at all. The journal is now
     /// closed. Reopen it and read one of the objects to find out which.
@@ -46,8 +46,8 @@ pub enum Error {
     Unsupported(String),
     /// The named bucket retains deleted files. See [`Journal::open_versioned`](crate::Journal::open_versioned).
     #[error(
-        "{0} retains deleted files, which slows down or breaks listings; use a bucket without versioning, or see \
-         Journal::open_versioned"
+        "{0} retains deleted files, which slows down or breaks listings; use a bucket without versioning, or see the \
+         documentation of Journal::open_versioned"
     )]
     Versioned(String),
     /// A file has a bad checksum or an unknown format.

@@ -202,8 +202,8 @@ async fn maintain(cache: Arc<Cache>, mut presence: LockGuard, mut dropped: onesh
         Err(error) => {
             tracing::warn!(
                 %error,
-                "cannot close a dropped journal; its committed transactions are safe, and another client will replay \
-                 its log"
+                "the journal was dropped and could not be closed cleanly; committed transactions are safe, and \
+                 another client will finish the cleanup"
             )
         }
     }

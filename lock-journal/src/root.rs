@@ -52,7 +52,7 @@ impl Root {
             return Ok(());
         }
         let problem = "the journal has disappeared since it was opened; check that its file system is still mounted, \
-                       or call lock_journal::folder again if you replaced the journal";
+                       or call lock_journal::folder() again if you replaced the directory";
         Err(failed(&shown, &problem))
     }
 

@@ -131,8 +131,8 @@ impl Bucket {
         repeat(|| self.objects.get_range(&path, 0..1)).await.map(drop).map_err(|error| match error {
             // yfs does not create it again, because a wrong or lost bucket gives the same answer.
             object_store::Error::NotFound { .. } => format!(
-                "the bucket {} does not exist, or this file system's marker object {path} is missing; if the other \
-                 objects are still there, recreate the marker with the contents 'yfs'",
+                "the bucket {} does not exist, or yfs's marker object '{path}' is missing from it; if the bucket \
+                 still contains your data, recreate that object with the contents 'yfs'",
                 self.address
             ),
             error => self.describe(&error),

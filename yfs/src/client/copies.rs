@@ -288,7 +288,7 @@ impl Copies {
             }
 
             tracing::warn!(
-                "cannot save changes yet, retrying: too few store members are accepting file data ({problem})"
+                "cannot save changes yet, because too few store members are accepting file data ({problem}); retrying"
             );
             tokio::time::sleep(RETRY_PAUSE).await;
             attempt_timeout = (attempt_timeout * 2).min(OPERATION_TIMEOUT);

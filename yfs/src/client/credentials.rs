@@ -99,7 +99,9 @@ impl CredentialProvider for KeyFile {
             let problem = KeyFile::read(&self.path).map(|new| *keys = Arc::new(new)).err();
             let before = std::mem::replace(&mut *self.problem.lock(), problem.clone());
             if let Some(line) = problem.filter(|line| before.as_ref() != Some(line)) {
-                tracing::warn!("cannot reload the bucket credentials, so the previous keys remain in use: {line}");
+                tracing::warn!(
+                    "cannot reload the bucket credentials ({line}); using the previous keys until the file is fixed"
+                );
             }
         }
         Ok(Arc::clone(keys))

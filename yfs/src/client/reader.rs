@@ -33,7 +33,7 @@ impl Reader {
 
     pub(crate) async fn next_page(&self) -> Result<Page, String> {
         let page = self.member.ask(|client| client.next_page(context(), self.id)).await;
-        let page = page.and_then(|page| page.ok_or_else(|| "the member cancelled the transfer; try again".into()));
+        let page = page.and_then(|page| page.ok_or_else(|| "the transfer was interrupted; try again".into()));
         page.map_err(|problem| format!("cannot read the database of the member at {}: {problem}", self.member.endpoint))
     }
 

@@ -305,8 +305,8 @@ pub(crate) enum Denial {
     Invalid(String),
     /// The mount uses another lock service than the mounts that exist.
     #[error(
-        "the other mounts use a different lock cluster; use the same lock servers, or run 'yfs remove-mounts' if that \
-         cluster is permanently lost"
+        "the other mounts use a different lock cluster; mount with the same lock servers as they do, or run \
+         'yfs remove-mounts' if that cluster is permanently lost"
     )]
     OtherLocks,
     /// An operator's command is not possible now.
@@ -355,7 +355,9 @@ fn explain_impossible(text: &str) -> String {
         "the store has no database; run 'yfs upgrade' first" => {
             "the store uses an older format; run 'yfs upgrade' first".into()
         }
-        "the store has no bucket" => "this mount expects a bucket, but the store has none; mount again".into(),
+        "the store has no bucket" => {
+            "this mount expects a bucket, but none is configured in the store; unmount and mount again".into()
+        }
         _ => text.into(),
     }
 }

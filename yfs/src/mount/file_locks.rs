@@ -275,13 +275,14 @@ impl Session {
                 );
             } else if is_lost(local) {
                 tracing::error!(
-                    "process {} has lost its lock on {path}; it should close the file, reopen it and lock it again",
+                    "process {} has lost its lock on {path}; restart the process, or have it reopen the file and lock \
+                     it again",
                     local.pid
                 );
             } else {
                 tracing::error!(
-                    "process {} can no longer use its lock on {path}, but blocks other processes until it unlocks or \
-                     closes the file",
+                    "process {} can no longer use its lock on {path}; other processes cannot acquire the lock until \
+                     this process unlocks or closes the file",
                     local.pid
                 );
             }

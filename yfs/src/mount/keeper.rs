@@ -94,9 +94,7 @@ pub(crate) enum OpenError {
     BucketSettings(String),
     #[error("the store was restored or recreated, and now contains a different file system; unmount and mount again")]
     OtherStore,
-    #[error(
-        "too few store addresses were given; the store has {0} members, so list all of them in --store or /etc/fstab"
-    )]
+    #[error("too few store addresses were given; list all {0} members in --store or /etc/fstab")]
     FewMembers(u64),
     #[error("cannot reach any lock server ({0}); check that the servers are running and their addresses are correct")]
     NoLocks(String),
@@ -249,7 +247,7 @@ impl Mount {
         // An operation that waited for a lock can have made a change after the flush.
         let has_lost_changes = flushed.is_err() || session.log.has_changes_of_programs();
         if has_lost_changes {
-            return Err("the mount lost its session before it could save them".to_owned());
+            return Err("the mount lost its session before they were saved".to_owned());
         }
         Ok(())
     }
@@ -266,7 +264,7 @@ impl Mount {
                 never = isolation::show_waits(&session, &self.settings, &self.other_links).boxed() => match never {},
                 never = isolation::show_slow_link(&session).boxed() => match never {},
                 () = isolation::blocks_others(&session, &self.settings).boxed() => {
-                    "it cannot reach the store, and other mounts are waiting for its files".to_owned()
+                    "the store was unreachable while other mounts were waiting for this mount's files".to_owned()
                 }
                 () = lost.notified() => "its lease expired, or an operator ended the session".to_owned(),
                 () = session.log.write(&self.store, &self.copies) => session.log.failed().await,

@@ -55,7 +55,12 @@ impl Filesystem for FileSystem {
         }
         // The error contains the nearest value that the kernel accepts.
         let is_set = config.set_max_write(WRITE_MAX_BYTES).or_else(|accepted| config.set_max_write(accepted));
-        is_set.map(drop).map_err(|_| io::Error::other("the kernel rejected the maximum write size"))
+        is_set.map(drop).map_err(|_| {
+            io::Error::other(
+                "the kernel rejected every maximum FUSE write size that yfs offered; report this as a bug, with the \
+                 kernel version",
+            )
+        })
     }
 
     fn interrupt(&self, _: &Request, id: RequestId) -> Result<(), fuser::Errno> {

@@ -503,7 +503,7 @@ impl Log {
         drop(state);
         if !diverted.is_empty() {
             tracing::debug!(
-                "temporarily storing {} extents on the members until the bucket accepts them",
+                "the bucket is slow, full or unavailable; temporarily storing {} extents on the store's members",
                 diverted.len()
             );
             self.ready.notify_one();

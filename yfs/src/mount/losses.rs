@@ -163,7 +163,7 @@ impl Losses {
         self.handles.on_flock_lost(handle, path);
         if self.on_loss == OnLoss::Refuse {
             tracing::error!(
-                "a file lock was lost, so this mount is read-only until {path} is unlocked or closed, or you run 'yfs \
+                "the lock on {path} was lost, so this mount is read-only; unlock or close that file, or run 'yfs \
                  losses --acknowledge {}'",
                 self.directory
             );

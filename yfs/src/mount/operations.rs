@@ -87,7 +87,7 @@ impl Mount {
             let limit = self.grace(least).max(OPERATION_TIMEOUT - QUEUED_WITHIN);
             let Some(left) = limit.checked_sub(began.elapsed()) else {
                 return tracing::warn!(
-                    "an operation timed out waiting for a lock, the store or file data, and failed with EIO; check \
+                    "a file operation failed with EIO because it timed out waiting for a lock or the store; check \
                      'yfs status' and 'lockctl status'"
                 );
             };

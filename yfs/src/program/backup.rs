@@ -183,7 +183,9 @@ async fn save(
     // as unneeded, the reader has ended early. That is no damage, and another attempt can succeed.
     if !check::unneeded(store, &lost).await?.is_empty() {
         return Err(
-            "the store deleted data during the backup, probably because of a failover; run the backup again".into()
+            "the backup was interrupted, probably by a failover, and the store has since cleaned up old data that the \
+             backup needed; run the backup again"
+                .into(),
         );
     }
 
@@ -292,7 +294,7 @@ async fn copy_extent(
     let has_new_blocks = lacking != wanted;
     if has_new_blocks {
         let put = blocking(move || dir.put_blocks(extent, &blocks)).await;
-        put.map_err(|error| format!("cannot save extent {extent}: {error}"))?;
+        put.map_err(|error| format!("cannot write file data to the backup (extent {extent}): {error}"))?;
     }
     let lost = if lacking.is_empty() { None } else { Some(extent) };
     Ok((has_new_blocks, lost))
@@ -329,7 +331,8 @@ async fn read(copies: &Copies, extent: ExtentId) -> Result<Option<Bytes>, String
 
         if is_last_attempt {
             return Err(format!(
-                "cannot read extent {extent}: {problem}; check 'yfs status', then run the backup again"
+                "cannot read file data from the store (extent {extent}): {problem}; check 'yfs status', then run the \
+                 backup again"
             ));
         }
         sleep(RETRY_PAUSE).await;

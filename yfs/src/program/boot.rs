@@ -99,8 +99,8 @@ fn protect(directory: &Path, flags: &flags::MountFlags) -> Result<Option<Cover>,
     let name = directory.display();
     if std::fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some()) {
         let line = format!(
-            "{name} is not empty; move its files elsewhere, because they are hidden while yfs is mounted and can be \
-             modified by accident while it is unmounted"
+            "{name} is not empty, so its files will be hidden while yfs is mounted and can be modified by accident at \
+             other times; move them elsewhere"
         );
         tracing::warn!("{line}");
         tell_helper(flags, &line);

@@ -120,11 +120,12 @@ async fn check_data(
     // This erases the progress line before a warning is printed.
     drop(progress);
 
-    skipped.extend(
-        silent
-            .iter()
-            .map(|problem| format!("a member was not checked ({problem}); run the check again once it is reachable")),
-    );
+    skipped.extend(silent.iter().map(|problem| {
+        format!(
+            "cannot check the file data on one member ({problem}); run 'yfs check --data' again when that member is \
+             available"
+        )
+    }));
     if bad_copies > 0 {
         let copies = counted(bad_copies, "missing or damaged extent replica");
         PROGRAM.warn(&format!("found {copies}; the members will repair this automatically"));
@@ -173,7 +174,10 @@ async fn check_databases(copies: &Copies, tls: Option<&Tls>, skipped: &mut BTree
         };
         match open.await {
             Ok(reader) => problems.extend(read_rows(reader, |_, _| {}).await.err()),
-            Err(line) => drop(skipped.insert(format!("the database on {endpoint} was not checked: {line}"))),
+            Err(line) => drop(skipped.insert(format!(
+                "cannot check the database on the member at {endpoint} ({line}); \
+                 run 'yfs check --data' again when that member is available"
+            ))),
         }
     }
     problems

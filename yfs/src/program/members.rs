@@ -142,8 +142,8 @@ async fn prove_other_copies(
     let files: BTreeSet<_> = unproven.values().collect();
     let named: Vec<String> = files.iter().take(NAMED_MAX).map(ToString::to_string).collect();
     Err(format!(
-        "this change would lose data, because no other running member has a copy of {} in {} (inodes: {}); start all \
-         members and let them catch up, or pass --accept-data-loss to discard this data",
+        "this change would lose data, because no other running member has a copy of {} of data in {} (inodes: {}); \
+         start all members and let them catch up, or pass --accept-data-loss to discard this data permanently",
         counted(unproven.len(), "extent"),
         counted(files.len(), "file"),
         named.join(", ")
@@ -201,8 +201,10 @@ async fn wait_for_mounts(copies: &Copies, store: &StoreClient) -> Result<(), Str
     let age = Duration::from_millis(copies.wait_for_details(store).await?.view_age_ms);
     let has_mounts = copies.refresh().await?.iter().any(|(status, _)| !status.mounts.is_empty());
     if let Some(left) = KNOWN_AFTER.checked_sub(age).filter(|_| has_mounts) {
-        PROGRAM
-            .warn(&format!("waiting {} for the mounts to discover the last membership change", wire::readable(left)));
+        PROGRAM.warn(&format!(
+            "waiting {} for the mounts to learn about the previous membership change",
+            wire::readable(left)
+        ));
         tokio::time::sleep(left).await;
     }
     Ok(())

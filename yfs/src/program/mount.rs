@@ -81,10 +81,10 @@ async fn serve(flags: MountFlags) -> Result<(), String> {
         // If the servers are away, only a second signal ends the program.
         _ = signals.next() => {
             mount.give_up_changes("the mount was stopped");
-            Err("the mount was stopped before it could save them".into())
+            Err("the mount was stopped before they were saved".into())
         }
     };
-    served.and(stopped.map_err(|error| format!("the last changes may be lost: {error}")))
+    served.and(stopped.map_err(|error| format!("the most recent changes may have been lost: {error}")))
 }
 
 /// SIGHUP means the same as for a member.

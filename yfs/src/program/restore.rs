@@ -95,7 +95,7 @@ fn make(backup: &Path, work: &Path, settings: &NodeSettings) -> Result<Outcome, 
         if contents.has_gaps {
             problems.insert(0, format!("{FILE}: {damage}; some files may be lost"));
         } else {
-            PROGRAM.warn(&format!("{FILE}: {damage}, but nothing was lost"));
+            PROGRAM.warn(&format!("{FILE}: {damage}, but no data was lost"));
         }
     }
 

@@ -122,7 +122,7 @@ fn unmount(arguments: &[OsString]) -> Result<ExitCode, String> {
         // With `NOTCONN`, the process of the mount has ended before, so there is nothing to wait for.
         Ok(()) | Err(Errno::NOTCONN) => Ok(code),
         Err(error) => Err(format!(
-            "{} is {}, but its last changes may not have been stored: {error}; check the mount's log",
+            "{} is {}, but its most recent changes may not have been saved ({error}); check the mount's log",
             dir.display(),
             if status.success() { "unmounted" } else { "still mounted" }
         )),

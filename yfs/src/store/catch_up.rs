@@ -64,7 +64,7 @@ impl CatchUp {
                     tracing::warn!(%error, "cannot remove a temporary copy of the database; check the disk");
                 }
                 is_copied = copied
-                    .inspect_err(|line| tracing::warn!("cannot copy the database from {source}, retrying: {line}"))
+                    .inspect_err(|line| tracing::warn!("cannot copy the database from {source} ({line}); retrying"))
                     .is_ok();
                 if is_copied {
                     break;

@@ -114,8 +114,9 @@ impl Copier {
     /// Registers this member's directory in the store, so that its copies count (Y6). Returns whether that succeeded.
     async fn register(&self) -> bool {
         let command = Command::Extents { member: self.handle.member().0, copy: self.dir.id() };
-        let warn =
-            |error: &_| tracing::warn!("cannot register this member's file data with the store, retrying: {error}");
+        let warn = |error: &_| {
+            tracing::warn!("cannot register this member's copy of the file data with the primary ({error}); retrying")
+        };
         self.primary.execute(&command).await.inspect_err(warn).is_ok()
     }
 
@@ -183,7 +184,7 @@ impl Copier {
             if let Err(error) = self.dir.check_room() {
                 let was_full = self.is_full.swap(true, Ordering::Relaxed);
                 if !was_full {
-                    tracing::warn!("paused copying file data to this member: {error}");
+                    tracing::warn!("copying file data to this member is paused: {error}");
                 }
                 return false;
             }
@@ -197,7 +198,8 @@ impl Copier {
                     tracing::warn!(
                         %extent,
                         %error,
-                        "cannot write file data to this member's disk; will try again later"
+                        "cannot write file data to this member's disk; check the disk (the write will be retried \
+                         automatically)"
                     );
                     return false;
                 }

@@ -144,7 +144,7 @@ impl Files {
             let kept = self.path(&format!("state.{id:032x}"));
             tracing::warn!(
                 "this member's old database belongs to a different yfs file system; moving it to {} and using the \
-                 store's current one",
+                 store's current database instead",
                 kept.display()
             );
             fs::rename(self.path(FILE), kept)?;

@@ -369,7 +369,7 @@ impl Service {
             if self.unconnected_member().is_some() && self.handle.view_age() < CONNECT_MAX {
                 return Err(Refusal::Unavailable);
             }
-            tracing::warn!("the store will use an older format until you run 'yfs upgrade': {reason}");
+            tracing::warn!("the store will use an older format until you run 'yfs upgrade' ({reason})");
         }
         Ok(())
     }

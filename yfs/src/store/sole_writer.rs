@@ -62,8 +62,9 @@ impl Writer {
 /// Explains the object [`SHARED`].
 pub(crate) fn shared_line(bucket: &Bucket) -> String {
     format!(
-        "two copies of this store have used the bucket {}, so both have stopped deleting objects; shut down one copy \
-         permanently, then delete the object '{SHARED}' (next to 'id') from the bucket",
+        "two copies of this store have used the bucket {}, so both have stopped cleaning up unused data to avoid \
+         deleting each other's files; shut down one copy permanently, then delete the object '{SHARED}' from \
+         the bucket (it is next to the object 'id')",
         bucket.address
     )
 }

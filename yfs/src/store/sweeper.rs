@@ -77,7 +77,7 @@ pub(super) async fn run(handle: Handle, deletions: Deletions, credentials: Optio
             sleep(LOOK).await;
         }
         if let Err(line) = sweeper.sweep(&handle, credentials.as_ref()).await {
-            tracing::warn!("cannot delete unused data from the bucket, will try again later: {line}");
+            tracing::warn!("cannot delete unused data from the bucket ({line}); will try again later");
             sleep(RETRY_PAUSE).await;
         }
     }

@@ -105,8 +105,8 @@ impl Application for Store {
 
     fn defers_bootstrap(&self) -> Option<&'static str> {
         self.bootstrap.awaits_operator().then_some(
-            "every member's data directory is empty; run 'yfs init' if this is a new store, and otherwise check that \
-             the volumes are mounted or run 'yfs restore'",
+            "every member's data directory is empty; if this is a new store, run 'yfs init'; otherwise, check that \
+             the data volumes are mounted, or run 'yfs restore'",
         )
     }
 
