@@ -97,7 +97,7 @@ def sets_and_permits_have_their_own_rows(pair: Pair) -> None:
 
 def a_further_fence_needs_a_fenced_transaction(pair: Pair) -> None:
     pair.old("begin", "fence", "write 1", "end")
-    refusal(pair.new, "plain", "fence", match="only adds a second lock")
+    refusal(pair.new, "plain", "fence", match="you started yourself")
     both_continue(pair, 1)
 
 

@@ -107,7 +107,7 @@ def test_a_dead_teller_retains_its_locks_until_an_audit_recovers_it(terminal: Te
     # The example has a lease of 2 s, so a pause of the machine can end an audit.
     until(lambda: terminal.start("audit", f"{command} audit").wait(TIMEOUT) == 0, "a complete audit")
     assert "sum 1000" in terminal.output("audit")
-    until(lambda: "retains" not in terminal.run("lockctl sessions"), "the end of the recovery")
+    until(lambda: "still holds" not in terminal.run("lockctl sessions"), "the end of the recovery")
 
 
 def test_a_watch_shows_the_change_of_the_leader(terminal: Terminal) -> None:

@@ -80,7 +80,7 @@ def test_the_history_shows_a_wait_and_its_blocker(server: LockCluster) -> None:
         with holder(server, "--name backup db/schema"):
             command = lockctl(server, "run --name migrate db/schema -- sleep 1.5")
             waiter = spawn(command, server.directory / "log", env=VARIABLES)
-            until(lambda: "still waits" in server.lockctl("history").stdout, "migrate waits")
+            until(lambda: "still waiting" in server.lockctl("history").stdout, "migrate waits")
             time.sleep(0.5)
         waiter.wait(TIMEOUT)
         return output(*lockctl(server, "history --since 1h db/schema"))

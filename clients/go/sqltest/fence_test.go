@@ -263,7 +263,7 @@ func afterTheLossOfTheCluster(s stage) {
 	err := fresh.Fence(s.ctx, s.begin(), s.dialect)
 	s.expect(err, plumeria.ErrTokenRegressed)
 	if errors.Is(err, plumeria.ErrLost) || !strings.Contains(err.Error(), "lock-server restore") ||
-		!strings.Contains(err.Error(), fmt.Sprint("has token ", old.Token())) {
+		!strings.Contains(err.Error(), fmt.Sprint("seen token ", old.Token())) {
 		s.Fatal(err)
 	}
 }

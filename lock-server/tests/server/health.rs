@@ -102,7 +102,7 @@ fn a_restored_cluster_reports_that_it_opens_no_sessions_until_it_does() {
         cluster.primary().await;
         let metric = "plumeria_refuses_sessions{reason=\"restore\"}";
         let line = cluster.status(1).await.and_then(|status| status.waits_for).expect("a reason");
-        assert!(line.starts_with("opens no sessions for "), "{line}");
+        assert!(line.starts_with("not accepting clients for another "), "{line}");
         wait_for(ports[0], metric, |value| value == 1.0).await;
         wait_for(ports[0], metric, |value| value == 0.0).await;
         assert_eq!(cluster.status(1).await.expect("it answers").waits_for, None);

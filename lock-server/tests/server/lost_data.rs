@@ -65,7 +65,7 @@ fn after_the_loss_of_all_data_no_bootstrap_waits_and_a_new_cluster_has_greater_t
             (1..=3).for_each(|id| lose(&mut cluster, id));
             (1..=3)
                 .for_each(|id| spawn_with(&mut cluster, id, if id == forbidding { FORBIDDING } else { "--auto-init" }));
-            reports(&cluster, forbidding, "no-bootstrap forbids a new cluster").await;
+            reports(&cluster, forbidding, "no-bootstrap prevents creating a cluster").await;
             // A bootstrap needs only a few messages from here.
             for id in (1..=3).cycle().take(30) {
                 assert!(cluster.status(id).await.is_none_or(|status| status.view.is_none()));

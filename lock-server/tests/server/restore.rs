@@ -119,7 +119,7 @@ fn l24_the_survivor_adds_the_mark_and_the_lease_that_the_backup_lacks_and_is_not
         for sources in [&[&*old(&cluster, 2)][..], &[&file, &old(&cluster, 2)]] {
             assert_says(
                 &restore_elsewhere(sources).expect("restored"),
-                &[&from, "restored: 2;", "served for 5 min\nthat is longer than --max-lease"],
+                &[&from, "restored: 2;", "waiting period of 5 min\nthat is longer than --max-lease"],
             );
         }
         assert!(files(&cluster.data_dir(2)) == before, "the source has changed");
@@ -368,7 +368,7 @@ fn a_restore_that_stands_still_keeps_no_member_out_and_removes_none_that_runs() 
         let mut cluster = restored_on(&[3]).await;
         cluster.spawn(3);
         until_reported(&cluster, 3, "'lockctl members remove 1 2 --data-destroyed'").await;
-        for (id, advice) in [(1, "runs in another cluster"), (2, "keep that one")] {
+        for (id, advice) in [(1, "belongs to another cluster"), (2, "keep that one")] {
             assert!(!is_kept_out(&mut cluster, id).await, "member {id}");
             let line = until_reported(&cluster, 3, advice).await;
             assert!(!line.contains("remove"), "{line}");
@@ -415,7 +415,7 @@ fn a_restore_that_stands_still_keeps_out_the_old_members_that_it_does_not_list()
             assert!(is_kept_out(&mut cluster, id).await, "member {id}");
             assert!(!cluster.data_dir(id).join("replaced").exists(), "member {id}");
         }
-        assert_says(&cluster.logged(1), &["a mistaken restore that still waits for members, stop its members"]);
+        assert_says(&cluster.logged(1), &["by mistake and is still waiting for members, stop its members"]);
         new.kill(3);
         assert!(!job(&cluster, "a").await.1);
     });
@@ -460,7 +460,7 @@ fn old_members_that_have_seen_their_replacement_stay_stopped_until_the_record_is
             cluster.kill(id);
             assert!(is_kept_out(&mut cluster, id).await, "member {id} starts while its replacement is down");
             let remedy = format!("delete {}", record(&cluster, id).display());
-            assert_says(&cluster.logged(id), &[&format!("serves at {}", cluster.endpoints[2]), &remedy]);
+            assert_says(&cluster.logged(id), &[&format!("is active at {}", cluster.endpoints[2]), &remedy]);
         }
         let mut after = files(&cluster.data_dir(1));
         after.remove(Path::new("replaced"));
@@ -649,7 +649,7 @@ fn the_state_of_another_cluster_is_left_out_with_a_warning() {
         second.kill(1);
         for own in [&file, &old(&first, 1)] {
             let text = restore_elsewhere(&[own, &old(&second, 1)]).expect("restored");
-            assert_says(&text, &["restored: 1;", "belongs to a different cluster", "served for 5 min"]);
+            assert_says(&text, &["restored: 1;", "belongs to a different cluster", "waiting period of 5 min"]);
         }
         let refused = restore(&second, 1, &[&file, &old(&second, 1)]).expect_err("it would be replaced");
         assert_says(&refused, &["belongs to a different cluster"]);

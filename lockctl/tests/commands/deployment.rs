@@ -99,7 +99,7 @@ fn only_the_first_init_creates_a_cluster_and_none_after_the_loss_of_all_data() {
     deployment.expect("members wait --timeout 1s", 69, "the cluster has not formed yet");
     deployment.expect("init bootstrap-code", 0, "3 of 3 members in sync");
     assert!(!deployment.path("bootstrap-code").exists());
-    deployment.expect("init bootstrap-code", 0, "the cluster already exists, and bootstrap-code was not found");
+    deployment.expect("init bootstrap-code", 0, "the cluster already exists. bootstrap-code was not found");
     assert!(!deployment.lockctl("status --json").1.contains("may_bootstrap"));
     deployment.expect("--config member-2/lockctl.toml snapshot save saved", 0, "saved");
 
@@ -151,7 +151,7 @@ fn members_with_their_own_configuration_wait_for_init_at_the_first_start_and_aft
     deployment.0.kill(3);
     deployment.0.extra[2].push("--no-bootstrap".into());
     deployment.0.spawn(3);
-    expect("init", 2, "member 3: no-bootstrap forbids a new cluster");
+    expect("init", 2, "member 3: no-bootstrap prevents creating a cluster");
     expect("members wait --timeout=1s", 69, "the cluster has not formed yet");
 }
 

@@ -91,7 +91,7 @@ fn a_missing_command_is_a_failed_run_that_leaves_the_period_to_other_hosts() {
     in_parallel(&cases, |(endpoint, rest, status)| {
         let (exit, _, stderr) = output(endpoint, &leap_job(rest));
         assert_eq!(
-            (exit, stderr.contains("may have no record")),
+            (exit, stderr.contains("this failure may not have been recorded")),
             (status, endpoint == NO_SERVER || rest.starts_with("held")),
             "{stderr}"
         );

@@ -50,14 +50,14 @@ fn a_tunnel_to_one_member_serves_each_command_and_outlasts_a_failover() {
     let holder = Job::spawn(&server, "--lease 1m held");
     let token = holder.started().token;
     let first = primary(&server);
-    assert!(server.text(&["status"]).contains("this address leads only to member"));
+    assert!(server.text(&["status"]).contains("this address reaches only member"));
     assert_eq!(server.json(&["status"])["view"]["in_sync"], json!([1, 2, 3]));
     server.text(&["snapshot", "save", &server.cluster.dir.path().join("saved").display().to_string()]);
     until("the history has the hold", || server.json(&["history"])["records"][0]["name"] == "held");
     assert!(server.json(&["history"])["unanswered"][0].as_str().is_some_and(|it| it.contains("only to one member")));
     for line in ["members wait", "members remove 2", "members replace 2 h:1", "members add 4 h:1", "upgrade --yes"] {
         let (exit, _, stderr) = output(&server.endpoint, &line.split(' ').collect::<Vec<_>>());
-        assert!(exit == 2 && stderr.contains("must reach every member"), "{line}: {stderr}");
+        assert!(exit == 2 && stderr.contains("must contact every member"), "{line}: {stderr}");
     }
     let both = format!("{},{direct}", server.endpoint);
     assert!(!output(&both, &["--json", "status"]).1.contains("reported_by"));
@@ -90,7 +90,7 @@ fn a_change_of_the_members_is_also_refused_if_the_address_answers_late() {
     std::thread::sleep(Duration::from_millis(500));
     server.cluster.spawn(3);
     let (exit, _, stderr) = change.join().expect("it ends");
-    assert!(exit == 2 && stderr.contains("must reach every member"), "{stderr}");
+    assert!(exit == 2 && stderr.contains("must contact every member"), "{stderr}");
 }
 
 #[test]

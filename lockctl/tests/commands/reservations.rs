@@ -129,7 +129,7 @@ fn unreserve_fails_while_a_take_of_its_holder_waits_in_the_http_service() {
     shell(&server, RESERVE, 0);
     let request = service.wait_in_background("", "/v1/reservations?name=a&holder=pr-7&for=forever");
     until_waiting(&server, 1);
-    assert!(shell(&server, "lockctl unreserve a --as pr-7", 75).contains("1 waiting request: a request to the HTTP"));
+    assert!(shell(&server, "lockctl unreserve a --as pr-7", 75).contains("1 pending request from the HTTP service"));
     drop(request);
     until_waiting(&server, 0);
     shell(&server, "lockctl unreserve a --as pr-7", 0);

@@ -29,7 +29,7 @@ fn a_restore_on_the_only_living_host_needs_the_command_that_it_names_and_old_tic
         ("members remove 2 9", 2, "no member 9"),
         ("members remove 2 2", 2, "more than once"),
         ("members remove 2 3", 2, "member 2 has not joined the restored cluster"),
-        ("members replace 3 unix:/nowhere/3", 2, "pass --data-destroyed"),
+        ("members replace 3 unix:/nowhere/3", 2, "--data-destroyed only if"),
         ("members replace 3 unix:/nowhere/3 --data-destroyed", 0, ""),
         ("members remove 2 3 --data-destroyed", 0, ""),
         (&format!("run --connect-timeout=60s --ticket {ticket} a -- true"), 0, ""),
@@ -79,7 +79,9 @@ fn a_restore_from_a_file_on_new_hosts_prints_no_warning() {
     let restored = new.program.command(1, &[&flags[..], &new.arguments(1)].concat()).output().expect("it runs");
     assert_eq!((restored.status.code(), String::from_utf8_lossy(&restored.stderr).as_ref()), (Some(0), ""));
     let said = String::from_utf8(restored.stdout).expect("text");
-    for expected in [" ago; later changes are lost", "served for 15 s", "must never start again", "'lockctl status'"] {
+    for expected in
+        [" ago; later changes are lost", "waiting period of 15 s", "must never start again", "'lockctl status'"]
+    {
         assert!(said.contains(expected), "{expected}: {said}");
     }
 }
@@ -91,7 +93,7 @@ fn a_restored_cluster_that_waits_is_not_serving_but_its_operator_can_work() {
     cluster.program.command(1, &arguments).output().expect("it runs");
     cluster.spawn(1);
     let server = Server { endpoint: cluster.endpoints[0].to_string(), cluster };
-    until("it waits", || output(&server.endpoint, &["status"]).1.contains("opens no sessions"));
+    until("it waits", || output(&server.endpoint, &["status"]).1.contains("not accepting clients"));
     for arguments in [&["status"][..], &["status", "--json"]] {
         let (exit, stdout, stderr) = output(&server.endpoint, arguments);
         let said = stdout + &stderr;
@@ -123,7 +125,7 @@ fn a_wait_that_is_too_long_is_corrected_only_from_the_original_sources() {
 
     server.cluster.kill(1);
     let said = restore(&mut server, "2s", &dir.display().to_string());
-    assert!(said.contains("served for 59 min") || said.contains("served for 1 h"), "{said}");
+    assert!(said.contains("waiting period of 59 min") || said.contains("waiting period of 1 h"), "{said}");
 
     server.cluster.kill(1);
     for entry in std::fs::read_dir(&dir).expect("listed").flatten() {
@@ -131,7 +133,7 @@ fn a_wait_that_is_too_long_is_corrected_only_from_the_original_sources() {
             std::fs::remove_file(entry.path()).or_else(|_| std::fs::remove_dir_all(entry.path())).expect("removed");
         }
     }
-    assert!(restore(&mut server, "2s", original).contains("served for 2 s"));
+    assert!(restore(&mut server, "2s", original).contains("waiting period of 2 s"));
     let job = ["run", "--connect-timeout=60s", "--once-per=365d", "a", "--", "echo", "ran"];
     let (exit, stdout, stderr) = output(&server.endpoint, &job);
     assert_eq!((exit, stdout.as_str()), (0, ""), "{stderr}");

@@ -251,7 +251,7 @@ fn p2_the_leftovers_that_lockctl_ends_are_named() {
     let cluster = Cluster::start(1);
     let said =
         |flag, script| output(&endpoints(&cluster), &["run", "--linger=0", flag, "l", "--", "sh", "-c", script]).2;
-    assert!(said("--grace=1s", "sleep 20 &").contains("the command left running"));
+    assert!(said("--grace=1s", "sleep 20 &").contains("the command left processes running"));
     assert_eq!(said("--grace=1s", "sleep 0.1 & wait"), "");
     assert!(said("--grace=1s", "trap '' TERM; sleep 20 & exit 1").contains("sent SIGKILL to sleep (pid "));
     let report: serde_json::Value = serde_json::from_str(&said("--json", "sleep 20 &")).expect("only JSON");
@@ -595,7 +595,7 @@ fn a_cluster_that_does_not_answer_is_not_reported_as_a_lock_in_use() {
         cluster.control.mute_callbacks.store(true, Ordering::SeqCst);
         let arguments = [&["run"], how, &["l", "--", "true"]].concat();
         let (exit, _, stderr) = output(&endpoints(&cluster), &arguments);
-        assert!(exit == 69 && stderr.contains("could not find out within"), "{exit} {stderr}");
+        assert!(exit == 69 && stderr.contains("could not determine within"), "{exit} {stderr}");
     });
 }
 

@@ -297,7 +297,7 @@ fn a_damaged_store_is_not_given_up_while_its_member_is_needed() {
         stage.cluster.restart(other).await;
         let waiting = status(stage.cluster.handle(id), |status| status.waits_for.is_some()).await;
         assert!(
-            waiting.waits_for.as_deref().is_some_and(|line| line.contains("for an active majority")),
+            waiting.waits_for.as_deref().is_some_and(|line| line.contains("once a majority of them is available")),
             "{waiting:?}"
         );
         // The other member is up and answers, but there is no majority.
@@ -348,7 +348,7 @@ fn s10_a_damaged_tail_whose_flush_is_noted_forms_no_majority_with_a_lagging_memb
         stage.cluster.restart(lagging).await;
         stage.cluster.restart(damaged).await;
         let waits_for = stage.cluster.handle(damaged).status().waits_for.clone();
-        assert!(waits_for.is_some_and(|line| line.contains("for an active majority")));
+        assert!(waits_for.is_some_and(|line| line.contains("once a majority of them is available")));
         stage.cluster.restart(primary).await;
         assert_ne!(stage.in_sync(damaged).await, before);
         stage.cluster.agree(4).await;

@@ -166,7 +166,7 @@ fn s14_a_member_waits_for_a_late_mirror_and_refuses_copies_meanwhile() {
         assert!(source.expect("a store").lacks_memory, "a restore must not use the empty memory");
         stage.cluster.restart(1).await;
         let waits_for = stage.cluster.handle(1).status().waits_for.clone();
-        assert!(waits_for.is_some_and(|line| line.contains("its copy from member 3")));
+        assert!(waits_for.is_some_and(|line| line.contains("once member 3 (its mirror)")));
         stage.cluster.restart(3).await;
         stage.goes_on().await;
         stage.is_whole().await;

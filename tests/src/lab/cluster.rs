@@ -304,7 +304,7 @@ impl Cluster {
         let output = command.args(self.launcher.arguments(id as usize)).args(self.storage.flags(id)).output()?;
         let text = String::from_utf8_lossy(&output.stdout);
         let after = |words| text.lines().find_map(|line| Some(line.split_once(words)?.1));
-        match (after("the old files are now in "), after("has served for ").map(humantime::parse_duration)) {
+        match (after("the old files are now in "), after("waiting period of ").map(humantime::parse_duration)) {
             // A small disk has no room for many old stores.
             (Some(old), Some(Ok(wait))) => remove(Path::new(old)).map(|()| wait),
             _ => wrong(format!("member {id} is not restored: {output:?}")),

@@ -204,7 +204,7 @@ fn a_flipped_bit_in_an_inner_page_of_a_backup_costs_nothing() {
     flip_inner_keys(&backup.join("state.redb"), &[1, 0, 0, 0]);
     let (restored, result) = restore(&backup);
     assert_has(&restored.mount(1), 0..40);
-    assert!(result.0 == 0 && result.1.contains("nothing was lost"), "{result:?}");
+    assert!(result.0 == 0 && result.1.contains("no data was lost"), "{result:?}");
     assert_eq!((verify(&backup).0, back_up(&cluster, &backup).0, verify(&backup).0), (1, 0, 0));
 }
 

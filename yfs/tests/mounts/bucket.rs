@@ -137,7 +137,7 @@ fn new_data_goes_to_the_bucket_and_only_unused_objects_are_deleted() {
     assert_eq!(cluster.ask(&["check", "--data"]), "no errors\n");
     let id = marks.iter().find(|name| name.ends_with("/id")).expect("the mark");
     objects.delete(id);
-    expect(cluster.ask(&["check", "--data"]), &format!("marker object {id} is missing"));
+    expect(cluster.ask(&["check", "--data"]), &format!("marker object '{id}' is missing"));
     objects.put(id, b"yfs".into());
     objects.put(object, vec![0; MIB as usize]);
     expect(cluster.ask(&["check", "--data"]), "is missing or damaged in the bucket");

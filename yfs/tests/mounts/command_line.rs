@@ -107,10 +107,10 @@ fn a_member_with_no_bootstrap_creates_no_store() {
     store.env("RUST_LOG", "info").stderr(std::fs::File::create(&log).expect("created"));
     let _member = Process(store.spawn().expect("yfs runs"));
     wait_until("the member names the setting", || {
-        std::fs::read_to_string(&log).is_ok_and(|text| text.contains("no-bootstrap forbids a new cluster"))
+        std::fs::read_to_string(&log).is_ok_and(|text| text.contains("no-bootstrap prevents creating a cluster"))
     });
     let refused = yfs_command().args(["init", "--store", &socket]).output().expect("yfs runs");
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("no-bootstrap forbids"), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("no-bootstrap prevents"), "{refused:?}");
 }
 
 #[test]

@@ -199,7 +199,7 @@ fn a_job_that_has_lost_its_flock_cannot_overwrite_the_work_of_the_next_holder() 
     wait_for_session(&mount);
     assert_eq!(bystander.run("pages[0] = 2; pages.flush()"), 0);
     assert!(!succeeds(late));
-    assert!(mount.log().contains("is read-only until /own/lockfile is unlocked or closed"));
+    assert!(mount.log().contains("the lock on /own/lockfile was lost, so this mount is read-only"));
 
     wait_until("the mount accepts changes", || fs::write(own.join("other"), "").is_ok());
     assert!(succeeds(increment(&own)));
@@ -295,7 +295,7 @@ fn an_ended_lock_that_the_store_lists_excludes_others_until_it_is_unlocked_or_cl
     lose_other_file(&cluster, &mount, |other| fs::write(other.join("own/changed"), "rival").expect("written"));
     assert_eq!(files.each_ref().map(|file| code(file.write_at(b"x", 0))), [Some(libc::EIO); 5]);
     assert_eq!(names.map(rival_locks), [Err(Errno::AGAIN); 5]);
-    assert!(mount.log().contains("can no longer use its lock on /own/changed, but blocks other processes"));
+    assert!(mount.log().contains("can no longer use its lock on /own/changed; other processes cannot"));
 
     let [flock_unlocked, flock_closed, fcntl_unlocked, fcntl_closed, _changed] = files;
     assert_eq!(flock(&flock_unlocked, FlockOperation::Unlock), Err(Errno::IO));

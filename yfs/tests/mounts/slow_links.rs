@@ -72,5 +72,5 @@ fn a_mount_whose_slow_uploads_are_refused_gives_way() {
     let path = cluster.mount(1).join("file");
     let reader = std::thread::spawn(|| drop(fs::read(path)));
     wait_until("the other mount continues", || reader.is_finished());
-    assert!(slow.log().contains("other mounts are waiting for its files"));
+    assert!(slow.log().contains("other mounts were waiting for this mount's files"));
 }

@@ -140,7 +140,7 @@ mod tests {
             shown().into_iter().partition(|(key, _)| key.starts_with("tls-") || *key == "access-rules");
         let lines = |keys: &[(&str, &str)]| keys.iter().map(|(_, line)| format!("{line}\n")).collect::<String>();
         let line = with_file(lines(&rest).as_bytes()).expect_err("refused");
-        assert!(line.contains("plumeria.toml: other hosts can connect to 0.0.0.0:7101"), "{line}");
+        assert!(line.contains("plumeria.toml: refusing to listen on 0.0.0.0:7101"), "{line}");
         let open = lines(&rest).replace("listen-anywhere = false", "listen-anywhere = true");
         with_file(open.as_bytes()).expect("right");
         let all = lines(&[rest, tls].concat());

@@ -92,12 +92,12 @@ fn the_kind_applies_before_the_limit_and_pages_separate_records_with_equal_start
         "void (fetch = ((real) => (path, options) => real(path.replace('limit=1000', 'limit=2'), options))(fetch))",
     );
     page.value("location.hash = 'semaphore=a'");
-    page.shows(".pages", "latest 2 records. Show earlier ones");
+    page.shows(".pages", "latest 2 records. Show earlier records");
     page.click(".pages a");
-    page.shows(".pages", "2 earlier records. Show earlier ones");
+    page.shows(".pages", "2 earlier records. Show earlier records");
     page.click(".pages a");
     has_rows(1);
-    page.shows(".pages", "1 earlier record. Show the latest ones");
+    page.shows(".pages", "1 earlier record. Back to the latest");
     // Another span begins with its first page.
     page.click("#history-span a");
     page.shows(".pages", "latest 2 records");

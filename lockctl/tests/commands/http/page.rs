@@ -54,7 +54,7 @@ fn the_page_tells_two_clusters_from_an_outage() {
     page.shows("#notices", "2 clusters are active");
     page.wait("document.getElementById('list-old').textContent === ''");
     second.kill(0);
-    page.shows("#events", "The cluster is serving");
+    page.shows("#events", "The cluster is available");
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn a_forced_release_of_a_shared_lock_names_only_the_holder_that_loses_it() {
     page.value("document.querySelector('.take').click()");
     let text = page.value("document.getElementById('force-text').textContent");
     let text = text.as_str().expect("a text");
-    assert!(!text.contains(", ") && text.ends_with("The other holders keep it."), "{text}");
+    assert!(!text.contains(", ") && text.ends_with("The other holders are not affected."), "{text}");
     drop(guards);
 }
 

@@ -276,7 +276,7 @@ fn the_page_shows_a_reservation_as_text_and_says_what_a_forced_release_does() {
     page.shows("#force-text", "The holder is not notified");
     page.value(&format!("document.getElementById('force-token').value = '{}'", service.token));
     page.click("#force .danger");
-    page.shows("#force-result", "The reservation ends when its guaranteed validity expires");
+    page.shows("#force-result", "The reservation will be released when no HTTP client");
     page.shows(".reservation", "taken by force");
     call(&service, "PUT", &format!("id={}&for=1h", first["id"]), 410);
     assert_eq!(page.errors(), [""; 0]);

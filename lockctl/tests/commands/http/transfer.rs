@@ -96,6 +96,6 @@ fn the_page_shows_the_sender_and_the_deadline_of_a_parked_lock() {
     let Some(page) = Browser::open(&format!("{}/#lock=a", service.url), 1280, "light") else { return };
     page.shows("#rows", "parked for 10m by <i>web");
     page.shows("#details", "Parked by <i>web");
-    page.shows("#details", "unless its ticket is claimed");
+    page.shows("#details", "unless a client claims its transfer ticket");
     assert_eq!(page.errors(), [""; 0]);
 }

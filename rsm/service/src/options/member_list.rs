@@ -100,8 +100,8 @@ mod tests {
             ("1=127.0.0.1", "use HOST:PORT"),
             ("1=a:1,1=b:2", "member 1 is in the list twice"),
             ("1=a:1,2=a:1", "members 1 and 2 have the same address"),
-            ("1=a:1;2=b:2", "member 1: 'a:1;2=b:2' is not an address: it has ';' (character 4)"),
-            ("1=a:1 2=b:2", "it has a space (character 4)"),
+            ("1=a:1;2=b:2", "member 1: 'a:1;2=b:2' is not an address: it contains ';' (character 4)"),
+            ("1=a:1 2=b:2", "it contains a space (character 4)"),
             ("1=http://a:1", "it is a URL"),
             ("1=a:1,,2=b:2", "item 2 of the list"),
         ] {

@@ -24,7 +24,7 @@ const KEEP_THE_OTHER: &str = "so keep that one";
 /// The advice of a restored primary to give up a second restore.
 const KEEP_THIS: &str = "so keep this one";
 /// The advice of a member that a restore with other addresses keeps from starting.
-const STOP_THE_RESTORE: &str = "a mistaken restore that still waits for members, stop its members";
+const STOP_THE_RESTORE: &str = "by mistake and is still waiting for members, stop its members";
 
 impl Sequence {
     /// One member loses its disk, and the operator restores there from a file of any age. Another member then reboots.
@@ -175,7 +175,8 @@ impl Sequence {
         await_check(first, StatusCheck::Unsafe).await?;
         let mut statuses = Vec::new();
         for member in [first, second] {
-            statuses.push((member, await_status_of(member, |status| reports(status, "a second restore")).await?));
+            statuses
+                .push((member, await_status_of(member, |status| reports(status, "second restored cluster")).await?));
         }
         let emptied = advised_to_empty(&statuses[0].1, &statuses);
         if emptied.len() != 1 || emptied != advised_to_empty(&statuses[1].1, &statuses) {

@@ -42,7 +42,7 @@ impl Sequence {
         let commands = self.commands_for_copy(retired)?;
         retired.run(&commands.replace(&format!("--max-lease {}s", LEASE.as_secs()), "--max-lease 1h")).await?;
         let status = format!("lockctl --endpoints {} status", retired.endpoint());
-        run(&format!("until {status} | grep 'opens no sessions for'; do sleep 0.5; done")).await?;
+        run(&format!("until {status} | grep 'leases of the old cluster'; do sleep 0.5; done")).await?;
 
         systemctl_all(&self.members, "kill").await?;
         systemctl_all(&self.members, "start --no-block").await?;
