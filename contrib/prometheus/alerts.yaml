@@ -237,7 +237,7 @@ groups:
           severity: critical
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#a-client-is-refused
-          summary: "{{ $labels.job }} opens no sessions ({{ $labels.reason }})."
+          summary: "{{ $labels.job }} is not accepting new clients ({{ $labels.reason }})."
           description: New clients cannot connect. `lockctl status` explains the reason.
 
       - alert: PlumeriaLocksLost

@@ -263,7 +263,7 @@ mod tests {
     fn an_option_without_effect_is_refused() {
         for (options, expected) in [
             ("remount,ro", Some("unmount it")),
-            ("tls_cert=/x", Some("unknown option 'tls_cert'")),
+            ("tls_cert=/x", Some("unknown option 'tls_cert=/x'")),
             ("noexce", Some("unknown option 'noexce'")),
             ("lease", Some("unknown option 'lease'")),
             ("sync=no", Some("unknown option 'sync=no'")),

@@ -79,7 +79,7 @@ fn members_whose_modes_survive_different_crashes_cause_a_warning() {
     };
     for (first, second) in [("nvm", "epoch-ss"), ("ring", "full-ss"), ("ring", "epoch-ss")] {
         let [warning] = &warnings(first, second)[..] else { panic!("{first} and {second} need one warning") };
-        assert!(warning.contains(&format!("(1 has {first}, 2 has {second})")), "{warning}");
+        assert!(warning.contains(&format!("(member 1 uses {first}, member 2 uses {second})")), "{warning}");
     }
     for (first, second) in [("nvm", "full-ss"), ("ring", "ring")] {
         assert_eq!(warnings(first, second), Vec::<String>::new());

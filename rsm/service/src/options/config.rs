@@ -250,7 +250,7 @@ mod tests {
             (b"id = 9\nname = \"\xe4\"".to_vec(), "counter.toml: line 2 is not valid text; save the file as UTF-8"),
             (vec![b'#'; FILE_MAX_BYTES as usize + 1], "the file is larger than"),
             (plain("nome = \"\u{201c}a\u{201d}\""), "counter.toml:4: unknown setting `nome`"),
-            (plain("name = \u{201c}a\u{201d}"), "counter.toml:4: it has '\u{201c}' (U+201C) (character 8)"),
+            (plain("name = \u{201c}a\u{201d}"), "counter.toml:4: found '\u{201c}' (U+201C) (character 8)"),
             (
                 b"data-dir = \"~/plumeria\"\n".to_vec(),
                 "counter.toml:1: '~/plumeria' is not a path: '~' is not expanded",
