@@ -38,8 +38,8 @@ class ErrorsTest {
     private static final long SEED = Long.getLong("seed", 1);
     private static final int ERRORS = Support.shortOrLong(1000, 10_000);
 
-    /** The client's clock throws at the read that counts this down to zero, on whichever thread that is. */
-    private final AtomicInteger readsUntilError = new AtomicInteger(-1);
+    /** The newest client's clock throws at the read that counts this down to zero, on whichever thread that is. */
+    private AtomicInteger readsUntilError = new AtomicInteger(-1);
 
     private final AtomicBoolean hookFails = new AtomicBoolean();
     private final List<Hold> ended = new ArrayList<>();
@@ -57,8 +57,11 @@ class ErrorsTest {
                         throw new OutOfMemoryError("in a hook");
                     }
                 });
+        // A late step of an earlier client must not take the error.
+        AtomicInteger reads = new AtomicInteger(-1);
+        readsUntilError = reads;
         builder.timeOfDayMs = () -> {
-            if (readsUntilError.decrementAndGet() == 0) {
+            if (reads.decrementAndGet() == 0) {
                 throw new OutOfMemoryError("inside the client");
             }
             return System.currentTimeMillis();
