@@ -41,7 +41,7 @@ pub enum TicketError {
     #[error("the ticket is empty")]
     Empty,
     /// The string does not start with the ticket prefix.
-    #[error("this is not a ticket; transfer tickets start with '{PREFIX}'")]
+    #[error("this is not a ticket: tickets start with {PREFIX}")]
     NotATicket,
     /// The string differs from the one that the transfer returned.
     #[error("the ticket is damaged: it was truncated or altered; pass it exactly as the transfer returned it")]

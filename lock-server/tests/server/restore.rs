@@ -233,7 +233,7 @@ fn a_restored_cluster_opens_no_session_while_the_old_members_can_have_a_majority
 #[test]
 fn a_restore_with_an_outdated_list_waits_for_a_majority_of_the_stored_members_too() {
     run(async {
-        for (stored, configured, early, awaited) in [(5, 3, &[2][..], "3, 4, 5:"), (3, 5, &[4, 5], "2, 3:")] {
+        for (stored, configured, early, awaited) in [(5, 3, &[2][..], "3, 4, 5."), (3, 5, &[4, 5], "2, 3.")] {
             let mut cluster = Cluster::stopped(5);
             let all = cluster.endpoints.clone();
             cluster.endpoints.truncate(stored);

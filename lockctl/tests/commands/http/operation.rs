@@ -47,7 +47,7 @@ fn a_planned_stop_lets_a_holder_finish_and_leaves_no_session_behind() {
     signal(&service.process.0, Signal::TERM);
     let mut answer = String::new();
     waits.read_to_string(&mut answer).expect("an answer");
-    assert!(answer.starts_with("HTTP/1.0 503") && answer.contains("is stopping"), "{answer}");
+    assert!(answer.starts_with("HTTP/1.0 503") && answer.contains("is shutting down"), "{answer}");
     assert_eq!((probe(&service.url, "/readyz").0, service.ask("POST", "/v1/session", &[], "").0), (503, 503));
     assert_eq!(service.of(&holder, "PUT", "/v1/session").1["held"][0]["token"], token);
     service.acquire(&holder, "b");
