@@ -134,7 +134,7 @@ public final class Watch implements AutoCloseable {
                 if (next != null) {
                     event.complete(next);
                     return;
-                } else if (call != null) {
+                } else if (call != null && !isClosed) {
                     clerk.step(() -> advanceAfter(call, event));
                     return;
                 }
