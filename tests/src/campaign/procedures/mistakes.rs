@@ -97,7 +97,7 @@ impl Sequence {
         let (survivor, mut old) = self.restore_in_blackout(number).await?;
         self.stage = Stage::Current;
         let advice = await_report(survivor, "'lockctl members remove").await?;
-        run(advice.split('\'').nth(1).unwrap_or("false")).await?;
+        run(advice.split('\'').find(|part| part.starts_with("lockctl members remove")).unwrap_or("false")).await?;
         await_status_of(survivor, |status| status.serving && !waits_for_members(status)).await?;
 
         return_with_data(&old).await?;
