@@ -53,8 +53,8 @@ pub(crate) struct Survey {
     scope: Arc<Scope>,
     started: Instant,
     index: Arc<Mutex<Index>>,
-    /// Why the locks of a prefix are missing or old.
-    problems: parking_lot::Mutex<BTreeMap<String, Option<Refusal>>>,
+    /// Why the locks of a prefix are missing or old, and since which [`Survey::now_ms`].
+    problems: parking_lot::Mutex<BTreeMap<String, (Refusal, u64)>>,
     used: Notify,
     holders: Refreshed<HolderFacts>,
     sessions: Cached<SessionEntry>,
@@ -125,12 +125,13 @@ impl Survey {
             None => self.index_of_queues(prefixes).await?,
         };
 
-        // Stale rows keep the ages of their last update, because nobody knows whether those holds have continued.
-        let stale_ms = match updated_ms {
-            Some(updated_ms) if is_stale && !is_partial => crate::jobs::now_ms().saturating_sub(updated_ms),
-            _ => 0,
+        // Ages stop growing while the watches fail, because nobody knows whether those holds have continued.
+        let failing_since_ms = self.problems.lock().values().map(|(_, since_ms)| *since_ms).max();
+        let now_ms = match failing_since_ms {
+            Some(since_ms) if !is_partial => since_ms,
+            _ => self.now_ms(),
         };
-        let (now_ms, cluster) = (self.now_ms().saturating_sub(stale_ms), Arc::clone(&self.cluster));
+        let cluster = Arc::clone(&self.cluster);
         Ok(spawn_blocking(move || {
             let mut found =
                 index.search(&search, now_ms, &facts.unwrap_or_default(), |session| cluster.is_caller(session));
@@ -165,7 +166,15 @@ impl Survey {
     }
 
     fn problem(&self) -> Option<Refusal> {
-        self.problems.lock().values().find_map(Clone::clone)
+        self.problems.lock().values().next().map(|(problem, _)| problem.clone())
+    }
+
+    fn set_problem(&self, prefix: &str, problem: Option<Refusal>) {
+        let mut problems = self.problems.lock();
+        let since_ms = problems.remove(prefix).map_or_else(|| self.now_ms(), |(_, since_ms)| since_ms);
+        if let Some(problem) = problem {
+            problems.insert(prefix.to_owned(), (problem, since_ms));
+        }
     }
 
     fn now_ms(&self) -> u64 {
@@ -227,7 +236,7 @@ impl Survey {
                     }
                     Err(error) => Some(error.into()),
                 };
-                self.problems.lock().insert(prefix.to_owned(), problem);
+                self.set_problem(prefix, problem);
             }
             let rows = self.index.lock().await.len();
             sleep(read_pause(rows)).await;
@@ -241,7 +250,7 @@ impl Survey {
             let event = watch.next().await?;
             let is_silent = event == WatchEvent::Silent;
             let problem = is_silent.then(|| Refusal::Unavailable("the cluster is not responding".to_owned()));
-            self.problems.lock().insert(prefix.to_owned(), problem);
+            self.set_problem(prefix, problem);
             match event {
                 WatchEvent::State(state) => {
                     self.index.lock().await.set_locks(prefix, state.locks.into_values(), self.now_ms())
