@@ -113,9 +113,6 @@ async fn force(client: &Operator, force: ForceRelease) -> Result<Vec<ForcedGrant
 /// Omits the usual advice to run `lockctl status` from a refusal, which is about the holder and names its own remedy.
 fn failure(error: QueryError) -> Failure {
     match error {
-        QueryError::Refused(why) if why.starts_with("its holder ") => {
-            Failure::new(exit::UNAVAILABLE, why.replacen("its", "the lock's", 1).replacen(": ", "; ", 1))
-        }
         QueryError::Refused(_) => Failure::new(exit::UNAVAILABLE, error),
         _ => error.into(),
     }

@@ -230,7 +230,10 @@ fn reserve_warns_of_a_present_use_of_the_other_kind_and_its_remedy_blocks_that_u
         let job = Job::spawn(&server, used);
         job.started();
         let text = shell(&server, &format!("lockctl reserve {reserved} --as freeze --forever"), 0);
-        assert!(text.contains(&format!("pid {})", job.pid())) && text.contains(&format!("the name {remedy}")), "{text}");
+        assert!(
+            text.contains(&format!("pid {})", job.pid())) && text.contains(&format!("the name {remedy}")),
+            "{text}"
+        );
         job.end(0);
         shell(&server, &format!("lockctl reserve {right} --as freeze --forever"), 0);
         shell(&server, &format!("lockctl run --try {used} -- true"), 75);
