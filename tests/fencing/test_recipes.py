@@ -57,7 +57,13 @@ def test_a_paused_holder_loses_no_update(store, race, kind, pause, overlap):
     first, second = race(RECIPES[kind], pause, overlap)
     check(store, first, second, not can_block)
     if not can_block:
-        refusals = ("LockLost", "the fence", "greater token", "PreconditionFailed")
+        refusals = (
+            "LockLost",
+            "the fence",
+            "TokenRegressed",
+            "greater token",
+            "PreconditionFailed",
+        )
         assert any(refusal in first.output for refusal in refusals), first.output
     if kind in HEADINGS and pause == "write":
         assert block(HEADINGS[kind], "text") in first.output, first.output
