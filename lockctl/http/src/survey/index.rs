@@ -208,7 +208,8 @@ impl<'a> Row<'a> {
         }
     }
 
-    /// What a search matches apart from the sessions: the name, the values, and a reservation that a holder has borrowed.
+    /// What a search matches apart from the sessions: the name, the values, and a reservation that a holder has
+    /// borrowed.
     fn text(self, facts: &HolderFacts) -> Cow<'a, str> {
         let mut text = Cow::Borrowed(self.name().as_str());
         let Row::Lock(lock) = self else { return text };
