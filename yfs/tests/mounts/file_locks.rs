@@ -214,7 +214,8 @@ fn a_lost_flock_is_listed_until_it_is_unlocked_or_acknowledged() {
     [&taken, &removed].into_iter().try_for_each(try_lock).expect("locked");
     sync(&mount);
     outlast_lease(&cluster, &mount, |other| {
-        try_lock(&open(&other.join("taken"))).expect("locked");
+        // The removal alone would end the lock only once the kernel forgets the inode, which it does in the background.
+        ["taken", "removed"].into_iter().for_each(|name| take_lock(&other.join(name)));
         fs::remove_file(other.join("removed")).and_then(|()| File::open(other)?.sync_all()).expect("removed");
     });
     wait_for_session(&mount);
