@@ -53,8 +53,8 @@ def page(browser: Browser) -> Iterator[Page]:
     ("query", "right_page", "text"),
     [
         ("--shared", r"commands/lockctl", "--shared"),
-        ("lock delay", r"reference/(glossary|limits)", "lock delay"),
-        ("LockLost", r"clients/python|reference/(languages|libraries)", "LockLost"),
+        ("lock delay", r"concepts/guarantees", "lock delay"),
+        ("LockLost", r"clients/python|reference/libraries", "LockLost"),
         ("log-mib", r"reference/settings", "log-mib"),
         ("POST /v1/locks", r"api/http", "POST /v1/locks"),
         ('LockTimeout: the lock "orders/42" was not acquired within 5 s', r"troubleshooting", "was not acquired"),
