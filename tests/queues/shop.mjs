@@ -1,4 +1,4 @@
-// Runs the guide's sample like shop.py, in BullMQ or with QUEUE=pg-boss in pg-boss. Without arguments, it is the worker.
+// Runs shipping.mjs like shop.py, in BullMQ or with QUEUE=pg-boss in pg-boss. Without arguments, it is the worker.
 
 import { appendFileSync, existsSync, rmSync } from 'node:fs';
 import process from 'node:process';

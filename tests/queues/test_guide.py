@@ -1,6 +1,5 @@
-"""The samples of the guide, in five queues with their default retries."""
+"""The guide's sample and its Node and Go versions, in five queues with their default retries."""
 
-import json
 import re
 import shutil
 import signal
@@ -19,7 +18,6 @@ from harness import (
     Processes,
     celery_worker,
     events,
-    sample,
     until,
 )
 from plumeria import Client
@@ -31,17 +29,6 @@ OUTAGE_SECONDS = 12
 RETRYING = ("dramatiq", "pg-boss", "river")
 JOB_TABLES = {"pg-boss": "pgboss.job", "river": "river_job"}
 TWICE, FAILING, LATE, INTERRUPTED, IN_OUTAGE, REFUSED = range(1, 7)
-AROUND_GO = """package main
-import ("context"; "fmt"; "time"; "github.com/jackc/pgx/v5")
-import plumeria "example.org/plumeria/clients/go"
-func init() {
-    work = shipOrder
-    start = func(ctx context.Context, order int, within time.Duration) error {
-        queueTime = within
-        return startShipping(ctx, order)
-    }
-}
-"""
 
 
 def commands(queue: str) -> tuple[list[str], list[str]]:
@@ -54,14 +41,11 @@ def commands(queue: str) -> tuple[list[str], list[str]]:
         options = "shop:broker --processes 1 --threads 2 --log-file dramatiq.log"
         return [*python, "shop"], [*python, "dramatiq", *options.split()]
     if queue == "river":
-        guide, here = Path("guide.go").resolve(), Path.cwd()
-        guide.write_text(AROUND_GO + sample("go"))
-        added = {str(HERE / "river/guide.go"): str(guide)}
-        Path("overlay").write_text(json.dumps({"Replace": added}))
-        build = ["go", "build", "-buildvcs=false", f"-overlay={here}/overlay"]
+        here = Path.cwd()
+        build = ["go", "build", "-buildvcs=false"]
         subprocess.run([*build, f"-o={here}/shop"], cwd=HERE / "river", check=True)
         return ["./shop"], ["./shop"]
-    code = re.sub(r"const QUEUE_MS = .*", "", sample("js"))
+    code = re.sub(r"const QUEUE_MS = .*", "", (HERE / "shipping.mjs").read_text())
     Path("guide.mjs").write_text(code + "export { startShipping, shipOrder };")
     shutil.copy(HERE / "shop.mjs", ".")
     return ["node", "shop.mjs"], ["node", "shop.mjs"]

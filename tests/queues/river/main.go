@@ -1,5 +1,4 @@
-// Command river runs the guide's sample like shop.py. Without arguments, it is the worker. The test adds a file with
-// the sample, which sets start and work.
+// Command river runs the example in shipping.go like shop.py. Without arguments, it is the worker.
 package main
 
 import (
@@ -24,9 +23,6 @@ var (
 	orders plumeria.Database[pgx.Tx]
 	queue  *river.Client[pgx.Tx]
 	copies int
-
-	start func(ctx context.Context, order int, within time.Duration) error
-	work  func(context.Context, Shipment) error
 )
 
 // Shipment is the job.
@@ -54,7 +50,7 @@ func main() {
 	must(must(rivermigrate.New(riverpgxv5.New(pool), nil)).Migrate(ctx, rivermigrate.DirectionUp, nil))
 	workers := river.NewWorkers()
 	river.AddWorker(workers, river.WorkFunc(func(ctx context.Context, job *river.Job[Shipment]) error {
-		return work(ctx, job.Args)
+		return shipOrder(ctx, job.Args)
 	}))
 	queues := map[string]river.QueueConfig{river.QueueDefault: {MaxWorkers: 2}}
 	queue = must(river.NewClient(riverpgxv5.New(pool), &river.Config{Queues: queues, Workers: workers}))
@@ -64,7 +60,8 @@ func main() {
 	}
 	var order int
 	must(fmt.Sscan(os.Args[1]+" "+os.Args[3], &order, &copies))
-	must(0, start(ctx, order, must(time.ParseDuration(os.Args[2]+"s"))))
+	queueTime = must(time.ParseDuration(os.Args[2] + "s"))
+	must(0, startShipping(ctx, order))
 }
 
 func record(kind string, order int) {
