@@ -1,4 +1,7 @@
-"""The intended differences that the scripts show. docs/guides/coming-from-flock.md lists all for users."""
+"""The intended differences that the scripts show.
+
+docs/guides/coming-from-flock.md lists the common ones for users, and docs/reference/lockctl.md the others.
+"""
 
 from collections.abc import Callable
 from dataclasses import replace
