@@ -1,4 +1,4 @@
-//! Runs the examples of `docs/clients/http.md` in each situation that a user who copies them will meet.
+//! Runs the examples for sessions in `lockctl/http/examples` in each situation that their users will meet.
 //!
 //! Each example takes a number of steps, and appends a line to `backup.log` in each step.
 
@@ -170,13 +170,7 @@ impl Example {
 #[test]
 fn the_example_in_shell_is_safe_to_copy() {
     if has("curl") && has("setsid") {
-        let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/clients/http.md"))
-            .expect("the page");
-        let (_, script) = page.split_once("```sh\n#!/bin/sh\n").expect("a script");
-        let example = Example::new(&["sh", "with-lock.sh", "sh", "-c", WORK, "work"]);
-        fs::write(example.dir.path().join("with-lock.sh"), script.split("```").next().expect("a text"))
-            .expect("written");
-        example.is_safe();
+        Example::new(&["sh", &source("with-lock.sh"), "sh", "-c", WORK, "work"]).is_safe();
     }
 }
 

@@ -1,4 +1,4 @@
-//! Runs the samples for reservations in `docs/clients/http.md`.
+//! Runs the samples for reservations in `docs/clients/http.md` and `lockctl/http/examples`.
 
 use std::fs;
 use std::path::Path;
@@ -30,14 +30,14 @@ fn check(service: &Service, dir: &Path, language: &str, program: &str, expected:
 }
 
 /// `price` is the sample's slow step. `overtake` records the token of a later holder, and `balance` prints the balance.
-fn withdraws_only_under_the_lock(language: &str, [setup, price, overtake, balance]: [&str; 4]) {
+fn withdraws_only_under_the_lock(language: &str, sample: &str, [setup, price, overtake, balance]: [&str; 4]) {
     let (server, dir) = (Server::start(), tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory"));
-    let (service, sample) = (connected(&server), sample(language));
+    let service = connected(&server);
     let run = |program: &str, expected| check(&service, dir.path(), language, program, expected);
     let with = |step: &str| sample.replace(price, &format!("{step}; {price}"));
     run(setup, Ok(""));
-    run(&sample, Ok("done"));
-    run(&sample, Ok("done"));
+    run(sample, Ok("done"));
+    run(sample, Ok("done"));
     run(&with("sleep(1)").replace("30s", "1s"), Err("no longer valid"));
     run(&with(overtake), Err("greater token"));
     assert_eq!(call(&service, "GET", "", 200)["reservations"], json!([]));
@@ -63,7 +63,7 @@ fn the_sample_in_php_withdraws_only_under_the_lock() {
             INSERT INTO accounts VALUES (7, 100, 0)');";
         let overtake = "$db->exec('UPDATE accounts SET token = token + 1')";
         let balance = "<?php echo (new PDO('sqlite:bank'))->query('SELECT balance FROM accounts')->fetchColumn();";
-        withdraws_only_under_the_lock("php", [setup, "$price = 10", overtake, balance]);
+        withdraws_only_under_the_lock("php", &sample("php"), [setup, "$price = 10", overtake, balance]);
     }
 }
 
@@ -71,6 +71,7 @@ fn the_sample_in_php_withdraws_only_under_the_lock() {
 fn the_sample_in_ruby_withdraws_only_under_the_lock() {
     if has("ruby") {
         let balance = "require 'pstore'; PStore.new('account-7.pstore').transaction { |account| p account[:balance] }";
-        withdraws_only_under_the_lock("ruby", ["", "price = 10", "fenced(held['token'] + 1) {}", balance]);
+        let example = include_str!("../../../http/examples/withdraw.rb");
+        withdraws_only_under_the_lock("ruby", example, ["", "price = 10", "fenced(held['token'] + 1) {}", balance]);
     }
 }
