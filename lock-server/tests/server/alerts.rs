@@ -45,13 +45,24 @@ fn queries() -> Vec<(String, String)> {
 
 #[test]
 fn each_alert_fires_in_its_situation_and_only_then() {
-    let guide = include_str!("../../../docs/operate/monitoring.md");
     for alert in ALERTS.lines().filter_map(|line| line.trim_start().strip_prefix("- alert: ")) {
         assert!(ALERT_TESTS.contains(&format!("alertname=\"{alert}\"")), "{alert} has no test");
-        assert!(guide.contains(&format!("| `{alert}` |")), "{alert} is not in the guide");
     }
     for file in ["alerts-test.yaml", "subjects-test.yaml", "applications-test.yaml"] {
         promtool(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../contrib/prometheus").join(file));
+    }
+}
+
+/// The guide links to the rules instead of listing them, so each rule must explain itself.
+#[test]
+fn each_alert_describes_itself_and_the_guide_names_only_existing_ones() {
+    for alert in ALERTS.split("- alert: ").skip(1) {
+        assert!(alert.contains(" summary: ") && alert.contains(" description: "), "{alert}");
+    }
+    let guide = include_str!("../../../docs/operate/monitoring.md");
+    assert!(guide.contains("contrib/prometheus/alerts.yaml)"), "the guide does not link to the rules");
+    for alert in guide.split('`').filter(|word| word.starts_with("Plumeria")) {
+        assert!(ALERTS.contains(&format!("- alert: {alert}\n")), "there is no alert {alert}");
     }
 }
 
