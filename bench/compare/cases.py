@@ -1,4 +1,4 @@
-"""What is measured. docs/internals/benchmarks.md explains the methods."""
+"""What is measured. docs/reference/performance.md explains the methods."""
 
 import json
 import signal

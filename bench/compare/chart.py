@@ -3,23 +3,29 @@
 `bench/run compare` calls it. As a program, it draws the chart from the page as it is.
 """
 
-import re
 from html import escape
 from pathlib import Path
+
+from cases import ALONE, OURS, SAFE
 
 DOCS = Path(__file__).parents[2] / "docs"
 PAGE = DOCS / "reference/performance.md"
 PICTURE = DOCS / "pictures/libraries.svg"
 
 TITLE = "Locks acquired and released per second"
+# The columns that get a bar, with their label in the legend and their colour.
+SYSTEMS = {
+    OURS: ("Plumeria, three servers", "#0969da"),
+    SAFE: ("Valkey, three durable servers", "#bc4c00"),
+    ALONE: ("Valkey, one server in memory", "#8c959f"),
+}
 # Lengths in pixels.
-LABEL_WIDTH, PANEL_WIDTH, BAR_WIDTH_MAX = 115, 145, 88
-HEAD_HEIGHT, ROW_HEIGHT, BAR_HEIGHT = 76, 22, 14
+WIDTH, LABEL_WIDTH, BAR_WIDTH_MAX, LEGEND_WIDTH = 720, 150, 510, 230
+HEAD_HEIGHT, GROUP_HEIGHT, BAR_HEIGHT = 56, 62, 16
 STYLE = """
 text { fill: #24292f } .dim { fill: #57606a } .head { font-weight: 600 }
-rect { fill: #8c959f } .ours { fill: #0969da } path { stroke: #24292f }
 @media (prefers-color-scheme: dark) {
-text { fill: #e6edf3 } .dim { fill: #9198a1 } path { stroke: #e6edf3 }
+text { fill: #e6edf3 } .dim { fill: #9198a1 }
 }
 """
 
@@ -31,9 +37,14 @@ def cells(page: str) -> list[list[str]]:
     return [line.strip("| ").split(" | ") for line in lines]
 
 
-def numbers(cell: str) -> list[float]:
-    """The median, followed by its range if the cell has one."""
-    return [float(it.replace(",", "")) for it in re.findall(r"[\d,.]+", cell)]
+def rate(cell: str) -> float:
+    """The median, without the range that follows it."""
+    return float(cell.split()[0].replace(",", ""))
+
+
+def bar(x: float, y: int, width: float, colour: str) -> str:
+    size = f'width="{width:.1f}" height="{BAR_HEIGHT - 2}"'
+    return f'<rect x="{x}" y="{y - BAR_HEIGHT + 4}" {size} fill="{colour}"/>'
 
 
 def text(x: float, y: int, content: str, style: str = "") -> str:
@@ -42,28 +53,26 @@ def text(x: float, y: int, content: str, style: str = "") -> str:
 
 
 def draw(page: str) -> str:
-    """An SVG picture with a panel for each library, and a bar for each system.
-
-    A line across the end of a bar shows the range of its rounds.
-    """
-    (_, *systems), *rows = cells(page)
-    lines = [HEAD_HEIGHT + ROW_HEIGHT * number for number in range(len(systems))]
-    shapes = [text(0, 14, f"{TITLE}. Each language has its own scale.", "head")]
-    shapes += [text(0, y, name) for y, name in zip(lines, systems, strict=True)]
-    for number, (library, *figures) in enumerate(rows):
-        x = LABEL_WIDTH + PANEL_WIDTH * number
+    """An SVG picture with three bars for each library, all on the same scale."""
+    names, *lines = cells(page)
+    rows = {line[0]: dict(zip(names, line, strict=True)) for line in lines}
+    scale = BAR_WIDTH_MAX / max(
+        rate(row[it]) for row in rows.values() for it in SYSTEMS
+    )
+    shapes = [text(0, 14, TITLE, "head")]
+    for place, (label, colour) in enumerate(SYSTEMS.values()):
+        x = LEGEND_WIDTH * place
+        shapes += [bar(x, 38, BAR_HEIGHT, colour), text(x + BAR_HEIGHT + 6, 38, label)]
+    for number, (library, row) in enumerate(rows.items()):
+        top = HEAD_HEIGHT + GROUP_HEIGHT * number + BAR_HEIGHT
         workers, _, peer = library.removesuffix(")").partition(" (")
-        shapes += [text(x, 40, workers), text(x, 56, f"Valkey: {peer}", "dim")]
-        scale = BAR_WIDTH_MAX / max(max(numbers(figure)) for figure in figures)
-        for y, name, figure in zip(lines, systems, figures, strict=True):
-            widths = [scale * rate for rate in numbers(figure)]
-            style = ' class="ours"' if name.startswith("Plumeria") else ""
-            size = f'width="{widths[0]:.1f}" height="{BAR_HEIGHT}"'
-            shapes.append(f'<rect{style} x="{x}" y="{y - BAR_HEIGHT + 3}" {size}/>')
-            least, most = x + min(widths), x + max(widths)
-            shapes.append(f'<path d="M{least:.1f} {y - 4}H{most:.1f}"/>')
-            shapes.append(text(most + 4, y, figure.split()[0]))
-    box = f"0 0 {LABEL_WIDTH + PANEL_WIDTH * len(rows)} {lines[-1] + 10}"
+        shapes.append(text(0, top + 8, workers))
+        shapes.append(text(0, top + 24, f"Valkey: {peer}", "dim"))
+        for place, (system, (_, colour)) in enumerate(SYSTEMS.items()):
+            y, width = top + BAR_HEIGHT * place, scale * rate(row[system])
+            shapes.append(bar(LABEL_WIDTH, y, width, colour))
+            shapes.append(text(LABEL_WIDTH + width + 5, y, row[system].split()[0]))
+    box = f"0 0 {WIDTH} {HEAD_HEIGHT + GROUP_HEIGHT * len(rows)}"
     head = (
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="{box}" role="img" '
         'font-family="system-ui, sans-serif" font-size="12">'

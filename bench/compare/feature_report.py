@@ -2,13 +2,20 @@
 
 import math
 import statistics
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from feature_cases import CASES
 from feature_workers import LIBRARIES, OURS
+from report import markdown, short
 
 GAPS_SHOWN = 8
+HEADINGS = {
+    "http": "HTTP",
+    "lockctl": "`lockctl`",
+    "etcd": "etcd",
+    "postgresql": "PostgreSQL",
+}
 
 
 @dataclass
@@ -53,11 +60,6 @@ def title(key: str, size: int) -> str:
     return CASES[key].title.format(f"{size:,}")
 
 
-def table(heads: list[str], rows: Iterable[list[str]]) -> str:
-    rule = ["---", *["---:"] * (len(heads) - 1)]
-    return "\n".join(f"| {' | '.join(row)} |" for row in [heads, rule, *rows])
-
-
 def ends(results: Results, key: str) -> Iterator[tuple[str, Cell, Cell]]:
     """Each interface's result with its smallest size and with its largest."""
     rows = list(results.get(key, {}).values())
@@ -94,6 +96,19 @@ def costs(results: Results, interfaces: list[str]) -> Iterator[list[str]]:
         if factors := growth(results, key):
             cells = [number(factors[i]) if i in factors else "" for i in interfaces]
             yield [f"*{key}: large / small*", *cells]
+
+
+def published(results: Results) -> str:
+    """The times alone, for the manual. etcdctl shares the column of lockctl."""
+    columns = {i: i.title() for i in LIBRARIES} | HEADINGS
+    rows = []
+    for key, sizes in results.items():
+        for size, row in sizes.items():
+            times = {i: short(cell.cost / 1e3) for i, cell in row.items()}
+            if peer := times.get("etcdctl"):
+                times["lockctl"] += f" (etcdctl: {peer})"
+            rows.append([title(key, size), *(times.get(i, "") for i in columns)])
+    return markdown(["µs", *columns.values()], rows)
 
 
 def goals(results: Results) -> Iterator[tuple[str, float, Values]]:
@@ -140,10 +155,10 @@ def report(results: Results, interfaces: list[str]) -> str:
     rows = {title(k, s): row for k in results for s, row in results[k].items()}
     ratios = {n: {i: cell.ratio for i, cell in row.items()} for n, row in rows.items()}
     sections = {
-        "Time per operation, and its ratio to a plain acquire": table(
-            ["case", *interfaces], costs(results, interfaces)
+        "Time per operation, and its ratio to a plain acquire": markdown(
+            ["case", *interfaces], list(costs(results, interfaces))
         ),
-        "Goals": table(["goal", "at most", "result"], judged(results)),
+        "Goals": markdown(["goal", "at most", "result"], list(judged(results))),
         "Slowest beside a plain acquire": worst(ratios),
         "Slowest beside etcd": worst(
             {name: beside_peer(row, "etcd") for name, row in rows.items()}

@@ -1,4 +1,7 @@
-"""Times every feature through every interface that has it."""
+"""Times every feature through every interface that has it.
+
+A complete run with a release build writes its table into docs/reference/performance.md.
+"""
 
 import argparse
 import itertools
@@ -12,10 +15,13 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import machine
+from chart import PAGE
 from feature_cases import CASES, WATCHES_MAX, Case
-from feature_report import Cell, Results, report, shown, title
+from feature_report import Cell, Results, published, report, shown, title
 from feature_workers import OURS, PEERS, TIMEOUT_S, Failure, Team, Worker
+from report import filled
 
+ROUNDS = 5
 ROUND_MS = {"lockctl": 120, "etcdctl": 120}
 DEFAULT_ROUND_MS = 40
 # These runtimes compile a step only after many repetitions.
@@ -177,7 +183,7 @@ def parse_options() -> argparse.Namespace:
     add("programs", type=Path, help="directory from `bench/run build`")
     add("--peers", type=Path, required=True, help="directory from fetch-peers")
     add("--data", type=Path, default="/var/tmp", help="directory on a disk")
-    add("--rounds", type=int, default=5, help="default: 5")
+    add("--rounds", type=int, default=ROUNDS, help="default: %(default)s")
     add("--quick", action="store_true", help="run one round with small sizes")
     choices = {"cases": list(CASES), "interfaces": [*OURS, *PEERS]}
     for flag, known in choices.items():
@@ -196,7 +202,8 @@ def main() -> None:
     options = parse_options()
     programs, rounds = options.programs.resolve(), options.rounds
     flush_ms = machine.flush_ms(options.data)
-    print(machine.describe(programs, f"The disk flushes a page in {flush_ms:.2f} ms."))
+    about = machine.describe(programs, f"The disk flushes a page in {flush_ms:.2f} ms.")
+    print(about)
     results: Results = {}
     with ExitStack() as stack:
         team = Team(stack, programs, options.peers.resolve(), options.data)
@@ -217,7 +224,12 @@ def main() -> None:
                 print(f"{title(key, size)}: {', '.join(cells)}", file=sys.stderr)
     print(report(results, options.interfaces))
     rows = [row for sizes in results.values() for row in sizes.values()]
-    sys.exit(any(cell.failure for row in rows for cell in row.values()))
+    if any(cell.failure for row in rows for cell in row.values()):
+        sys.exit(1)
+    has_all = len(results) == len(CASES) and set(options.interfaces) == {*OURS, *PEERS}
+    if has_all and rounds >= ROUNDS and not options.quick and "release build" in about:
+        PAGE.write_text(filled(PAGE, {"features": f"{about}\n\n{published(results)}"}))
+        print(f"Wrote {PAGE}.")
 
 
 if __name__ == "__main__":

@@ -42,7 +42,6 @@ class Options(argparse.Namespace):
     client_quota: float
     peers: Path
     no_etcd: bool
-    chart: Path | None
 
 
 def accepted() -> int:
@@ -112,8 +111,6 @@ def compare_arrivals(options: Options) -> None:
         runs = {it.name: pool.submit(arrivals, it, options) for it in clusters}
     results = {name: run.result() for name, run in runs.items()}
     print(overload_report.table(results))
-    if options.chart:
-        options.chart.write_text(overload_report.chart(results))
 
 
 def compare_process(options: Options) -> None:
@@ -142,7 +139,6 @@ def parse_options() -> Options:
     add("--client-quota", type=float, default=10, help="for the case 'process'")
     add("--peers", type=Path, default="target/peers", help="directory with etcd37")
     add("--no-etcd", action="store_true", help="measures only the directories")
-    add("--chart", type=Path, help="draws the arrivals into this SVG file")
     options = parser.parse_args(namespace=Options())
     if min(options.seconds, options.rounds, options.quota, options.client_quota) <= 0:
         parser.error("--seconds, --rounds and the quotas must be positive")

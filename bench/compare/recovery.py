@@ -2,7 +2,7 @@
 
 Run it with `bench/run recovery`, which gives it a network namespace of its own. No
 system uses TLS. The probes use IPv6, so the counted bytes of IPv4 exclude them. A
-complete run with a release build writes its results into docs/internals/benchmarks.md.
+complete run with a release build writes its results into docs/reference/performance.md.
 """
 
 import argparse
@@ -26,7 +26,7 @@ import machine
 import report
 import slow_disk
 from clusters import MEMBERS, VARIABLES, Command, Etcd, Plumeria, addresses
-from recovery_report import DEFAULT_MODE, IN_MEMORY, Result, plot, tables
+from recovery_report import DEFAULT_MODE, IN_MEMORY, Result, plot, table
 from workers import Load, Workers
 
 # The name of each column, with its mode.
@@ -37,7 +37,7 @@ MODES = {
     "ring": "ring",
     "epoch-ss": "epoch-ss",
 }
-SIZES = [10_000, 100_000, 1_000_000, 3_000_000]
+SIZES = [10_000, 100_000, 1_000_000]
 ROUNDS = 3
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 # Each task of the work `hold` takes this many locks in a step.
@@ -290,7 +290,7 @@ def main() -> None:
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     etcd = machine.version(machine.printed(peers / "etcd37/etcd", "--version"))
     disk = slow_disk.describe(programs) if arguments.slow_disk else None
-    about = f"{machine.describe(programs, disk)} etcd has version {etcd}."
+    about = f"{machine.describe(programs, disk)} Peer: etcd {etcd}."
     with tempfile.TemporaryDirectory(dir="/dev/shm") as directory:
         memory = Path(directory)
         clusters: dict[str, Callable[[], Members]] = {
@@ -308,13 +308,13 @@ def main() -> None:
             for result in measure(name, make, programs, sizes, rounds, former, is_slow):
                 print(result, flush=True)
                 results.append(result)
-    text = f"{about}\n\n{tables(results, arguments.slow_disk)}"
+    text = f"{about}\n\n{table(results, arguments.slow_disk)}"
     print(f"\n{text}")
     picture = out / "recovery.svg"
     if sizes == SIZES and arguments.rounds >= ROUNDS and "release build" in about:
-        page = DOCS / "internals/benchmarks.md"
+        page = DOCS / "reference/performance.md"
         marker = "slow recovery" if arguments.slow_disk else "recovery"
-        page.write_text(report.filled(page, {marker: text.rstrip()}))
+        page.write_text(report.filled(page, {marker: text}))
         if arguments.slow_disk:
             picture = DOCS / "pictures/recovery.svg"
     picture.write_text(plot(results))

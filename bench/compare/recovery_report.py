@@ -1,10 +1,9 @@
-"""The tables and plots of the recovery experiment."""
+"""The table and the plots of the recovery experiment."""
 
 import math
-from collections.abc import Callable
 from dataclasses import dataclass
 
-from report import short
+from report import markdown, short
 
 # The columns with the data directory in memory, and with the default settings.
 IN_MEMORY, DEFAULT_MODE = "nvm, mapped", "nvm, disk"
@@ -31,52 +30,29 @@ class Result:
         return "cold cache" if self.is_cold else "warm cache"
 
 
-def table(
-    title: str,
-    results: list[Result],
-    row: Callable[[Result], str],
-    value: Callable[[Result], float | None],
-) -> str:
-    rows: dict[str, dict[str, str]] = {}
-    for result in results:
-        figure = value(result)
-        text = short(figure) if isinstance(figure, float) else str(figure)
-        text = "" if figure is None else text
-        rows.setdefault(row(result), {})[result.system] = text
-    systems = list(dict.fromkeys(result.system for result in results))
-    lines = [[title, *systems], ["---", *["---:"] * len(systems)]]
-    lines += [[name, *cells.values()] for name, cells in rows.items()]
-    return "".join(f"| {' | '.join(line)} |\n" for line in lines)
-
-
-def tables(results: list[Result], has_slow_disks: bool) -> str:
-    warm = [r for r in results if not r.is_cold]
-
-    def size(result: Result) -> str:
-        return f"{result.locks:,} locks"
-
-    def case(result: Result) -> str:
-        return f"{size(result)}, {result.case}"
-
-    parts = [table("time until in sync, s", results, case, lambda r: r.seconds)]
+def table(results: list[Result], has_slow_disks: bool) -> str:
+    """A column for each system."""
+    rows: dict[str, list[str]] = {}
+    for it in results:
+        name = f"{it.locks:,} locks, {it.case}, s"
+        rows.setdefault(name, []).append(short(it.seconds))
+    most = max(it.locks for it in results)
+    largest = [it for it in results if it.locks == most and not it.is_cold]
     if has_slow_disks:
-        one, many = "acquire and release, ms", "acquisitions per second"
-        seconds, rate = 1e-3, 1.0
-    else:
-        parts += [
-            table("traffic meanwhile, MB", warm, size, lambda r: r.sent_bytes / 1e6),
-            table("skipped entries", warm, size, lambda r: r.skipped_entries),
+        rows["one acquisition, ms"] = [short(1e3 * it.use_seconds) for it in largest]
+        rows["64 tasks, acquisitions per second"] = [
+            short(it.uses_per_second) for it in largest
         ]
-        # `bench/run compare` measures the default mode and etcd on this disk.
-        warm = [r for r in warm if r.system != "etcd"]
-        default = next(r for r in warm if r.system == DEFAULT_MODE)
-        one, many = "latency, relative", "acquisitions per second, relative"
-        seconds, rate = default.use_seconds, default.uses_per_second
-    parts += [
-        table("one task", warm, lambda _: one, lambda r: r.use_seconds / seconds),
-        table("64 tasks", warm, lambda _: many, lambda r: r.uses_per_second / rate),
-    ]
-    return "\n".join(parts)
+    else:
+        rows[f"{most:,} locks, traffic, MB"] = [
+            short(it.sent_bytes / 1e6) for it in largest
+        ]
+        rows[f"{most:,} locks, skipped entries"] = [
+            "" if it.skipped_entries is None else str(it.skipped_entries)
+            for it in largest
+        ]
+    head = ["", *(it.system for it in largest)]
+    return markdown(head, [[name, *cells] for name, cells in rows.items()])
 
 
 def text(x: float, y: float, words: str, anchor: str, colour: str = "#222") -> str:

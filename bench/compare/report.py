@@ -44,9 +44,9 @@ def overall(rounds: list[Values], figure: str) -> float:
     return median(rounds, figure)
 
 
-def with_range(values: list[float], unit: str = "") -> str:
+def with_range(values: list[float]) -> str:
     """The median, followed by the least and the greatest value."""
-    middle = f"{short(statistics.median(values))} {unit}".rstrip()
+    middle = short(statistics.median(values))
     return f"{middle} ({short(min(values))} to {short(max(values))})"
 
 
@@ -90,7 +90,7 @@ def table(title: str, rows: dict[str, Columns], figure: str) -> str:
 
 
 def rates_with_ranges(title: str, rows: dict[str, Columns]) -> str:
-    """A table from which the chart can also draw the noise."""
+    """A table that also shows the noise."""
     head = list(next(iter(rows.values())))
     cells = [
         [name, *(with_range([it["rate"] for it in row[c]]) for c in head)]
@@ -109,21 +109,23 @@ def sections(about: str, parts: Parts) -> dict[str, str]:
     ]
     cached = {n: 1e6 / median(r[OURS], "rate") for n, r in parts["cached"].items()}
     libraries = rates_with_ranges("acquisitions per second", parts["libraries"])
-    single, killed = parts["services"][cases.SINGLE], parts["failover"][cases.KILLED]
-    use = {c: with_range([1e3 / v["rate"] for v in r], "ms") for c, r in single.items()}
-    gap = {c: with_range([v["gap_ms"] for v in r], "ms") for c, r in killed.items()}
-    fastest, slowest = min(cached, key=cached.__getitem__), max(cached.values())
+    single = parts["services"][cases.SINGLE]
+    use = {c: f"{short(1e3 / median(r, 'rate'))} ms" for c, r in single.items()}
+    killed, hung = (
+        {c: f"{short(median(r, 'gap_ms'))} ms" for c, r in parts["failover"][k].items()}
+        for k in (cases.KILLED, cases.HUNG)
+    )
     summary = [
         f"{about.partition(' Peers:')[0]} Each result is the median of several "
-        "rounds, with the range in parentheses.\n",
+        "rounds.\n",
         f"- Acquiring and releasing a lock takes {use[OURS]}, compared with "
         f"{use[ETCD]} for etcd. A single Valkey server takes {use[ALONE]}, but "
-        "loses its locks if it crashes. Unlike the other clients, Plumeria's does "
-        "not wait for a release to be acknowledged.",
-        f"- If the lock is cached, it takes {short(cached[fastest])} µs in {fastest}, "
-        f"and at most {short(slowest)} µs in the other languages.",
-        f"- When the primary crashes, a client waits {gap[OURS]}, compared with "
-        f"{gap[ETCD]} for etcd.",
+        "loses its locks if it crashes.",
+        f"- If the lock is cached, it takes from {short(min(cached.values()))} to "
+        f"{short(max(cached.values()))} µs, depending on the language.",
+        f"- If the primary's host hangs or dies, a client waits {hung[OURS]}, compared "
+        f"with {hung[ETCD]} for etcd. If only its process is killed, the waits are "
+        f"{killed[OURS]} and {killed[ETCD]}. Both systems use their default timeouts.",
     ]
     server_head = [
         "system",

@@ -9,16 +9,11 @@ use plumeria_tests::program::expect_success;
 #[test]
 #[ignore = "slow, so .ci/full runs it"]
 fn a_small_benchmark_measures_every_figure_and_loses_no_lock() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let page = dir.path().join("page.md");
-    std::fs::write(&page, "above\n<!-- scale -->\n<!-- end of scale -->\nbelow\n").expect("a page");
     let mut command = Command::new(env!("CARGO_BIN_EXE_scale-bench"));
     command.arg("--case=locks");
     command.args(["--sessions=8", "--locks-each=100", "--doomed-locks=2000", "--lease-seconds=60", "--log-mib=4"]);
-    command.args(["--watch-seconds=1", "--hand-overs=1", "--kills=1", "--pause-seconds=1", "--page"]).arg(&page);
-    expect_success(&mut command);
-    let page = std::fs::read_to_string(&page).expect("the page");
-    assert!(page.starts_with("above\n<!-- scale -->\n") && page.ends_with("<!-- end of scale -->\nbelow\n"), "{page}");
+    command.args(["--watch-seconds=1", "--hand-overs=1", "--kills=1", "--pause-seconds=1"]);
+    let table = expect_success(&mut command);
     for what in [
         "CPU of the primary, 8 idle sessions with all their locks",
         "for each of 800 held locks",
@@ -28,7 +23,7 @@ fn a_small_benchmark_measures_every_figure_and_loses_no_lock() {
         "rolling restart), gap of service, 8 sessions",
         "SIGKILL of the primary, until each of the sessions was granted a lock",
     ] {
-        assert!(page.contains(what), "no figure for '{what}': {page}");
+        assert!(table.contains(what), "no figure for '{what}': {table}");
     }
 }
 

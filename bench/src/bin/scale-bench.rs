@@ -1,13 +1,13 @@
 //! Measures many clients, and many locks. See [`plumeria_bench::scale_bench`].
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand, ValueEnum};
 use plumeria_bench::scale_bench::{
-    CrowdFlags, Library, ManyClients, Outcome, Row, Scale, goal_table, page_with, run_cold, run_crowd_process,
-    run_many_clients, run_rush, run_scale, run_tls, table,
+    CrowdFlags, Library, ManyClients, Outcome, Row, Scale, goal_table, run_cold, run_crowd_process, run_many_clients,
+    run_rush, run_scale, run_tls, table,
 };
 use plumeria_tests::lab::{Failure, last_words};
 use plumeria_tests::program;
@@ -30,12 +30,10 @@ struct Arguments {
     /// Another number of clients or sessions for all cases but `locks`.
     #[arg(long, value_parser = clap::value_parser!(u64).range(2..))]
     clients: Option<u64>,
-    /// Implementation of the clients. Go and Java do not run the cases `shared` and `locks`, and do not
-    /// change the page.
+    /// Implementation of the clients. Go and Java do not run the cases `shared` and `locks`.
     #[arg(long, value_enum, default_value = "rust")]
     library: Library,
-    /// The many clients acquire nothing while the primary fails, and each failure lasts a lease. Their table in the
-    /// page does not change.
+    /// The many clients acquire nothing while the primary fails, and each failure lasts a lease.
     #[arg(long)]
     idle: bool,
     /// Number of sessions in the case `locks`.
@@ -66,10 +64,6 @@ struct Arguments {
     /// Pause before each change of the primary, in seconds.
     #[arg(long, default_value_t = 3)]
     pause_seconds: u64,
-    /// Page whose tables are replaced: one by the case `locks`, and one if `clients`, `shared`, `limit` and
-    /// `thousand` all run.
-    #[arg(long)]
-    page: Option<PathBuf>,
     /// Lock server to test. By default, lock-server beside this program.
     #[arg(long)]
     server: Option<PathBuf>,
@@ -145,20 +139,12 @@ fn run(arguments: &Arguments) -> Result<(), String> {
         runtime.block_on(run_rush(&scale, library, count, &mut report)).map_err(explained)?;
     }
     if !outcomes.is_empty() {
-        let page = arguments
-            .page
-            .as_deref()
-            .filter(|_| !arguments.idle && many.iter().all(|(case, _)| arguments.includes(*case)));
         println!("{}", goal_table(&machine, &load, &outcomes));
-        let rows: Vec<Row> = outcomes.into_iter().map(|Outcome { what, figure, .. }| Row { what, figure }).collect();
-        publish(&table(&machine, &load, &rows), page, "clients")?;
     }
     if arguments.includes(Case::Locks) {
         let mut report = |row: &Row| eprintln!("{}: {}", row.what, row.figure);
         let rows = runtime.block_on(run_scale(&scale, &mut report)).map_err(explained)?;
-        let table = table(&machine, &load, &rows);
-        println!("{table}");
-        publish(&table, arguments.page.as_deref(), "scale")?;
+        println!("{}", table(&machine, &load, &rows));
     }
     Ok(())
 }
@@ -191,13 +177,4 @@ impl Arguments {
 
 fn explained(failure: Failure) -> String {
     format!("{failure}\n{}", last_words())
-}
-
-/// Writes a table between the page's markers of this name.
-fn publish(table: &str, page: Option<&Path>, name: &str) -> Result<(), String> {
-    let Some(page) = page else { return Ok(()) };
-    let failed = |error: std::io::Error| format!("{}: {error}", page.display());
-    let text = page_with(&std::fs::read_to_string(page).map_err(failed)?, name, table);
-    let text = text.ok_or_else(|| format!("{}: the page has no marker <!-- {name} -->", page.display()))?;
-    std::fs::write(page, text).map_err(failed)
 }

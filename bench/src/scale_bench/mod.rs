@@ -7,8 +7,7 @@
 //! the members and the CPU time of idle sessions from the system (`usage.rs`). Then one client
 //! acquires locks one after the other (`probe.rs`), while snapshots are taken, while a session with
 //! very many locks expires (`expiry.rs`), and while the primary changes (`outage.rs`). `run.rs`
-//! contains the order of the steps. Each figure is a [`Row`], and `table.rs` writes them into a
-//! page.
+//! contains the order of the steps. Each figure is a [`Row`], and `table.rs` formats them.
 //!
 //! # Limits of this implementation
 //!
@@ -33,5 +32,5 @@ pub use crowd::Library;
 pub use crowd_process::{CrowdFlags, run_crowd_process};
 pub use many_clients::{ManyClients, run_many_clients};
 pub use run::{Scale, run_scale};
-pub use table::{Outcome, Row, goal_table, page_with, table};
+pub use table::{Outcome, Row, goal_table, table};
 pub use tls_crowds::{run_cold, run_rush, run_tls};

@@ -1,4 +1,4 @@
-//! Writes the figures as a table into a page.
+//! Formats the figures as Markdown tables.
 
 use test_cluster::machine::Machine;
 
@@ -57,32 +57,4 @@ pub fn goal_table(machine: &Machine, load: &str, outcomes: &[Outcome]) -> String
 fn heading(machine: &Machine, load: &str) -> String {
     let build = if machine.optimised { "an optimised build" } else { "a debug build" };
     format!("Version {}, {} cores, {build}; {load}.", env!("CARGO_PKG_VERSION"), machine.cores)
-}
-
-/// The page with a new table between the markers of this name, or `None` if it has no such markers.
-pub fn page_with(page: &str, name: &str, table: &str) -> Option<String> {
-    let (begin, end) = (format!("<!-- {name} -->"), format!("<!-- end of {name} -->"));
-    let (before, rest) = page.split_once(&begin)?;
-    let (_, after) = rest.split_once(&end)?;
-    Some(format!("{before}{begin}\n{table}{end}{after}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_new_table_replaces_only_the_old_table() {
-        let page = "a\n<!-- scale -->\nold\n<!-- end of scale -->\nb\n";
-        let new = page_with(page, "scale", "| new |\n").expect("there is a place");
-        assert_eq!(new, "a\n<!-- scale -->\n| new |\n<!-- end of scale -->\nb\n");
-        assert_eq!(page_with(&new, "scale", "| new |\n"), Some(new.clone()));
-        assert_eq!(page_with("a page without a place\n", "scale", "| new |\n"), None);
-    }
-
-    #[test]
-    fn the_guide_has_a_place_for_the_table() {
-        let guide = include_str!("../../../docs/internals/benchmarks.md");
-        assert!(page_with(guide, "scale", "").is_some());
-    }
 }

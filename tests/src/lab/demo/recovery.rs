@@ -79,7 +79,7 @@ pub async fn recovery(server: &Path) -> Checked<()> {
     println!("\nThe replayed, skipped and fetched columns count log entries. One entry can hold many acquisitions.");
     println!("An entry is skipped if the snapshot covers it. The last column is the median latency before the crash.");
     println!("The disk is {}, and {SHARED_MEMORY} stands in for persistent memory.", disk.display());
-    println!("Timings are from one restart with a {BUILD}. See docs/internals/benchmarks.md#recovery for benchmarks.");
+    println!("Timings are from one restart with a {BUILD}. See docs/reference/performance.md#recovery for benchmarks.");
     Ok(())
 }
 
