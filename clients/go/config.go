@@ -19,6 +19,9 @@ import (
 )
 
 // Config holds a client's settings. The zero value reads the same environment variables as lockctl.
+//
+// Logf, Dial and OnSessionLost run on the client's goroutines, so a panic in them crashes the process. Dial and
+// OnRevoke must return an error instead of stopping their goroutine, as t.Fatal does.
 type Config struct {
 	// Endpoints lists member addresses, as HOST:PORT or unix:PATH. Default: LOCK_ENDPOINTS, or else the addresses used
 	// by "lock-server dev".

@@ -9,6 +9,12 @@ import (
 )
 
 // SQL adapts a database/sql pool for fenced transactions. The options set the isolation level, and may be nil.
+//
+// If the work fails during a statement, the rollback waits for it while the lock is still held, so give statements a
+// context that the work cancels in a defer.
+//
+// PostgreSQL errors are identified by their SQLState method. With a driver that lacks it, such as uptrace's pgdriver,
+// stale tokens are still rejected, but a conflict in the fence's own statements is not retried.
 func SQL(db *sql.DB, dialect Dialect, options *sql.TxOptions) Database[*sql.Tx] {
 	return Database[*sql.Tx]{Dialect: dialect, Pool: db, Begin: func(ctx context.Context) (*sql.Tx, Transaction, error) {
 		if dialect == MySQL {

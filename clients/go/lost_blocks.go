@@ -12,6 +12,7 @@ import (
 //   - Only waiters that may pass the block are in the lock's queue. All others wait outside, at a gate.
 //
 // A manual acquire and a nested block may pass, because the stale critical section can be waiting for them.
+// Nesting goes by goroutine rather than by context, because applications pass contexts to background work.
 
 // gate has the state of one call that stale critical sections can delay. It outlasts a session.
 type gate struct {

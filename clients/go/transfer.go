@@ -27,7 +27,7 @@ type transfer struct {
 // Transfer gives up the guard and parks its lock for the given duration, from 1 ms to 1 h. Any client can then claim
 // the lock, once, with the returned ticket (see [Ticket]). The revoke hook runs first, and a later Release does
 // nothing. The guard's context is cancelled, but the context that [Client.Do] passes to work is cancelled only if the
-// transfer fails.
+// transfer fails. Transfer takes no context, because passing the guard's would cancel the transfer itself.
 //
 // The guard must hold a single exclusive lock, and must not belong to a run-once job. Otherwise, Transfer returns
 // [ErrInvalid] and the guard remains valid.

@@ -16,7 +16,8 @@ import (
 // turns paces the handshakes of all clients in a process. If hundreds of them shared too little CPU time, they would
 // all finish too late, and the members would do their part in vain. So a handshake computes only while it has a turn,
 // and one that has begun goes before any new one. It gives up its turn whenever it waits for the network, so neither
-// a slow link nor a member that hangs holds up the others (L32).
+// a slow link nor a member that hangs holds up the others (L32). The other libraries need no turns, because only Go
+// makes it cheap to run hundreds of clients in one process.
 type turns struct {
 	mu   sync.Mutex
 	free int

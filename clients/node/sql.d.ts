@@ -18,6 +18,23 @@ export function fenced<D extends { unsafe: unknown; begin: unknown }, T extends 
  * by a failed transaction. Only statements on `tx` are fenced, and `tx` rejects them once `work` has settled. Do not
  * run `COMMIT` or `ROLLBACK` on `tx`. If a lock is suspended, the call first waits until it is confirmed.
  *
+ * If `work` succeeds while a statement is running, the call waits for it. Await every nested transaction, because
+ * TypeORM and Prisma fail if one is left open. TypeORM's must also run one at a time: it numbers savepoints per
+ * connection, and a later error can mask the collision. With Prisma, create all queries of a batch with `tx`.
+ *
+ * If `work` fails during a statement, `pg` cancels it, and closes the connection if it is still busy after 1 to 2 s. A
+ * TLS connection is always closed after a cancellation, because `pg` sends the key in plain text. `mysql2` closes a
+ * connection that is still busy after about 1 s, but the server can keep running the statement until you use `KILL
+ * QUERY`. The same applies under Knex, Drizzle, Sequelize and TypeORM. postgres.js cancels the statement, and ends
+ * cursors and `COPY`. Prisma and Kysely wait for the statement, so set a statement timeout. Unless you use a pool,
+ * reopen a closed connection yourself.
+ *
+ * If a Prisma or Kysely wrapper begins the transaction on another client, pass that client instead, and run any initial
+ * statement, such as `SET LOCAL`, in `work`. A Prisma wrapper also works if it forwards `$transaction` with
+ * `.apply(this, ...)`.
+ *
+ * This function uses `AsyncLocalStorage`, which slows down every promise in Node 20.
+ *
  * @param db A `pg` or `mysql2/promise` pool or connection, a `better-sqlite3` database, or Knex or Drizzle with one of
  *   these drivers. Also accepts a Prisma, Sequelize, Kysely or postgres.js client, a TypeORM `DataSource`, or an
  *   {@link Adapter}. With `better-sqlite3`, `work` must be synchronous, except under Knex.
@@ -37,6 +54,8 @@ export function fenced<D extends object, T>(
  *
  * On PostgreSQL, the call rejects if the table exists only in a schema outside the search path. To give a tenant with
  * separate data its own table, pass `schema`.
+ *
+ * The call needs its own transaction, so in a Knex migration, add `exports.config = { transaction: false }`.
  */
 export function createTable(db: object, options?: { schema?: string }): Promise<void>;
 

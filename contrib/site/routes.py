@@ -21,7 +21,7 @@ def page(document: Node) -> str:
     lines = [
         "# HTTP routes\n",
         "`lockctl serve` provides these routes. [The guide](../docs/clients/http.md) shows how to use them safely, and",
-        "[the reference](../docs/reference/http.md) has the rules for tokens, parameters and statuses.",
+        "[the reference](../docs/reference/http.md) has the rules for tokens, statuses and retries.",
         "This page is generated from the [OpenAPI document](../lockctl/http/openapi.json).",
     ]
     for path, methods in sorted(document["paths"].items()):

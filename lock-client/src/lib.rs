@@ -22,6 +22,22 @@
 //! until the lease expires. You can avoid both with [`LockClient::with_cache_mode`], as the `plumeria`
 //! crate does by default.
 //!
+//! # Differences from the `plumeria` crate
+//!
+//! Most applications should use the `plumeria` crate. This one is for storage systems that cache data
+//! under their locks, and it differs from the contract of the other libraries in several ways:
+//!
+//! - A [`LockClient`] is a single session. Once that session is lost, its calls fail, its watches end,
+//!   and you must reconnect.
+//! - It offers only manual guards. If a session resumes after its lease has run out, the client releases
+//!   the locks whose guards became invalid.
+//! - A new session rejects a different cluster, or lower tokens, only if it shares [`Builder::cluster`]
+//!   with earlier sessions.
+//! - Environment variables are ignored, and an out-of-range lease is clamped.
+//! - [`LockClient::watch`] takes a prefix, and [`LockClient::try_acquire`] also waits briefly for a holder
+//!   in the same process.
+//! - [`LockGuard::transfer`] consumes its guard, so a rejected transfer releases the lock.
+//!
 //! # Timeouts
 //!
 //! ```no_run

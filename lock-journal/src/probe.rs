@@ -1,4 +1,7 @@
 //! Checks that a storage keeps the promises on which the journal relies.
+//!
+//! A versioned bucket is rejected because each deletion leaves a marker that slows down listings, and that the storage
+//! interface cannot remove.
 
 use futures::future::join_all;
 use object_store::path::Path;

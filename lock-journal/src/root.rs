@@ -1,5 +1,7 @@
 //! Binds each request to the directory that has the opened journals (J9).
 //!
+//! While a share is unmounted, requests fail with `Storage`, and commits with `Uncertain`.
+//!
 //! After an unmount, the path of a share leads to an empty directory. So each request opens the root, finds
 //! its journal's file `format` there, and works relative to that descriptor. No descriptor stays open between
 //! requests, so a share can be unmounted and mounted again.

@@ -1,4 +1,4 @@
-"""docs/operate: deploy.md, members.md, security.md, monitoring.md and addresses.md."""
+"""docs/operate: deploy.md, members.md, upgrade.md, security.md, monitoring.md and addresses.md."""
 
 from hosts import ADMIN, wait_until
 from manual import OPERATOR, Deployment, Holder, commands, replaced, sample
@@ -108,10 +108,11 @@ class Members(Deployment):
         self.expect_shown(page, containing, printed)
         return printed
 
-    def repeat_until_done(self, containing: str, after: str) -> None:
-        """Runs a command of members.md that an election can interrupt, and compares the output of its success."""
-        self.hosts[OPERATOR].eventually(f"{commands('operate/members', containing).strip()} > printed", ADMIN)
-        self.expect_shown("members", after, self.operate("cat printed"))
+    def repeat_until_done(self, containing: str, after: str, page: str = "members") -> None:
+        """Runs a command of this page that an election can interrupt, and compares the output of its success."""
+        command = commands(f"operate/{page}", containing).strip()
+        self.hosts[OPERATOR].eventually(f"{command} > printed", ADMIN)
+        self.expect_shown(page, after, self.operate("cat printed"))
 
     def check_probes_promotion_and_log(self) -> None:
         operator = self.hosts[OPERATOR]
@@ -159,7 +160,7 @@ class Members(Deployment):
         self.assertEqual(tokens[::2], sorted(set(tokens)))
 
         self.hosts[OPERATOR].install()
-        self.repeat_until_done("upgrade --yes", after="Step 5 prints")
+        self.repeat_until_done("upgrade --yes", after="## Switch to clock tokens", page="upgrade")
 
         host = members[2]
         host.run('systemctl start plumeria-backup; apt remove --yes plumeria; test -n "$(ls /var/lib/plumeria)"')

@@ -1,6 +1,6 @@
 // Command porcupine checks histories of the fault campaign with Porcupine, a linearizability checker
 // from outside this project. Its models follow the documented rules, and share nothing with the checker
-// in tests/src/linearizability. docs/internals/testing.md describes the format of a history.
+// in tests/src/linearizability. Its locks/operation.rs describes the format of a history.
 //
 // Usage: porcupine [-timeout DURATION] FILE...
 //

@@ -9,13 +9,11 @@ import pytest
 from shown_output import DOCS, assert_shown, block_after, matches
 from transcript import differences, steps_of
 
-# The transcript of this page needs an HTTP service.
-EXCLUDED = DOCS / "reference/http.md"
 PAGES = [
     f"{section}/{page.stem}"
     for section in ("guides", "operate", "clients", "reference")
     for page in sorted((DOCS / section).glob("*.md"))
-    if page != EXCLUDED and "```console" in page.read_text()
+    if "```console" in page.read_text()
 ]
 
 

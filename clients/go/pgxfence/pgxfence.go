@@ -23,6 +23,10 @@ type DB interface {
 }
 
 // New adapts a pool or connection for fenced transactions. The options set the isolation level.
+//
+// If the work fails during a statement, the statement is cancelled, and the connection is closed if it is still busy
+// after 1 to 2 s, as with an open cursor or COPY. A guard's Fence method requires a *sql.Tx, so to fence several locks,
+// acquire them as one set.
 func New(db DB, options pgx.TxOptions) plumeria.Database[pgx.Tx] {
 	begin := func(ctx context.Context) (pgx.Tx, plumeria.Transaction, error) {
 		if hasTransaction(db) {

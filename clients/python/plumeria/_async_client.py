@@ -43,6 +43,9 @@ class AsyncClient(BaseClient):
     The lease is renewed even while the event loop is blocked. `on_revoke` and
     `on_session_lost` may be coroutine functions. They run on the event loop, so if you
     use them, close the client before the loop stops.
+
+    Before moving the client to another loop, cancel the old loop's tasks, as
+    `asyncio.run` does. Otherwise, its revoke hook may remain blocked.
     """
 
     _hook_runner = HookTask

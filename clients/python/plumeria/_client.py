@@ -35,6 +35,19 @@ class Client(BaseClient):
 
     It opens a session on first use, and a new one after a lost session or a `fork()`.
     Its locks are released when you close it or the process exits.
+
+    At exit, the revoke hook runs only if no other thread holds a lock. A forked child
+    holds none of its parent's locks, so if it needs the parent's token, read
+    `Held.token` before forking.
+
+    Ctrl-C stops a wait immediately. An exception injected by another thread, such as
+    Dramatiq's time limit, stops it within a second. Under gevent or eventlet, each
+    blocking wait may need two file descriptors, so raise the open file limit if many
+    greenlets wait at once.
+
+    You can pickle clients, decorated functions, and lock objects without a ticket. Each
+    copy has its own session, threads and file descriptors until it is
+    garbage-collected, and starts without any locks.
     """
 
     _hook_runner = HookThread
@@ -345,6 +358,9 @@ class Client(BaseClient):
         The call first waits for other threads to leave their `with` blocks, for at most
         one lease or 15 s. Any lock still in a block after that remains held, as it
         would after a crash. A closed client cannot be reopened.
+
+        The call does not wait for the block that you call it from, unless that block is
+        in a generator and the application has other threads or tasks.
 
         Raises:
             Unavailable: No primary confirmed the release. Locks expire with the lease.

@@ -215,6 +215,17 @@ class Lock(_native.LockRequest, Blocking[Held]):
 
     Entering a `with` block returns a `Held` or raises `LockTimeout`. Leaving it raises
     `LockLost` if the lock was lost. You may leave the block on a different thread.
+
+    The object acquires nothing until you enter it or call `acquire`, so it has no truth
+    value. An exception such as `KeyboardInterrupt` takes precedence over `LockLost`. A
+    decorated function must not return an unfinished future or task, because that work
+    would continue after the release.
+
+    Inside Django's `atomic()`, entering the block of an exclusive lock raises
+    `UnsafeTransaction`. So does `release`, and the transaction then rolls back even if
+    you catch the error. The transaction of a `TestCase` does not count, nor does one
+    that you commit yourself after turning off autocommit. With Celery's
+    `task_always_eager`, a task gets only a warning unless the client is strict.
     """
 
     __slots__ = ()
@@ -256,6 +267,18 @@ class RLock(_native.ReentrantRequest, Lock):
     name, and only that thread can release it. A nested acquire raises `LockLost` if the
     lock was lost, or `Deadlock` if it would upgrade a shared lock. It inherits the
     outermost acquisition's `outage_grace`, and waits while the lock is suspended.
+
+    After gevent or eventlet monkey patching, the owner is a greenlet. If the owner
+    exits without releasing the lock, it remains held, and even a later thread or
+    greenlet with the same ID must wait.
+
+    Re-entering from another request or task on the same thread raises
+    `InvalidArgument`. Code counts as nested if it has the holder's context variables or
+    a later copy, as with `asyncio.run` or asgiref's `sync_to_async`. It is rejected if
+    it has an older or empty context, as with two calls to `asyncio.to_thread`, or if it
+    is another task and the holder's block is in a coroutine. If such code really is
+    nested, pass `allow=["event-loop"]` to the inner lock. A later job in a pool that
+    does not copy contexts looks like nested code, and is not rejected.
     """
 
     __slots__ = ()

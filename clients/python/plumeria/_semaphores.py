@@ -77,6 +77,8 @@ class Semaphore(_native.PermitRequest, Blocking[Permit]):
 
         The default is this thread's newest permit, or else the oldest from `acquire`.
 
+        To release a specific permit, save `held` after acquiring it, and pass that.
+
         Raises:
             LockLost: The permit had already become invalid. It counts as released.
             NotHeld: The permit is not held, or the call is ambiguous because other

@@ -73,6 +73,19 @@ class fenced:
     unprotected. Under a shared lock, the block must not modify the data that the lock
     protects. If a lock is suspended, the transaction begins only once it is confirmed.
 
+    If the block ends while a statement is running, the call waits for it and keeps the
+    lock. A nested transaction that is left open fails the block with psycopg, and with
+    SQLAlchemy except on PostgreSQL.
+
+    If the block fails during a statement, psycopg 3 cancels it. The connection is
+    closed if the database does not respond within 5 s, or if it is still busy 1 s
+    later, as with an open stream or `COPY`. Without psycopg 3.2 and libpq 17, it is
+    simply closed after about 1 s. With asyncio, every task that is running a statement
+    on `tx` is cancelled, and a PostgreSQL connection is closed if it is still busy
+    after 5 s. If the block's own task is cancelled, psycopg itself waits for up to
+    10 s. Other drivers wait for the statement. Unless you use a pool, reopen a closed
+    connection yourself.
+
     Args:
         connection: A psycopg 2 or 3, asyncpg, PyMySQL, mysqlclient, sqlite3, Django or
             Tortoise connection, a SQLAlchemy connection or session, or an `Adapter`.

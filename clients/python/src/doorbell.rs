@@ -1,4 +1,7 @@
 //! A descriptor that becomes readable when an operation can go on.
+//!
+//! Python waits on a descriptor so that signals, asyncio and gevent work as they do with sockets. Callbacks from Rust
+//! threads would need the GIL, and can crash an interpreter that is shutting down.
 
 use std::io::{self, Read, Write};
 use std::os::fd::AsRawFd;

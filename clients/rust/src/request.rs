@@ -1,4 +1,7 @@
 //! What a program can acquire: a lock, a lock set, a permit or a parked lock.
+//!
+//! Options go into the request rather than a builder that `lock` returns, so that `let _guard = client.lock(name)`
+//! takes the lock in a blocking client, as it would for a `Mutex`.
 
 use std::time::Duration;
 

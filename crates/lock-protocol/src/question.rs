@@ -12,6 +12,10 @@
 //!
 //! A question changes nothing, and nothing about it is stored. "No" also stands for "unknown", so after it the client
 //! acquires the lock as usual.
+//!
+//! A client cannot instead declare in advance that it will not cache a grant, because it decides after the use.
+//! Answering the revoke would not work either, because a second waiter triggers no new one. A parked lock is not
+//! reported as in use, because the try may have its ticket.
 
 use serde::{Deserialize, Serialize};
 

@@ -7,6 +7,8 @@
 //! - **A caller that has gone costs no handshake.** The queue checks that after its last wait, right before the
 //!   cryptography.
 //! - **A handshake begins only for a caller that is not about to give up**, see [`WAIT_MAX`].
+//!
+//! Serving the newest caller first would favour the speculative second dials of clients that are already connected.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

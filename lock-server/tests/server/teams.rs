@@ -188,9 +188,9 @@ fn the_rules_of_the_guide_allow_its_first_example() {
         let (secured, _) = start(&rules);
         let client = secured.client(word_after("--client")).await;
         token(&client.acquire(client.open(1).await, 1, word_after("lockctl run")).await.expect("an outcome"));
-        let bounds = include_str!("../../../docs/internals/bounds.md");
+        let limits = include_str!("../../../docs/reference/limits.md");
         for entry in client.usage().await.resources {
-            assert!(bounds.contains(&format!("| `{}` |", entry.resource)), "bounds.md lacks {entry:?}");
+            assert!(limits.contains(&format!("| `{}` |", entry.resource)), "limits.md lacks {entry:?}");
         }
     });
 }

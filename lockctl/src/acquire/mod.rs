@@ -3,6 +3,10 @@
 //! `acquire` starts the background process (`holder`), waits until that process has the lock, and
 //! prints the token. `acquire` can be killed at any moment. The background process then sees that
 //! the pipe is closed, and releases the lock.
+//!
+//! A lock belongs to one process in one PID namespace. Subshells share `$$`, so they count as one holder. The
+//! containers of a pod wait for each other and cannot release each other's locks, even if their scripts have the same
+//! PID.
 
 pub(crate) mod holder;
 mod owner;

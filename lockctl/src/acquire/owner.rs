@@ -1,4 +1,7 @@
 //! The *owner* of a lock: the process that `--pid` names, and for which the background process holds the lock.
+//!
+//! The user has to name that process, because neither the process tree nor the script's text reveals how long the work
+//! lasts.
 
 use rustix::process::{Pid, getpid};
 use tokio::sync::watch;

@@ -1,4 +1,8 @@
 //! `lockctl deadlocks`: cycles of sessions that wait for each other.
+//!
+//! A cycle through a semaphore is listed only if the other holders cannot make enough room. If a daemon calls `lockctl`
+//! before the run that started it has finished, the call counts as nested. A cycle through that call resolves itself,
+//! because runs do not wait for daemons.
 
 use lock_client::{Deadlock, SessionId, WaitLink};
 use serde::Serialize;

@@ -2,6 +2,8 @@
 //!
 //! The *mark* of a scheduled job records the latest period that counts as done, in which the job does not start again.
 //! The table also lists jobs without a mark. JSON lists them only with `--jobs`.
+//!
+//! Scripts treat each entry in the default JSON as a completed period, which a failed run with `--retry-failed` is not.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

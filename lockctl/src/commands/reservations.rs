@@ -2,6 +2,11 @@
 //!
 //! A reservation holds a lock or permit for a named *holder*, without a process. A *take* is a request for a
 //! reservation. It can wait in the queue of the lock.
+//!
+//! `unreserve` finds a holder's waiting requests by their sessions in the queue. It therefore counts a killed process's
+//! request until its lease expires, and may count another identity's request with the same holder name. It takes any
+//! client with the holder's name and a short lease for an HTTP request. Ending such a session does not cancel the
+//! request, because its caller opens a new one.
 
 use std::time::Duration;
 

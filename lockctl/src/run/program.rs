@@ -1,4 +1,7 @@
 //! Checks that the command exists and is executable, before a lock is acquired for it.
+//!
+//! A host that lacks a job's command waits before it records the failure, because that needs the job's lock, and
+//! another host could skip its run if the lock is busy.
 
 use std::ffi::OsStr;
 use std::fs::File;

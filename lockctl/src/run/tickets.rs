@@ -1,6 +1,8 @@
 //! The files and variables through which one run passes its lock to the next.
 //!
 //! A ticket is never an argument, because every user of a host can read those. No message contains one.
+//!
+//! `--claim` also requires the lock's name, so that the wrong ticket cannot run the command under a different lock.
 
 use std::ffi::OsStr;
 use std::io::Write;

@@ -1,6 +1,9 @@
 //! The `File` medium: `pwrite` and `fdatasync` on a file whose blocks are all allocated, so that a
 //! flush writes no metadata. The file is not mapped, because `msync` takes three to five times as
 //! long.
+//!
+//! The blocks of a new file are not written in advance, because that would barely speed up the first pass through the
+//! log.
 
 use std::fs::File;
 use std::io;

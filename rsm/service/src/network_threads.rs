@@ -3,6 +3,9 @@
 //! The member's own runtime serves the other members and the first few connections. So the request of a lone
 //! client wakes no further thread. Each other connection goes to the network thread that has the fewest, and
 //! stays there. A large number of clients then does not delay the messages of members.
+//!
+//! Each thread has its own single-threaded runtime, because a call needs less CPU time when its tasks do not move
+//! between threads. With few cores, an extra runtime only adds work.
 
 use std::io;
 use std::sync::Arc;

@@ -4,6 +4,9 @@
 //! when each of them starts. A `run` turns a suite into jobs: one for a script, and one for each of the `test_programs`
 //! that Cargo has built. A `job` is a command with a time limit and a log. Its `outcome` follows from its exit status
 //! and its log, and goes into the `report`.
+//!
+//! We do not use cargo-nextest, because newcomers would have to install it, and because it runs each test in its own
+//! process. Our tests share a virtual environment, an S3 server and a limit on loaded clusters within one process.
 
 mod arguments;
 mod changes;

@@ -56,7 +56,7 @@ struct Arguments {
     /// Let each client reach the members only through a load balancer.
     #[arg(long)]
     one_address: bool,
-    /// Inject only these faults.
+    /// Inject only these faults. The restore faults run only if listed here, and need three members with logs on disk.
     #[arg(long, value_delimiter = ',', value_enum)]
     only: Vec<Fault>,
     /// The lockctl under which commands run. By default, the one in the LOCK_BIN directory, or none.

@@ -1,4 +1,6 @@
 //! Small writes over a block whose other bytes are elsewhere.
+//!
+//! A patch lets the mount accept a write without reading the block, which would make the write depend on the bucket.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -3,6 +3,8 @@
 //! Buffers in the kernel and in proxies hide the progress of a request from its sender. So a member sends *receipts*
 //! while a request arrives slowly. A receipt is the answer to a call that does not exist, which tarpc ignores in all
 //! versions of yfs. A client sees the progress of a slow answer by itself.
+//!
+//! Smaller requests alone would not be enough, because a link can slow down while large ones are in flight.
 
 use std::io;
 use std::pin::Pin;

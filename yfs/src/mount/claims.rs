@@ -14,6 +14,9 @@
 //!
 //! A handle that only reads needs no claim, so a backup neither fails nor locks the application out. Both databases
 //! lock the file before they map it, so they cannot use such a handle on another mount.
+//!
+//! FUSE does not report `mmap`, and a rejected page fault kills the process, so the mount goes by the file's name and
+//! rejects the `open`.
 
 use std::time::{Duration, Instant};
 

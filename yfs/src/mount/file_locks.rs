@@ -16,6 +16,9 @@
 //! SQLite commits by removing its journal, without `fsync`, and then unlocks. If that removal were lost, another
 //! host would roll a confirmed transaction back. The rule includes `close`, but not for the locks of an open file
 //! (`flock` and `F_OFD_SETLK`). The kernel reports the end of an open file only after `close` has returned.
+//!
+//! Readers do not yield to a blocked writer for a limited time either, because a reader with a shorter timeout would
+//! fail, and one with a timer signal would keep restarting the wait.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;

@@ -12,6 +12,10 @@
 //! When the mount tells the kernel to forget attributes, the answer with them may still be under
 //! way. If the kernel does not know the inode yet, it forgets nothing. So the mount counts the
 //! references that it has given to the kernel, and repeats the request while there are any.
+//!
+//! Names are not cached, because invalidating one can wait for a request that itself waits for the lock.
+//! `FUSE_NOTIFY_INC_EPOCH` does not wait, but makes open files appear deleted, and unmounts whatever is mounted on a
+//! directory.
 
 use std::collections::HashMap;
 use std::fmt;

@@ -1,4 +1,7 @@
 //! Loads the data of files into the cache, and reads ahead.
+//!
+//! The read-ahead starts small and doubles after each fast load, because a large fixed size would exceed the timeouts
+//! on slow links.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;

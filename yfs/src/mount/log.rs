@@ -5,6 +5,8 @@
 //! it sends the same commit again, and the store ignores what it has already executed. New extents
 //! are stored at once. A record is sent only after the members or the bucket have its extents.
 //!
+//! Records never overtake an upload, because a crash could then keep a later operation but lose an earlier one.
+//!
 //! # A slow or full bucket
 //!
 //! No accepted change depends on the bucket. If an upload fails, or holds up other work, its record is diverted to

@@ -17,6 +17,10 @@
 //!    locks of that file end for their holders: see `handles.rs`.
 //!
 //! No operation runs before the last step, so the write-backs of pages wait too (K5).
+//!
+//! Only the unconfirmed lists use old tokens, because any `ls -l` on another host would otherwise end a lock. The first
+//! unlock of a lost lock releases all of the owner's ranges, because that call fails, and SQLite then does not unlock
+//! the rest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -3,6 +3,8 @@
 //! The mount notes the windows of large files that it changes. Later it asks the store which blocks waste
 //! space, and writes them to new extents. This changes neither data nor attributes, so nothing is lost if it is
 //! interrupted. It does not hold the file while it waits for the store or the bucket.
+//!
+//! This is the mount's job because only the holder of a file's lock may move its blocks.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

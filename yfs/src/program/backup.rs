@@ -13,6 +13,8 @@
 //!
 //! The new database is renamed to `state.redb` when all its readable extents are there, and the extents of an earlier
 //! backup are removed after that. So the directory has a complete backup at any time after the first one.
+//!
+//! A backup pins its extents with a single command instead of joining as a mount, so it needs no lock service.
 
 use std::convert::Infallible;
 use std::fs::{self, File};

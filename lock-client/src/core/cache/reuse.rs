@@ -4,6 +4,9 @@
 //! When the first use of a grant ends, the client either releases the lock or starts a *trial*. The
 //! next local use wins the trial, and a revoke or an eviction before that loses it. A lock that has
 //! won its last trial always gets another one. For the other locks, the client's [`Score`] decides.
+//!
+//! A history per name alone would say nothing about new names, and hints from the primary would require it to remember
+//! the last holder of every free lock.
 
 use lock_protocol::FencingToken;
 

@@ -6,6 +6,9 @@
 //! The write buffer needs no limit, because the clerk and [`Calls`](super::calls::Calls) limit their calls.
 //!
 //! On the *short path*, a user writes its request to the line itself.
+//!
+//! A user never reads its own response, because it would own the socket while it waits, and the responses to renewals
+//! arrive there too.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;

@@ -3,6 +3,9 @@
 //! Two steps concern all locks of a set at once: the set joins their queues, and it asks for all of
 //! them. Both hold the mutexes of all these locks, taken in the order of names. See
 //! `core/cache/sets.rs` for the reasons.
+//!
+//! The client first releases any locks of the set that it has cached, unless all are cached and free. Otherwise, one
+//! session could have a grant, a place in the queue and a set for the same name.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

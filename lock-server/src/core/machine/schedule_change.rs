@@ -5,6 +5,9 @@
 //!
 //! Other periods mean what their program wants them to mean. For example, a program can mark the next
 //! hour from now to keep a gap between two runs. Such a mark has to block until its end.
+//!
+//! Clients do not say how they chose a period, so a timetable is recognised by a schedule, or by a start that is a
+//! multiple of the period's length.
 
 use std::time::Duration;
 

@@ -1,5 +1,8 @@
 //! The table of semaphores and their permits (L33).
 //!
+//! Semaphores have their own table because a session can hold several permits while it waits for more, but can hold or
+//! await a lock only once. One lock per slot would cost ops for every slot on each acquire.
+//!
 //! # Invariants
 //!
 //! - A permit's token is the number of the op that asked for it. Only the first waiter is granted,

@@ -1,7 +1,7 @@
 //! The numbers of ops, which become fencing tokens and session ids.
 //!
 //! **An op's number is its position in the log plus an offset that never falls.** So the numbers rise,
-//! whatever floors the log contains. docs/internals/tokens.md explains where the floors come from.
+//! whatever floors the log contains. docs/internals/protocol.md explains where the floors come from.
 //!
 //! *Clock tokens* are raised to the majority's wall-clock time by each view, and whenever they lag behind it.
 //! *Counter tokens* are only positions in the log.

@@ -42,7 +42,10 @@
 //! - Rule 3 does not cover old members that the operator has removed or replaced, or that have other addresses than
 //!   the new cluster. The later rules need an answer within a second. So old members that never reach the new cluster
 //!   can still form the old one, and so can those that are just opening their stores during their removal.
-//! - An unrelated cluster with the same name counts as a replacement if it answers at a current address.
+//! - An unrelated cluster with the same name counts as a replacement if it answers at a current address. A starting
+//!   member ignores a cluster with another name, unless that cluster's address is both configured and stored.
+//! - A directory with the record of rule 5 lacks the other cluster's changes, so a restore refuses to continue its
+//!   cluster until the operator deletes the record. It can still be a further source for the other cluster.
 //! - These rules are frozen: they get bug fixes, but no additions (see `docs/internals/decisions.md`).
 //! - A cluster that began at a `--token-floor` above the time stays above it. Its next restore needs a token floor
 //!   again, or a source.

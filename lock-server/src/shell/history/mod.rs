@@ -1,4 +1,4 @@
-//! A member's history of holds, waits and runs. `docs/internals/history.md` explains the design.
+//! A member's history of holds, waits and runs. `docs/internals/protocol.md` explains the design.
 //!
 //! ```text
 //!  machine ──uses──▶ sampler ──batches──▶ writer thread ──▶ files ──▶ query (blocking thread)

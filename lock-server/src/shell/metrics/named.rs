@@ -2,6 +2,8 @@
 //!
 //! Clients choose these names, so their number needs a bound. Each kind of problem has its own, so that
 //! a frequent one hides no other. One series with an empty name stands for all names beyond the bound.
+//!
+//! Events are reported as ages rather than counters, because Prometheus cannot see the first increment of a new series.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -1,4 +1,7 @@
 //! A port of `dev` that other hosts can reach. It forwards each connection to a Unix socket.
+//!
+//! A cluster in a container exposes only this port, because behind a port mapping, a member's own TCP address could
+//! lead a client to another cluster on the host.
 
 use std::io;
 use std::time::Duration;

@@ -2,6 +2,10 @@
 //!
 //! A command consists of its first process and all descendants. `run/core/mod.rs` defines the *proofs of descent* by
 //! which a search recognizes them: group, run id, parent, adoption and known group.
+//!
+//! A search needs no privileges or setup, so it works under cron and in containers. A PID namespace would need root or
+//! break `sudo`, and its end would kill the command's daemons. A cgroup needs a delegated hierarchy, which cron jobs
+//! and most containers lack.
 
 use std::collections::{HashMap, HashSet};
 use std::{fs, io, mem};

@@ -1,6 +1,9 @@
 //! Cron expressions, as crontabs and Kubernetes CronJobs have them.
 //!
 //! An expression is accepted only if it has one meaning. `croner` parses it and searches the wall clock.
+//!
+//! For example, cron and Kubernetes disagree on how `*/2` in one day field combines with the other. `croner` gets no
+//! time zone, because it would drop a run whose skipped hour ends on a day that the schedule does not match.
 
 use croner::Cron;
 use croner::parser::CronParser;

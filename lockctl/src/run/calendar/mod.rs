@@ -7,6 +7,8 @@
 //! |---|---|---|
 //! | fixed time, such as `30 1 * * *` | one start, at the change | the first pass |
 //! | minute or hour begins with `*` | no start | both passes |
+//!
+//! The time zone must be explicit, because the host's zone can differ from the scheduler's, for example in a container.
 
 mod expression;
 #[cfg(test)]

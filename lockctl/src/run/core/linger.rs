@@ -1,5 +1,8 @@
 //! Decides how long the other processes of a command may run after its first process has ended (P2, P7). Times count
 //! from the start of the command.
+//!
+//! A compressor that is finishing a backup looks the same as a forgotten server, so a successful run waits for both. A
+//! needless wait shows up on stderr, whereas a truncated backup would go unnoticed.
 
 use std::time::Duration;
 

@@ -37,6 +37,17 @@
 //! A *daemon* is a descendant in another session, once that session has lost its parent. Any other process of the
 //! command is a *worker*.
 //!
+//! Some orphans are classified differently than a user might expect:
+//!
+//! - After `PROGRAM & exec lockctl run ...`, the background process is not part of the command, but daemons that it
+//!   starts later are.
+//! - After any signal, even one that asks for a reload, `setsid PROGRAM &` in a running script is a worker (P3).
+//! - If `lockctl` gets SIGKILL while the command is not paused, a worker in a very new session survives like a daemon.
+//! - On kernels without `CONFIG_PROC_CHILDREN`, such a worker survives regardless of its age, and a signal can
+//!   terminate daemons of any age.
+//! - A process that the `hidepid` option of `/proc` hides cannot be paused, so the command ends as without an outage
+//!   grace.
+//!
 //! # Rules
 //!
 //! A *terminal signal* comes from the terminal, as for Ctrl-C or a hangup.

@@ -2,6 +2,9 @@
 //! `1=HOST:PORT,2=HOST:PORT,3=HOST:PORT/witness`.
 //!
 //! Numbers and addresses are unique in a list. [`rsm::NodeSettings::check`] checks the rest.
+//!
+//! The list helps a member find its peers, but after bootstrap, the view defines the membership. A member therefore
+//! accepts a store whose list differs, but not one with a different cluster name or member kind.
 
 use std::fmt;
 use std::str::FromStr;

@@ -12,6 +12,10 @@
 //! The *suspect time* is the silence after which a member is suspected to be down. A *mutant* is a deliberate bug that
 //! a test turns on. In a normal build, `mutant::is` is always false.
 //!
+//! A member computes an acknowledgement when data becomes durable, because one that was queued with the write could
+//! outlive the view in which it was true. Uncommitted entries are limited to a part of the log, because a member that
+//! was stopped could otherwise find more entries waiting than its log can hold.
+//!
 //! # Why it is safe
 //!
 //! - *An acknowledgement is true* (S3). A backup acknowledges its log only as far as it is durable

@@ -1,6 +1,9 @@
 //! The start of a view: the new primary collects reports, fetches the chosen log and appends the
 //! barrier.
 //!
+//! View changes have no thread of their own, because they are rare, short, and modify the same state as normal
+//! operation.
+//!
 //! # Why it is safe (S4)
 //!
 //! Claim: among the reports of any majority of in-sync members of view k, one log holds every entry

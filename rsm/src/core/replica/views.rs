@@ -7,6 +7,10 @@
 //! The *suspect time* is the silence after which a member is suspected to be down. A *mutant* is a deliberate bug that
 //! a test turns on. In a normal build, `mutant::is` is always false.
 //!
+//! Whoever proposes a view promotes the members that have caught up, and a restarted primary checks with them first.
+//! Otherwise, losing one more store could leave the cluster without a majority for good. For the same reason, a primary
+//! that lacks a majority does not step down while a new member is copying its state.
+//!
 //! # Why it is safe
 //!
 //! - *S1*: Paxos instance k decides view k, and the voters of view k-1 decide it. [`paxos::Node`]

@@ -4,6 +4,10 @@
 //! Each round handles the waiting requests and carries out the output. After a fault, nothing
 //! of that output is sent. A message waits until its record is durable. Messages whose record is
 //! durable already are sent first, before new records are written.
+//!
+//! Under load, commands wait briefly for the last entry to commit, so that many clients share messages and flushes.
+//! Always waiting for that commit would double the latency on slow links. Connections between members stay off this
+//! thread, where a long step would silence them.
 
 mod application;
 mod break_points;

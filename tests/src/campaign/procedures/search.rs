@@ -37,7 +37,7 @@ pub struct RandomOperator {
     /// Run this sequence instead of random ones, for example setup:3,grow,restore.
     #[arg(long, value_delimiter = ',')]
     steps: Vec<Step>,
-    /// Number of sequences that run at the same time.
+    /// Number of sequences that run at the same time. Lower it on a busy machine, or clients may time out.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
     at_once: u8,
     /// Minutes after which no further attempt begins to shorten the first failed sequence.

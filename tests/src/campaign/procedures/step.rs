@@ -1,4 +1,6 @@
 //! The steps of a sequence, and their text form.
+//!
+//! A step that does not apply to the cluster's current state is skipped, which counts as a failure in a fixed sequence.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,14 +11,22 @@ use crate::simulator::dice::Dice;
 
 /// Sequences in which two correct procedures can endanger each other, and those with a mistake.
 pub(super) const FIXED: [(&str, &str); 9] = [
+    // Restoring on a host that lists three of five members must not create two clusters.
     ("restore-after-growth", "setup:3,grow-only,grow-only,restore-cut-off"),
+    // A restore must not take a member's former address from an earlier cluster's backup file.
     ("restore-beside-old-backup", "setup:3,back-up,restore,shrink:2,grow-only,restore"),
+    // In the next two, members must reject the outdated logs at their old paths.
     ("return-to-memory-dir", "with-ring,setup:3,move-and-return:1"),
     ("return-to-data-dir", "with-ring,setup:3,move-and-return"),
+    // After growing from one server, the single address must no longer depend on that server.
     ("growth-behind-one-address", "setup:1,grow,grow"),
+    // Old members that have seen the restored cluster must stay stopped while it restarts.
     ("return-of-removed-members", "setup:1,grow-only,grow-only,restore-and-return:2"),
+    // A retired host must neither take its successor's slot nor prevent a restart after a drill.
     ("reuse-of-retired-hosts", "setup:3,return-empty:2,drill-on-retired:1"),
+    // A restore next to an active cluster must fail. Behind a partition, it must let healthy members restart.
     ("restore-for-one-disk", "setup:3,back-up,restore-beside:2,restore-beside-unseen:2"),
+    // A correct restore from a file must print no warning.
     ("restore-on-new-hosts", "setup:3,back-up,restore-elsewhere"),
 ];
 /// Bound of a step's number. Each size of a cluster divides it.

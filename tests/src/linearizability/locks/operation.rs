@@ -1,4 +1,23 @@
 //! Operations on locks, their answers, and a file format with one JSON object per line.
+//!
+//! The binary `check-history` and `tests/porcupine` read this format. All times come from one clock.
+//!
+//! ```json
+//! {"lock":"a","session":1,"action":{"acquire":{"mode":"exclusive"}},"called":0,"returned":[1,{"granted":{"token":5}}]}
+//! ```
+//!
+//! An unknown result is written as `null`. The end of a session has `"action":"expire"` and no `lock`.
+//!
+//! A history also has one line for each guard's latest promise, each permit, each job start, and each successful
+//! transfer and claim, in which `from` is the sender's token:
+//!
+//! ```json
+//! {"lock":"a","promise":{"session":1,"token":5,"mode":"exclusive","until":90,"dropped":null}}
+//! {"semaphore":"s","permit":{"session":1,"limit":3,"weight":1,"token":5,"slot":0,"called":0,"returned":1,"until":90}}
+//! {"job":"report","start":{"session":1,"from_ms":0,"until_ms":3600000}}
+//! {"lock":"a","transfer":{"from":5,"until":90}}
+//! {"lock":"a","claim":{"from":5,"called":20,"token":8}}
+//! ```
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

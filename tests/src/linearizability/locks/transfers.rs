@@ -1,5 +1,7 @@
 //! Checks locks that pass from one process to another (L40).
 //!
+//! A ticket must work at most once, and nobody else may be granted the lock before the first claim or the deadline.
+//!
 //! The sender's guard and the claimer's guard are ordinary operations of the history. Tokens give the order
 //! of the grants, so the rules for tickets need no search. The sender's token identifies a ticket.
 

@@ -4,6 +4,9 @@
 //! end or until another member serves as primary. Only an open can be refused, so a client that has a
 //! session always gets back in. A new primary also keeps a seat free for each session that has not
 //! come back yet.
+//!
+//! The limit is not checked at the hello, because a member cannot yet tell new clients from operators and returning
+//! clients.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};

@@ -4,6 +4,9 @@
 //! and submits the ops of all their calls together. So the replica's queue gets one request, and the thread
 //! is woken once for the answers. The task never waits for further calls, so a lone call is a round of its own.
 //!
+//! Rounds cost less CPU time than a future and a channel for each submission. Other ops, such as closing a session,
+//! take the same path, so that they cannot overtake a submission.
+//!
 //! # Invariants
 //!
 //! - The calls of one connection reach the replica in the order in which they have joined.

@@ -8,6 +8,8 @@
 //!
 //! The window of an identity is large while it works alone, and small while others work, too.
 //! Without TLS there are no identities, and each connection has a large share of its own.
+//!
+//! A greedy client's calls are delayed rather than rejected, because its retries would cost more than the wait.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

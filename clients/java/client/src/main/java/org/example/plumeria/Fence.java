@@ -94,6 +94,12 @@ public final class Fence {
      * <p>The work receives a proxy for the connection, which rejects commits and any statement issued after the work
      * has finished. {@link Connection#unwrap} returns the driver's own connection, without these checks.
      *
+     * <p>Use jOOQ without {@code transaction}, and call Hibernate's {@code flush} instead of {@code commit}. Statements
+     * from earlier work are rejected, so create them afresh.
+     *
+     * <p>If the work fails, its running statements are cancelled, but the call waits for another thread's
+     * {@code ResultSet.next()}. End a pgjdbc {@code CopyIn} yourself, in a {@code finally} block.
+     *
      * <p>If the hold is suspended, the call waits outside the transaction until it is valid again. The work runs at
      * most once. After it has run, the transaction commits even if the hold is suspended, because the fence protects
      * the commit.
@@ -343,6 +349,8 @@ public final class Fence {
     /**
      * Adds further locks or permits to a fenced transaction. Call this method at the start of the work, before any
      * read, and let its exceptions end the work.
+     *
+     * <p>With MySQL or SQLite, the call does not notice if you pass a different connection.
      *
      * @param connection the connection of a transaction that {@link #run(Connection, Hold, Action)}, a similar method
      *     or Spring's {@code FencedTransactions} has begun

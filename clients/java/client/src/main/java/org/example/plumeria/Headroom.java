@@ -1,6 +1,10 @@
 package org.example.plumeria;
 
-/** Lets a nearly full stack overflow before a change of the client's state, instead of in the middle of one. */
+/**
+ * Lets a nearly full stack overflow before a change of the client's state, instead of in the middle of one. After an
+ * error in the middle, the client cannot trust its state, so it closes, releases nothing and lets the lease expire.
+ * Even a cached lock needs the check, because the stack could overflow during its release.
+ */
 final class Headroom {
     /** About 20 to 50 KiB. That is enough for a call, and for the release that later follows at the same depth. */
     static final int CALL_FRAMES = 256;

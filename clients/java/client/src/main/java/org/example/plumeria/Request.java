@@ -16,6 +16,14 @@ import org.jspecify.annotations.Nullable;
  * <p>Waiters are served in order, and keep waiting through a failover or a lost session. Every way of acquiring can
  * also fail with an {@link UnavailableException}, a {@link RefusedException} or a {@link ClosedException}.
  *
+ * <p>Waits are interruptible, but releasing, closing and transferring are not. A blocking wait occupies its thread, so
+ * if waiters fill a pool that the holder also needs, they all deadlock. A fork-join pool adds a spare thread for each
+ * waiting task (at most 256 in the common pool), but a fixed pool does not, so use {@link #useAsync(Function)} there. A
+ * future's callback occupies a platform thread while it blocks.
+ *
+ * <p>{@link #call(Computation)} cannot tell whether a stream or iterator still has work to do, so collect it inside
+ * your function.
+ *
  * @param <T> the type of hold that the caller receives and must close
  */
 public abstract sealed class Request<T extends Hold> permits LockRequest, Semaphore {

@@ -1,6 +1,9 @@
 package org.example.plumeria;
 
-/** Flushes the data that the next holder of a cached lock needs to see. */
+/**
+ * Flushes the data that the next holder of a cached lock needs to see. A grant covers only one mode, so the hook also
+ * runs when a cached lock switches between shared and exclusive use.
+ */
 @FunctionalInterface
 public interface RevokeHook {
     /**

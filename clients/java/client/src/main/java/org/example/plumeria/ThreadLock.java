@@ -16,6 +16,9 @@ import org.jspecify.annotations.Nullable;
  * A reentrant lock that is owned by a thread. It does not support conditions. If a thread exits without calling
  * {@code unlock}, the client keeps the lock.
  *
+ * <p>Within one client, a release happens-before the next successful acquisition of the same name, as it does for
+ * critical sections and manual guards. A view cannot transfer its lock.
+ *
  * <p>An outage causes an {@link UnavailableException}, never a result of {@code false}. If the lock is lost, the owner
  * must still unlock it. Until then, this client neither gives the lock back nor lets another thread lock it.
  *

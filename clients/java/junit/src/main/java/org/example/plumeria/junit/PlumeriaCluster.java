@@ -32,6 +32,8 @@ import org.junit.platform.commons.support.AnnotationSupport;
  * <p>In a Spring test, a class's first cluster overrides the application's {@code plumeria.endpoints} property. Classes
  * that share a cached context also share that cluster, and a cached context with different endpoints is reloaded.
  *
+ * <p>If an enclosing class has {@code @TestInstance(PER_CLASS)}, register the extension on that class.
+ *
  * <p>The extension looks for the {@code lock-server} binary in the {@code plumeria.server} system property, then in the
  * {@code plumeria-server} artifact, and then on the {@code PATH}.
  */

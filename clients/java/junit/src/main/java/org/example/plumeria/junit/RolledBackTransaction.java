@@ -11,6 +11,10 @@ public final class RolledBackTransaction {
      * Declares that this thread's open transaction belongs to the test. Fenced work then runs in savepoints, and the
      * transaction cannot commit. Call this in the test or in a {@code @BeforeEach} method.
      *
+     * <p>Do not use {@code @Commit} or {@code @Rollback(false)}. Unlike in production, Spring's rollback-only flag
+     * stays set until the test ends, so only the first fenced work that sets it throws. A {@code TransactionTemplate}
+     * around the fence is accepted, and a caller with {@code SUPPORTS} propagation is rejected.
+     *
      * @throws IllegalStateException if the thread has no transaction
      */
     public static void declare() {

@@ -26,6 +26,14 @@ import org.springframework.util.ClassUtils;
 /**
  * Runs fenced transactions with Spring's transaction manager. {@code JdbcTemplate}, repositories and
  * {@code @Transactional} methods join them. Create the fence table first with {@link Fence#createTable(Connection)}.
+ *
+ * <p>A {@code @TransactionalEventListener} runs after the commit by default, outside the fence. Spring only logs its
+ * exceptions, and unless it is {@code @Async}, it needs a second connection from the pool.
+ *
+ * <p>If an exclusive lock is released inside an enclosing transaction, the client throws a {@code FenceException}. A
+ * job throws it before starting, and {@code use} and {@code call} before acquiring the lock if the innermost
+ * {@code @Transactional} method began the transaction. Otherwise, the commit throws it and the transaction rolls back.
+ * Read-only transactions and tests that roll back are not affected.
  */
 public final class FencedTransactions {
     private static final String ENCLOSED =

@@ -9,6 +9,9 @@ import org.springframework.integration.support.locks.LockRegistry;
 /**
  * A lock registry for Spring Integration, including its leader election. It stores nothing per key, so it needs no
  * expiry.
+ *
+ * <p>Using this class directly requires Spring Boot 4. To define your own {@code LockRegistry} bean in Spring Boot 3,
+ * return {@code key -> client.lock("other/" + key)}.
  */
 public final class PlumeriaLockRegistry implements LockRegistry<Lock> {
     private final Plumeria client;
