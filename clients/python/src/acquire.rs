@@ -12,6 +12,9 @@
 //! - `this` is the Python lock object, and `caller` is the id of the calling thread or task.
 //! - `empty` has the `Held` objects that Python has made in advance. The acquire fills them.
 //!
+//! A block is identified by its frame rather than its thread or task, because FastAPI enters and exits the same block
+//! on different pool threads.
+//!
 //! `Request::holds` locks a mutex, under which no Python code may run. Examining a frame can run Python code. So these
 //! functions first copy the holds that they need, and then examine the copies.
 
