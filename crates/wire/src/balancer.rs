@@ -1,22 +1,25 @@
 //! What a member or client says if it meets the bytes of a load balancer that has a wrong configuration.
 
-/// Remedy for a header of the PROXY protocol. A client treats errors with the word "TLS" as permanent, so a remedy has
+/// Error for a header of the PROXY protocol. A client treats errors with the word "TLS" as permanent, so a remedy has
 /// that word only if its error is one of TLS.
-pub const NO_PROXY: &str = "a load balancer must not send the PROXY protocol";
+pub const NO_PROXY: &str =
+    "the connection began with a PROXY protocol header; disable the PROXY protocol on the load balancer";
+/// Remedy for a handshake that such a header may have broken.
+pub(crate) const MAYBE_PROXY: &str = "if you use a load balancer, disable the PROXY protocol on it";
 /// Remedy for an answer in another protocol.
-pub const NO_HTTP: &str = "use a member's port, usually 7101; \
-    a load balancer must forward TCP, not HTTP, to port 7121 (forward-listen), not 7111";
+pub const NO_HTTP: &str = "connect to a member's port (usually 7101, not the metrics port 7111), \
+    or have your load balancer forward TCP, not HTTP, to port 7121 (forward-listen)";
 /// Remedy for a handshake that may have been made with a load balancer.
-pub const NO_TERMINATION: &str = "a load balancer must not terminate TLS";
+pub const NO_TERMINATION: &str = "if you use a load balancer, it must not terminate TLS";
 /// Remedy for a member's certificate that the client does not trust.
 pub(crate) const OTHER_CA: &str =
     "check that the client has this cluster's CA, and that load balancers do not terminate TLS";
 /// Remedy for a connection that ends without an answer.
-pub const PASS_THROUGH: &str = "a load balancer must pass TCP through";
+pub const PASS_THROUGH: &str = "if you use a load balancer, it must pass TCP through unchanged";
 /// Likely cause of a connection that is closed before any answer. A client cannot tell it from other causes.
 pub(crate) const NO_ROOM: &str = "a load balancer may be full or have no healthy member";
 /// Remedy for a client whose only address names a primary that it cannot reach.
-pub const NO_OWN_PORT: &str = "a load balancer or tunnel must point to port 7121 (forward-listen), not 7101";
+pub const NO_OWN_PORT: &str = "if you use a load balancer or tunnel, point it at port 7121 (forward-listen), not 7101";
 
 /// Starts of the versions 1 and 2.
 const PROXY_STARTS: [&str; 2] = ["PROXY ", "\r\n\r\n\0\r\n"];
@@ -33,8 +36,8 @@ pub(crate) fn mistake_in(start: &[u8]) -> Option<&'static str> {
     if PROXY_STARTS.iter().any(begins_with) {
         return Some(NO_PROXY);
     }
-    let http = "the caller sent HTTP; a load balancer must pass TCP through, and send health checks to port 7111 \
-                (metrics-listen)";
+    let http = "the peer sent HTTP to a port that does not serve it; send health checks to port 7111 (metrics-listen), \
+                and have any load balancer pass TCP through";
     HTTP_STARTS.iter().any(begins_with).then_some(http)
 }
 

@@ -36,12 +36,11 @@ impl ClientSettings {
     /// One line names the wrong argument or variable.
     pub fn complete(self, line: Option<&str>) -> Result<Self, String> {
         if let Some(line) = line {
-            return self.or_line(line).map_err(|problem| format!("the credentials: {problem}"));
+            return self.or_line(line, credentials::ARGUMENT);
         }
         let settings = self.or_single_variables()?;
         let Some(line) = input::variable(credentials::VARIABLE) else { return Ok(settings) };
-        let completed = settings.or_line(&line.to_string_lossy());
-        completed.map_err(|problem| format!("the variable {}: {problem}", credentials::VARIABLE))
+        settings.or_line(&line.to_string_lossy(), credentials::VARIABLE)
     }
 
     /// Like [`ClientSettings::complete`], without any line.
@@ -60,10 +59,11 @@ impl ClientSettings {
     }
 
     /// The line's key never goes with another certificate, nor its certificate with another key.
-    fn or_line(mut self, line: &str) -> Result<Self, String> {
-        let Credentials { endpoints, cluster, authority, certificate, key } = line.parse()?;
+    fn or_line(mut self, line: &str, source: &str) -> Result<Self, String> {
+        let Credentials { endpoints, cluster, authority, certificate, key } = Credentials::parse_from(line, source)?;
         if self.endpoints.is_none() {
-            self.endpoints = Some(endpoints.parse()?);
+            let parsed = endpoints.parse::<Endpoints>();
+            self.endpoints = Some(parsed.map_err(|problem| format!("{source} has invalid endpoints: {problem}"))?);
         }
         if self.certificate.is_none() && self.key.is_none() {
             (self.certificate, self.key) = (Some(Pem::Text(certificate)), Some(Pem::Text(key)));

@@ -93,7 +93,9 @@ pub fn add_frame(frames: &mut BytesMut, message: &impl Serialize) -> io::Result<
     let encoded = postcard::to_io(message, (&mut *frames).writer()).map(drop).map_err(io::Error::other);
     let bytes = frames.len() - start - 4;
     let result = match encoded {
-        Ok(()) if bytes > MAX_FRAME_BYTES => Err(io::Error::other(format!("it is {bytes} bytes long"))),
+        Ok(()) if bytes > MAX_FRAME_BYTES => {
+            Err(io::Error::other(format!("the message is {bytes} bytes long, but the limit is {MAX_FRAME_BYTES}")))
+        }
         other => other,
     };
     match result {
@@ -112,7 +114,9 @@ pub fn messages<Message: for<'a> Deserialize<'a>>(
 
 /// The error has the kind `InvalidData`, like that of a frame that is too large.
 fn decode<Message: for<'a> Deserialize<'a>>(frame: &[u8]) -> io::Result<Message> {
-    postcard::from_bytes(frame).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    postcard::from_bytes(frame).map_err(|_| {
+        io::Error::new(io::ErrorKind::InvalidData, format!("cannot decode a message of {} bytes", frame.len()))
+    })
 }
 
 fn framing() -> LengthDelimitedCodec {

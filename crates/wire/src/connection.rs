@@ -226,7 +226,7 @@ impl Connection {
     /// # Errors
     /// One line says why the caller was refused. The caller gets a TLS alert.
     pub async fn secured(self, tls: &Tls) -> Result<Self, String> {
-        self.secured_in_turn(tls, None).await?.ok_or_else(|| "the caller has disconnected".to_owned())
+        self.secured_in_turn(tls, None).await?.ok_or_else(|| "the peer has disconnected".to_owned())
     }
 
     /// Like [`Connection::secured`], but a client waits in the queue first. Returns `None` if the caller gives up.
@@ -303,7 +303,7 @@ impl StallLimit {
     fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
         let limit = self.limit;
         let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(limit)));
-        timer.as_mut().poll(cx).map(|()| io::Error::new(io::ErrorKind::TimedOut, "the other side has stopped reading"))
+        timer.as_mut().poll(cx).map(|()| io::Error::new(io::ErrorKind::TimedOut, "the peer has stopped reading"))
     }
 }
 

@@ -13,6 +13,8 @@ use ring::digest::{SHA256, digest};
 
 /// The variable that has the line.
 pub const VARIABLE: &str = "LOCK_CREDENTIALS";
+/// What errors call a line that does not come from the variable.
+pub(crate) const ARGUMENT: &str = "the credentials string";
 const PREFIX: &str = "plc1_";
 /// The line begins with its length. These bytes are four characters, so a line that is cut off still shows them.
 const LENGTH_BYTES: usize = 3;
@@ -48,17 +50,13 @@ impl Credentials {
         bytes.extend(checksum(&bytes));
         format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
     }
-}
 
-impl FromStr for Credentials {
-    type Err = String;
-
-    /// Parses a line. The error says how the line was damaged, and how to get a correct one.
-    fn from_str(text: &str) -> Result<Self, String> {
-        let error = |problem: &str| format!("the line {problem}; copy the whole 'credentials' file");
+    /// Parses a line. The error begins with `source`, and says how the line was damaged and how to get a correct one.
+    pub(crate) fn parse_from(text: &str, source: &str) -> Result<Self, String> {
+        let error = |problem: &str| format!("{source} {problem}; copy the whole 'credentials' file");
         let line = unwrapped(text);
         let Some(encoded) = line.strip_prefix(PREFIX) else {
-            return Err(format!("it does not begin with {PREFIX}; use the contents of the 'credentials' file"));
+            return Err(format!("{source} does not begin with '{PREFIX}'; use the contents of the 'credentials' file"));
         };
         if !encoded.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)) {
             return Err(error("has a character other than letters, digits, '-' and '_'"));
@@ -68,10 +66,18 @@ impl FromStr for Credentials {
         let Some(length) = stated_length(encoded) else { return Err(error("is cut off")) };
         if line.len() != length {
             let problem = if line.len() < length { "is cut off" } else { "is too long" };
-            return Err(error(&format!("{problem}: it has {} characters instead of {length}", line.len())));
+            return Err(error(&format!("{problem} ({} characters instead of {length})", line.len())));
         }
 
         decode(encoded).ok_or_else(|| error("is damaged"))
+    }
+}
+
+impl FromStr for Credentials {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        Credentials::parse_from(text, ARGUMENT)
     }
 }
 

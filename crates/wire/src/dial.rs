@@ -40,8 +40,8 @@ pub enum DialError {
     Refused(String),
     /// The member's revision is below [`REVISION_MIN`].
     #[error(
-        "it runs a version older than 0.1.7 (protocol revision {revision}, but {REVISION_MIN} is required); upgrade \
-         the cluster to 0.1.9 first"
+        "the member runs a version older than 0.1.7 (protocol revision {revision}, but {REVISION_MIN} is required); \
+         upgrade the cluster to 0.1.9 first"
     )]
     Outdated {
         /// Cluster of the member, or 0 while it has none.
@@ -277,8 +277,11 @@ fn hello_error(error: HelloError, role: Role, has_tls: bool) -> DialError {
             Some(reason) => DialError::Tls(reason),
             None if is_client => {
                 // After a TLS handshake, the balancer has evidently found room.
-                let advice = if has_tls { PASS_THROUGH } else { NO_ROOM };
-                HelloError::Io(io::Error::new(io.kind(), format!("the member may be stopping; {advice}"))).into()
+                let causes = match has_tls {
+                    true => format!("the member may be stopping; {PASS_THROUGH}"),
+                    false => format!("the member may be stopping, or {NO_ROOM}"),
+                };
+                HelloError::Io(io::Error::new(io.kind(), causes)).into()
             }
             None => DialError::Hello(error),
         },

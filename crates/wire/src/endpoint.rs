@@ -27,11 +27,16 @@ pub enum Endpoint {
 
 /// Why a string is not a valid address. It displays as a single line that says what to write instead.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("{text} is not an address: {problem}; use HOST:PORT (127.0.0.1:7101) or unix:PATH")]
+#[error("{text} is not an address: {problem}{}", general_remedy(.problem))]
 pub struct EndpointError {
     /// In quotes.
     text: String,
     problem: String,
+}
+
+/// Returns the end of the error. It is empty if the problem has its own remedy.
+fn general_remedy(problem: &str) -> &'static str {
+    if problem.contains("; ") { "" } else { "; use HOST:PORT (127.0.0.1:7101) or unix:PATH" }
 }
 
 impl EndpointError {
@@ -167,7 +172,7 @@ mod tests {
             ("a\u{ff1a}1", "it contains '\u{ff1a}' (U+FF1A) (character 2)"),
         ] {
             let error = text.parse::<Endpoint>().expect_err(text).to_string();
-            assert!(error.contains(cause) && error.contains("use HOST:PORT"), "wanted: {cause}\n{error}");
+            assert!(error.contains(cause) && error.matches("; ").count() == 1, "wanted: {cause}\n{error}");
             assert!(!error.contains(['\n', '\r']), "{error:?}");
         }
     }

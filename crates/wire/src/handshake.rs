@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector, TlsStream};
 
-use crate::balancer::{NO_HTTP, NO_PROXY, NO_ROOM, NO_TERMINATION, OTHER_CA};
+use crate::balancer::{MAYBE_PROXY, NO_HTTP, NO_ROOM, NO_TERMINATION, OTHER_CA};
 use crate::connection::Socket;
 use crate::tls::{Expected, Tls, is_member_name, signatures};
 use crate::{DialError, HELLO_TIMEOUT, HandshakeQueue, Wanted, readable};
@@ -34,7 +34,7 @@ pub(crate) async fn accept(
     socket: Socket,
     queue: Option<&HandshakeQueue>,
 ) -> Result<Option<TlsStream<Socket>>, String> {
-    let too_late = |_| format!("no TLS handshake within {}", readable(HELLO_TIMEOUT));
+    let too_late = |_| format!("the peer did not complete the TLS handshake within {}", readable(HELLO_TIMEOUT));
 
     // The caller's first message has the server name, which shows whether the caller is a member.
     let mut acceptor = LazyConfigAcceptor::new(Acceptor::default(), socket);
@@ -72,10 +72,13 @@ async fn refuse(error: &io::Error, socket: Option<Socket>) -> String {
         linger(socket).await;
     }
     let Some(error) = tls_error(error) else { return ENDED.to_owned() };
-    let reason = words(error, "the caller's certificate");
+    let reason = handshake_words(error, "the peer");
     match error {
         Error::InvalidMessage(InvalidMessage::InvalidContentType) | Error::NoCertificatesPresented => {
-            format!("{reason}; {NO_TERMINATION}")
+            format!("{reason}; give it credentials for this cluster ({NO_TERMINATION})")
+        }
+        Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
+            format!("{reason}; give the peer a certificate from this cluster's CA, or add its CA to tls-ca")
         }
         _ => reason,
     }
@@ -114,7 +117,7 @@ pub(crate) async fn connect(
         };
         return Err(DialError::HandshakeEnded(format!("{ENDED}: {causes}")));
     };
-    let problem = words(error, "the other side's certificate");
+    let problem = handshake_words(error, "the server");
     match error {
         Error::AlertReceived(AlertDescription::NoApplicationProtocol) => {
             return Err(DialError::Refused(
@@ -125,6 +128,11 @@ pub(crate) async fn connect(
         // In a task of its own, so that the dial's timeout cannot hide the reason.
         _ => drop(tokio::spawn(linger(socket))),
     }
+    if let Some((found, configured)) = other_cluster(error) {
+        return Err(DialError::Tls(format!(
+            "the server's certificate is for the cluster '{found}', but the configured cluster name is '{configured}'"
+        )));
+    }
     // Only a caller that accepts any member can use the address of a load balancer.
     if expected == Expected::AnyMember
         && let Some(remedy) = balancer_remedy(error)
@@ -134,6 +142,22 @@ pub(crate) async fn connect(
     Err(DialError::Tls(problem))
 }
 
+/// Returns the cluster in the server's certificate and the expected one, if a member of another cluster has answered.
+fn other_cluster(error: &Error) -> Option<(String, String)> {
+    let Error::InvalidCertificate(CertificateError::NotValidForNameContext { expected, presented }) = error else {
+        return None;
+    };
+    let found = presented.iter().find_map(|name| plain_name(name).strip_prefix("member."))?;
+    let expected = expected.to_str();
+    let (_, configured) = expected.split_once('.')?;
+    (!found.eq_ignore_ascii_case(configured)).then(|| (found.to_owned(), configured.to_owned()))
+}
+
+/// The library formats each name like `DnsName("a")`.
+fn plain_name(name: &str) -> &str {
+    name.split('"').nth(1).unwrap_or(name)
+}
+
 /// The remedy if a load balancer can cause this failure of a client's handshake.
 fn balancer_remedy(error: &Error) -> Option<&'static str> {
     use CertificateError::{ExpiredContext, NotValidYetContext};
@@ -141,9 +165,11 @@ fn balancer_remedy(error: &Error) -> Option<&'static str> {
         // A member without TLS does not answer at all.
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => Some(NO_HTTP),
         // The member has read other bytes before those of the client.
-        Error::AlertReceived(AlertDescription::DecodeError) => Some(NO_PROXY),
+        Error::AlertReceived(AlertDescription::DecodeError) => Some(MAYBE_PROXY),
         Error::InvalidCertificate(ExpiredContext { .. } | NotValidYetContext { .. }) => None,
         Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => Some(OTHER_CA),
+        // The member has rejected the client's certificate, and that error has its own remedy.
+        Error::AlertReceived(AlertDescription::UnknownCA | AlertDescription::CertificateExpired) => None,
         _ => Some(NO_TERMINATION),
     }
 }
@@ -157,39 +183,45 @@ pub(crate) fn peer_certificate<S>(stream: &TlsStream<S>) -> Option<CertificateDe
     stream.get_ref().1.peer_certificates()?.first().map(|certificate| certificate.clone().into_owned())
 }
 
-/// Returns an error of a TLS stream in words, or `None` if TLS did not cause it.
+/// Returns an error of a dialled TLS stream in words, or `None` if TLS did not cause it.
 pub(crate) fn tls_reason(error: &io::Error) -> Option<String> {
-    tls_error(error).map(|error| words(error, "the other side's certificate"))
+    tls_error(error).map(|error| handshake_words(error, "the server"))
+}
+
+/// Describes a failed handshake in one line. `peer` names the other end, as in "the server".
+fn handshake_words(error: &Error, peer: &str) -> String {
+    match error {
+        Error::InvalidMessage(InvalidMessage::InvalidContentType) => format!("{peer} does not speak TLS"),
+        Error::NoCertificatesPresented => format!("{peer} presented no certificate"),
+        Error::AlertReceived(alert) => match alert {
+            AlertDescription::CertificateRequired => format!("{peer} requires a certificate"),
+            AlertDescription::UnknownCA | AlertDescription::DecryptError => format!(
+                "{peer} rejected our certificate because it does not trust the CA that issued it; use certificates \
+                 from the same CA on both sides"
+            ),
+            AlertDescription::CertificateExpired => {
+                format!("{peer} rejected our certificate as expired; renew it, or correct the clock on that host")
+            }
+            AlertDescription::BadCertificate
+            | AlertDescription::UnsupportedCertificate
+            | AlertDescription::CertificateUnknown
+            | AlertDescription::CertificateRevoked => format!(
+                "{peer} rejected our certificate (TLS alert {alert:?}); check that both sides use the same CA and \
+                 cluster name, and check the certificate's extended key usage"
+            ),
+            // The caller adds the remedy for a load balancer.
+            AlertDescription::DecodeError => format!("{peer} could not decode the TLS handshake"),
+            other => format!("{peer} aborted the TLS handshake (alert {other:?}); see its log for the reason"),
+        },
+        other => words(other, &format!("{peer}'s certificate")),
+    }
 }
 
 /// Describes an error in one line. `whose` names the certificate that was checked.
 pub(crate) fn words(error: &Error, whose: &str) -> String {
     match error {
-        Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
-            "the other side does not speak TLS, but this side requires it".into()
-        }
-        Error::NoCertificatesPresented => "the other side presented no certificate".into(),
         Error::InvalidCertificate(problem) => certificate_words(problem, whose),
-        Error::AlertReceived(alert) => match alert {
-            AlertDescription::CertificateRequired => "the other side requires a certificate".into(),
-            AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-                "the other side rejected this side's certificate: it is not from a CA that the other side trusts".into()
-            }
-            AlertDescription::CertificateExpired => {
-                "the other side rejected this side's certificate: it has expired, or that side's clock is wrong".into()
-            }
-            AlertDescription::BadCertificate
-            | AlertDescription::UnsupportedCertificate
-            | AlertDescription::CertificateUnknown
-            | AlertDescription::CertificateRevoked => {
-                format!(
-                    "the other side rejected this side's certificate ({alert:?}); check the other side's CA \
-                     file, and this certificate's names and extended key usage"
-                )
-            }
-            other => format!("the other side aborted the TLS handshake ({other:?}); check its log"),
-        },
-        other => format!("TLS: {other}"),
+        other => format!("TLS error: {other}"),
     }
 }
 
@@ -198,24 +230,30 @@ fn certificate_words(problem: &CertificateError, whose: &str) -> String {
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             format!("{whose} is not from a trusted CA")
         }
-        CertificateError::Expired | CertificateError::ExpiredContext { .. } => format!("{whose} has expired"),
+        CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
+            format!("{whose} has expired; renew it")
+        }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
             format!("{whose} is not valid yet; check the clocks")
         }
         CertificateError::InvalidPurposeContext { required, presented } => {
             let presented: Vec<_> = presented.iter().map(purpose).collect();
-            let presented = if presented.is_empty() { "nothing".into() } else { presented.join(" and ") };
+            let presented =
+                if presented.is_empty() { "nothing".into() } else { format!("only {}", presented.join(" and ")) };
             let required = purpose(required);
-            format!("{whose} is not for {required}: its extended key usage allows {presented}")
+            format!(
+                "{whose} is not valid for {required}, because its extended key usage allows {presented}; reissue it \
+                 with {required} enabled"
+            )
         }
         CertificateError::InvalidPurpose => {
             format!("{whose} is not valid for this purpose; check its extended key usage")
         }
         CertificateError::NotValidForName => format!("{whose} does not belong to the expected member"),
         CertificateError::NotValidForNameContext { expected, presented } => {
-            // The library formats each name like `DnsName("a")`.
-            let names: Vec<_> = presented.iter().map(|name| name.split('"').nth(1).unwrap_or(name)).collect();
-            format!("{whose} is not for {}, but for {}", expected.to_str(), names.join(", "))
+            let names: Vec<_> = presented.iter().map(|name| plain_name(name)).collect();
+            let names = if names.is_empty() { "no DNS name".into() } else { names.join(" and ") };
+            format!("{whose} is for {names}, not for {}", expected.to_str())
         }
         CertificateError::UnsupportedSignatureAlgorithmContext { signature_algorithm_id, .. } => {
             format!("{whose} {}", signatures::unsupported_algorithm(signature_algorithm_id))

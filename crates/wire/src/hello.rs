@@ -94,13 +94,13 @@ pub enum Welcome {
 #[derive(Debug, thiserror::Error)]
 pub enum HelloError {
     /// The other side does not speak this protocol.
-    #[error("the other side does not speak Plumeria's protocol; {NO_HTTP}")]
+    #[error("the peer does not speak Plumeria's protocol; {NO_HTTP}")]
     NotPlumeria,
     /// The other side speaks TLS.
-    #[error("the other side speaks TLS, but this side does not; configure certificates on both sides, or on neither")]
+    #[error("the peer speaks TLS, but this process has no certificate; configure TLS on both sides, or on neither")]
     SpeaksTls,
     /// The other side speaks another version.
-    #[error("the other side uses protocol version {theirs}, but this side uses {VERSION}; upgrade the older one")]
+    #[error("the peer uses protocol version {theirs}, but this process uses {VERSION}; upgrade the older one")]
     Version {
         /// The other side's version.
         theirs: u16,
@@ -109,13 +109,13 @@ pub enum HelloError {
     #[error("this client is too old for the cluster: upgrade its Plumeria library or lockctl")]
     OutdatedClient,
     /// The frame contains an unknown role or code.
-    #[error("the other side sent a malformed handshake message; check the address and port")]
+    #[error("the peer sent a malformed handshake message and may not be Plumeria; check the address and port")]
     Malformed,
     /// The connection ended before the frame.
     #[error("the connection closed during the protocol handshake: {0}")]
     Io(#[from] io::Error),
     /// No frame arrived within [`HELLO_TIMEOUT`].
-    #[error("the other side did not start the protocol handshake within {}", crate::readable(HELLO_TIMEOUT))]
+    #[error("the peer did not start the protocol handshake within {}", crate::readable(HELLO_TIMEOUT))]
     Timeout,
 }
 

@@ -55,7 +55,7 @@ fn parse_variable<T, E: Display>(
     parse: impl FnOnce(&OsStr) -> Result<T, E>,
 ) -> Result<Option<T>, String> {
     let value = value.as_deref().map(without_wrapping).filter(|value| !value.is_empty());
-    value.map(parse).transpose().map_err(|problem| format!("the variable {name}: {problem}"))
+    value.map(parse).transpose().map_err(|problem| format!("invalid environment variable {name}: {problem}"))
 }
 
 /// Removes what env files leave around a value: a byte order mark, white space with the carriage
@@ -280,9 +280,9 @@ mod tests {
     #[test]
     fn an_error_about_a_variable_names_it_and_a_flag_hides_the_variable() {
         let line = from_variable::<u64>(b"seven").expect_err("not a number");
-        assert!(line.starts_with("the variable LOCK_X: "), "{line}");
+        assert!(line.starts_with("invalid environment variable LOCK_X: "), "{line}");
         let line = from_variable::<u64>(b"\xe4").expect_err("not text");
-        assert!(line.starts_with("the variable LOCK_X: ") && line.contains("is not UTF-8"), "{line}");
+        assert!(line.starts_with("invalid environment variable LOCK_X: ") && line.contains("is not UTF-8"), "{line}");
         let refuse = |_: &OsStr| -> Result<u64, String> { panic!("the variable is read") };
         assert_eq!(or_variable(Some(7), "PATH", refuse), Ok(Some(7)));
     }

@@ -150,7 +150,10 @@ impl LookUps {
             }
             None if known.is_empty() => Err(io::Error::new(io::ErrorKind::TimedOut, "the DNS lookup timed out")),
             Some(Err(_)) | None => {
-                tracing::warn!(address, "the DNS lookup timed out; using the last known address");
+                tracing::warn!(
+                    address,
+                    "the DNS lookup timed out; using the last known address (check the DNS server if this continues)"
+                );
                 Ok(known)
             }
         }

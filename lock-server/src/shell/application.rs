@@ -308,7 +308,7 @@ impl Application for LockApplication {
         tracing::info!(op, sessions, "serving");
         if let Some(wait) = self.machine.waits_after_restore() {
             tracing::warn!(
-                ?wait,
+                wait = wire::readable(wait),
                 "the cluster was restored from a backup, and will accept clients once the old cluster's leases have \
                  expired"
             );

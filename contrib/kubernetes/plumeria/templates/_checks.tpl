@@ -3,56 +3,56 @@
 {{- $name := include "plumeria.fullname" . -}}
 {{- /* Kubernetes appends 11 characters to the name in a label, which has at most 63. */ -}}
 {{- if not (regexMatch "^[a-z]([a-z0-9-]{0,50}[a-z0-9])?$" $name) -}}
-  {{- fail (printf "the name %q must begin with a letter and have at most 52 lower-case letters, digits and '-'; choose another name for the Helm release, or set fullnameOverride" $name) -}}
+  {{- fail (printf "the name %q must begin with a letter and consist of at most 52 lowercase letters, digits and hyphens; choose another name for the Helm release, or set fullnameOverride" $name) -}}
 {{- end -}}
 
 {{- $certManager := .Values.tls.certManager -}}
 {{- if $certManager.enabled -}}
   {{- if not $certManager.issuerRef.name -}}
-    {{- fail "tls.certManager.enabled needs tls.certManager.issuerRef.name" -}}
+    {{- fail "tls.certManager.enabled requires tls.certManager.issuerRef.name; set it to the name of your cert-manager issuer" -}}
   {{- else if .Values.tls.secretName -}}
-    {{- fail "set either tls.secretName or tls.certManager.enabled" -}}
+    {{- fail "set either tls.secretName or tls.certManager.enabled, but not both" -}}
   {{- else if not $certManager.caSecretName -}}
-    {{- fail "tls.certManager.enabled needs tls.certManager.caSecretName: copy the issuer's CA certificate into a secret of your own, as ca.crt (see docs/operate/kubernetes.md#cert-manager)" -}}
+    {{- fail "tls.certManager.enabled requires tls.certManager.caSecretName; set it to the name of a secret that contains a copy of the issuer's CA certificate as ca.crt (see docs/operate/kubernetes.md#cert-manager)" -}}
   {{- end -}}
 {{- else if or $certManager.issuerRef.name $certManager.caSecretName $certManager.clients -}}
-  {{- fail "the values in tls.certManager have no effect without tls.certManager.enabled" -}}
+  {{- fail "the values in tls.certManager have no effect without tls.certManager.enabled; set it to true, or remove them" -}}
 {{- end -}}
 {{- range append ($certManager.clients | default list) .Values.web.clientName -}}
   {{- if or (hasPrefix "member" .) (eq . "ca") -}}
-    {{- fail (printf "the client name %q is reserved, like 'ca' and all names that begin with 'member'" .) -}}
+    {{- fail (printf "the client name %q is reserved; choose a name that is not 'ca' and does not begin with 'member'" .) -}}
   {{- end -}}
 {{- end -}}
 
 {{- if and .Values.access.rules (not .Values.access.enabled) -}}
-  {{- fail "access.rules have no effect without access.enabled" -}}
+  {{- fail "access.rules has no effect without access.enabled; set access.enabled=true, or remove the rules" -}}
 {{- else if and .Values.access.enabled (not .Values.access.rules) -}}
-  {{- fail "access.enabled needs access.rules, because the members would refuse all clients" -}}
+  {{- fail "access.enabled requires access.rules, because the members would otherwise refuse all clients; add at least one rule" -}}
 {{- end -}}
 {{- $withQuota := list -}}
 {{- range $index, $rule := .Values.access.rules -}}
   {{- if $rule.quota -}}
     {{- $client := ternary $rule.client (lower $rule.client) (contains ":" $rule.client) -}}
     {{- if has $client $withQuota -}}
-      {{- fail (printf "access.rules[%d]: an earlier rule has a quota for %s; put it in a single rule" $index $client) -}}
+      {{- fail (printf "access.rules[%d]: an earlier rule already has a quota for the client %q; put all its limits in a single rule" $index $client) -}}
     {{- end -}}
     {{- $withQuota = append $withQuota $client -}}
   {{- end -}}
   {{- if contains "*" ($rule.prefix | default "") -}}
-    {{- fail (printf "access.rules[%d]: a prefix must not contain '*'; write only the start of the lock names" $index) -}}
+    {{- fail (printf "access.rules[%d]: a prefix must not contain '*'; use only the start of the lock names, or omit the prefix to match all locks" $index) -}}
   {{- else if and $rule.prefix (without $rule.may "acquire" "reserve" "list" "force-release") -}}
-    {{- fail (printf "access.rules[%d]: members, promote and backup need a rule without prefix" $index) -}}
+    {{- fail (printf "access.rules[%d]: the permissions 'members', 'promote' and 'backup' apply to the whole cluster; put them in a rule without a prefix" $index) -}}
   {{- end -}}
 {{- end -}}
 
 {{- if .Values.web.service.enabled -}}
   {{- if not (and .Values.web.enabled .Values.web.tokenSecretName .Values.web.service.httpsSecretName) -}}
-    {{- fail "web.service.enabled needs web.enabled, web.tokenSecretName and web.service.httpsSecretName" -}}
+    {{- fail "web.service.enabled requires web.enabled, web.tokenSecretName and web.service.httpsSecretName; set all three" -}}
   {{- end -}}
 {{- end -}}
 
 {{- if and (.Values.backup).schedule (not (.Values.backup).claimName) -}}
-  {{- fail "backup.schedule needs backup.claimName" -}}
+  {{- fail "backup.schedule requires backup.claimName; set it to the PersistentVolumeClaim that will store the backups" -}}
 {{- end -}}
 
 {{- if (.Values.env).LOCK_SERVER_AUTO_INIT -}}
@@ -64,7 +64,7 @@
 {{- end -}}
 
 {{- if and .Values.monitoring.alerts (not .Values.monitoring.podMonitor) -}}
-  {{- fail "monitoring.alerts needs monitoring.podMonitor, which sets the label that the alerts select" -}}
+  {{- fail "monitoring.alerts requires monitoring.podMonitor, which adds the label that the alerts depend on; enable both" -}}
 {{- end -}}
 {{- end }}
 
@@ -84,14 +84,14 @@ cluster's name, and a new configuration changes none of them. `lookup` finds not
     {{- end -}}
   {{- end -}}
   {{- if ne $env.LOCK_SERVER_NAME (include "plumeria.clusterName" $) -}}
-    {{- fail (printf "clusterName cannot change: the installed cluster has the name %q" $env.LOCK_SERVER_NAME) -}}
+    {{- fail (printf "clusterName cannot change after installation; set it to %q, the name of the installed cluster" $env.LOCK_SERVER_NAME) -}}
   {{- end -}}
   {{- $members := splitList "," $env.LOCK_SERVER_CLUSTER -}}
   {{- $first := printf "1=%s" (include "plumeria.address" (list $ 1)) -}}
   {{- /* The charts up to 0.1.5 list the names of the pods. */ -}}
   {{- $firstPod := replace (printf "=%s-member-1" $name) (printf "=%s-1.%s" $name $name) $first -}}
   {{- if not (or (has $first $members) (has $firstPod $members)) -}}
-    {{- fail (printf "clusterDomain cannot change: the installed cluster has the members %s" $env.LOCK_SERVER_CLUSTER) -}}
+    {{- fail (printf "clusterDomain cannot change after installation; restore its previous value (the installed members are %s)" $env.LOCK_SERVER_CLUSTER) -}}
   {{- end -}}
   {{- /* `kubectl scale` can lower `replicas`, and the list of a manifest need not name added members. */ -}}
   {{- $before = max (len $members) .spec.replicas | int -}}
@@ -101,7 +101,7 @@ cluster's name, and a new configuration changes none of them. `lookup` finds not
     {{- $claim := (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name .)) -}}
     {{- if and $claim (not ($.Values.restore).survivor) -}}
       {{- $before = . -}}
-      {{- $remedy = printf " The number comes from the volume claims data-%s-N of an earlier installation. Delete those that you do not need." $name -}}
+      {{- $remedy = printf " The member count comes from the volume claims data-%s-N, which an earlier installation left behind; delete any that you no longer need." $name -}}
     {{- end -}}
   {{- end -}}
 {{- end -}}
@@ -116,7 +116,7 @@ cluster's name, and a new configuration changes none of them. `lookup` finds not
   {{- range untilStep $before $after -1 -}}
     {{- $commands = append $commands (printf "`lockctl members remove %d`" .) -}}
   {{- end -}}
-  {{- fail (printf "members is %d, but the installed cluster has %d. Set members=%d to keep it. To change it, first run %s, then set memberChange=%s.%s" $after $before $before (join " and " $commands) $change $remedy) -}}
+  {{- fail (printf "members is %d, but the installed cluster has %d. Set members=%d to keep its size. To resize it, first run %s, then set memberChange=%s.%s" $after $before $before (join " and " $commands) $change $remedy) -}}
 {{- end -}}
 {{- end }}
 
@@ -144,41 +144,41 @@ cluster's name, and a new configuration changes none of them. `lookup` finds not
 {{- $survivor := int $restore.survivor -}}
 {{- if $survivor -}}
   {{- if $restore.enabled -}}
-    {{- fail "restore.enabled is for the loss of all volumes, so it needs restore.survivor=0" -}}
+    {{- fail "restore.enabled and restore.survivor cannot be combined; use restore.survivor if a volume has survived, or else restore.enabled with restore.survivor=0" -}}
   {{- else if and $restore.file (not (.Values.backup).claimName) -}}
-    {{- fail "restore.file needs backup.claimName" -}}
+    {{- fail "restore.file requires backup.claimName; set it to the PersistentVolumeClaim that contains the backup" -}}
   {{- end -}}
   {{- if .Release.IsInstall -}}
     {{- if gt $survivor (int .Values.members) -}}
-      {{- fail (printf "restore.survivor is %d, but there are only %d members" $survivor (int .Values.members)) -}}
+      {{- fail (printf "restore.survivor is %d, but there are only %d members; set it to the id of a member whose volume has survived" $survivor (int .Values.members)) -}}
     {{- end -}}
     {{- $lost := toStrings ($restore.lost | default list) -}}
     {{- if has (toString $survivor) $lost -}}
-      {{- fail (printf "restore.survivor is %d, but restore.lost names that member" $survivor) -}}
+      {{- fail (printf "restore.survivor is %d, but that member is also listed in restore.lost; remove it from the list, or choose another survivor" $survivor) -}}
     {{- end -}}
     {{- /* Each namespace has this object, but `lookup` finds nothing in `helm template`. */ -}}
     {{- $rootCa := (lookup "v1" "ConfigMap" $.Release.Namespace "kube-root-ca.crt") -}}
     {{- range untilStep 1 (add1 .Values.members | int) 1 -}}
       {{- if and (or $rootCa $claims) (not (has . $claims)) (not (has (toString .) $lost)) -}}
-        {{- fail (printf "the claim data-%s-%d does not exist, so name that member in restore.lost, and another one in restore.survivor" $name .) -}}
+        {{- fail (printf "the volume claim data-%s-%d does not exist; add that member to restore.lost, and set restore.survivor to a member whose volume has survived" $name .) -}}
       {{- end -}}
     {{- end -}}
   {{- else if ne $restored $survivor -}}
     {{- fail "restore.survivor is only for `helm install`. Set it to 0 to keep the cluster. To restore, follow docs/operate/kubernetes.md#restore." -}}
   {{- end -}}
 {{- else if $oldClaims -}}
-  {{- fail (printf "the claim %s exists, and belongs to the old cluster. Check `kubectl logs job/%s-restore`, then delete that job and these claims: %s. To return to the old cluster instead, delete the survivor's claim and configmap/%s-old-claims." (first $oldClaims) $name (join " " $oldClaims) $name) -}}
+  {{- fail (printf "the volume claim %s still belongs to the old cluster. Check `kubectl logs job/%s-restore`, then delete that job and these claims: %s. To return to the old cluster instead, delete the survivor's claim and configmap/%s-old-claims." (first $oldClaims) $name (join " " $oldClaims) $name) -}}
 {{- else if $restore.enabled -}}
   {{- if eq (empty $restore.file) (empty $restore.withoutBackup) -}}
-    {{- fail "restore.enabled needs either restore.file or restore.withoutBackup=true" -}}
+    {{- fail "restore.enabled requires either restore.file or restore.withoutBackup=true" -}}
   {{- else if and $restore.file (not (.Values.backup).claimName) -}}
-    {{- fail "restore.file needs backup.claimName" -}}
+    {{- fail "restore.file requires backup.claimName; set it to the PersistentVolumeClaim that contains the backup" -}}
   {{- else if and $installed (not $isRestoring) -}}
     {{- fail "restore.enabled would replace the installed cluster. Set it to false to keep the cluster. To restore, follow docs/operate/kubernetes.md#restore." -}}
   {{- end -}}
   {{- range untilStep (ternary 2 1 $isRestoring) 10 1 -}}
     {{- if (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name .)) -}}
-      {{- fail (printf "a restore needs empty volumes, but the claim data-%s-%d exists. If a volume has survived, use restore.survivor instead. Otherwise delete the claims of all members." $name .) -}}
+      {{- fail (printf "a restore requires empty volumes, but the volume claim data-%s-%d exists. If a volume has survived, use restore.survivor instead. Otherwise delete the claims of all members." $name .) -}}
     {{- end -}}
   {{- end -}}
 {{- else if and .Release.IsInstall (not $claims) (or $restore.file $restore.withoutBackup) -}}
@@ -211,6 +211,6 @@ highest pod, and waits until that pod is ready. files/before-stop.bash guards th
 {{- $hasNoSpare := eq (sub $count (len $down)) (add1 (div $count 2)) -}}
 {{- $isConfirmed := eq (int (.Values.updates).forceRevision) .Release.Revision -}}
 {{- if and $down $hasNoSpare (not (has (printf "%s-%d" $name $count) $down)) (not $isConfirmed) -}}
-  {{- fail (printf "the majority needs all running members, because these pods are not ready: %s. Repeat the upgrade when they are ready. If it changes no pod, or if it repairs these pods, read docs/operate/kubernetes.md#updates and set updates.forceRevision=%d." (join ", " $down) .Release.Revision) -}}
+  {{- fail (printf "restarting a member now would leave the cluster without a majority, because these pods are not ready: %s. Retry the upgrade when they are ready. If the upgrade restarts no pods, or is meant to fix these pods, read docs/operate/kubernetes.md#updates and set updates.forceRevision=%d." (join ", " $down) .Release.Revision) -}}
 {{- end -}}
 {{- end }}

@@ -244,7 +244,7 @@ impl Tls {
     pub fn read_again(&self) {
         if let Err(problem) = self.try_to_read() {
             tracing::warn!(
-                %problem,
+                error = %problem,
                 "the new TLS files are invalid; the previous ones stay in use until you correct the files"
             );
         }
@@ -262,7 +262,13 @@ impl Tls {
         // A warning, because a removed CA locks its clients out only when they next connect.
         if member.is_some() && added + removed > 0 {
             let (file, fingerprint) = (files.authority.display(), self.authorities_fingerprint());
-            tracing::warn!(%file, added, removed, %fingerprint, "the trusted CAs have changed");
+            tracing::warn!(
+                %file,
+                added,
+                removed,
+                %fingerprint,
+                "the trusted CAs have changed; this affects only new connections"
+            );
         }
         tracing::info!(certificate = %files.certificate.display(), "reloaded the TLS files");
         Ok(())

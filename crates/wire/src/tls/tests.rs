@@ -151,7 +151,7 @@ fn both_sides_check_each_others_certificates() {
         }
         let other = dial(Some((&client, Expected::Member(2))), &endpoint, &HELLO, DEADLINE).await;
         let line = refused(other.expect_err("it is member 1"));
-        assert!(line.contains("is not for member-2.plumeria, but for member-1.plumeria, member.plumeria"), "{line}");
+        assert!(line.contains("is for member-1.plumeria and member.plumeria, not for member-2.plumeria"), "{line}");
     });
 }
 
@@ -165,8 +165,8 @@ fn a_caller_without_a_valid_certificate_learns_the_reason_and_the_next_caller_is
         let (stranger, late) = (other.client("indexer-7"), ca.issue(&["indexer-7"], false, 2020));
         for (shown, here, there) in [
             (None, "presented no certificate", "requires a certificate"),
-            (Some(&stranger), "is not from a trusted CA", "not from a CA that the other side trusts"),
-            (Some(&late), "the caller's certificate has expired", "certificate: it has expired"),
+            (Some(&stranger), "is not from a trusted CA", "does not trust the CA that issued it"),
+            (Some(&late), "the peer's certificate has expired", "rejected our certificate as expired"),
         ] {
             let line = refusal(&endpoint, &ca, shown).await;
             assert!(line.contains(there), "{line}");
@@ -189,7 +189,7 @@ fn a_side_without_tls_is_named_in_the_error() {
         let error = dial(None, &endpoint, &HELLO, DEADLINE).await.expect_err("refused");
         assert!(error.wants_tls(), "{error}");
         let line = error.to_string();
-        assert!(line.contains("the other side speaks TLS, but this side does not"), "{line}");
+        assert!(line.contains("the peer speaks TLS, but this process has no certificate"), "{line}");
         let line = outcomes.recv().await.expect("an outcome").expect_err("refused");
         assert!(line.contains("does not speak TLS"), "{line}");
 
@@ -200,7 +200,7 @@ fn a_side_without_tls_is_named_in_the_error() {
             connection.read_hello().await.expect_err("no hello").to_string()
         };
         let (dialled, line) = tokio::join!(dial(Some((&client, Expected::AnyMember)), &at, &HELLO, DEADLINE), serving);
-        assert!(line.contains("the other side speaks TLS"), "{line}");
+        assert!(line.contains("the peer speaks TLS"), "{line}");
         let line = refused(dialled.expect_err("refused"));
         assert!(line.contains("may be full or have no healthy member") && line.contains("not use TLS"), "{line}");
     });
@@ -288,7 +288,7 @@ fn a_client_certificate_with_a_members_names_cannot_serve() {
         let dialled = dial(Some((&client, Expected::AnyMember)), &endpoint, &HELLO, DEADLINE).await;
         let line = refused(dialled.expect_err("refused"));
         assert!(
-            line.contains("is not for server authentication: its extended key usage allows client authentication"),
+            line.contains("server authentication, because its extended key usage allows only client authentication"),
             "{line}"
         );
     });
@@ -370,8 +370,8 @@ fn a_member_certificate_needs_both_uses_and_the_error_names_the_missing_one() {
     let dir = tempfile::tempdir().expect("a directory");
     let names = ["member-1.plumeria", "member.plumeria"];
     for (uses, expected) in [
-        (vec![ExtendedKeyUsagePurpose::ServerAuth], "is not for client authentication"),
-        (vec![ExtendedKeyUsagePurpose::ClientAuth], "is not for server authentication"),
+        (vec![ExtendedKeyUsagePurpose::ServerAuth], "is not valid for client authentication"),
+        (vec![ExtendedKeyUsagePurpose::ClientAuth], "is not valid for server authentication"),
     ] {
         let mut params = CertificateParams::new(names.map(str::to_owned)).expect("names");
         params.extended_key_usages = uses;

@@ -72,7 +72,7 @@ impl Service {
         if can_upgrade.ok_or_else(|| Refusal::Busy("this member is overloaded".into()))? {
             let op = Op::RaiseTokens { floor: self.edge.handle.majority_time_us() };
             self.edge.handle.submit(op.encode(), false).await.map_err(answers::refusal_of)?;
-            tracing::warn!(?op, client = %self.caller, "an operator has upgraded this cluster to clock tokens");
+            tracing::warn!(client = %self.caller, "an operator has upgraded this cluster to clock tokens");
         }
         self.level().await
     }

@@ -332,20 +332,31 @@ impl LockService for Service {
         if let MemberChange::Add { address, .. } | MemberChange::Replace { address, .. } = &change {
             self.refusals.answer(check_size("an address", address, ADDRESS_MAX_BYTES))?;
         }
-        let asked = format!("{change:?}");
+        let request = match &change {
+            MemberChange::Add { member, address, witness: false } => format!("add member {member} at {address}"),
+            MemberChange::Add { member, address, witness: true } => format!("add witness {member} at {address}"),
+            MemberChange::Remove { member } => format!("remove member {member}"),
+            MemberChange::Replace { member, address } => format!("replace member {member} at {address}"),
+            MemberChange::Promote { member } => format!("promote member {member} to primary"),
+        };
 
         let view = self.count(Request::ChangeMembers, self.on_change_members(change)).await;
         match &view {
-            Ok(view) => tracing::warn!(view, asked, client = %self.caller, "an operator changed the members"),
+            Ok(view) => tracing::warn!(view, request, client = %self.caller, "an operator changed the members"),
             Err(Refusal::Unknown) => {
                 tracing::warn!(
-                    asked,
+                    request,
                     client = %self.caller,
                     "an operator's membership change is still pending; check the result with 'lockctl status'"
                 )
             }
             Err(refusal) => {
-                tracing::warn!(%refusal, asked, client = %self.caller, "an operator's membership change was rejected")
+                tracing::warn!(
+                    request,
+                    client = %self.caller,
+                    error = %refusal,
+                    "an operator's membership change was rejected"
+                )
             }
         }
         view

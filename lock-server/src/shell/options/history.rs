@@ -48,7 +48,7 @@ impl fmt::Display for HistorySettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let threshold = wire::readable(Duration::from_millis(self.threshold_ms));
         match self.is_on() {
-            true => write!(f, "{} MiB, with holds and waits of at least {threshold}", self.bytes >> 20),
+            true => write!(f, "up to {} MiB; records holds and waits of at least {threshold}", self.bytes >> 20),
             false => f.write_str("off"),
         }
     }
@@ -68,7 +68,7 @@ mod tests {
             };
             HistorySettings::new(&table).map_or_else(|line| line, |settings| settings.to_string())
         };
-        assert_eq!(with(1024, "1h"), "1024 MiB, with holds and waits of at least 1 h");
+        assert_eq!(with(1024, "1h"), "up to 1024 MiB; records holds and waits of at least 1 h");
         assert_eq!(with(0, "0"), "off");
         assert!(with(1025, "1s").starts_with("history-mib must be from 0 to 1024, not 1025"));
         for text in ["61m", "5", "", "-1s"] {

@@ -88,10 +88,10 @@ pub(crate) fn describe(settings: &MemberSettings, admission: &Admission) -> Stri
         text += &format!("primary     preferably one of {preferred}\n");
     }
     if let Some(access) = access {
-        text += "access      by rules\n";
+        text += "access      controlled by the access-rules file\n";
         text.extend(access.warnings().iter().map(|warning| format!("warning     access {warning}\n")));
     } else if settings.node.tls.is_some() {
-        text += "access      by the built-in rules: only operator and the members manage the cluster\n";
+        text += "access      default: only the client 'operator' and the members can manage the cluster\n";
     }
     text
 }

@@ -137,15 +137,16 @@ impl LockSettings {
     pub(crate) fn check_bootstrap_code(&self, text: &str) -> Result<(), &'static str> {
         match self.bootstrap_code {
             None if text.is_empty() => Ok(()),
-            None => Err("it has no bootstrap-code, so the file that you passed belongs to another deployment; check \
-                 the endpoints"),
+            None => Err("the member has no bootstrap-code, so the file that you passed belongs to another \
+                 deployment; check the endpoints"),
             Some(_) if text.is_empty() => {
-                Err("it requires a bootstrap-code; for a new cluster, pass the file with that code, as in 'lockctl \
-                     init locks/bootstrap-code'; if the cluster had data, check the volumes or restore a backup")
+                Err("the member requires a bootstrap-code; for a new cluster, pass the file with that code, as in \
+                     'lockctl init locks/bootstrap-code'; if the cluster had data, check the volumes or restore a \
+                     backup")
             }
             Some(code) if text.parse() == Ok(code) => Ok(()),
-            Some(_) => Err("it has a different bootstrap-code; use the file from the 'lock-server setup' run that \
-                 created the members' directories"),
+            Some(_) => Err("the member has a different bootstrap-code; use the file from the 'lock-server setup' run \
+                 that created the members' directories"),
         }
     }
 }

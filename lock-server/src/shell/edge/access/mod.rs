@@ -191,7 +191,7 @@ impl Access {
             }
             Err(problem) => {
                 tracing::warn!(
-                    problem,
+                    error = problem,
                     "the new access rules are invalid; the previous rules stay in effect until you correct the file"
                 );
             }
@@ -329,12 +329,14 @@ pub(super) fn check_size(what: &str, text: &str, most_bytes: usize) -> Result<()
 }
 
 /// The alternate form (`{:#}`) quotes the names, for use in a sentence. The plain form is for log fields.
+/// The plain form is the value of a log field, and the alternate form is part of a sentence.
 impl fmt::Display for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.names() {
-            [] => f.write_str("a client without a DNS name or URI in its certificate"),
+            [] if f.alternate() => f.write_str("a client without a DNS name or URI in its certificate"),
+            [] => f.write_str("(unnamed)"),
             names if f.alternate() => write!(f, "the client '{}'", names.join("', '")),
-            names => write!(f, "the client {}", names.join(", ")),
+            names => f.write_str(&names.join(",")),
         }
     }
 }
