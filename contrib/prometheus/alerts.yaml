@@ -13,8 +13,11 @@ groups:
           severity: critical
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#no-member-serves
-          summary: No member of {{ $labels.job }} serves.
-          description: A majority of the members is missing. Clients cannot acquire locks, and holders without an outage grace lose theirs within a lease.
+          summary: Cluster {{ $labels.job }} is unavailable.
+          description: >
+            A majority of the members is down or unreachable, so clients cannot acquire locks, and holders without an
+            outage grace period lose theirs when their leases expire. Run `lockctl status`, and bring the missing
+            members back.
 
       # Fires after the outage, also if Prometheus could reach no member during it.
       - alert: PlumeriaOutageTooLong
@@ -25,10 +28,11 @@ groups:
           severity: warning
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/history.md#outages
-          summary: "{{ $labels.job }} had an outage of {{ $value | humanizeDuration }}, which can have ended running work."
+          summary: "{{ $labels.job }} had an outage of {{ $value | humanizeDuration }}, which may have interrupted running work."
           description: >
-            `lockctl history` shows the outage and the holders at that time. Check their work. To let work survive
-            such an outage, use `lockctl run --outage-grace`, the libraries' option `outage_grace`, or a longer lease.
+            Run `lockctl history` to see who held locks during the outage, and check their work. To let work survive
+            such an outage, use `lockctl run --outage-grace`, the `outage_grace` option of the libraries, or a longer
+            lease.
 
       # Fires for each cluster that has reported in the last 7 days, and without a `job` if none has.
       - alert: PlumeriaNoMetrics
@@ -40,8 +44,8 @@ groups:
           severity: critical
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#no-member-serves
-          summary: No member of {{ or $labels.job "any Plumeria cluster" }} reports metrics.
-          description: All members are down, or Prometheus cannot reach their metrics ports.
+          summary: No member of {{ or $labels.job "any Plumeria cluster" }} is reporting metrics.
+          description: Check that the members are running, and that Prometheus can reach their metrics ports.
 
       # Fires for a day after the last report of the former id.
       - alert: PlumeriaClusterReplaced
@@ -52,8 +56,8 @@ groups:
           runbook_url: https://example.org/plumeria/docs/operate/backup.md#lost-data
           summary: The cluster id of {{ $labels.job }} has changed.
           description: >
-            Unless you have restored the cluster, it has lost all its data. A lock may have had two holders, and a job
-            can run again. See "Lost data" in docs/operate/backup.md.
+            Unless you restored the cluster from a backup, it has lost all its data. A lock may have had two holders,
+            and scheduled jobs may run twice. See "Lost data" in docs/operate/backup.md.
 
       - alert: PlumeriaTwoClusters
         expr: >
@@ -63,8 +67,8 @@ groups:
           severity: critical
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/backup.md#two-clusters
-          summary: Members of {{ $value }} clusters serve in {{ $labels.job }}.
-          description: Each cluster can grant the same lock. Stopping one of them is not enough, so follow the runbook.
+          summary: "{{ $value }} separate clusters are active in {{ $labels.job }}."
+          description: Each of them can grant the same lock. Stopping one is not enough, so follow the runbook.
 
       - alert: PlumeriaCommitsLost
         expr: plumeria_lost_commits > 0
@@ -74,8 +78,8 @@ groups:
           runbook_url: https://example.org/plumeria/docs/operate/backup.md#lost-data
           summary: "{{ $labels.instance }} reports that {{ $labels.job }} has lost committed entries."
           description: >
-            Another member has probably started from an older copy of its disk. A lock may have had two holders, and a
-            job can run again. See "Lost data" in docs/operate/backup.md.
+            Another member probably started from an older copy of its disk. A lock may have had two holders, and
+            scheduled jobs may run twice. See "Lost data" in docs/operate/backup.md.
 
       - alert: PlumeriaTokensAhead
         expr: max by (job) (plumeria_tokens_ahead_seconds) > 1
@@ -84,10 +88,10 @@ groups:
           severity: warning
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#tokens-are-ahead-of-the-clock
-          summary: The tokens of {{ $labels.job }} are {{ $value | humanizeDuration }} ahead of the clock.
+          summary: Fencing tokens in {{ $labels.job }} are {{ $value | humanizeDuration }} ahead of the clock.
           description: >
-            Tokens would fall if the cluster lost data. Check the clocks of the members. See "Tokens are ahead of the
-            clock" in docs/operate/troubleshooting.md.
+            If the cluster lost its data now, tokens would go backwards. Check the members' clocks, and see "Tokens
+            are ahead of the clock" in docs/operate/troubleshooting.md.
 
       # A pause or a slow link does not raise this metric. `lockctl status` has the same limit.
       - alert: PlumeriaClocksDiffer
@@ -97,8 +101,9 @@ groups:
           severity: warning
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/monitoring.md#clocks
-          summary: The clock of member {{ $labels.member }} of {{ $labels.job }} differs by {{ $value | humanizeDuration }}.
-          description: Synchronize the members' clocks. If another one goes wrong, the cluster can refuse scheduled jobs.
+          summary: The clock of member {{ $labels.member }} in {{ $labels.job }} is off by {{ $value | humanizeDuration }}.
+          description: >
+            Synchronize the members' clocks. If another clock drifts too, the cluster may reject scheduled jobs.
 
       - alert: PlumeriaStoreUnlinked
         expr: plumeria_store_unlinked > 0
@@ -108,8 +113,9 @@ groups:
           runbook_url: https://example.org/plumeria/docs/operate/members.md#a-data-directory-was-deleted
           summary: The data directory of {{ $labels.instance }} was deleted or replaced.
           description: >
-            Save a backup now, because the member loses its data when it stops. With at least three voters, then restart
-            one member at a time. With fewer, restore the cluster from that backup.
+            Save a backup now, because the member will lose its data when it stops. If the cluster has at least three
+            voting members, then restart the affected members one at a time. Otherwise, restore the cluster from that
+            backup.
 
       # plumeria-backup.timer saves one each hour, and the first one within 6 minutes.
       - alert: PlumeriaBackupOld
@@ -132,9 +138,10 @@ groups:
           severity: critical
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/backup.md#lost-data
-          summary: "{{ $labels.job }} has gone back to counter tokens."
+          summary: "{{ $labels.job }} has reverted from clock tokens to counter tokens."
           description: >
-            The cluster has lost data, and its tokens have probably fallen. See "Lost data" in docs/operate/backup.md.
+            The cluster has lost data, and its fencing tokens have probably gone backwards. See "Lost data" in
+            docs/operate/backup.md.
 
       - alert: PlumeriaMemberUnreachable
         expr: max by (job) (plumeria_members{standing="unreachable"}) > 0
@@ -143,8 +150,10 @@ groups:
           severity: warning
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/members.md#replace-a-member
-          summary: "{{ $value }} members of {{ $labels.job }} are unreachable."
-          description: The other members have not heard from them for 10 s. The next failure can stop the service.
+          summary: "{{ $labels.job }} has {{ $value }} unreachable {{ if eq $value 1.0 }}member{{ else }}members{{ end }}."
+          description: >
+            Another failure could make the cluster unavailable. Run `lockctl status` to see which members are
+            unreachable, then restart or replace them.
 
       - alert: PlumeriaMemberNotServing
         expr: plumeria_serving < 1
@@ -153,8 +162,10 @@ groups:
           severity: warning
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#no-member-serves
-          summary: "{{ $labels.instance }} runs, but does not serve."
-          description: Its readiness probe, /readyz, says what it waits for. The next failure can stop the service.
+          summary: "{{ $labels.instance }} is running, but is not ready."
+          description: >
+            Another failure could make the cluster unavailable. Check the member's /readyz endpoint to see what it is
+            waiting for.
 
       - alert: PlumeriaMemberNotInSync
         expr: max by (job) (plumeria_members{standing=~"syncing|learner"}) > 0
@@ -163,8 +174,10 @@ groups:
           severity: warning
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/deploy.md#sizing
-          summary: "{{ $value }} members of {{ $labels.job }} are still copying the state."
-          description: They do not count for commits yet. Check the disk and the network between the members.
+          summary: "{{ $labels.job }} has {{ $value }} {{ if eq $value 1.0 }}member{{ else }}members{{ end }} still catching up."
+          description: >
+            A member does not count towards the majority until it is in sync. Check its disk, and the network between
+            the members.
 
       - alert: PlumeriaLogFull
         expr: plumeria_log_bytes / plumeria_log_capacity_bytes > 0.6
@@ -173,8 +186,10 @@ groups:
           severity: warning
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#the-log-is-full
-          summary: The log of {{ $labels.instance }} is filling up.
-          description: At three quarters of its capacity, clients are refused.
+          summary: The replicated log on {{ $labels.instance }} is filling up.
+          description: >
+            Client requests are rejected once the log is 75% full. Check that the member has enough disk space for a
+            snapshot.
 
       # Each restarted member may cause one further view, as in a rolling restart.
       - alert: PlumeriaPrimaryUnstable
@@ -185,8 +200,8 @@ groups:
           severity: warning
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/deploy.md#sizing
-          summary: The primary of {{ $labels.job }} changes often.
-          description: Usual causes are a slow disk, an overloaded CPU and an unreliable network.
+          summary: The primary of {{ $labels.job }} is changing frequently.
+          description: Check the members for slow disks, overloaded CPUs and network problems.
 
       - alert: PlumeriaDiskSlow
         expr: histogram_quantile(0.99, rate(plumeria_flush_seconds_bucket[5m])) > 0.05
@@ -195,8 +210,10 @@ groups:
           severity: warning
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/deploy.md#sizing
-          summary: One in a hundred flushes of {{ $labels.instance }} takes longer than 50 ms.
-          description: Each acquire waits for a flush on a majority of the members.
+          summary: The 99th percentile of disk flush latency on {{ $labels.instance }} is above 50 ms.
+          description: >
+            This can slow down clients, because every grant waits for a flush on a majority of the members. Reduce
+            other load on the disk, or use a faster one.
 
       - alert: PlumeriaDiskDamaged
         expr: increase(plumeria_scrub_findings_total[1h]) > 0
@@ -205,7 +222,7 @@ groups:
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#a-store-is-damaged
           summary: The disk of {{ $labels.instance }} returned damaged data.
-          description: The member has repaired the data. Replace the disk soon.
+          description: The member repairs the data automatically, but the disk may be failing. Replace it soon.
 
       # In the last 30 days, or in the last quarter of a shorter validity.
       - alert: PlumeriaCertificateExpiring
@@ -219,7 +236,9 @@ groups:
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/security.md#renewal
           summary: The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
-          description: Renew it, and the certificates of the clients. If its CA ends first, as the member's log says, change the CA.
+          description: >
+            Renew this certificate and the clients' certificates. If the member's log says that the CA expires first,
+            rotate the CA.
 
       - alert: PlumeriaCertificateExpired
         expr: plumeria_certificate_validity_seconds{limit="end"} < time()
@@ -228,7 +247,9 @@ groups:
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/security.md#renewal
           summary: The certificate of {{ $labels.instance }} has expired.
-          description: New connections can fail. Renew it, or change the CA if the member's log names that. No restart is needed.
+          description: >
+            New connections may fail. Renew the certificate, or rotate the CA if the member's log says that the CA has
+            expired. No restart is needed.
 
       - alert: PlumeriaSessionsRefused
         expr: max by (job, reason) (plumeria_refuses_sessions) > 0
@@ -238,7 +259,7 @@ groups:
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#a-client-is-refused
           summary: "{{ $labels.job }} is not accepting new clients ({{ $labels.reason }})."
-          description: New clients cannot connect. `lockctl status` explains the reason.
+          description: New clients cannot connect. Run `lockctl status` to see why.
 
       - alert: PlumeriaLocksLost
         expr: max by (job) (increase(plumeria_tenures_lost_total[5m])) > 0
@@ -247,7 +268,9 @@ groups:
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#clients-lose-locks
           summary: Clients of {{ $labels.job }} lost locks because their leases expired.
-          description: The clients died, or could not reach the cluster.
+          description: >
+            The clients crashed or could not reach the cluster. Run `lockctl history` to see which locks were lost,
+            and check the work that they protected.
 
       - alert: PlumeriaRecoveryMissing
         expr: max by (job) (plumeria_dead_sessions{waits_for="recoverer"}) > 0
@@ -256,8 +279,8 @@ groups:
           severity: warning
         annotations:
           runbook_url: https://example.org/plumeria/docs/guides/recovery-groups.md#if-no-client-of-the-group-is-left
-          summary: Locks of {{ $labels.job }} wait for the recovery of dead clients.
-          description: Start a client of their recovery group. `lockctl status` names it.
+          summary: Locks in {{ $labels.job }} are blocked until the work of dead clients is recovered.
+          description: Run `lockctl status` to find the recovery group, then start a client in that group.
 
       # Holders that have published a value, as leaders do, are left out.
       - alert: PlumeriaLockStuck
@@ -266,7 +289,7 @@ groups:
           severity: warning
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#a-job-waits
-          summary: A client of {{ $labels.job }} has not released a lock for {{ $value | humanizeDuration }} while others wait.
+          summary: A client of {{ $labels.job }} has kept others waiting for a lock for {{ $value | humanizeDuration }}.
           description: Use `lockctl locks` and `lockctl inspect NAME` to find the holder.
 
       - alert: PlumeriaPermitStuck
@@ -275,8 +298,8 @@ groups:
           severity: warning
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#a-job-waits
-          summary: "A client of {{ $labels.job }} has waited {{ $value | humanizeDuration }} for a permit."
-          description: "`lockctl why` finds the holders."
+          summary: A client of {{ $labels.job }} has been waiting {{ $value | humanizeDuration }} for a semaphore permit.
+          description: Run `lockctl why` to find the holders.
 
       - alert: PlumeriaReservationBlocks
         expr: max by (job) (plumeria_oldest_reservation_wait_seconds) > 3600
@@ -285,7 +308,8 @@ groups:
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#a-reservation-blocks-others
           summary: "A reservation in {{ $labels.job }} has kept a client waiting for {{ $value | humanizeDuration }}."
-          description: "`lockctl why` lists the waiters, and `lockctl reservations` the holders with their notes."
+          description: >
+            Run `lockctl why` to list the waiters, and `lockctl reservations` to list the holders and their notes.
 
       - alert: PlumeriaPermitsLost
         expr: max by (job) (increase(plumeria_permits_lost_total[5m])) > 0
@@ -293,8 +317,10 @@ groups:
           severity: warning
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#clients-lose-locks
-          summary: "Clients of {{ $labels.job }} lost permits."
-          description: "The clients died or could not reach the cluster, or an operator took the permits."
+          summary: Clients of {{ $labels.job }} lost semaphore permits.
+          description: >
+            The clients crashed or could not reach the cluster, or an operator released the permits by force. Check
+            the work that the permits protected.
 
       # In the alerts for jobs and quotas, `last_over_time` keeps an alert active during a failover.
       - alert: PlumeriaJobFailed
@@ -306,8 +332,10 @@ groups:
           severity: warning
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#a-job-fails-or-does-not-run
-          summary: 'The job {{ or $labels.name "(not named)" }} in {{ $labels.job }} failed or lost its lock.'
-          description: "`lockctl history {{ $labels.name }}` shows the host and the exit status. The alert ends when the job succeeds or its mark is deleted."
+          summary: Job {{ or $labels.name "(unnamed)" }} in {{ $labels.job }} failed or lost its lock.
+          description: >
+            Run `lockctl history {{ $labels.name }}` to see the host and exit status. This alert clears when the job
+            succeeds, or when you delete its record of runs (its mark).
 
       - alert: PlumeriaJobHung
         expr: group by (job, name) (last_over_time(plumeria_job_problem{state="hung"}[1m]))
@@ -315,8 +343,10 @@ groups:
           severity: warning
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#a-job-fails-or-does-not-run
-          summary: 'The job {{ or $labels.name "(not named)" }} in {{ $labels.job }} still runs although its next run is due.'
-          description: "`lockctl marks {{ $labels.name }}` shows its host. `lockctl run --max-hold` stops such runs."
+          summary: Job {{ or $labels.name "(unnamed)" }} in {{ $labels.job }} is still running, although its next run is due.
+          description: >
+            Run `lockctl marks {{ $labels.name }}` to find its host. To stop such runs automatically, use `lockctl run
+            --max-hold`.
 
       - alert: PlumeriaJobOverdue
         expr: >
@@ -328,8 +358,10 @@ groups:
           severity: warning
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#a-job-fails-or-does-not-run
-          summary: 'The job {{ or $labels.name "(not named)" }} in {{ $labels.job }} has missed a scheduled start.'
-          description: "`lockctl history {{ $labels.name }}` lists its runs. Delete the mark of a job that you have retired."
+          summary: Job {{ or $labels.name "(unnamed)" }} in {{ $labels.job }} missed a scheduled run.
+          description: >
+            Run `lockctl history {{ $labels.name }}` to list its runs, and check its scheduler. If you have retired
+            the job, delete its mark to clear this alert.
 
       - alert: PlumeriaJobScheduleChanged
         expr: group by (job, name) (plumeria_job_fault_age_seconds{fault="schedule_changed"} < 600)
@@ -337,8 +369,10 @@ groups:
           severity: warning
         annotations:
           runbook_url: https://example.org/plumeria/docs/guides/scheduled-jobs.md#change-a-schedule
-          summary: 'The job {{ or $labels.name "(not named)" }} in {{ $labels.job }} was started with different schedules.'
-          description: "If you have changed its schedule on all hosts, this alert ends by itself. Otherwise the hosts disagree, or two jobs share a name."
+          summary: Job {{ or $labels.name "(unnamed)" }} in {{ $labels.job }} was started with conflicting schedules.
+          description: >
+            If you have just changed the schedule on all hosts, this alert will clear by itself. Otherwise, check that
+            all hosts use the same schedule, and that no other job has the same name.
 
       - alert: PlumeriaLeaseTooShort
         expr: >
@@ -349,8 +383,10 @@ groups:
           severity: warning
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/deploy.md#sizing
-          summary: "The flushes of {{ $labels.instance }} are almost too slow for the shortest lease."
-          description: "To survive a failover, a lease needs 1 s and the time of 30 flushes. This alert fires below 40 flushes."
+          summary: The disk of {{ $labels.instance }} is almost too slow for the shortest lease in use.
+          description: >
+            To survive a failover, a lease must last 1 s plus the time of 30 disk flushes, and this one allows for
+            fewer than 40. Use a longer lease or a faster disk.
 
       - alert: PlumeriaResourceNearLimit
         expr: max by (job, resource) (plumeria_resource_used / plumeria_resource_limit) > 0.8
@@ -359,8 +395,8 @@ groups:
           severity: warning
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#the-cluster-is-full
-          summary: "{{ $labels.job }} uses {{ $value | humanizePercentage }} of its {{ $labels.resource }}."
-          description: "`lockctl usage` shows which clients use them."
+          summary: "{{ $labels.job }} is at {{ $value | humanizePercentage }} of its limit on {{ $labels.resource }}."
+          description: Run `lockctl usage` to see which clients are using the most.
 
       - alert: PlumeriaNoRoomForSpareConnections
         expr: increase(plumeria_connections_refused_total{reason="spare"}[15m]) > 0
@@ -368,8 +404,8 @@ groups:
           severity: warning
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/deploy.md#many-clients
-          summary: "{{ $labels.instance }} has no room for the spare connections of all clients."
-          description: A failover would be slower. Raise the member's open file limit.
+          summary: "{{ $labels.instance }} has too many connections to accept a spare one from every client."
+          description: Failover will be slower for those clients. Raise the member's limit on open files.
 
       - alert: PlumeriaQuotaNearLimit
         expr: max by (job, identity, resource) (plumeria_identity_quota_used_ratio) > 0.9
@@ -378,8 +414,9 @@ groups:
           severity: warning
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#the-cluster-is-full
-          summary: 'The client {{ or $labels.identity "(not named)" }} in {{ $labels.job }} uses {{ $value | humanizePercentage }} of its quota of {{ $labels.resource }}.'
-          description: "`lockctl usage` shows its processes."
+          summary: Client {{ or $labels.identity "(unnamed)" }} in {{ $labels.job }} is at {{ $value | humanizePercentage }} of its quota for {{ $labels.resource }}.
+          description: >
+            Run `lockctl usage` to see which of its processes use the most, or raise the quota in the access rules.
 
       - alert: PlumeriaQuotaReached
         expr: group by (job, identity, resource) (last_over_time(plumeria_quota_refusal_age_seconds[1m]) < 600)
@@ -387,8 +424,10 @@ groups:
           severity: warning
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#the-cluster-is-full
-          summary: 'The quota of {{ $labels.resource }} has refused the client {{ or $labels.identity "(not named)" }} in {{ $labels.job }}.'
-          description: "Its jobs may not have run. `lockctl usage` shows its processes."
+          summary: Client {{ or $labels.identity "(unnamed)" }} in {{ $labels.job }} has reached its quota for {{ $labels.resource }}.
+          description: >
+            Requests were rejected, so its jobs may not have run. Run `lockctl usage` to see which of its processes
+            use the most, or raise the quota in the access rules.
 
       - alert: PlumeriaHistoryNotWritten
         expr: increase(plumeria_history_records_total{result="failed"}[15m]) > 0
@@ -396,8 +435,8 @@ groups:
           severity: warning
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#the-disk-is-full
-          summary: "{{ $labels.instance }} cannot write its history."
-          description: "Check the disk of its data directory."
+          summary: "{{ $labels.instance }} cannot write the lock history."
+          description: Check the free space and health of the disk that holds its data directory.
 
       - alert: PlumeriaAccessRulesRejected
         expr: plumeria_access_rules_rejected > 0
@@ -407,7 +446,9 @@ groups:
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#a-changed-file-is-rejected
           summary: "{{ $labels.instance }} has rejected its new access rules."
-          description: "A running member keeps its earlier rules. A member that starts with this file serves no client. Its log names the mistake."
+          description: >
+            A running member keeps its previous rules, but one that starts with this file rejects all clients. Correct
+            the error shown in the member's log.
 
       # Names each member that does not belong to a majority with equal files.
       - alert: PlumeriaAccessRulesDiffer
@@ -420,8 +461,10 @@ groups:
           severity: warning
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#the-members-differ
-          summary: '{{ $labels.instance }} has other access rules than other members of {{ $labels.job }}.'
-          description: "A failover would change the rights and quotas of the clients. `lockctl status` compares the members."
+          summary: The access rules on {{ $labels.instance }} differ from those on other members of {{ $labels.job }}.
+          description: >
+            A failover would change the clients' permissions and quotas. Compare the members with `lockctl status`,
+            and give them all the same file.
 
       - alert: PlumeriaTlsFilesRejected
         expr: plumeria_tls_files_rejected > 0
@@ -431,7 +474,9 @@ groups:
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#a-changed-file-is-rejected
           summary: '{{ $labels.instance }} has rejected its new certificate, key or CA file.'
-          description: "It uses the earlier files, and would not start again. Its log names the mistake."
+          description: >
+            The member is still using the previous files, but would fail to restart. Correct the error shown in its
+            log.
 
       - alert: PlumeriaAuthoritiesDiffer
         expr: >
@@ -443,8 +488,10 @@ groups:
           severity: warning
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#the-members-differ
-          summary: '{{ $labels.instance }} accepts other CAs than other members of {{ $labels.job }}.'
-          description: "After a failover, some clients may be unable to connect. `lockctl status` compares the members."
+          summary: The CAs trusted by {{ $labels.instance }} differ from those of other members of {{ $labels.job }}.
+          description: >
+            After a failover, some clients may be unable to connect. Compare the members with `lockctl status`, and
+            give them all the same CA file.
 
       - alert: PlumeriaHttpFileRejected
         expr: plumeria_http_file_rejected > 0
@@ -454,4 +501,6 @@ groups:
         annotations:
           runbook_url: https://example.org/plumeria/docs/operate/troubleshooting.md#a-changed-file-is-rejected
           summary: 'The HTTP service {{ $labels.instance }} has rejected its new {{ $labels.file }} file.'
-          description: "It uses the earlier content, and would not start again."
+          description: >
+            The service is still using the previous contents, but would fail to restart. Correct the error shown in
+            its log.

@@ -14,4 +14,6 @@ groups:
         annotations:
           runbook_url: https://example.org/plumeria/docs/guides/observing.md#dashboard-and-alert
           summary: "{{ $labels.job }} has lost a lock ({{ $labels.plumeria_prefix }})."
-          description: The work under the lock may be incomplete. The error that the application has got names the cause.
+          description: >
+            The work under the lock may be incomplete, so check it. The error that the application received gives the
+            cause.

@@ -45,7 +45,7 @@ impl<M: Medium> Store<M> {
         let mark = marks.newest().unwrap_or_default();
         // The mark proves that a later record was durable. An older one could bring back a promise that was replaced.
         if mark.control_sequence > record.sequence {
-            return Err(Error::Damaged { part: Part::Control, detail: "the newest record is gone" });
+            return Err(Error::Damaged { part: Part::Control, detail: "the newest record is missing" });
         }
         // The record may not be durable. It must be, before the next record overwrites the other
         // slot. Writing it again also covers an earlier flush that failed (see `write_again`).
@@ -193,7 +193,7 @@ fn read_snapshot<M: Medium>(
         {
             return Ok(Some((stored.meta, data)));
         }
-        tracing::warn!(op = stored.meta.op, "the snapshot is damaged or too old; recovering without it");
+        tracing::warn!(op = stored.meta.op, "a snapshot is damaged or outdated; recovering automatically without it");
         record.snapshots[area] = None;
     }
     if record.head.op > 0 {

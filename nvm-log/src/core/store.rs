@@ -339,7 +339,7 @@ impl<M: Medium> Store<M> {
 
     #[cold]
     fn poison(&mut self, error: &Error) {
-        tracing::error!(%error, "disabling writes after a disk failure");
+        tracing::error!(%error, "disabling writes after a disk failure; check the disk, then restart");
         self.poisoned = true;
     }
 

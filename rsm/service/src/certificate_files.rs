@@ -123,7 +123,7 @@ impl Authority {
                 let again = Authority::again(Issued { certificate: read(&certificate)?, key: read(&key)? });
                 return again
                     .map(Some)
-                    .map_err(|error| format!("{}: {error}; choose another directory", key.display()));
+                    .map_err(|error| format!("cannot use {}: {error}; choose another directory", key.display()));
             }
         };
         Err(format!("{missing} is missing; restore it next to {found}, or choose another directory to create a new CA"))
@@ -162,7 +162,10 @@ fn write_all(flags: &CertsFlags) -> Result<String, String> {
     for holder in &holders {
         let (certificate, key) = pair(dir, &holder.file_stem());
         if let Some(found) = [certificate, key].iter().find(|path| path.exists()) {
-            return Err(format!("{} already exists and was not overwritten", found.display()));
+            return Err(format!(
+                "{} already exists; to reissue it, first delete both the .crt and the .key file",
+                found.display()
+            ));
         }
     }
 
@@ -223,7 +226,7 @@ fn create_all(files: Vec<(NewFile, PathBuf)>) -> Result<(), String> {
 }
 
 fn file_error(path: &Path) -> impl Fn(io::Error) -> String {
-    move |error| format!("{}: {error}; no file was created", path.display())
+    move |error| format!("cannot create {}: {error}; no files were written", path.display())
 }
 
 #[cfg(test)]

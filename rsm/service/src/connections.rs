@@ -157,7 +157,10 @@ async fn accept<C: Clients>(listener: &Listener, port: Port, edge: &Arc<Edge<C>>
         let connection = match listener.accept().await {
             Ok(connection) => connection,
             Err(error) => {
-                tracing::warn!(%error, "cannot accept a connection; retrying");
+                tracing::warn!(
+                    %error,
+                    "cannot accept a connection; retrying (if this persists, raise the limit on open files)"
+                );
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             }
@@ -196,7 +199,9 @@ async fn serve<C: Clients>(
     let moved = if edge.network.is_home(&runtime) { Ok(connection) } else { connection.into_this_runtime() };
     let mut connection = match moved {
         Ok(connection) => connection,
-        Err(error) => return tracing::warn!(%peer, %error, "dropped a new connection, because it could not be set up"),
+        Err(error) => {
+            return tracing::warn!(%peer, %error, "cannot set up a new connection; closing it so that the peer retries");
+        }
     };
     let wanted = match wait_for_first_message(&mut connection).await {
         Ok(wanted) => wanted,
@@ -211,7 +216,11 @@ async fn serve<C: Clients>(
         // A misconfigured load balancer sends HTTP or the PROXY protocol. The log names that mistake. Such a connection
         // always fails: here, in the TLS handshake, or at the hello.
         if edge.may_log_refusal() {
-            tracing::warn!(peer, problem, "a connection was refused");
+            tracing::warn!(
+                peer,
+                error = problem,
+                "refused a connection that uses the wrong protocol; check the settings of the client or load balancer"
+            );
         }
         // A real client follows a PROXY header, so it gets a refusal, which an HTTP caller could not read. With TLS,
         // the client gets the alert of the handshake instead.
@@ -370,7 +379,7 @@ impl<C: Clients> Edge<C> {
                 let (own, version) = (self.handle.member(), wire::VERSION);
                 let advice = "upgrade the older of the two";
                 let line =
-                    format!("member {own} uses protocol version {version}, but the caller uses {theirs}; {advice}");
+                    format!("member {own} uses protocol version {version}, but the peer uses {theirs}; {advice}");
                 return self.refuse(connection, peer, TurnedAway::Version, line).await;
             }
             HelloError::OutdatedClient => {
@@ -395,7 +404,7 @@ impl<C: Clients> Edge<C> {
         self.counters.turned_away(reason);
         // On a backup, nothing else shows that it could not take over the primary's clients.
         if matches!(reason, TurnedAway::Full) && self.may_log_refusal() {
-            tracing::warn!(%peer, %refused, connections_max = self.clients_max, "refused a client, because the \
+            tracing::warn!(%peer, connections_max = self.clients_max, "refused a client, because the \
                 connection limit has been reached; raise the limit on open files, and max-connections if it is set");
         } else {
             tracing::debug!(%peer, %refused, "a connection was refused");
@@ -422,7 +431,10 @@ impl<C: Clients> Edge<C> {
         let _connected = Connected::new(&self.counters, Peer::Forwarded);
         let report = |problem: &str| {
             if self.may_log_refusal() {
-                tracing::warn!(problem, "cannot forward a client to the primary; if this persists, check the primary");
+                tracing::warn!(
+                    error = problem,
+                    "cannot forward a client to the primary; if this persists, check the primary"
+                );
             }
         };
         primary.forward(connection, &self.handle, report).await
@@ -436,7 +448,7 @@ impl<C: Clients> Edge<C> {
     fn refused_by_tls(&self, peer: &str, problem: &str) {
         self.counters.turned_away(TurnedAway::Tls);
         if self.may_log_refusal() {
-            tracing::warn!(peer, problem, "a TLS handshake failed");
+            tracing::warn!(peer, error = problem, "a TLS handshake failed, so the peer was refused");
         }
     }
 
@@ -461,7 +473,7 @@ impl<C: Clients> Edge<C> {
             Err(error) => {
                 self.counters.turned_away(TurnedAway::Member);
                 if self.may_log_refusal() {
-                    tracing::warn!(%peer, %error, "a member's connection was closed");
+                    tracing::warn!(%peer, %error, "closed a connection from another member");
                 }
             }
         }

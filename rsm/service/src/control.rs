@@ -49,7 +49,7 @@ fn execute(line: &str, handle: &Handle) -> Result<(), String> {
     match line.split_once(' ') {
         Some(("arm", name)) => handle.set_break_point(name.parse::<BreakPoint>()?),
         None if line == "clear" => handle.clear_break_points(),
-        _ => return Err(format!("'{line}' is not a command; write 'arm NAME' or 'clear'")),
+        _ => return Err(format!("'{line}' is not a command; use 'arm NAME' or 'clear'")),
     }
     Ok(())
 }

@@ -22,7 +22,7 @@ impl Drop for DataDir {
         if self.is_temporary
             && let Err(error) = std::fs::remove_dir_all(&self.path)
         {
-            self.program.warn(&format!("cannot remove {}: {error}", self.path.display()));
+            self.program.warn(&format!("cannot remove {}: {error}; delete it manually", self.path.display()));
         }
     }
 }
@@ -33,7 +33,8 @@ impl DataDir {
     /// # Errors
     /// One line with the cause, and with the `flag` with which to choose another directory.
     pub fn new(program: &Program, flag: &'static str, given: Option<&Path>) -> Result<DataDir, String> {
-        let problem = |path: &Path, error: io::Error| format!("{}: {error}; choose another {flag}", path.display());
+        let problem =
+            |path: &Path, error: io::Error| format!("cannot use {}: {error}; choose another {flag}", path.display());
         if let Some(path) = given {
             daemon::files::create_dir(path, 0o777).map_err(|error| problem(path, error))?;
             let path = path.canonicalize().map_err(|error| problem(path, error))?;

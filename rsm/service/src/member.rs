@@ -69,7 +69,7 @@ pub enum ServeError {
     #[error("{0}")]
     Start(#[from] StartError),
     /// The system cannot start a thread.
-    #[error("cannot start a thread: {0}")]
+    #[error("cannot start a thread: {0}; check the limits on processes and memory")]
     Thread(io::Error),
 }
 
@@ -293,7 +293,9 @@ fn listen_advice(error: &io::Error) -> String {
         io::ErrorKind::AddrInUse => {
             "the address is in use; stop the process that uses it, or choose another address".into()
         }
-        io::ErrorKind::AddrNotAvailable => "this host has no interface with that address".into(),
+        io::ErrorKind::AddrNotAvailable => {
+            "this host has no interface with that address; use one of its own addresses".into()
+        }
         io::ErrorKind::PermissionDenied => "permission denied; choose a port above 1023, or another path".into(),
         _ => error.to_string(),
     }

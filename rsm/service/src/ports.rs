@@ -20,7 +20,7 @@ pub fn free_ports(flag: &str, first: u16, count: u16) -> Result<Vec<TcpListener>
             io::ErrorKind::AddrInUse => {
                 format!("port {port} is in use; stop the process that uses it, or choose another {flag}")
             }
-            _ => format!("port {port}: {error}; choose another {flag}"),
+            _ => format!("cannot listen on port {port}: {error}; choose another {flag}"),
         })
     };
     (0..count).map(bind).collect()

@@ -109,7 +109,8 @@ impl Processes {
     fn spawn(&mut self, index: usize) -> Result<(), String> {
         let path = self.log(index);
         let log = std::fs::File::options().create(true).append(true).open(&path);
-        let log = log.map_err(|error| format!("{}: {error}; choose another {}", path.display(), self.flag))?;
+        let log =
+            log.map_err(|error| format!("cannot open {}: {error}; choose another {}", path.display(), self.flag))?;
         let process = &mut self.processes[index];
         let start = || -> io::Result<Child> {
             let mut command = Command::new(std::env::current_exe()?);
@@ -280,7 +281,7 @@ impl Program {
         let parent = std::env::var(self.variable(PARENT)).ok().and_then(|parent| parent.parse::<i32>().ok());
         let Some(parent) = parent else { return true };
         if let Err(error) = daemon::platform::signal_at_end_of_parent(Signal::TERM) {
-            self.warn(&format!("this process may outlive its parent: {error}"));
+            self.warn(&format!("cannot monitor the parent process: {error}; this process must be stopped manually"));
         }
         rustix::process::getppid().map(Pid::as_raw_nonzero).is_some_and(|now| now.get() == parent)
     }
@@ -340,7 +341,7 @@ async fn exec_end(exec: Option<&mut Child>) -> io::Result<ExitStatus> {
 
 fn last_line(log: &Path) -> String {
     let text = std::fs::read_to_string(log).unwrap_or_default();
-    text.lines().last().unwrap_or("its log is empty").to_owned()
+    text.lines().last().unwrap_or("nothing was logged").to_owned()
 }
 
 fn how_it_ended(status: ExitStatus) -> String {

@@ -154,7 +154,7 @@ impl Program {
             }
         }
         if let Some(problem) = problem {
-            tracing::warn!("cannot export spans: {problem}");
+            tracing::warn!("continuing without trace export: {problem}");
         }
         spans
     }
@@ -210,7 +210,11 @@ fn open_socket(listen: &Endpoint, umask: u32) {
     if let Endpoint::Unix(path) = listen {
         let mode = 0o777 & !umask;
         if let Err(error) = fs::set_permissions(path, fs::Permissions::from_mode(mode)) {
-            tracing::warn!(path = %path.display(), %error, "cannot set the socket's permissions");
+            tracing::warn!(
+                path = %path.display(),
+                %error,
+                "cannot set the socket's permissions; if other users cannot connect, set them with chmod"
+            );
         }
     }
 }

@@ -49,7 +49,11 @@ impl ServiceManager {
         if let Ok(name) = std::env::var(SOCKET_VARIABLE) {
             match connect(&name) {
                 Ok(connected) => socket = Some(connected),
-                Err(error) => tracing::warn!(name, %error, "cannot connect to the service manager's socket"),
+                Err(error) => tracing::warn!(
+                    name,
+                    %error,
+                    "cannot connect to the service manager, so it will not see this member start; check NOTIFY_SOCKET"
+                ),
             }
         }
         ServiceManager { socket, sign_of_life: watchdog_timeout().map(|timeout| timeout / 2) }

@@ -284,7 +284,7 @@ impl Supervisor {
         }
         let fault = inbox.fault();
         if let Some(line) = &fault {
-            tracing::error!("this member is stopping: {line}");
+            tracing::error!("shutting down: {line}");
             if let Some(dir) = &evidence_dir
                 && inbox.has_lost_entries.load(Ordering::Acquire)
             {

@@ -98,7 +98,7 @@ impl BreakPoints {
     /// Ends the process if the break point is armed.
     pub(super) fn pass(&self, point: BreakPoint) {
         if self.is_armed(point) {
-            tracing::error!(%point, "break point: this process dies now");
+            tracing::error!(%point, "reached a break point; killing this process");
             std::process::abort();
         }
     }

@@ -6,7 +6,7 @@
 //! In the durability mode `ring`, the log is in shared memory. Another member, the *mirror*, keeps a copy of it.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Instant;
@@ -122,7 +122,7 @@ pub enum StartError {
     #[error("the {0} back end does not survive a power failure; choose the file back end, or set allow-volatile")]
     Volatile(Backend),
     /// The store cannot be opened or formatted.
-    #[error("data directory {}: {error}", dir.display())]
+    #[error("{}", store_failure(dir, error))]
     Store {
         /// The store's directory.
         dir: PathBuf,
@@ -152,7 +152,7 @@ pub enum StartError {
         ops: String,
     },
     /// The store has a format that this program does not know.
-    #[error("data directory {}: {error}", dir.display())]
+    #[error("cannot use {}: {error}", dir.display())]
     Format {
         /// The store's directory.
         dir: PathBuf,
@@ -160,7 +160,7 @@ pub enum StartError {
         error: FormatError,
     },
     /// The store's content does not fit the settings or the state machine.
-    #[error("data directory {}: {problem}", dir.display())]
+    #[error("cannot use {}: {problem}", dir.display())]
     Content {
         /// The store's directory.
         dir: PathBuf,
@@ -168,8 +168,17 @@ pub enum StartError {
         problem: String,
     },
     /// The system could not start a thread.
-    #[error("cannot start a thread: {0}")]
+    #[error("cannot start a thread: {0}; check the limits on processes and memory")]
     Thread(std::io::Error),
+}
+
+/// Adds the directory to an error, unless the error already has it.
+fn store_failure(dir: &Path, error: &nvm_log::Error) -> String {
+    use nvm_log::Error::{Exists, Locked, NoRoom, NotFound, NotTmpfs};
+    match error {
+        NotFound { .. } | Exists { .. } | Locked { .. } | NotTmpfs { .. } | NoRoom { .. } => error.to_string(),
+        _ => format!("cannot use {}: {error}", dir.display()),
+    }
 }
 
 impl StartError {
@@ -369,7 +378,7 @@ impl Node {
     pub async fn wait(&self) -> Result<(), String> {
         match self.ended.clone().wait_for(Option::is_some).await {
             Ok(ended) => ended.clone().unwrap_or(Ok(())),
-            Err(_) => Err("the replica thread has exited".into()),
+            Err(_) => Err("the replica thread has exited; see the log for the cause, and restart the member".into()),
         }
     }
 }

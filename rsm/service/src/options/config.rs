@@ -150,11 +150,11 @@ impl MemberSettings {
         };
         let metrics = metrics_listen.as_ref().map_or_else(|| "off".into(), ToString::to_string);
         let log_mib = node.ring_bytes >> 20;
-        let volatile = if node.allow_volatile { " (allow-volatile is set, so a RAM disk is allowed)" } else { "" };
+        let volatile = if node.allow_volatile { " (RAM disk permitted by allow-volatile)" } else { "" };
         let warning = list_warning(&node.members).map(|line| format!("warning     {line}\n")).unwrap_or_default();
         format!(
-            "ok: member {} of the cluster {}\nmembers     {members}\nlistens     {listen}{callers}\nmetrics     {metrics}\n\
-             data        {}{volatile}\ndurability  {}, with a log of {log_mib} MiB\n{warning}",
+            "ok: member {} of cluster '{}'\nmembers     {members}\nlisten      {listen}{callers}\n\
+             metrics     {metrics}\ndata-dir    {}{volatile}\ndurability  {}, with a log of {log_mib} MiB\n{warning}",
             node.member,
             node.cluster,
             node.data_dir.display(),
@@ -244,7 +244,7 @@ mod tests {
                 b"id = 1\ncluster = \"1\"\n".to_vec(),
                 "counter.toml:2: '1' is not a valid member entry; use ID=HOST:PORT",
             ),
-            (b"id = 1\n".to_vec(), "counter.toml: the setting cluster is missing"),
+            (b"id = 1\n".to_vec(), "counter.toml: the setting 'cluster' is missing"),
             (b"id = -1\n".to_vec(), "counter.toml:1: expected a whole number, not the integer `-1`"),
             (plain("[table]\n"), "counter.toml:4: unknown setting `table`"),
             (b"id = 9\nname = \"\xe4\"".to_vec(), "counter.toml: line 2 is not valid text; save the file as UTF-8"),
@@ -269,7 +269,7 @@ mod tests {
     fn the_description_of_a_file_names_the_members_and_the_durability() {
         let settings = with_file(&[], format!("{PLAIN}durability = \"full-ss\"").as_bytes()).expect("right");
         let text = settings.describe();
-        for expected in ["ok: member 2 of the cluster numbers", "1=a:1,2=b:2", "full-ss", "b:2", "64 MiB"] {
+        for expected in ["ok: member 2 of cluster 'numbers'", "1=a:1,2=b:2", "full-ss", "b:2", "64 MiB"] {
             assert!(text.contains(expected), "{text}");
         }
         assert!(!text.contains("warning"), "{text}");

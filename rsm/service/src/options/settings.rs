@@ -126,7 +126,7 @@ fn check_cluster_name(name: &str) -> Result<(), String> {
 fn missing(program: &Program, key: &str) -> String {
     let variable = program.variable(&key.to_uppercase().replace('-', "_"));
     format!(
-        "the setting {key} is missing; use --{key}, the variable {variable}, or {key} = ... in the --config file (see \
+        "the setting '{key}' is missing; pass --{key}, set {variable}, or add it to the --config file (see \
          {} --help)",
         program.name
     )
@@ -163,11 +163,11 @@ mod tests {
     #[test]
     fn flags_that_do_not_fit_together_are_refused_with_the_cause() {
         let cases: &[(&[&str], &str)] = &[
-            (&[], "the setting id is missing; use --id, the variable COUNTER_ID"),
-            (&["--id", "1"], "the setting cluster is missing"),
+            (&[], "the setting 'id' is missing; pass --id, set COUNTER_ID"),
+            (&["--id", "1"], "the setting 'cluster' is missing"),
             (
                 &["--id", "1", "--cluster", LIST],
-                "the setting data-dir is missing; use --data-dir, the variable COUNTER_DATA_DIR",
+                "the setting 'data-dir' is missing; pass --data-dir, set COUNTER_DATA_DIR",
             ),
             (&["--id", "1", "--cluster", LIST, "--data-dir", FILE], "Cargo.toml is a file"),
             (&["--id", "3", "--cluster", LIST, "--data-dir", DIR], "member 3 is not in the list 1=127.0.0.1:7101,2="),

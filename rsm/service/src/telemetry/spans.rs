@@ -153,8 +153,8 @@ impl HttpClient for Client {
         match (fails, self.fails.swap(fails, Ordering::Relaxed)) {
             (true, false) => {
                 let answer = status.as_ref().map_or_else(ToString::to_string, |status| format!("HTTP status {status}"));
-                tracing::warn!(collector = %self.collector, answer, "cannot export trace spans; dropping them until \
-                     the collector accepts them again");
+                tracing::warn!(collector = %self.collector, error = answer, "cannot export trace spans; dropping them \
+                     until the collector accepts them again");
             }
             (false, true) => tracing::info!(collector = %self.collector, "the collector is accepting spans again"),
             _ => {}

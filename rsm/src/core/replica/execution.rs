@@ -216,7 +216,7 @@ impl<M: StateMachine> Replica<M> {
         }
         if majority_differs || both_sides_stop {
             let who: Vec<String> = primary.differing.keys().map(MemberId::to_string).collect();
-            self.fail(format!("its state differs from that of members {}; {DIVERGED}", who.join(", ")), out);
+            self.fail(format!("this member's state differs from that of members {}; {DIVERGED}", who.join(", ")), out);
         }
     }
 
@@ -227,7 +227,7 @@ impl<M: StateMachine> Replica<M> {
             _ => self.state.hash_at(op),
         };
         if self.is_primary_of_view(from) && own.is_some_and(|own| own != hash) {
-            self.fail(format!("its state at log position {op} differs from the majority's; {DIVERGED}"), out);
+            self.fail(format!("this member's state at log position {op} differs from the majority's; {DIVERGED}"), out);
         }
     }
 }

@@ -83,7 +83,10 @@ impl<M: StateMachine> Replica<M> {
 
         self.on_hand_over(now, None, out);
         if !self.election.hands_over() {
-            let reason = format!("no replica can take over from primary {}", self.identity.member);
+            let reason = format!(
+                "no replica can take over from primary {}; try again when one is in sync",
+                self.identity.member
+            );
             self.answer_change(Err(ChangeError::Refused(reason)), out);
         }
     }
@@ -109,7 +112,8 @@ impl<M: StateMachine> Replica<M> {
         let alive = self.heard_from(now.saturating_sub(self.settings.timing.suspect) + 1, view) - 1;
         if alive < left / 2 + 1 {
             return Err(format!(
-                "without it only {alive} of {left} members would be up and in sync, which is not a majority"
+                "without the primary, only {alive} of {left} members would be up and in sync, which is not a \
+                 majority; try again when the other members are in sync"
             ));
         }
         Ok(())
@@ -147,7 +151,7 @@ impl<M: StateMachine> Replica<M> {
         if !has_witness || view.voters().count() == next.voters().count() {
             return Ok(());
         }
-        let Role::Primary(primary) = &self.role else { return Err("it is not the primary".into()) };
+        let Role::Primary(primary) = &self.role else { return Err("this member is not the primary".into()) };
         let holds_barrier = |member| primary.barrier().is_some_and(|barrier| self.acknowledged_by(member) >= barrier);
         let replicas = next.in_sync().filter(|slot| slot.kind == Kind::Replica);
         let holders = replicas.filter(|slot| holds_barrier(slot.member));

@@ -39,12 +39,10 @@ pub enum PeerError {
     #[error("{0}")]
     Refused(String),
     /// The other side sent invalid messages.
-    #[error("member {member} sent an invalid message: {problem}")]
+    #[error("member {member} sent an invalid message; if that peer is a Plumeria server, please report this bug")]
     Garbage {
         /// The member that the connection named.
         member: MemberId,
-        /// What was wrong.
-        problem: String,
     },
     /// The connection broke before it was accepted.
     #[error("the connection broke: {0}")]
@@ -175,7 +173,7 @@ impl Incoming {
                     self.context.deliver(cluster, from, message);
                 }
                 Err(error) if is_gone(&error) => return Ok(()),
-                Err(error) => return Err(PeerError::Garbage { member: from.member, problem: chain(&error) }),
+                Err(error) => return Err(garbage(from.member, &error)),
             }
         }
         Ok(())
@@ -195,7 +193,7 @@ impl Incoming {
                 Ok(_) if self.is_outdated(from) => break,
                 Ok(request) => request,
                 Err(error) if is_gone(cause(&error)) => return Ok(()),
-                Err(error) => return Err(PeerError::Garbage { member: from.member, problem: chain(&error) }),
+                Err(error) => return Err(garbage(from.member, &error)),
             };
             request.execute(Calls { context: &self.context, from, lent: &lent }.serve()).await;
         }
@@ -282,6 +280,12 @@ fn cause(error: &ChannelError<io::Error>) -> &io::Error {
 /// Whether the connection broke, as it does when the other process dies. It may end inside a frame.
 fn is_gone(error: &io::Error) -> bool {
     wire::innermost(error).kind() != io::ErrorKind::InvalidData
+}
+
+/// The decoder's own wording means nothing to an operator, so only the debug log has it.
+fn garbage(member: MemberId, error: &dyn std::error::Error) -> PeerError {
+    tracing::debug!(%member, error = chain(error), "cannot decode a member's message");
+    PeerError::Garbage { member }
 }
 
 /// The error and its causes in one line.

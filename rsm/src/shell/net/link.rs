@@ -184,7 +184,12 @@ impl Links {
             match slot.address.parse() {
                 Ok(endpoint) => self.add(slot.member, endpoint),
                 Err(problem) => {
-                    tracing::warn!(member = %slot.member, address = slot.address, %problem, "invalid address")
+                    tracing::warn!(
+                        member = %slot.member,
+                        address = slot.address,
+                        error = %problem,
+                        "cannot connect to a member, because its address is invalid; correct it with 'members replace'"
+                    )
                 }
             }
         }
@@ -258,7 +263,7 @@ impl Link {
                             tracing::info!(to = %self.to, "the connection broke");
                             self.unreachable();
                         }
-                        Broken::ByUs(why) => tracing::info!(to = %self.to, why, "connection closed"),
+                        Broken::ByUs(why) => tracing::info!(to = %self.to, reason = why, "connection closed"),
                         Broken::FormerAddress => {
                             tracing::info!(to = %self.to, %endpoint, "disconnecting from a member's old address");
                             self.attempt += 1;
@@ -303,7 +308,7 @@ impl Link {
         let outdated = self.context.revisions.exceeded(connection.revision());
         let broken = tokio::select! {
             broken = self.serve(connection, incarnation) => broken,
-            () = outdated => Broken::ByUs("its version is too old"),
+            () = outdated => Broken::ByUs("the member's version is too old"),
             () = self.peer.reconnect.notified() => Broken::ByUs("the wait for the mirror has ended"),
             () = Box::pin(self.until_superseded(endpoint)) => Broken::FormerAddress,
         };
@@ -396,11 +401,14 @@ impl Link {
     /// was opened.
     async fn serve(&self, connection: wire::Connection, incarnation: Incarnation) -> Broken {
         if let Err(error) = connection.limit_unacknowledged(self.send_timeout) {
-            tracing::warn!(%error, "cannot set a timeout for unacknowledged data");
+            tracing::warn!(
+                %error,
+                "cannot set TCP_USER_TIMEOUT; continuing, but a broken connection may take longer to detect"
+            );
         }
         match self.outbox.stream(connection, incarnation, self.context.clocks.of(self.to)).await {
             StreamEnd::Broken(error) if error.kind() == ErrorKind::TimedOut => {
-                Broken::ByUs("it did not read messages in time")
+                Broken::ByUs("the member did not read messages in time")
             }
             StreamEnd::Broken(_) => Broken::ByPeer,
             StreamEnd::OtherIncarnation => Broken::ByUs(NEW_INCARNATION),
@@ -425,7 +433,7 @@ impl Link {
     /// Logs a problem once, not at each attempt.
     fn note(&mut self, endpoint: &Endpoint, problem: String) {
         if self.last_problems.get(endpoint) != Some(&problem) {
-            tracing::warn!(to = %self.to, %endpoint, problem, "cannot connect to another member; retrying");
+            tracing::warn!(to = %self.to, %endpoint, error = problem, "cannot connect to another member; retrying");
             self.last_problems.insert(endpoint.clone(), problem);
         }
     }

@@ -255,7 +255,7 @@ async fn connect(
 fn assert_garbage(result: Result<(), PeerError>, what: &str) {
     let line = result.expect_err("closed").to_string();
     assert!(
-        line.starts_with("member 1 sent an invalid message: ") && line.contains(what) && !line.contains('\n'),
+        line.starts_with("member 1 sent an invalid message; ") && line.contains(what) && !line.contains('\n'),
         "{line}"
     );
 }

@@ -20,7 +20,11 @@ pub(crate) fn record(dir: &Path, fault: &str) {
         file.sync_all()
     };
     if let Err(error) = write() {
-        tracing::error!(%error, "cannot record why the member stopped; copy the data directory before it restarts");
+        tracing::error!(
+            %error,
+            "cannot write the file that blocks a restart of this diverged member; copy its data directory before the \
+             member restarts"
+        );
     }
 }
 
@@ -29,7 +33,7 @@ pub(crate) fn check(dir: &Path) -> Result<(), StartError> {
     let Ok(fault) = fs::read(dir.join(FILE)) else { return Ok(()) };
     let fault = String::from_utf8_lossy(&fault);
     let problem = format!(
-        "this member cannot start, because it has diverged from the cluster. According to the file '{FILE}', {}",
+        "this member has diverged from the cluster. According to the file '{FILE}', {}",
         fault.trim().replace('\n', " ")
     );
     Err(StartError::Content { dir: dir.to_owned(), problem })

@@ -36,6 +36,8 @@ const MEMORY_VERSION: u8 = 4;
 const MARKED_VERSION: u8 = 5;
 /// First [`wire::REVISION`] whose programs read a control record that names a revision.
 pub(super) const MARKED_REVISION_MIN: u32 = 7;
+/// The modes that keep the log in the data directory, for [`FormatError::Mode`].
+pub(super) const MODES_WITH_LOG: &str = "'nvm' or 'full-ss'";
 
 /// Why stored bytes cannot be used.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -53,8 +55,11 @@ pub enum FormatError {
         known: u64,
     },
     /// They were written in another durability mode.
-    #[error("it was created for another durability mode; start the member with its previous mode")]
-    Mode,
+    #[error("the data directory was created with a different durability mode; set durability back to {stored}")]
+    Mode {
+        /// The modes that write such bytes, in quotes.
+        stored: &'static str,
+    },
     /// No version of the program writes such bytes.
     #[error("the {what} is malformed; move the directory away and start the member with an empty one")]
     Malformed {
@@ -193,7 +198,9 @@ fn versioned(blob: &[u8], known: u8) -> Result<&[u8], FormatError> {
     let (version, rest) = blob.split_first().ok_or_else(malformed_control)?;
     match *version {
         version if version == known => Ok(rest),
-        CONTROL_VERSION | LIFE_VERSION | MIRRORED_LIFE_VERSION | MEMORY_VERSION => Err(FormatError::Mode),
+        CONTROL_VERSION => Err(FormatError::Mode { stored: MODES_WITH_LOG }),
+        LIFE_VERSION => Err(FormatError::Mode { stored: "'epoch-ss'" }),
+        MIRRORED_LIFE_VERSION | MEMORY_VERSION => Err(FormatError::Mode { stored: "'ring'" }),
         version => {
             Err(FormatError::Version { what: "control record", found: u64::from(version), known: u64::from(known) })
         }
@@ -359,13 +366,13 @@ mod tests {
     fn a_store_of_one_durability_mode_is_refused_in_another() {
         let mirrored = mirrored_life_blob(Incarnation(5), None, &control());
         for blob in [&life_blob(Incarnation(5), &control()), &mirrored] {
-            assert_eq!(control_of(blob), Err(FormatError::Mode));
+            assert!(matches!(control_of(blob), Err(FormatError::Mode { .. })));
         }
         for blob in [&control_blob(&control()), &mirrored] {
-            assert_eq!(life_of(blob), Err(FormatError::Mode));
+            assert!(matches!(life_of(blob), Err(FormatError::Mode { .. })));
         }
         for blob in [&control_blob(&control()), &life_blob(Incarnation(5), &control())] {
-            assert_eq!(mirrored_life_of(blob), Err(FormatError::Mode));
+            assert!(matches!(mirrored_life_of(blob), Err(FormatError::Mode { .. })));
         }
     }
 }

@@ -143,7 +143,7 @@ impl Fetcher {
     /// Tries each address of the mirror once.
     pub(crate) async fn fetch(&mut self) -> Fetched {
         let mirror = self.mirror.member.0;
-        let mut problem = "its address is unknown".to_owned();
+        let mut problem = "the mirror's address is unknown".to_owned();
         for endpoint in &self.endpoints {
             let result = attempt(self.own, self.mirror, endpoint, self.tls.as_ref(), self.timeout).await;
             let elapsed_ms = self.began.elapsed().as_secs_f64() * 1e3;
@@ -158,7 +158,7 @@ impl Fetcher {
                 Err(Failure::Refused(why)) => {
                     tracing::warn!(
                         mirror,
-                        why,
+                        error = why,
                         elapsed_ms,
                         "cannot restore the log and state from the mirror; waiting to copy them from the other members"
                     );
@@ -172,7 +172,7 @@ impl Fetcher {
             }
         }
         if problem != self.logged_problem {
-            tracing::warn!(mirror, problem, "cannot fetch this member's log from its mirror; retrying");
+            tracing::warn!(mirror, error = problem, "cannot fetch this member's log from its mirror; retrying");
             self.logged_problem = problem;
         }
         Fetched::Silent
@@ -189,7 +189,7 @@ impl Fetcher {
             }
         });
         fetched
-            .inspect_err(|why| tracing::warn!(why, "cannot request a copy of this member's log from its mirror"))
+            .inspect_err(|error| tracing::warn!(error, "cannot fetch this member's log from its mirror; retrying"))
             .unwrap_or(Fetched::Silent)
     }
 }
@@ -285,7 +285,7 @@ impl Source {
         digest: u64,
     ) -> Result<Arc<SnapshotImage>, Failure> {
         if size_bytes > SNAPSHOT_MAX_BYTES {
-            let why = format!("its snapshot has {size_bytes} bytes, over the limit of {SNAPSHOT_MAX_BYTES}");
+            let why = format!("the snapshot is {size_bytes} bytes, but the limit is {SNAPSHOT_MAX_BYTES}");
             return Err(Failure::Refused(why));
         }
 

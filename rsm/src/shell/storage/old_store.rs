@@ -97,7 +97,7 @@ enum LogLocation {
 fn decode_any_control(blob: &[u8]) -> Result<(Control, LogLocation), FormatError> {
     match format::control_of(blob) {
         Ok(control) => return Ok((control, LogLocation::SameDirectory)),
-        Err(FormatError::Mode) => {}
+        Err(FormatError::Mode { .. }) => {}
         Err(error) => return Err(error),
     }
     if let Ok((incarnation, _, control)) = format::mirrored_life_of(blob) {

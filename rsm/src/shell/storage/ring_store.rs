@@ -178,7 +178,12 @@ impl RingStore {
                 }
                 Err(error @ (Full { .. } | NoSpace { .. } | TooLarge { .. })) => {
                     let dir = self.place.memory_dir.display();
-                    tracing::warn!(%dir, %error, "the mirror's copy does not fit in this member's log");
+                    tracing::warn!(
+                        %dir,
+                        %error,
+                        "the mirror's copy of the log does not fit, so this member will recover from the other \
+                         members instead; use the same log-mib on all members, and check the free space in memory-dir"
+                    );
                 }
                 Err(error) => return Err(at(&self.place.memory_dir)(error)),
             }
@@ -247,14 +252,18 @@ fn complete_memory(dir: &Path, options: &Options) -> Option<(Store, MemoryId, St
     match Store::open(dir, options) {
         Ok((store, mut opened)) => {
             let Some(Ok(id)) = opened.control.take().map(|blob| format::memory_of(&blob)) else {
-                return reject("it was never initialized".into());
+                return reject("the log was never initialized".into());
             };
             match opened.outcome {
                 Outcome::Clean | Outcome::Torn { .. } | Outcome::Fresh => Some((store, id, opened)),
-                outcome => reject(format!("{outcome:?}")),
+                Outcome::Uncertain { .. } | Outcome::Corrupt { .. } => reject("the log is damaged".into()),
             }
         }
-        Err(error) => reject(error.to_string()),
+        Err(error) => {
+            // The remedy after the semicolon does not apply, because the member recovers by itself.
+            let text = error.to_string();
+            reject(text.split_once("; ").map_or(text.as_str(), |(cause, _)| cause).to_owned())
+        }
     }
 }
 

@@ -83,7 +83,16 @@ impl Scrubber {
 
 fn request_repairs(findings: &[Finding], inbox: &Inbox) {
     for finding in findings {
-        tracing::warn!(?finding, "found damage in the data directory; repairing it automatically");
+        let part = match finding {
+            Finding::Log { ops } => format!("log entries {} to {}", ops.start(), ops.end()),
+            Finding::Snapshot { op } => format!("the snapshot at log position {op}"),
+            Finding::Control => "the control record".to_owned(),
+            Finding::Superblock => "the superblock".to_owned(),
+        };
+        tracing::warn!(
+            "found damage in the data directory ({part}); repairing it automatically, but the disk may be failing \
+             and should be checked"
+        );
         match finding {
             Finding::Log { ops } => inbox.note_damage(Damage::Log { op: *ops.start() }),
             Finding::Snapshot { .. } => inbox.note_damage(Damage::Snapshot),

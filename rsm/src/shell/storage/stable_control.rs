@@ -55,7 +55,7 @@ impl StableControl {
         let in_format = |error| StartError::Format { dir: dir.to_owned(), error };
         if !opened.frames.is_empty() || opened.snapshot.is_some() {
             // The store has a log, so it belongs to another mode.
-            return Err(in_format(FormatError::Mode));
+            return Err(in_format(FormatError::Mode { stored: format::MODES_WITH_LOG }));
         }
         let found = opened.control.as_deref().map(|blob| life_in(blob, mode)).transpose().map_err(in_format)?;
         let none = Life { incarnation: Incarnation::NONE, mirror: None, control: Control::default() };

@@ -228,7 +228,7 @@ fn meta_of(viewstamp: Viewstamp) -> SnapshotMeta {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The store belongs to another member.
-    #[error("it belongs to member {found}")]
+    #[error("the data directory belongs to member {found}")]
     OtherMember {
         /// The owner of the store.
         found: MemberId,

@@ -84,8 +84,10 @@ impl<F: Families> Probe<F> {
         let status = handle.status();
         match &status.waits_for {
             Some(reason) => Err(reason.clone()),
-            None if !status.is_in_sync() => Err(format!("copying the state: {}", status_text(&status))),
-            None if !handle.has_caught_up() => Err(format!("fetching missed log entries: {}", status_text(&status))),
+            None if !status.is_in_sync() => {
+                Err(format!("still copying data from the primary ({})", status_text(&status)))
+            }
+            None if !handle.has_caught_up() => Err(format!("still catching up on the log ({})", status_text(&status))),
             None => Ok(status),
         }
     }
