@@ -118,15 +118,15 @@ pub(crate) async fn release(name: &LockName, owner: Pid, common: &Common) -> Res
         Released::Confirmed => printed.map(|()| exit::OK),
         Released::Unconfirmed => {
             say(&format!(
-                "the cluster did not confirm the release; '{name}' will be freed once the cluster is available, or \
-                 when its lease expires"
+                "the cluster did not confirm the release; lock '{name}' will be freed once the cluster is available, \
+                 or when its lease expires"
             ));
             Ok(exit::OK)
         }
         Released::Lost => Err(Failure::new(
             exit::LOST,
             format!(
-                "'{name}' was lost before it was released, so another client may have held it while your work was \
+                "lock '{name}' was lost before it was released, so another client may have held it while your work was \
                  running"
             ),
         )),

@@ -114,7 +114,7 @@ pub(crate) async fn release(owner: Pid, name: &LockName) -> io::Result<Option<Re
     stream.set_nonblocking(true)?;
     let mut stream = UnixStream::from_std(stream)?;
     if !is_of_this_user(&stream) {
-        return Err(io::Error::new(io::ErrorKind::PermissionDenied, "its socket belongs to another user's process"));
+        return Err(io::Error::new(io::ErrorKind::PermissionDenied, "the socket belongs to another user's process"));
     }
     let mut text = Vec::new();
     timeout(ANSWER_MAX, stream.read_to_end(&mut text)).await??;

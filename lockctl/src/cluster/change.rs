@@ -45,14 +45,14 @@ impl Change {
     /// Reports that the change was sent, and that `cause` has ended the wait for its answer.
     pub(crate) fn unknown(&self, cause: &Failure) -> Failure {
         let Change { what, check, .. } = self;
-        let line = format!(
-            "the outcome is unknown: {what} was not confirmed, but may still take effect; run '{check}' to find out \
-             (cause: {})",
-            cause.line.trim_end_matches(SEE_STATUS)
-        );
+        // The remedy for the cause is left out, because the user must first learn the outcome.
+        let why = cause.parts().0.trim_end_matches(SEE_STATUS);
+        let line = format!("the outcome is unknown: {what} was not confirmed ({why}), but may still take effect");
         // Every other exit code of `lockctl` would claim a definite outcome.
         let status = if cause.exit > exit::SIGNAL { cause.exit } else { exit::UNAVAILABLE };
-        Failure { check: Some(check.clone()), ..Failure::new(status, line) }
+        let mut failure = Failure::new(status, line).with_hint(&format!("run '{check}' to find out"));
+        failure.check = Some(check.clone());
+        failure
     }
 
     /// Like [`Change::unknown`], for a cause that is only a text.

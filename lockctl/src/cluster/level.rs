@@ -25,6 +25,10 @@ impl Level {
         let primary = cluster.primary().filter(|_| cluster.verdict().serves)?.parse().ok()?;
         timeout(cluster.timeout, Operator::level_at(&primary, tls)).await.ok()?.ok().map(Level::from)
     }
+
+    pub(crate) fn has_counter_tokens(&self) -> bool {
+        self.tokens == "counter"
+    }
 }
 
 impl From<lock_client::Level> for Level {
@@ -41,8 +45,8 @@ impl From<lock_client::Level> for Level {
 
 impl fmt::Display for Level {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let can_switch = self.can_upgrade && self.tokens == "counter";
-        let advice = if can_switch { "; see 'lockctl upgrade --help'" } else { "" };
+        let can_switch = self.can_upgrade && self.has_counter_tokens();
+        let advice = if can_switch { "; to switch to clock tokens, see 'lockctl upgrade --help'" } else { "" };
         write!(f, "the cluster issues {} tokens{advice}", self.tokens)
     }
 }

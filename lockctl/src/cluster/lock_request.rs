@@ -408,7 +408,7 @@ fn claimed(ticket: &Ticket, result: Result<LockGuard, ClaimError>) -> Result<Loc
             ClaimError::Spent => exit::LOST,
             _ => exit::USAGE,
         };
-        NotAcquired::Failed(Failure::new(status, format!("'{}' was not claimed: {error}", ticket.name())))
+        NotAcquired::Failed(Failure::new(status, format!("lock '{}' was not claimed: {error}", ticket.name())))
     })
 }
 

@@ -89,10 +89,13 @@ fn conflict(name: &LockName, request: &LockRequest<'_>, runs: &[OuterRun]) -> Op
         return (!size.fits(used)).then(|| {
             format!(
                 "this nested call can never get a permit for {name}: it needs {weight} of the {limit} permits, but the \
-                 enclosing 'lockctl run' commands already hold {used}"
+                 enclosing 'lockctl run' commands already hold {used}; raise --limit or lower --weight"
             )
         });
     }
     let pid = holders.find(|run| run.weight.is_none() && [run.mode, request.mode].contains(&Mode::Exclusive))?.pid;
-    Some(format!("this nested call can never get {name}, because the enclosing 'lockctl run' (pid {pid}) holds it"))
+    Some(format!(
+        "this nested call can never get lock {name}, because the enclosing 'lockctl run' (pid {pid}) holds it; remove \
+         one of the two calls, or use different lock names"
+    ))
 }

@@ -251,7 +251,8 @@ pub(crate) async fn record_failure(
         Err(_) => {
             return Err(Failure::new(
                 status,
-                "the job's lock is in use, or a conflicting run is recorded for another period (see 'lockctl marks')",
+                "another client holds the job's lock, or has run the job for a different period; run 'lockctl marks' \
+                 to see the job's latest run",
             ));
         }
     };

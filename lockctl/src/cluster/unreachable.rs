@@ -18,6 +18,19 @@ const SHOWN_WAIT_MIN: Duration = Duration::from_millis(100);
 /// The failure after `what` was the result of a search. `tried` has each address with its answer.
 pub(crate) async fn no_cluster(what: &str, waited: Duration, tried: &[(String, String)], common: &Common) -> Failure {
     let fault = tokio::time::timeout(CHECK_TIMEOUT, lasting_fault(tried, common)).await.ok().flatten();
+    let within = if waited < SHOWN_WAIT_MIN { String::new() } else { format!(" within {}", readable(waited)) };
+    let failure = |reasons: &str, remedy: &str| {
+        Failure::new(exit::UNAVAILABLE, format!("{what}{within} ({reasons})")).with_hint(remedy)
+    };
+    let reasons = by_reason(tried).join("; ");
+
+    // A cause with a remedy of its own needs no general advice.
+    if let Some(ConnectionFault::Tls(problem)) = &fault
+        && let Some((_, remedy)) = problem.split_once("; ")
+    {
+        return failure(&reasons.replace(&format!("; {remedy}"), ""), remedy);
+    }
+
     let remedy = match fault {
         Some(ConnectionFault::CertificateMissing) => {
             let line = "the cluster accepts only TLS connections; set LOCK_TLS_CERT, LOCK_TLS_KEY and LOCK_TLS_CA, or \
@@ -25,9 +38,12 @@ pub(crate) async fn no_cluster(what: &str, waited: Duration, tried: &[(String, S
             return Failure::new(exit::UNAVAILABLE, line);
         }
         // These answers already say what to do.
-        Some(ConnectionFault::Outdated(_)) => return Failure::new(exit::UNAVAILABLE, by_reason(tried).join("; ")),
+        Some(ConnectionFault::Outdated(_)) => return Failure::new(exit::UNAVAILABLE, reasons),
         Some(ConnectionFault::Tls(problem)) if problem.starts_with(wire::HANDSHAKE_ENDED) => {
             "check the load balancer, if you use one, and the members' TLS settings"
+        }
+        Some(ConnectionFault::Tls(problem)) if problem.contains("configured cluster name") => {
+            "correct --tls-cluster or LOCK_TLS_CLUSTER, or check that the endpoints belong to the right cluster"
         }
         Some(ConnectionFault::Tls(problem)) if !problem.contains("certificate") => {
             "check that a Plumeria member is listening at that address"
@@ -40,10 +56,12 @@ pub(crate) async fn no_cluster(what: &str, waited: Duration, tried: &[(String, S
             "try again after the waiting period, which 'lockctl status' shows"
         }
         None if may_be_own_port(tried.iter().map(|(_, answer)| &**answer)) => NO_OWN_PORT,
+        None if tried.iter().any(|(_, answer)| answer.starts_with("refused: ")) => {
+            "run 'lockctl status' to see the state of each member"
+        }
         None => "check that the cluster is running, and that --endpoints or LOCK_ENDPOINTS lists its addresses",
     };
-    let within = if waited < SHOWN_WAIT_MIN { String::new() } else { format!(" within {}", readable(waited)) };
-    Failure::new(exit::UNAVAILABLE, format!("{what}{within} ({}); {remedy}", by_reason(tried).join("; ")))
+    failure(&reasons, remedy)
 }
 
 /// Whether a member accepts only TLS, while this client has no certificate.

@@ -18,7 +18,7 @@ use crate::cluster::lock_request::LockRequest;
 use crate::output::failure::{Failure, SEE_STATUS, exit};
 use crate::output::messages;
 use crate::output::reservation::describe;
-use crate::output::text::{cut, one_line, process, readable_ms, with_value};
+use crate::output::text::{cut, one_line, process, quoted, readable_ms, with_value};
 use crate::output::{columns, say};
 
 /// Time until the first report of a wait, and between two reports at a terminal.
@@ -117,16 +117,19 @@ impl<'a> Waiting<'a> {
 
     fn not_acquired(&self, who: &str) -> Failure {
         let waited = readable(self.elapsed());
-        Failure::new(exit::NOT_HAD, format!("{} not acquired within {waited}: {who}", self.subject("was", "were")))
+        let what = if self.takes_any {
+            format!("none of the locks {} was acquired", list(self.names))
+        } else {
+            format!("{} not acquired", self.subject("was", "were"))
+        };
+        Failure::new(exit::NOT_HAD, format!("{what} within {waited}: {who}"))
     }
 
     /// The failure if the cluster has not said whether the locks are in use.
     pub(crate) fn unanswered(&self, why: &str) -> Failure {
         let (subject, waited) = (self.subject("is", "are"), readable(self.elapsed()));
-        Failure::new(
-            exit::UNAVAILABLE,
-            format!("could not determine within {waited} whether {subject} in use: {why}{SEE_STATUS}"),
-        )
+        Failure::new(exit::UNAVAILABLE, format!("could not determine within {waited} whether {subject} in use: {why}"))
+            .with_hint(SEE_STATUS.trim_start_matches("; "))
     }
 
     fn subject(&self, one: &str, several: &str) -> String {
@@ -134,8 +137,13 @@ impl<'a> Waiting<'a> {
     }
 
     fn wanted(&self) -> String {
-        let part = if self.takes_any { "one of " } else { self.permit.map_or("", |_| "a permit of ") };
-        format!("{part}{}", list(self.names))
+        let kind = match self.names {
+            _ if self.takes_any => "one of the locks",
+            _ if self.permit.is_some() => "a permit of semaphore",
+            [_] => "lock",
+            _ => "locks",
+        };
+        format!("{kind} {}", list(self.names))
     }
 
     /// Asks the primary about one name after the other, until it finds one that another client blocks.
@@ -162,6 +170,7 @@ impl<'a> Waiting<'a> {
             };
             all.is_queued |= queued.is_queued;
             if let Some(who) = queued.blocked_by {
+                let name = quoted(name.as_str());
                 all.blocked_by = Some(if self.names.len() == 1 { who } else { format!("{name}: {who}") });
                 break;
             }
@@ -194,12 +203,12 @@ impl<'a> Waiting<'a> {
     }
 }
 
-/// "a", "a and b", "a and 4 more".
+/// "'a'", "'a' and 'b'", "'a' and 4 more".
 fn list(names: &[LockName]) -> String {
     match names {
-        [one] => one.to_string(),
-        [one, other] => format!("{one} and {other}"),
-        [one, rest @ ..] => format!("{one} and {} more", rest.len()),
+        [one] => quoted(one.as_str()),
+        [one, other] => format!("{} and {}", quoted(one.as_str()), quoted(other.as_str())),
+        [one, rest @ ..] => format!("{} and {} more", quoted(one.as_str()), rest.len()),
         [] => String::new(),
     }
 }

@@ -71,7 +71,7 @@ fn members_not_in_sync(cluster: &Cluster, only: Option<u64>, needed_op: u64) -> 
     let mut lines = Vec::new();
     for id in ids {
         if let Some(reason) = why_not_in_sync(cluster, id, needed_op) {
-            lines.push(format!("member {id}: {reason}"));
+            lines.push(format!("member {id} {reason}"));
         }
     }
     Ok(lines)
@@ -107,7 +107,8 @@ pub(super) async fn check_time(
         return Err(Failure::new(
             exit::UNAVAILABLE,
             format!("timed out after {}: {}", readable(timeout), missing.join("; ")),
-        ));
+        )
+        .with_hint("check the members with 'lockctl status', or raise --timeout"));
     }
     if begun.elapsed() >= QUIET {
         SAID.call_once(|| say(&format!("waiting up to {} for the cluster: {}", readable(timeout), missing.join("; "))));
@@ -120,8 +121,8 @@ async fn is_hopeless(common: &Common) -> bool {
     matches!(fault_of_endpoints(common).await, Some(ConnectionFault::CertificateMissing | ConnectionFault::Outdated(_)))
 }
 
-/// Returns what member `id` of a serving cluster still lacks. Returns `None` if the member serves, counts for commits,
-/// and knows `needed_op` as committed.
+/// Returns what member `id` of a serving cluster still lacks, as the words that follow "member 2". Returns `None` if
+/// the member serves, counts for commits, and knows `needed_op` as committed.
 fn why_not_in_sync(cluster: &Cluster, id: u64, needed_op: u64) -> Option<String> {
     // A serving cluster always has a view, so this `?` never returns.
     let view = cluster.status.view.as_ref()?;
@@ -132,10 +133,11 @@ fn why_not_in_sync(cluster: &Cluster, id: u64, needed_op: u64) -> Option<String>
         if cluster.status.reported_by.is_some() && is_in_sync_by_cluster {
             return None;
         }
-        return Some("it is not responding".into());
+        return Some("is not responding".into());
     };
     if !status.serving {
-        return Some(status.waits_for.as_deref().map_or("it is not ready to serve requests".into(), one_line));
+        let why = status.waits_for.as_deref().map_or_else(|| " to serve requests".to_owned(), |why| format!(": {why}"));
+        return Some(one_line(&format!("is not ready{why}")));
     }
 
     // The member must have entered the view, and agree that it is in sync. `in_sync` has only ids, so it can mean the
@@ -143,11 +145,11 @@ fn why_not_in_sync(cluster: &Cluster, id: u64, needed_op: u64) -> Option<String>
     let is_in_sync_by_own_view = status.view.as_ref().is_some_and(|own| own.id == view.id && own.in_sync.contains(&id));
     let has_counting_role = matches!(status.role, Role::Primary | Role::Backup | Role::Witness);
     if !is_in_sync_by_cluster || !is_in_sync_by_own_view || !has_counting_role {
-        return Some("it does not count towards the majority yet".into());
+        return Some("does not count towards the majority yet".into());
     }
 
     if status.commit_op < needed_op {
-        return Some(format!("it is still catching up (log entry {} of {needed_op})", status.commit_op));
+        return Some(format!("is still catching up (log entry {} of {needed_op})", status.commit_op));
     }
     None
 }
@@ -185,9 +187,9 @@ mod tests {
         };
         let backup = status(2, Role::Backup);
         assert_eq!(why(Ok(backup.clone())), "");
-        assert_eq!(why(Err("refused".into())), "it is not responding");
-        assert_eq!(why(Ok(MemberStatus { serving: false, ..backup.clone() })), "it is not ready to serve requests");
-        assert_eq!(why(Ok(status(2, Role::Unlisted))), "it does not count towards the majority yet");
-        assert_eq!(why(Ok(MemberStatus { commit_op: 3, ..backup })), "it is still catching up (log entry 3 of 9)");
+        assert_eq!(why(Err("refused".into())), "is not responding");
+        assert_eq!(why(Ok(MemberStatus { serving: false, ..backup.clone() })), "is not ready to serve requests");
+        assert_eq!(why(Ok(status(2, Role::Unlisted))), "does not count towards the majority yet");
+        assert_eq!(why(Ok(MemberStatus { commit_op: 3, ..backup })), "is still catching up (log entry 3 of 9)");
     }
 }

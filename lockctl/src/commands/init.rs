@@ -104,11 +104,16 @@ async fn create_cluster(
 
         if let Err(mut failure) = pause_unless_timed_out(&cluster, options, begun, common).await {
             if has_requested_creation {
-                failure = Change::new("the creation of the cluster", "lockctl status").unknown(&failure);
-                failure.line += "; check that the endpoints list every member";
+                let silent: Vec<_> = cluster.silent_addresses().into_iter().map(|(address, _)| address).collect();
+                if !exists && !silent.is_empty() {
+                    let why = format!("the cluster has not formed yet, and {} did not respond", silent.join(", "));
+                    failure = Failure::new(exit::UNAVAILABLE, why);
+                }
+                let unknown = Change::new("the creation of the cluster", "lockctl status").unknown(&failure);
+                failure = unknown.with_hint("every member must be running and listed in --endpoints");
             }
             if let Some(code) = code {
-                failure.line += &format!("; {}", code.repeat);
+                failure = failure.with_hint(&code.repeat);
             }
             return Err(failure);
         }
@@ -134,11 +139,10 @@ async fn find_existing_cluster(file: &Path, options: &Init, begun: Instant, comm
             return Ok(());
         }
         if cluster.silent_addresses().is_empty() {
-            return Err(Failure::usage(format!(
-                "{file} does not exist, and the members have no data. For a new cluster, check the path to the \
-                 bootstrap code. If the cluster existed before, its data is lost or not mounted, so check the volumes \
-                 or restore from a backup (see docs/operate/backup.md)"
-            )));
+            return Err(Failure::usage(format!("{file} does not exist, and the members have no data")).with_hint(
+                "for a new cluster, check the path to the bootstrap code. If the cluster existed before, its data is \
+                 lost or not mounted, so check the volumes or restore from a backup (see docs/operate/backup.md)",
+            ));
         }
         pause_unless_timed_out(&cluster, options, begun, common).await?;
     }
@@ -168,7 +172,9 @@ fn read_code(file: &Path) -> Result<Option<String>, Failure> {
             Err(Failure::usage(format!("{} is empty; pass the file that contains the bootstrap code", file.display())))
         }
         Ok(text) => Ok(Some(text)),
-        Err(problem) => Err(Failure::usage(format!("{}: {problem}", file.display()))),
+        Err(problem) => {
+            Err(Failure::usage(format!("cannot read the bootstrap code from {}: {problem}", file.display())))
+        }
     }
 }
 

@@ -12,13 +12,17 @@ use crate::options::arguments::Common;
 use crate::output::failure::{Failure, exit};
 use crate::output::{layout, print, print_json};
 
+const STILL_COUNTER: &str = "the cluster still issues counter tokens, because its members are configured with \
+    'tokens = counter'; to switch, restart them with 'tokens = clock' and run this command again";
+
 /// Asks the primary for the switch, and prints which tokens the cluster issues now.
 pub(crate) async fn run(is_confirmed: bool, common: &Common) -> Result<u8, Failure> {
     if !is_confirmed {
         return Err(Failure::usage(
-            "this upgrade cannot be undone; pass --yes to confirm. It switches the cluster to 16-digit, clock-based \
-             fencing tokens, unless the members are configured with 'tokens = counter'",
-        ));
+            "this upgrade cannot be undone: it switches the cluster to 16-digit, clock-based fencing tokens, unless \
+             the members are configured with 'tokens = counter'",
+        )
+        .with_hint("pass --yes to confirm"));
     }
     // `gather` asks each member only once. Connecting first waits for an election to end, and gives the usual
     // error message if the cluster has no primary.
@@ -27,7 +31,8 @@ pub(crate) async fn run(is_confirmed: bool, common: &Common) -> Result<u8, Failu
     cluster.check_direct()?;
     let change = Change::new("the switch to clock tokens", "lockctl status");
     let level = Level::from(change.make(upgrade(&cluster, common.tls.as_ref()).map_err(failure)).await?);
-    if common.json { print_json(&level) } else { print(&layout(false).wrap(&level.to_string())) }?;
+    let text = if level.has_counter_tokens() { STILL_COUNTER.to_owned() } else { level.to_string() };
+    if common.json { print_json(&level) } else { print(&layout(false).wrap(&text)) }?;
     Ok(exit::OK)
 }
 

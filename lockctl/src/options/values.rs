@@ -72,7 +72,7 @@ pub(crate) fn lock_name(text: &str) -> Result<LockName, String> {
 /// A prefix, or the name of a client or an identity. Unlike the name of a lock, it can be any short text.
 pub(crate) fn short_text(text: &str) -> Result<String, String> {
     if text.len() > NAME_MAX_BYTES {
-        return Err(format!("it must be at most {NAME_MAX_BYTES} bytes long, not {}", text.len()));
+        return Err(format!("the value must be at most {NAME_MAX_BYTES} bytes long, not {}", text.len()));
     }
     Ok(text.to_owned())
 }
@@ -89,7 +89,7 @@ pub(crate) fn process(text: &str) -> Result<Pid, String> {
 pub(crate) fn bench_prefix(text: &str) -> Result<LockName, String> {
     match text.len() {
         0..=128 => lock_name(text),
-        _ => Err("it must be at most 128 bytes long, to leave room for the rest of each lock name".to_owned()),
+        _ => Err("the prefix must be at most 128 bytes long, to leave room for the rest of each lock name".to_owned()),
     }
 }
 
@@ -141,7 +141,11 @@ fn duration_in(text: &str, range: RangeInclusive<Duration>) -> Result<Duration, 
 
 fn check_range(duration: Duration, range: RangeInclusive<Duration>) -> Result<Duration, String> {
     if !range.contains(&duration) {
-        return Err(format!("it must be between {} and {}", readable(*range.start()), readable(*range.end())));
+        return Err(format!(
+            "the duration must be between {} and {}",
+            readable(*range.start()),
+            readable(*range.end())
+        ));
     }
     Ok(duration)
 }
@@ -163,7 +167,7 @@ pub(crate) fn offset(text: &str) -> Result<Duration, String> {
 
 pub(crate) fn max_hold(text: &str) -> Result<Duration, String> {
     match duration(text)? {
-        Duration::ZERO => Err("it must be greater than 0; for no limit, omit the option".to_owned()),
+        Duration::ZERO => Err("the duration must be greater than 0; for no limit, omit the option".to_owned()),
         max_hold => Ok(max_hold),
     }
 }
@@ -196,7 +200,7 @@ where
 {
     move |text| {
         let number = text.trim().parse().ok().filter(|number| range.contains(number));
-        number.ok_or_else(|| format!("it must be a whole number from {} to {}", range.start(), range.end()))
+        number.ok_or_else(|| format!("expected a whole number from {} to {}", range.start(), range.end()))
     }
 }
 
@@ -206,12 +210,12 @@ pub(crate) fn units(text: &str) -> Result<u32, String> {
 }
 
 pub(crate) fn member_id(text: &str) -> Result<u64, String> {
-    text.trim().parse().map_err(|_| "it must be a member's number, as shown by 'lockctl members'".to_owned())
+    text.trim().parse().map_err(|_| "expected a member's number, as shown by 'lockctl members'".to_owned())
 }
 
 pub(crate) fn interval(text: &str) -> Result<Duration, String> {
     match duration(text)? {
-        interval if interval < INTERVAL_MIN => Err(format!("it must be at least {}", readable(INTERVAL_MIN))),
+        interval if interval < INTERVAL_MIN => Err(format!("the interval must be at least {}", readable(INTERVAL_MIN))),
         interval => Ok(interval),
     }
 }

@@ -49,6 +49,8 @@ pub(crate) struct Failure {
     pub(crate) line: String,
     /// Set if the outcome of a change is unknown: the command that shows it.
     pub(crate) check: Option<String>,
+    /// Position in `line` of the "; " that precedes the hint.
+    hint_at: Option<usize>,
 }
 
 impl Failure {
@@ -68,6 +70,7 @@ impl Failure {
                 line
             },
             check: None,
+            hint_at: None,
         }
     }
 
@@ -81,7 +84,22 @@ impl Failure {
 
     /// An end without a message.
     pub(crate) fn quiet(exit: u8) -> Self {
-        Failure { exit, line: String::new(), check: None }
+        Failure { exit, line: String::new(), check: None, hint_at: None }
+    }
+
+    /// Appends a remedy, which a terminal shows on a second line.
+    pub(crate) fn with_hint(mut self, hint: &str) -> Self {
+        self.hint_at = self.hint_at.or(Some(self.line.len()));
+        self.line = format!("{}; {}", self.line, one_line(hint));
+        self
+    }
+
+    /// What went wrong, and the hint if there is one.
+    pub(crate) fn parts(&self) -> (&str, Option<&str>) {
+        match self.hint_at.and_then(|at| self.line.split_at_checked(at)) {
+            Some((problem, hint)) => (problem, hint.strip_prefix("; ")),
+            None => (self.line.as_str(), None),
+        }
     }
 
     /// The JSON key `outcome`, which only an unknown outcome has.
@@ -201,6 +219,15 @@ mod tests {
         let unreachable = ConnectError::NoPrimary { waited: Duration::from_secs(5), tried: vec![] };
         assert_eq!(Failure::from(unreachable).exit, 69);
         assert_eq!(Failure::signal(15).exit, 143);
+    }
+
+    #[test]
+    fn hints_are_part_of_the_line_and_can_be_split_off() {
+        let failure = Failure::new(exit::LOST, "one; two");
+        assert_eq!(failure.parts(), ("one; two", None));
+        let failure = failure.with_hint("wait").with_hint("try again");
+        assert_eq!(failure.line, "one; two; wait; try again");
+        assert_eq!(failure.parts(), ("one; two", Some("wait; try again")));
     }
 
     #[test]

@@ -6,7 +6,7 @@ pub(crate) mod reservation;
 pub(crate) mod table;
 pub(crate) mod text;
 
-use std::io::{ErrorKind, IsTerminal, Write, stdout};
+use std::io::{ErrorKind, IsTerminal, Write, stderr, stdout};
 use std::os::fd::AsFd;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -47,10 +47,18 @@ pub(crate) fn say(line: &str) {
     messages::write(format!("lockctl: {line}\n"));
 }
 
+/// Reports a failure after `prefix`. A terminal gets the hint on a second line, and a log gets a single line.
+pub(crate) fn say_with_hint(prefix: &str, failure: &Failure) {
+    match failure.parts() {
+        (problem, Some(hint)) if stderr().is_terminal() => say(&format!("{prefix}{problem}\nhint: {hint}")),
+        _ => say(&format!("{prefix}{}", failure.line)),
+    }
+}
+
 /// Reports a failure unless it is quiet, and returns its exit status.
 pub(crate) fn say_failure(failure: Failure) -> u8 {
     if !failure.line.is_empty() {
-        say(&failure.line);
+        say_with_hint("", &failure);
     }
     failure.exit
 }

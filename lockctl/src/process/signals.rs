@@ -55,13 +55,17 @@ pub(crate) fn blocked() -> SigSet {
 /// Blocks the signals. Call this before any thread starts: a signal acts if one thread does not
 /// block it.
 pub(crate) fn block() -> Result<(), Failure> {
-    blocked().thread_set_mask().map_err(|error| Failure::system(format!("cannot block signals: {error}")))
+    blocked().thread_set_mask().map_err(|error| mask_failure("block", &io::Error::from(error)))
 }
 
 /// Unblocks all signals for the program that this process executes next.
 pub(crate) fn unblock() -> Result<(), Failure> {
     let unblocked = SigSet::empty().thread_set_mask();
-    unblocked.map_err(|error| Failure::system(format!("cannot unblock signals: {error}")))
+    unblocked.map_err(|error| mask_failure("unblock", &io::Error::from(error)))
+}
+
+fn mask_failure(verb: &str, error: &io::Error) -> Failure {
+    Failure::system(format!("cannot {verb} signals: {error}; if lockctl runs in a sandbox, allow rt_sigprocmask"))
 }
 
 /// Ensures that SIGTTIN and SIGTTOU stop the programs that this process starts, if they use the

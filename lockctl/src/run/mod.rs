@@ -33,7 +33,7 @@ use crate::options::several_names;
 use crate::output::failure::{Failure, exit};
 use crate::output::messages;
 use crate::output::text::utc;
-use crate::output::{say, say_failure};
+use crate::output::{say, say_failure, say_with_hint};
 use crate::platform;
 use crate::process::descriptors;
 use crate::process::signals::{self, Signals, with_signals};
@@ -89,7 +89,7 @@ fn check_and_run(options: &Run, common: &Common) -> Result<u8, Failure> {
 /// Refuses wrong names and a lease that is too short. Warns about likely mistakes.
 fn check_options(options: &Run) -> Result<(), Failure> {
     if let Some(name) = duplicate(&options.names) {
-        return Err(Failure::usage(format!("the name '{name}' is given twice")));
+        return Err(Failure::usage(format!("the name '{name}' is given twice; list each lock only once")));
     }
     if options.names.len() > LOCK_SET_MAX {
         return Err(Failure::usage(LockSetError::TooMany(options.names.len())));
@@ -109,7 +109,7 @@ fn record_failed_start(once: &RunRequest, request: &LockRequest<'_>, status: u8,
     };
     let recorded = descriptors::check().and_then(|()| with_signals(record));
     if let Err(failure) = recorded {
-        say(&format!("this failure may not have been recorded in the cluster: {}", failure.line));
+        say_with_hint("this failure may not have been recorded in the cluster: ", &failure);
     }
 }
 
@@ -177,7 +177,7 @@ async fn run_locked(
     if ended == Ok(Outcome::Exited(exit::OK)) {
         let transferred = transfer(options, &mut held, signals, &mut ending).await;
         if let Err(failure) = transferred {
-            say(&format!("the command succeeded, but {}", failure.line));
+            say_with_hint("the command succeeded, but ", &failure);
             outcome = failure.outcome();
             ended = Ok(outcome_after(&failure));
         }

@@ -15,7 +15,7 @@ use crate::output::failure::{Failure, exit};
 
 /// The kernel reads this much of the first line of a script.
 const FIRST_LINE_MAX_BYTES: u64 = 256;
-const WINDOWS_LINE_ENDS: &str = "it has Windows line endings (CR LF); convert them to LF";
+const WINDOWS_LINE_ENDS: &str = "the script has Windows line endings (CR LF); convert them to LF";
 /// Words that only a shell can execute.
 const SHELL_WORDS: [&str; 12] =
     ["cd", "eval", "exec", "exit", "export", "for", "if", "set", "source", "ulimit", "umask", "while"];
@@ -40,7 +40,7 @@ fn check_in(command: &OsStr, path: Option<&OsStr>) -> Result<(), Failure> {
     // Without PATH, `execvp` uses a default of the system.
     let Some(path) = path else { return Ok(()) };
     if command.is_empty() {
-        return Err(not_found(command, "its name is empty"));
+        return Err(not_found(command, "the name is empty"));
     }
 
     // A file that is not executable does not end the search, because a later directory can have one that is.
@@ -140,7 +140,10 @@ fn missing_interpreter(file: &Path) -> Option<String> {
     if line.ends_with('\r') {
         return Some(WINDOWS_LINE_ENDS.into());
     }
-    Some(format!("its interpreter {} does not exist", line.split_whitespace().next()?))
+    Some(format!(
+        "the interpreter {} does not exist; install it, or fix the '#!' line",
+        line.split_whitespace().next()?
+    ))
 }
 
 /// The first line of a script after `#!`. `None` if the file is not a script.
@@ -210,8 +213,8 @@ mod tests {
         let script = directory.path().join("script");
         let missing = std::io::Error::from(ErrorKind::NotFound);
         for (text, cause) in [
-            ("#!/bin/sh\r\necho a\r\n", "script: it has Windows line endings (CR LF); convert them to LF"),
-            ("#! /no/such/shell -e\necho a\n", "script: its interpreter /no/such/shell does not exist"),
+            ("#!/bin/sh\r\necho a\r\n", "script: the script has Windows line endings (CR LF); convert them to LF"),
+            ("#! /no/such/shell -e\necho a\n", "/no/such/shell does not exist; install it, or fix the '#!' line"),
             ("\u{7f}ELF", "script: entity not found"),
         ] {
             std::fs::write(&script, text).expect("a file in it");

@@ -49,7 +49,10 @@ pub(super) fn prepare(options: &TicketOptions, names: &[LockName]) -> Result<Opt
 
     let Some((source, ticket)) = read(file, variable)? else { return Ok(None) };
     if !names.contains(ticket.name()) {
-        return Err(Failure::usage(format!("{source}: the ticket is for another lock, '{}'", ticket.name())));
+        return Err(Failure::usage(format!(
+            "the ticket in {source} is for another lock, {}; pass that lock name, or use a different ticket",
+            quoted(ticket.name().as_str())
+        )));
     }
     Ok(Some(ticket))
 }
@@ -65,8 +68,12 @@ fn read(file: Option<&PathBuf>, variable: Option<&String>) -> Result<Option<(Str
         }
         (None, Some(name)) => {
             refuse_ticket(name)?;
-            let text = input::variable(name).map(|value| value.to_string_lossy().into_owned());
-            (format!("the variable {name}"), text.ok_or_else(|| "it is empty or not exported".to_owned()))
+            let Some(value) = input::variable(name) else {
+                return Err(Failure::usage(format!(
+                    "the variable {name} is empty or not exported; export it with the transfer ticket as its value"
+                )));
+            };
+            (format!("the variable {name}"), Ok(value.to_string_lossy().into_owned()))
         }
         (None, None) => return Ok(None),
     };
@@ -108,12 +115,9 @@ pub(super) async fn transfer(options: &TicketOptions, names: &[LockName], held: 
     let (ticket, result) = match held.transfer(within).await {
         Ok(ticket) => (ticket, Ok(())),
         Err(TransferError::Unknown(ticket)) => {
-            let mut unknown = Change::of_lock("transfer", ticket.name()).unanswered("no primary responded in time");
-            unknown.line += &format!(
-                "; if the transfer took effect, claim the lock with 'lockctl run --claim {} NAME -- COMMAND'",
-                path.display()
-            );
-            (ticket, Err(unknown))
+            let unknown = Change::of_lock("transfer", ticket.name()).unanswered("no primary responded in time");
+            let hint = format!("if the lock is parked, claim it as usual with the ticket in {}", path.display());
+            (ticket, Err(unknown.with_hint(&hint)))
         }
         Err(error @ TransferError::NotHeld) => return Err(failed(exit::LOST, error.to_string())),
         Err(error) => return Err(failed(exit::UNAVAILABLE, error.to_string())),
@@ -121,7 +125,7 @@ pub(super) async fn transfer(options: &TicketOptions, names: &[LockName], held: 
     if let Err(error) = writeln!(file, "{ticket}").and_then(|()| file.replace()) {
         // Without its ticket, the lock would stay parked until the deadline.
         drop(held.client.claim_timeout(&ticket, held.client.lease()).await);
-        return Err(failed(exit::SYSTEM, format!("--transfer {}: {error}", path.display())));
+        return Err(failed(exit::SYSTEM, format!("cannot write the ticket to {}: {error}", path.display())));
     }
     result
 }
@@ -129,7 +133,7 @@ pub(super) async fn transfer(options: &TicketOptions, names: &[LockName], held: 
 /// Starts the file for a ticket, which gets its path only with [`NewFile::replace`]. A mistyped path must not destroy
 /// data. So it fails if the path exists, unless that is a regular file which is empty or has a ticket of the same lock.
 fn new_file(path: &Path, names: &[LockName]) -> Result<NewFile, String> {
-    let refused = |problem: &str| format!("--transfer {}: {problem}", path.display());
+    let refused = |problem: &str| format!("cannot use {} for --transfer: {problem}", path.display());
     // `input::path` refuses typing mistakes, such as a `~` that no shell has expanded. A symbolic link is not followed,
     // because `replace` would replace the link itself.
     let existing = input::path(path.as_os_str())?.symlink_metadata();

@@ -45,7 +45,7 @@ impl Expression {
     pub(super) fn parse(words: &[&str]) -> Result<Self, String> {
         let text = words.join(" ");
         if text.len() > SCHEDULE_MAX_BYTES {
-            return Err(format!("it must be at most {SCHEDULE_MAX_BYTES} bytes long"));
+            return Err(format!("the expression must be at most {SCHEDULE_MAX_BYTES} bytes long"));
         }
         if let Some(found) = find_character(&text, |character| !character.is_ascii()) {
             return Err(format!("an expression cannot contain {found}"));
@@ -57,7 +57,7 @@ impl Expression {
         };
         let [minute, hour, day, month, weekday] = words[..] else {
             return Err(format!(
-                "it must have 5 fields, not {}; use 'MINUTE HOUR DAY MONTH WEEKDAY' in quotes, without seconds, user \
+                "expected 5 fields, not {}; use 'MINUTE HOUR DAY MONTH WEEKDAY' in quotes, without seconds, user \
                  or command",
                 words.len()
             ));
