@@ -30,7 +30,7 @@ fn describe_search(waited: Duration, tried: &[Tried]) -> String {
     if is_outage(tried) {
         format!("no primary was available within {}; {}", readable(waited), list(tried))
     } else {
-        format!("cannot connect to the cluster; {}", list(tried))
+        format!("cannot connect to the cluster: {}", list(tried))
     }
 }
 

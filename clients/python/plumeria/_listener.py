@@ -144,4 +144,6 @@ class Delivery:
     def _report(self) -> None:
         if time.monotonic() >= self._next_report:
             self._next_report = time.monotonic() + _FAILURE_INTERVAL_S
-            logging.getLogger("plumeria").exception("the listener failed")
+            logging.getLogger("plumeria").exception(
+                "the listener failed; locks are not affected"
+            )

@@ -204,6 +204,9 @@ fn on_event(Event { kind, message }: &Event, on_session_lost: Option<&Notice>) {
     if let (EventKind::Lost, Some(notice)) = (kind, on_session_lost.cloned())
         && let Err(error) = std::thread::Builder::new().name("plumeria-notice".to_owned()).spawn(move || notice())
     {
-        tracing::error!(target: "plumeria", %error, "skipped on_session_lost: its thread could not be started");
+        tracing::error!(
+            target: "plumeria", %error,
+            "cannot start a thread for on_session_lost, so it was not called; check the process's limits"
+        );
     }
 }

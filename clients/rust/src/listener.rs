@@ -141,7 +141,10 @@ pub(crate) fn start(listener: Function, queue: Queue<Event>) -> Result<watch::Re
     };
     match std::thread::Builder::new().name("plumeria-listener".to_owned()).spawn(deliver) {
         Ok(_) => Ok(ended),
-        Err(error) => Err(Error::new(ErrorKind::Other, format!("the listener's thread could not be started: {error}"))),
+        Err(error) => Err(Error::new(
+            ErrorKind::Other,
+            format!("cannot start the listener's thread: {error}; check the process's limits"),
+        )),
     }
 }
 
@@ -153,7 +156,7 @@ fn deliver_events(listener: &Function, queue: &Queue<Event>) {
             let result = catch_unwind(AssertUnwindSafe(|| listener(&event)));
             if result.is_err() && Instant::now() >= next_report {
                 next_report = Instant::now() + PANIC_INTERVAL;
-                tracing::warn!(target: "plumeria", "the listener failed");
+                tracing::warn!(target: "plumeria", "the listener failed with a panic; locks are not affected");
             }
         }
     }

@@ -93,7 +93,7 @@ pub enum BackupError {
         found: u8,
     },
     /// The file is truncated.
-    #[error("the backup is incomplete: it has {found} of {expected} bytes")]
+    #[error("the backup is incomplete ({found} of {expected} bytes); copy it again, or use another backup")]
     Cut {
         /// Length of the file in bytes.
         found: u64,
@@ -101,7 +101,7 @@ pub enum BackupError {
         expected: u64,
     },
     /// The file has changed since it was written.
-    #[error("the backup is damaged: {0}")]
+    #[error("the backup is damaged: {0}; use another backup")]
     Damaged(&'static str),
 }
 
@@ -307,8 +307,8 @@ mod tests {
             (&b""[..], "not a backup of a Plumeria cluster"),
             (b"#!/bin/sh\n", "not a backup of a Plumeria cluster"),
             (&newer, "format 3, but this version reads only formats up to 2; use a newer version"),
-            (&file[..file.len() - 2], "incomplete: it has 40 of 42 bytes"),
-            (&file[..20], "incomplete: it has 20 of 37 bytes"),
+            (&file[..file.len() - 2], "incomplete (40 of 42 bytes)"),
+            (&file[..20], "incomplete (20 of 37 bytes)"),
             (&damaged, "damaged: the state's checksum"),
             (&long, "damaged: the header is too long"),
         ] {

@@ -9,7 +9,7 @@ use wire::{Tls, readable};
 
 use crate::api::members::dial_member;
 use crate::error::QueryError;
-use crate::shell::connection::dial::context;
+use crate::shell::connection::dial::{broke, context};
 
 /// Longest wait for the member to collect its state. It does so in small parts and serves clients
 /// in between.
@@ -46,7 +46,7 @@ pub async fn fetch_backup<W: Write>(
     let connected = dial_member(endpoint, tls).await?;
     let service = &connected.server.service;
     let ask = async |request, limit| answer_within(limit, endpoint, service.backup(context(), request)).await;
-    let other = || failed(endpoint, "it sent an unexpected response");
+    let other = || failed(endpoint, "the member sent an unexpected response; this is a bug, so please report it");
     let BackupAnswer::Begun(header) = ask(BackupRequest::Begin, BEGIN_TIMEOUT).await? else {
         return Err(other());
     };
@@ -75,7 +75,7 @@ async fn answer_within<T>(
 ) -> Result<T, BackupFailure> {
     match tokio::time::timeout(limit, call).await {
         Ok(Ok(answer)) => answer.map_err(BackupFailure::from),
-        Ok(Err(error)) => Err(failed(endpoint, &format!("the connection broke: {error}"))),
+        Ok(Err(error)) => Err(failed(endpoint, &broke(error))),
         Err(_) => Err(failed(endpoint, &format!("no answer within {}", readable(limit)))),
     }
 }

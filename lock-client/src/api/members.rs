@@ -12,7 +12,7 @@ use wire::{DialError, Endpoint, EndpointError, Tls, readable};
 use crate::api::operator::Operator;
 use crate::error::{ConnectionFault, QueryError};
 use crate::shell::connection::calls::QUERY_TIMEOUT;
-use crate::shell::connection::dial::{Connected, SLOW_DIAL_TIMEOUT, context, dial_service};
+use crate::shell::connection::dial::{Connected, SLOW_DIAL_TIMEOUT, broke, context, dial_service};
 use crate::shell::connection::line::Service;
 
 /// Timeout of a change of the members. It needs several flushes in a row, on disks that may be slow.
@@ -148,7 +148,9 @@ pub async fn member_kept(endpoint: &str, tls: Option<&Tls>) -> Result<(Vec<Retai
     let query = Query::Kept { after: None, limit };
     match ask_member(endpoint, tls, |service| async move { service.query(context(), query).await }).await? {
         Ok(QueryAnswer::Kept { entries, more }) => Ok((entries, more)),
-        Ok(_) => Err(QueryError::Refused("it sent an unexpected response".into())),
+        Ok(_) => Err(QueryError::Refused(
+            "the member sent an unexpected response; this is a bug, so please report it".into(),
+        )),
         Err(refusal) => Err(QueryError::Refused(refusal.to_string())),
     }
 }
@@ -178,7 +180,7 @@ pub(super) async fn answer_of<R>(
     let refused = |why: String| QueryError::Refused(format!("{}: {why}", endpoint.trim()));
     match tokio::time::timeout(QUERY_TIMEOUT, call).await {
         Ok(Ok(answer)) => Ok(answer),
-        Ok(Err(error)) => Err(refused(format!("the connection broke: {error}"))),
+        Ok(Err(error)) => Err(refused(broke(error))),
         Err(_) => Err(refused(format!("no answer within {}", readable(QUERY_TIMEOUT)))),
     }
 }

@@ -133,7 +133,7 @@ impl Exchange {
             let floor = locks.outbox().floor();
             let mut session = locks.session();
             if session.unanswered() >= UNANSWERED_MAX {
-                return Err(Departure::failed("it does not respond to lease renewals"));
+                return Err(Departure::failed("the member is not responding to lease renewals"));
             }
             connection.renew(session.keep_alive(now, floor));
         }
@@ -245,7 +245,7 @@ impl Exchange {
                 session_events::on_outcomes(locks, requests, outcomes);
                 Ok(())
             }
-            Ok(_) => Err(Departure::failed("it sent the wrong number of responses")),
+            Ok(_) => Err(Departure::failed("the member sent the wrong number of responses; please report this bug")),
             Err(refusal) => {
                 locks.outbox().on_unanswered(batch);
                 self.on_refusal(locks, now_ns, refusal)

@@ -110,12 +110,17 @@ impl Opening {
 
     /// The session of an answer, if its lease is valid.
     fn session_of(&self, opened: Opened, now: Clocks) -> Result<Session, String> {
-        let Some(first_sent) = self.first_sent else { return Err("it sent an unexpected response".to_owned()) };
+        let Some(first_sent) = self.first_sent else {
+            return Err("the member sent an unexpected response; this is a bug, so please report it".to_owned());
+        };
         let Some(mut session) = Session::opened(opened, first_sent) else {
-            return Err(format!("it opened a session with a lease of {} ms", opened.lease_ms));
+            return Err(format!(
+                "the member granted an invalid lease of {} ms; please report this bug",
+                opened.lease_ms
+            ));
         };
         if session.deadline_ns() <= now.boot_ns {
-            return Err("it took longer than the lease to open the session".to_owned());
+            return Err("opening the session took longer than its lease".to_owned());
         }
         session.on_answered(now.boot_ns.saturating_sub(self.last_sent_ns));
         Ok(session)

@@ -111,7 +111,9 @@ impl SharedSession for SessionParts {
                 )
             }
             SessionEvent::Resumed => {}
-            SessionEvent::Lost => tracing::error!("the session and all its locks are lost"),
+            SessionEvent::Lost => {
+                tracing::error!("the session and all its locks are lost; stop any work that relies on them")
+            }
         }
         self.releaser.tell(event);
     }

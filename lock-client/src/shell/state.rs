@@ -85,7 +85,7 @@ impl Observer {
                 _ => format!("session {session} {change} ({})", connection()),
             };
             if catch_unwind(AssertUnwindSafe(|| (self.call)(&StateChange { session, state, message }))).is_err() {
-                tracing::error!(%state, "the on_state_change callback panicked");
+                tracing::error!(%state, "the on_state_change callback panicked; the client ignores the panic");
             }
         }
     }

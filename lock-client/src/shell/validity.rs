@@ -171,8 +171,8 @@ impl fmt::Display for Loss {
             Loss::LeaseEnded => "the lease expired before it was renewed",
             Loss::SessionLost => "the session is lost",
             Loss::Closed => "the client is closed",
-            Loss::Forced => "an operator released it by force",
-            Loss::Inherited => "it belongs to the parent process, and locks are not inherited across a fork",
+            Loss::Forced => "an operator released the lock by force",
+            Loss::Inherited => "the lock belongs to the parent process, and is not inherited across a fork",
         })
     }
 }

@@ -11,6 +11,8 @@ use lock_client::{
 
 const OUTAGE_REMEDY: &str = "; set outage_grace to wait out outages";
 const CONNECT_REMEDY: &str = "check that the cluster is running, and that the endpoints (LOCK_ENDPOINTS) are correct";
+/// Words that mark a cause with its own remedy, which [`CONNECT_REMEDY`] would contradict or repeat.
+const OWN_REMEDIES: [&str; 5] = ["'lockctl init'", "must point to port", "certificate", "; check ", "please report"];
 const QUOTA_REMEDY: &str = "reduce its usage (see 'lockctl usage'), or raise the quota in the access rules";
 const LOCKS_REMEDY: &str = "release some locks, or retry later";
 const SESSIONS_REMEDY: &str = "close unused clients (see 'lockctl usage'), or retry later";
@@ -213,9 +215,10 @@ impl Error {
         Error::invalid_use(name, is_permit, Loss::MaxHold, state)
     }
 
-    /// Adds what to check if the client cannot open a session.
+    /// Adds what to check if the client cannot open a session, unless a cause in the message has its own remedy.
     pub(super) fn with_connect_remedy(self) -> Self {
-        self.followed_by(CONNECT_REMEDY)
+        let has_remedy = OWN_REMEDIES.iter().any(|words| self.message.contains(words));
+        if has_remedy { self } else { self.followed_by(CONNECT_REMEDY) }
     }
 
     /// Appends a clause to the message.

@@ -53,7 +53,9 @@ impl Request {
     pub fn check_ticket(&self, ticket: &Ticket) -> Result<(), Error> {
         let problem = match self.locks.as_slice() {
             [(name, Mode::Exclusive)] if name == ticket.name() => return Ok(()),
-            [(_, Mode::Exclusive)] => format!("the ticket is for another lock, '{}'", ticket.name()),
+            [(_, Mode::Exclusive)] => {
+                format!("the ticket is for another lock, '{}'; request that lock instead", ticket.name())
+            }
             _ => "a ticket can only be used with a single exclusive lock".to_owned(),
         };
         Err(self.named(Error::invalid(problem)))

@@ -136,7 +136,10 @@ impl Reporter {
 
     pub(super) fn on_use(&self, ended: Use) {
         if self.0.observed.push(listener::Event::Use(ended)) {
-            self.report(EventKind::Blocked, "the listener is too slow, so the client is dropping events");
+            self.report(
+                EventKind::Blocked,
+                "the listener is too slow, so the client is dropping events; move slow work out of the listener",
+            );
         }
     }
 

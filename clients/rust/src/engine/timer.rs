@@ -17,7 +17,9 @@ pub(crate) struct Timer {
 
 impl Timer {
     pub(crate) fn start() -> Result<Self, Error> {
-        let failed = |error| Error::new(ErrorKind::Other, format!("the timer thread could not be started: {error}"));
+        let failed = |error| {
+            Error::new(ErrorKind::Other, format!("cannot start the timer thread: {error}; check the process's limits"))
+        };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().map_err(failed)?;
         let (stop, stopped) = oneshot::channel();
         let timer = Timer { handle: runtime.handle().clone(), _stop: stop };

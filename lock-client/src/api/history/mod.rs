@@ -181,7 +181,9 @@ impl Member {
             Ok(Ok(AuxiliaryAnswer::HistoryWithIdentities(page, outages, identities))) => {
                 Ok((page, outages, identities))
             }
-            Ok(Ok(_)) => Err(HistoryError::Unavailable(format!("{address}: it sent an unexpected response"))),
+            Ok(Ok(_)) => Err(HistoryError::Unavailable(format!(
+                "{address}: the member sent an unexpected response; this is a bug, so please report it"
+            ))),
             Ok(Err(Refusal::Denied(reason))) => Err(HistoryError::Denied(format!("{address}: {reason}"))),
             Ok(Err(refusal)) => Err(HistoryError::Unavailable(format!("{address}: {refusal}"))),
             Err(error) => Err(HistoryError::Unavailable(error.to_string())),

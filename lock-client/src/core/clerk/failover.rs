@@ -85,7 +85,7 @@ impl<L: SharedSession> Clerk<L> {
         search.is_left_live = health == Health::Late;
         self.search = Some(search);
         if health == Health::Silent {
-            self.report_disconnected("it does not respond");
+            self.report_disconnected("the member is not responding");
         }
     }
 
@@ -210,7 +210,7 @@ impl<L: SharedSession> Clerk<L> {
     /// Makes this spare connection the current one. Sessions that were not offered are attached next (L30).
     fn adopt(&mut self, now_ns: u64, socket: SocketId, offered: Vec<SessionId>) {
         let peer = self.pool.take(socket).expect("a connection that has answered is in the pool").peer;
-        self.report_disconnected("it does not respond, and another member has become the primary");
+        self.report_disconnected("the member is not responding, and another member has become the primary");
         if let Some(former) = self.leave() {
             self.pool.add(former, self.peer.clone());
         }
@@ -233,7 +233,7 @@ impl<L: SharedSession> Clerk<L> {
         for entry in self.sessions.all() {
             entry.locks.end(Stage::Lost);
         }
-        self.depart(now_ns, Departure::failed("its cluster was replaced"));
+        self.depart(now_ns, Departure::failed("the member's cluster was replaced"));
         self.pool.close_spares(|_| true);
         self.pool.addresses.members.clear();
         self.search = Some(Search::begin(&mut self.pool, now_ns, None));

@@ -323,7 +323,9 @@ impl<L: SharedSession> Clerk<L> {
         let Some(connection) = &mut self.connection else { return Ok(()) };
         let (sessions, begins_to_serve) = connection.on_attached();
         if sessions.len() != live.len() {
-            return Err(Departure::failed("it sent a response for the wrong number of sessions"));
+            return Err(Departure::failed(
+                "the member responded for the wrong number of sessions; please report this bug",
+            ));
         }
         for (session, is_live) in sessions.into_iter().zip(live) {
             let Some(Entry { locks, exchange, .. }) = self.sessions.wake(session) else { continue };

@@ -198,11 +198,11 @@ impl Cluster {
     /// Returns an error if the client must not believe a server with this cluster id.
     pub(crate) fn check(&self, cluster: u128) -> Result<(), String> {
         match (Fingerprint::of(cluster), self.identity.id()) {
-            (None, _) => Err("it has not joined a cluster yet (run 'lockctl init' for a new cluster, or restore one \
-                that lost its data)"
+            (None, _) => Err("the member has not joined a cluster yet (run 'lockctl init' for a new cluster, or \
+                restore one that lost its data)"
                 .to_owned()),
             (Some(other), Some(own)) if other != own => {
-                Err(format!("it belongs to another cluster ({cluster:032x}), not the one that this client uses"))
+                Err(format!("the member belongs to a different cluster ({cluster:032x}); check the endpoints"))
             }
             (Some(_), _) => Ok(()),
         }

@@ -101,7 +101,11 @@ pub(crate) fn context() -> Context {
 
 /// The reason why a call has failed.
 pub(crate) fn broke(error: RpcError) -> String {
-    format!("the connection broke: {error}")
+    match error {
+        RpcError::Server(error) => error.detail,
+        RpcError::DeadlineExceeded => "the request timed out".to_owned(),
+        _ => "the connection was lost".to_owned(),
+    }
 }
 
 /// Opens a connection. `timeout` applies to each round trip.

@@ -139,7 +139,7 @@ impl Line {
             event.unwrap_or_else(|error| {
                 tracing::debug!(%error, "the connection to the server broke");
                 self.close();
-                ClerkEvent::Disconnected("the connection broke".to_owned())
+                ClerkEvent::Disconnected("the connection was lost".to_owned())
             })
         })
     }
@@ -237,7 +237,11 @@ impl Stub for Line {
 }
 
 fn wrong_answer() -> RpcError {
-    ServerError::new(io::ErrorKind::InvalidData, "it sent an unexpected response".to_owned()).into()
+    ServerError::new(
+        io::ErrorKind::InvalidData,
+        "the member sent an unexpected response; this is a bug, so please report it".to_owned(),
+    )
+    .into()
 }
 
 impl Line {

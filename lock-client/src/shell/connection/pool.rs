@@ -139,7 +139,7 @@ impl<T> Open<T> {
     /// Waits for the answer, or for the end of an idle connection. A call fails when its connection ends.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<Happened<T>, String>> {
         let Some(call) = &mut self.call else {
-            return self.connected.poll_end(context).map(|()| Err("the connection broke".to_owned()));
+            return self.connected.poll_end(context).map(|()| Err("the connection was lost".to_owned()));
         };
         let result = std::task::ready!(call.poll_unpin(context));
         self.call = None;

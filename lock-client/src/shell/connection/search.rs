@@ -23,7 +23,7 @@ use crate::shell::connection::finder::Finder;
 use crate::shell::connection::line::Service;
 
 /// The report on a server that does not answer.
-const UNANSWERED: &str = "it did not respond to the request for a session";
+const UNANSWERED: &str = "the member did not respond to the request for a session";
 /// Pause before an open is repeated on a shared connection.
 const OPEN_PAUSE: Duration = Duration::from_millis(50);
 
@@ -118,7 +118,7 @@ impl Search {
     fn on_answer(&mut self, (nonce, answer): Answered) -> OpenStep {
         // An open continues while the client asks other servers, and the nonce can change meanwhile.
         if !self.opening.has_nonce(nonce) {
-            return OpenStep::Anew { answer: "it responded too late to the request for a session".to_owned() };
+            return OpenStep::Anew { answer: "the member responded too late to the request for a session".to_owned() };
         }
         self.opening.on_answer(answer, Clocks::now())
     }

@@ -31,7 +31,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const SILENCE: Duration = Duration::from_secs(9);
 /// The probe of a client that may list all names.
 const ANY_QUERY: Query = Query::Kept { after: None, limit: 1 };
-const UNANSWERED: &str = "it did not respond to a query";
+const UNANSWERED: &str = "the member did not respond to a query";
 
 /// The connection. Dropping it ends its task.
 #[derive(Debug)]

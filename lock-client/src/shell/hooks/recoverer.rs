@@ -113,7 +113,10 @@ impl Recoverer {
         match ended {
             Ok(()) => tracing::info!(%session, %token, "recovered a dead session"),
             Err(error) => {
-                tracing::error!(%session, %token, %error, "the recovery hook failed, so this client skips the session")
+                tracing::error!(
+                    %session, %token, %error,
+                    "the recovery hook failed; the cluster will ask another client in the recovery group"
+                )
             }
         }
         self.running.lock().remove(&(session, token));

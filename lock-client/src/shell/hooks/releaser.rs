@@ -109,7 +109,11 @@ impl Releaser {
             OptionFuture::from(work.map(|work| work.run())).await;
         };
         if let Err(error) = runtime().and_then(|runtime| spawn(runtime, run(Arc::clone(&work)))) {
-            tracing::error!(%error, "cannot start the thread for hooks, so a hook that blocks will delay lease renewals");
+            tracing::error!(
+                %error,
+                "cannot start the thread for hooks, so a hook that blocks will delay lease renewals; check the \
+                 process's limits"
+            );
             drop(shared.handle.spawn(run(work)));
         }
     }
@@ -193,7 +197,12 @@ impl Work {
         if let Some(hook) = hook
             && std::panic::catch_unwind(AssertUnwindSafe(|| hook())).is_err()
         {
-            tracing::error!(?event, "a session hook panicked");
+            let name = match event {
+                SessionEvent::Suspended => "suspended",
+                SessionEvent::Resumed => "resumed",
+                SessionEvent::Lost => "lost",
+            };
+            tracing::error!(hook = name, "a session hook panicked; the client ignores the panic");
         }
     }
 }
