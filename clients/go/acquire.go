@@ -208,7 +208,7 @@ func (c *Client) acquire(ctx context.Context, wanted []wantedLock, o options) (*
 			return nil, err
 		}
 		if one.mode > Shared {
-			return nil, invalid("%d is not a valid Mode", one.mode)
+			return nil, invalid("%d is not a valid Mode; use Exclusive or Shared", one.mode)
 		}
 	}
 	// A job always needs a request.

@@ -112,7 +112,7 @@ func (c *claim) finish(err error) {
 
 func (c *claim) refuse() {
 	c.finish(&Error{Name: c.lock.name, Kind: ErrTicketSpent,
-		Reason: "it was already used, has expired, or was cancelled by an operator"})
+		Reason: "the ticket was already used, has expired, or was cancelled by an operator"})
 }
 
 // claims returns a copy, in the order of their arrival.

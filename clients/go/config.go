@@ -210,8 +210,7 @@ func (c *Config) completeEndpoints() error {
 			if canBeSecret(list) || canBeSecret(c.Endpoints[i]) {
 				shown, problem = hidden, "it looks like a key, a token or a password"
 			}
-			return invalid("%s: %s is not an address: %s; use HOST:PORT (127.0.0.1:7101) or unix:PATH",
-				source, shown, problem)
+			return invalid("%s in %s is not an address (%s); use HOST:PORT or unix:PATH", shown, source, problem)
 		}
 	}
 	return nil
@@ -236,7 +235,7 @@ func endpointProblem(text string) string {
 		character, _ := utf8.DecodeRuneInString(text[stray:])
 		return fmt.Sprintf("it contains the character %+q", character)
 	case err != nil && strings.Count(text, ":") > 1 && text[0] != '[':
-		return "it has several colons; an IPv6 address must be in brackets, as in [::1]:7101"
+		return "an IPv6 address must be in brackets, as in [::1]:7101"
 	case err != nil:
 		return "the port is missing"
 	case host == "":
@@ -334,7 +333,8 @@ func (c *certificates) current(logf func(string, ...any)) *tls.Config {
 	}
 	if config, err := c.read(); err != nil {
 		if err.Error() != c.problem {
-			logf("plumeria: cannot reload the TLS files, so the client keeps using the previous ones: %v", err)
+			logf("plumeria: cannot reload the TLS files, so the client keeps using the previous ones until you "+
+				"fix them: %v", err)
 		}
 		c.problem = err.Error()
 	} else {

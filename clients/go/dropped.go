@@ -42,7 +42,7 @@ func (h *hold) warnIfHeld() {
 	defer s.mu.Unlock()
 	if h.entry != nil && h.expiry == nil && s.ended == nil {
 		s.client.warn("plumeria: the lock %q was garbage-collected without being released, so it stays held until "+
-			"the client is closed",
+			"the client is closed; call Release on every guard",
 			h.name)
 	}
 }

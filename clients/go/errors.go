@@ -61,6 +61,8 @@ type Error struct {
 
 	// The names of a set, which replace Name in the text.
 	set string
+	// Error of the context that ended a search for the primary. It follows the kind in the text.
+	ended error
 	// Further error that this one matches.
 	also error
 	// Error of the program's work, or the details of a refusal. This one matches it, too.
@@ -72,6 +74,9 @@ type Error struct {
 }
 
 func (e *Error) Error() string {
+	if state, isState := e.stateOfName(); isState {
+		return fmt.Sprintf("plumeria: %q is %s", e.Name, state)
+	}
 	parts := []string{"plumeria"}
 	if e.set != "" {
 		parts = append(parts, e.set)
@@ -79,7 +84,7 @@ func (e *Error) Error() string {
 		parts = append(parts, fmt.Sprintf("%q", e.Name))
 	}
 	if !e.reasonStandsAlone() {
-		parts = append(parts, e.Kind.Error())
+		parts = append(parts, e.kindText())
 	}
 	if e.Reason != "" && e.Kind == ErrLimit {
 		parts = append(parts, explainLimit(e.Reason))
@@ -89,10 +94,40 @@ func (e *Error) Error() string {
 	return strings.Join(parts, ": ")
 }
 
+// stateOfName returns the rest of the sentence "NAME is ...", if the error is about a name that is in use.
+func (e *Error) stateOfName() (state string, isState bool) {
+	if e.Name == "" || e.set != "" {
+		return "", false
+	} else if e.Kind == ErrInUse && e.Reason == "" {
+		return "in use; retry later, or wait for it", true
+	} else if !strings.HasPrefix(e.Reason, "it is ") {
+		return "", false
+	}
+	state = strings.TrimPrefix(e.Reason, "it is ")
+	if e.Kind == context.DeadlineExceeded || e.Kind == context.Canceled {
+		fact, _, _ := strings.Cut(state, "; ")
+		return fmt.Sprintf("%s (%v)%s", fact, e.Kind, state[len(fact):]), true
+	}
+	return state, e.Kind == ErrInUse
+}
+
+// kindText gives the kind a subject, so that the reason can refer to it.
+func (e *Error) kindText() string {
+	switch {
+	case e.Kind == ErrLost:
+		return "the lock is lost"
+	case e.Kind == ErrReleased:
+		return "the lock was released"
+	case e.ended != nil:
+		return fmt.Sprintf("%v (%v)", e.Kind, e.ended)
+	}
+	return e.Kind.Error()
+}
+
 // reasonStandsAlone reports whether the kind's text would only repeat the reason, or contradict it.
 func (e *Error) reasonStandsAlone() bool {
 	switch e.Kind {
-	case ErrInvalid:
+	case ErrInvalid, ErrTicketSpent:
 		return e.Reason != ""
 	case ErrInUse:
 		return strings.Contains(e.Reason, "in use")

@@ -112,7 +112,8 @@ func (s *session) runFlush(f flush) {
 	err := <-result
 	cancel()
 	if err != nil {
-		s.client.warn("plumeria: the revoke hook for %q failed; the client keeps the lock and tries again: %v", l.name, err)
+		s.client.warn("plumeria: the revoke hook for %q failed; the client keeps the lock and tries again: %v",
+			l.name, err)
 	}
 
 	s.enter()
@@ -143,7 +144,7 @@ func callHook(ctx context.Context, hook func(context.Context, *Revocation) error
 	err = hook(ctx, r)
 }
 
-var errHookExited = errors.New("it exited without returning")
+var errHookExited = errors.New("the hook exited without returning")
 
 // hookKey is the key under which the context of a hook has its lock.
 type hookKey struct{ session *session }

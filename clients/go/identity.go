@@ -17,10 +17,12 @@ func (r *route) checkCluster(cluster wire.Cluster) error {
 	defer r.mu.Unlock()
 	switch none := (wire.Cluster{}); {
 	case cluster == none:
-		return errors.New("it has not joined a cluster yet (run 'lockctl init' for a new cluster, or restore one that lost its data)")
+		return errors.New("the member has not joined a cluster yet; run 'lockctl init' for a new cluster, " +
+			"or restore one that lost its data")
 	case r.cluster != none && cluster != r.cluster:
 		return &wire.Unwelcome{
-			Cluster: cluster, Cause: fmt.Errorf("it belongs to cluster %v, but this client uses %v", cluster, r.cluster),
+			Cluster: cluster,
+			Cause:   fmt.Errorf("the member belongs to cluster %v, but this client uses %v", cluster, r.cluster),
 		}
 	}
 	return nil

@@ -168,7 +168,7 @@ func (k *link) fetchMail(inUse []uint64) {
 	})
 }
 
-var errSilent = errors.New("it does not respond")
+var errSilent = errors.New("the server did not respond")
 
 // onTime sends what is due, and notices a server that is late or silent.
 func (k *link) onTime() {

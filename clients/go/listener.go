@@ -156,7 +156,8 @@ func (c *Client) onUse(use Use) {
 // emit does not block.
 func (c *Client) emit(call func()) {
 	if isFirstDrop := c.events.add(call, eventsMax); isFirstDrop {
-		c.warn("plumeria: the listener is too slow, so the client is dropping events (%d are queued)", eventsMax)
+		c.warn("plumeria: the listener is too slow, so the client is dropping events (%d are queued); "+
+			"move slow work out of the listener", eventsMax)
 	}
 }
 

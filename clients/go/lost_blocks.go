@@ -166,7 +166,7 @@ func (s *session) lostBlockBefore(wanted []wantedLock, g *gate) (blocker *hold, 
 func (s *session) awaitLostBlock(ctx context.Context, h *hold, name string, o options, g *gate) error {
 	if !g.isMet {
 		g.isMet, g.givesUp = true, s.now.mono+s.lease.length
-		s.client.warn("plumeria: %q is %s", name, lostBlockReason)
+		s.client.warn("plumeria: %q is %s; make it stop when the lock is lost", name, lostBlockReason)
 	}
 	if o.isTry {
 		return &Error{Name: name, Kind: ErrInUse, Reason: "it is " + lostBlockReason}

@@ -89,14 +89,15 @@ func (o *opener) open(ctx context.Context, conn *wire.Conn) (opened, error) {
 		return opened{}, err
 	}
 	if answer.Lease < leaseMin || answer.Lease > leaseMax {
-		return opened{}, fmt.Errorf("it opened a session with a lease of %v", readable(answer.Lease))
+		return opened{}, fmt.Errorf("the primary granted an invalid lease of %v; please report this bug",
+			readable(answer.Lease))
 	}
 	alive, err := wire.Do(ctx, conn, wire.Attach(answer.Session, request.Nonce))
 	if err != nil {
 		return opened{}, err
 	} else if !alive {
 		o.discardNonce()
-		return opened{}, errors.New("it took longer than the lease to open the session")
+		return opened{}, errors.New("opening the session took longer than its lease")
 	}
 	own := opened{answer.Session, request.Nonce, lease{length: answer.Lease, start: first}}
 	err = o.client.renewIfLate(ctx, conn, own.session, &own.lease)

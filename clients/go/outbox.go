@@ -218,7 +218,7 @@ type submission struct {
 func (k *link) onSubmitted(sent *submission, outcomes []wire.Outcome, refusal *wire.Refusal) {
 	s := k.session
 	if refusal == nil && len(outcomes) != len(sent.requests) {
-		k.conn.Close(wire.ErrMalformed)
+		k.conn.Close(wire.Malformed("%d results for %d requests", len(outcomes), len(sent.requests)))
 		return
 	}
 	k.submissions = without(k.submissions, sent)

@@ -155,7 +155,7 @@ func (e *keeper) onDisconnected(left *wire.Conn, cause error) {
 	if !e.isDisconnected {
 		e.isDisconnected = true
 		e.session.client.route.onFailure(left.Endpoint, cause)
-		e.session.client.warn("plumeria: session %d is disconnected from %s, and is looking for the primary: %v",
+		e.session.client.warn("plumeria: session %d is disconnected from %s (%v); reconnecting automatically",
 			e.session.id, left.Endpoint, cause)
 		e.session.onLinkChange(ChangeDisconnected)
 	}

@@ -200,16 +200,18 @@ func (r *route) failure(kind error) *Error {
 	defer r.mu.Unlock()
 	failure := &Error{Kind: kind}
 	var lines []string
-	mayBeOutage := kind == ErrUnavailable
+	mayBeOutage, lacksRemedy := kind == ErrUnavailable, len(r.failures) == 0
 	for endpoint, err := range r.failures {
 		mayBeOutage = mayBeOutage && !errors.Is(err, wire.ErrTLS)
+		// A failure that has its own remedy gives it after a semicolon.
+		lacksRemedy = lacksRemedy || !strings.Contains(fmt.Sprint(err), "; ")
 		lines = append(lines, fmt.Sprintf("%s: %v", endpoint, err))
 		if refusal := new(wire.Refusal); errors.As(err, &refusal) && refusal.IsLimit() {
 			failure.Kind, failure.inner = ErrLimit, kind
 		}
 	}
 	sort.Strings(lines)
-	if mayBeOutage && failure.Kind != ErrLimit && r.cluster == (wire.Cluster{}) {
+	if mayBeOutage && lacksRemedy && failure.Kind != ErrLimit && r.cluster == (wire.Cluster{}) {
 		lines = append(lines, connectRemedy)
 	}
 	failure.Reason = strings.Join(lines, "; ")
@@ -219,10 +221,7 @@ func (r *route) failure(kind error) *Error {
 // unavailable is the error of a call that got no answer. ended is the error of its context, or nil.
 func (c *Client) unavailable(name string, ended error) error {
 	failure := c.route.failure(ErrUnavailable)
-	failure.Name, failure.also = name, ended
-	if ended != nil {
-		failure.Reason = strings.TrimSuffix(fmt.Sprint(ended, "; ", failure.Reason), "; ")
-	}
+	failure.Name, failure.also, failure.ended = name, ended, ended
 	return failure
 }
 

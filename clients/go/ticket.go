@@ -50,7 +50,7 @@ func (c *Client) acquireWithTicket(ctx context.Context, name string, o options) 
 	case err != nil:
 		return nil, invalid("%v", err)
 	case ticket.Name != name:
-		return nil, invalid("the ticket is for another lock, '%s'", ticket.Name)
+		return nil, invalid("the ticket is for another lock (%q, not %q)", ticket.Name, name)
 	case o.mode != Exclusive:
 		return nil, invalid("a ticket can only be used with a single exclusive lock")
 	}

@@ -4,12 +4,14 @@ import "strings"
 
 // Remedies for the errors that a load balancer with a wrong configuration causes.
 const (
-	noProxy       = "a load balancer must not send the PROXY protocol"
-	noHTTP        = "use a member's port, usually 7101; a load balancer must forward TCP, not HTTP, to port 7121 (forward-listen), not 7111"
-	noTermination = "a load balancer must not terminate TLS"
+	noProxy = "if you use a load balancer, disable the PROXY protocol on it"
+	noHTTP  = "use a member's port (usually 7101, not the metrics port 7111), " +
+		"or a load balancer that forwards TCP rather than HTTP to port 7121"
+	noTermination = "if you use a load balancer, configure it not to terminate TLS"
 	otherCA       = "check that the client has this cluster's CA, and that load balancers do not terminate TLS"
-	passThrough   = "a load balancer must pass TCP through"
-	noOwnPort     = "a load balancer or tunnel must point to port 7121 (forward-listen), not 7101"
+	otherName     = "check TLSCluster (LOCK_TLS_CLUSTER), and that load balancers do not terminate TLS"
+	passThrough   = "if you use a load balancer, configure it to pass TCP through"
+	noOwnPort     = "if you use a load balancer or tunnel, point it at port 7121 (forward-listen), not 7101"
 )
 
 // WithOwnPortRemedy completes the answers of a failed search at one address, if that address has named a primary.

@@ -255,15 +255,15 @@ func (c *Conn) read() error {
 func readFrame(reader io.Reader) ([]byte, error) {
 	var header [4]byte
 	if _, err := io.ReadFull(reader, header[:]); err != nil {
-		return nil, fmt.Errorf("the connection closed: %w", err)
+		return nil, &readError{"", err}
 	}
 	length := binary.BigEndian.Uint32(header[:])
 	if length > frameMaxBytes {
-		return nil, fmt.Errorf("%w: a frame has %d bytes", ErrMalformed, length)
+		return nil, Malformed("a frame of %d bytes exceeds the limit of %d", length, frameMaxBytes)
 	}
 	frame := make([]byte, length)
 	if _, err := io.ReadFull(reader, frame); err != nil {
-		return nil, fmt.Errorf("the connection closed in the middle of a message: %w", err)
+		return nil, &readError{" in the middle of a message", err}
 	}
 	return frame, nil
 }
@@ -304,7 +304,7 @@ func readEnvelope(d *decoder) uint64 {
 	if d.bool() {
 		d.uint32()
 		if detail := d.string(); d.err == nil {
-			d.err = fmt.Errorf("it dropped a call: %s", detail)
+			d.err = fmt.Errorf("the member dropped a call: %s", detail)
 		}
 	}
 	return id

@@ -29,7 +29,7 @@ var (
 	// ErrTooOld means that the member's revision is too low.
 	ErrTooOld = errors.New("upgrade the cluster to 0.1.9 first")
 	// ErrTLS means that the TLS settings of the two sides do not fit.
-	ErrTLS = errors.New("TLS")
+	ErrTLS = errors.New("TLS error")
 )
 
 // Cluster is the id of a cluster. It is zero while a member has not joined one.
@@ -103,7 +103,8 @@ func (c *Conn) greet(wanted MemberSet, config *tls.Config) (err error) {
 	}
 	// In TLS 1.3, a refusal of the client's certificate arrives with the first read.
 	if alert := new(net.OpError); errors.As(err, &alert) && alert.Op == "remote error" {
-		return fmt.Errorf("%w: it rejected the client's certificate (%v)", ErrTLS, alert.Err)
+		return fmt.Errorf("%w: the member rejected the client's certificate (%v); check that the certificate "+
+			"is current, and was issued by this cluster's CA", ErrTLS, alert.Err)
 	} else if config != nil && errors.Is(err, ErrTLS) {
 		return fmt.Errorf("%w: the member received unencrypted data; %s", ErrTLS, noTermination)
 	} else if config != nil && isEnd(err) {
@@ -111,6 +112,22 @@ func (c *Conn) greet(wanted MemberSet, config *tls.Config) (err error) {
 	}
 	return err
 }
+
+// readError is a failed read. It replaces "EOF" by what that means for a connection.
+type readError struct {
+	// What follows "the connection" in the text.
+	detail string
+	cause  error
+}
+
+func (e *readError) Error() string {
+	if errors.Is(e.cause, io.EOF) || errors.Is(e.cause, io.ErrUnexpectedEOF) {
+		return "the server closed the connection" + e.detail
+	}
+	return fmt.Sprintf("the connection failed (%v)%s", e.cause, e.detail)
+}
+
+func (e *readError) Unwrap() error { return e.cause }
 
 func isEnd(err error) bool {
 	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.As(err, new(syscall.Errno))
@@ -122,15 +139,17 @@ func handshakeError(err error) error {
 		return errDeclined
 	case errors.As(err, new(tls.RecordHeaderError)):
 		// A member without TLS does not answer at all.
-		return fmt.Errorf("%w: it does not speak TLS; %s", ErrTLS, noHTTP)
+		return fmt.Errorf("%w: the server does not speak TLS; %s", ErrTLS, noHTTP)
 	case isEnd(err):
-		return errors.New("the connection closed during the TLS handshake: a load balancer may be full or have no " +
-			"healthy member, or the member may be stopping or not use TLS")
+		return errors.New("the connection closed during the TLS handshake; check that the member is running " +
+			"with TLS (a load balancer may be full, or have no healthy member)")
 	case strings.HasSuffix(err.Error(), "error decoding message"):
 		// The member has read other bytes before those of the client. The type of alerts is not exported.
-		return fmt.Errorf("%w: %v; %s", ErrTLS, err, noProxy)
+		return fmt.Errorf("%w: the member could not decode the handshake; %s", ErrTLS, noProxy)
 	case errors.As(err, new(x509.UnknownAuthorityError)):
 		return fmt.Errorf("%w: %v; %s", ErrTLS, err, otherCA)
+	case errors.As(err, new(x509.HostnameError)):
+		return fmt.Errorf("%w: %v; %s", ErrTLS, err, otherName)
 	case errors.As(err, new(x509.CertificateInvalidError)):
 		return fmt.Errorf("%w: %v", ErrTLS, err)
 	}
@@ -149,36 +168,37 @@ func readWelcome(reader io.Reader) (Welcome, error) {
 	_, err := io.ReadFull(reader, head[:2])
 	switch {
 	case err == nil && (head[0] == 0x15 || head[0] == 0x16) && head[1] == 3:
-		return Welcome{}, fmt.Errorf("%w: it accepts only TLS, but this client has no certificate; set "+
+		return Welcome{}, fmt.Errorf("%w: the member accepts only TLS, but this client has no certificate; set "+
 			"LOCK_CREDENTIALS, or LOCK_TLS_CERT, LOCK_TLS_KEY and LOCK_TLS_CA", ErrTLS)
 	case err == nil && head[0] == magic[0]:
 		_, err = io.ReadFull(reader, head[2:])
 	}
 	if err != nil {
-		return Welcome{}, fmt.Errorf("the connection closed before the member responded: %w", err)
+		return Welcome{}, &readError{" without responding", err}
 	}
 	if !bytes.HasPrefix(head[:], []byte(magic)) {
-		return Welcome{}, errors.New("it does not speak Plumeria's protocol; " + noHTTP)
+		return Welcome{}, errors.New("the server does not speak Plumeria's protocol; " + noHTTP)
 	}
 	if theirs := binary.LittleEndian.Uint16(head[8:]); theirs != version {
-		return Welcome{}, fmt.Errorf("it uses protocol version %d, but this client uses %d; upgrade the older one", theirs, version)
+		return Welcome{}, fmt.Errorf("the member uses protocol version %d, but this client uses %d; "+
+			"upgrade the older one", theirs, version)
 	}
 	rest := make([]byte, binary.LittleEndian.Uint16(head[35:]))
 	if _, err := io.ReadFull(reader, rest); err != nil {
-		return Welcome{}, fmt.Errorf("the connection closed during the handshake: %w", err)
+		return Welcome{}, &readError{" during the handshake; check the member's log", err}
 	}
 	cluster := Cluster{binary.LittleEndian.Uint64(head[19:]), binary.LittleEndian.Uint64(head[11:])}
 	if head[10] != 0 {
-		return Welcome{}, &Unwelcome{cluster, fmt.Errorf("it refused the connection: %s", bytes.ToValidUTF8(rest, []byte("?")))}
+		return Welcome{}, &Unwelcome{cluster, fmt.Errorf("the member refused the connection: %s",
+			bytes.ToValidUTF8(rest, []byte("?")))}
 	}
 	var revision uint32
 	if len(rest) >= 4 {
 		revision = binary.LittleEndian.Uint32(rest)
 	}
 	if revision < revisionMin {
-		return Welcome{}, &Unwelcome{cluster, fmt.Errorf("it runs a version older than 0.1.7 (protocol revision %d, "+
-			"but %d is required); %w",
-			revision, revisionMin, ErrTooOld)}
+		return Welcome{}, &Unwelcome{cluster, fmt.Errorf("the member runs a version older than 0.1.7 "+
+			"(protocol revision %d, but %d is required); %w", revision, revisionMin, ErrTooOld)}
 	}
 	return Welcome{cluster, binary.LittleEndian.Uint64(head[27:]), revision}, nil
 }

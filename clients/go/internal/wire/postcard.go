@@ -9,7 +9,13 @@ import (
 )
 
 // ErrMalformed is the cause of every error that a message from a member can cause.
-var ErrMalformed = errors.New("malformed message")
+var ErrMalformed = errors.New("the server sent a malformed message")
+
+// Malformed returns an [ErrMalformed] with its detail and a remedy.
+func Malformed(format string, arguments ...any) error {
+	return fmt.Errorf("%w (%s); check that the address belongs to a Plumeria member, and report a bug if it does",
+		ErrMalformed, fmt.Sprintf(format, arguments...))
+}
 
 // encoder appends values in the postcard format.
 type encoder struct{ bytes []byte }
@@ -48,7 +54,7 @@ type decoder struct {
 
 func (d *decoder) fail(format string, arguments ...any) {
 	if d.err == nil {
-		d.err = fmt.Errorf("%w: %s", ErrMalformed, fmt.Sprintf(format, arguments...))
+		d.err = Malformed(format, arguments...)
 	}
 	d.bytes = nil
 }

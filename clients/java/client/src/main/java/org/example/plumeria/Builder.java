@@ -339,7 +339,7 @@ public final class Builder {
         try {
             return ofTest != null ? ofTest : parse(variable("LOCK_ENDPOINTS", fallback));
         } catch (IllegalArgumentException e) {
-            throw new IllegalArgumentException("LOCK_ENDPOINTS: " + e.getMessage(), e);
+            throw new IllegalArgumentException("invalid LOCK_ENDPOINTS: " + e.getMessage(), e);
         }
     }
 

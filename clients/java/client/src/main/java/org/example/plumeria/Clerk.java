@@ -501,7 +501,8 @@ final class Clerk {
         locks.values().forEach(LocalLock::onSessionEnded);
         List.copyOf(permits).forEach(PermitWaiter::onSessionEnded);
         onProgress();
-        String change = isClosing ? " is closed" : " is lost: " + why;
+        String lost = " is lost, along with all its locks, because " + why + "; stop any work that relies on them";
+        String change = isClosing ? " is closed" : lost;
         log(isClosing ? Level.INFO : Level.WARNING, "session " + ended.id + change, null);
         if (!isClosing) {
             callbacks.execute(settings.onSessionLost());

@@ -59,7 +59,7 @@ final class Closing {
         if (closeWhen(clerk, usersWait(clerk), () -> !clerk.blocks.needSession())) {
             return;
         }
-        clerk.log(Level.WARNING, "the client stays open until its locks are unlocked or the JVM exits", null);
+        clerk.log(Level.WARNING, "the client will close once its locks are released, or when the JVM exits", null);
         clerk.callbacks.execute(() -> {
             try {
                 closeWhen(clerk, Long.MAX_VALUE, () -> !clerk.blocks.needSession());
@@ -108,7 +108,8 @@ final class Closing {
             // The session ends with its lease, so each promise holds and the lock delay applies.
             clerk.log(
                     Level.WARNING,
-                    "the client is closing while guards are open, so their locks stay held until the lease expires",
+                    "the client is closing while guards are open, so their locks stay held until the lease expires; "
+                            + "close all guards before the client",
                     null);
             clerk.await(clerk.get(clerk::answerTimeout), () -> idle.stream().allMatch(LocalLock::isBlank));
         } else if (!tellCluster(clerk, session)) {

@@ -65,7 +65,10 @@ final class Events {
             }
         } else if (!hasDropped) {
             hasDropped = true;
-            clerk.log(Level.WARNING, "the listener is too slow, so the client is dropping events", null);
+            clerk.log(
+                    Level.WARNING,
+                    "the listener is too slow, so the client is dropping events; move slow work out of the listener",
+                    null);
         }
     }
 
@@ -99,7 +102,7 @@ final class Events {
             } catch (Throwable e) {
                 if (Clerk.mono() >= nextWarning) {
                     nextWarning = Clerk.mono() + WARNING_INTERVAL;
-                    clerk.log(Level.WARNING, "the listener failed", e);
+                    clerk.log(Level.WARNING, "the listener failed; the client continues to send it events", e);
                 }
             }
         }

@@ -120,7 +120,8 @@ final class HoldState {
             clerk.log(
                     Level.WARNING,
                     "the lock '" + name
-                            + "' was garbage-collected without being released, so it stays held until the client is closed",
+                            + "' was garbage-collected without being released, so it stays held until the client "
+                            + "is closed; close every guard, for example with try-with-resources",
                     null);
         }
     }

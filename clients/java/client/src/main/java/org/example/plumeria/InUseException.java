@@ -10,7 +10,7 @@ public final class InUseException extends PlumeriaException {
      * @param name the lock name
      */
     public InUseException(String name) {
-        super(name, "it is in use; retry later, or wait longer");
+        super(name, " ", "is in use; retry later, or wait longer");
     }
 
     InUseException(String name, String cause) {

@@ -289,7 +289,7 @@ final class Keeper {
         if (!hasWarned && !clerk.isClosing) {
             hasWarned = true;
             clerk.events.onChange(Listener.Change.DISCONNECTED);
-            clerk.log(Level.WARNING, "no primary is available: " + route.failures(), null);
+            clerk.log(Level.WARNING, "no primary is available, so the client keeps trying: " + route.failures(), null);
         }
     }
 
@@ -298,7 +298,7 @@ final class Keeper {
             isDisconnected = true;
             route.onFailure(left, why);
             clerk.events.onChange(Listener.Change.DISCONNECTED);
-            String what = " is disconnected from " + left + ", and is looking for the primary: " + why.getMessage();
+            String what = " is disconnected from " + left + " (" + why.getMessage() + "); reconnecting automatically";
             clerk.log(Level.INFO, "session " + clerk.openSession().id + what, null);
         }
     }

@@ -324,7 +324,7 @@ final class Link {
     private void onOutcomes(List<Outbox.Entry> batch, List<Outcome> outcomes, long sent) {
         clerk.pace.onAnswered(clerk.now - sent);
         if (outcomes.size() != batch.size()) {
-            end(new ProtocolException("malformed response: it has the wrong number of results"));
+            end(Decoder.malformed(outcomes.size() + " results for " + batch.size() + " requests"));
         } else if (outcomes.stream().anyMatch(outcome -> outcome.kind() == Outcome.Kind.SESSION_GONE)) {
             onSessionGone();
         } else {

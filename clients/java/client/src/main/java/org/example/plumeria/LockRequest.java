@@ -78,7 +78,8 @@ public final class LockRequest extends Request<Guard> {
         if (locks.size() > 1 || locks.containsValue(Mode.SHARED)) {
             throw new IllegalArgumentException("a ticket can only be used with a single exclusive lock");
         } else if (!locks.containsKey(parsed.name)) {
-            throw new IllegalArgumentException("the ticket is for another lock, '" + parsed.name + "'");
+            throw new IllegalArgumentException("the ticket is for another lock ('" + parsed.name + "', not '"
+                    + String.join(", ", locks.keySet()) + "')");
         }
         return copy(locks, caching, maxHold, outageGrace, new Presented(parsed, true));
     }

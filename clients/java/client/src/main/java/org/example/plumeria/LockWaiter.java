@@ -50,7 +50,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
     InUseException inUse() {
         for (LocalLock lock : locks) {
             if (lock.isUsedAgainst(mode(lock))) {
-                return new InUseException(lock.name, "it is held elsewhere in this client");
+                return new InUseException(lock.name, "the lock is held elsewhere in this client");
             }
         }
         return isSet()
@@ -162,8 +162,8 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
             hasWarnedOfLostBlock = true;
             clerk.log(
                     Level.WARNING,
-                    "'" + name
-                            + "' is in use by a critical section in this client that lost the lock but is still running",
+                    "the lock '" + name + "' is in use by a critical section in this client that lost the lock "
+                            + "but is still running; make it stop when the lock is lost",
                     null);
         }
     }

@@ -40,7 +40,7 @@ final class Names {
         }
         // The encoder replaces half a surrogate pair by '?', which would make two names equal.
         if (!new String(bytes, UTF_8).equals(text)) {
-            throw new IllegalArgumentException(what + " must be valid Unicode");
+            throw new IllegalArgumentException(what + " must be valid Unicode, but has an unpaired surrogate");
         }
         return text;
     }

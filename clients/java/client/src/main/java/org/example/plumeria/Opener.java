@@ -55,8 +55,9 @@ final class Opener {
                 ProcessHandle.current().pid(),
                 settings.lockDelay().toMillis()));
         if (opened.leaseMs() != settings.lease().toMillis()) {
-            throw new ProtocolException(
-                    "it opened a session with a lease of " + Durations.readable(Duration.ofMillis(opened.leaseMs())));
+            throw new ProtocolException("the primary granted a lease of "
+                    + Durations.readable(Duration.ofMillis(opened.leaseMs())) + " instead of "
+                    + Durations.readable(settings.lease()) + "; please report this bug");
         }
         if (!connection.ask(Call.attach(opened.session(), own.nonce))) {
             discardNonce();

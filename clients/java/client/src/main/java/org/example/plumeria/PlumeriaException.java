@@ -8,7 +8,11 @@ public class PlumeriaException extends RuntimeException {
     private final String name;
 
     PlumeriaException(String name, String message) {
-        super(name.isEmpty() ? message : "'" + name + "': " + message);
+        this(name, ": ", message);
+    }
+
+    PlumeriaException(String name, String separator, String message) {
+        super(name.isEmpty() ? message : "'" + name + "'" + separator + message);
         this.name = name;
     }
 

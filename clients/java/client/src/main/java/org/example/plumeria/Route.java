@@ -40,7 +40,7 @@ final class Route {
     }
 
     static IOException silence() {
-        return new SocketTimeoutException("it does not respond");
+        return new SocketTimeoutException("the server did not respond");
     }
 
     static IOException unused() {
@@ -50,11 +50,12 @@ final class Route {
     void checkCluster(Connection connection) throws IOException {
         UUID own = cluster;
         if (connection.cluster().equals(Connection.NO_CLUSTER)) {
-            throw new IOException("it has not joined a cluster yet (run 'lockctl init' for a new cluster, "
-                    + "or restore one that lost its data)");
+            throw new IOException("the member has not joined a cluster yet; run 'lockctl init' for a new cluster, "
+                    + "or restore one that lost its data");
         }
         if (!own.equals(Connection.NO_CLUSTER) && !own.equals(connection.cluster())) {
-            throw new IOException("it belongs to cluster " + connection.cluster() + ", but this client uses " + own);
+            throw new IOException(
+                    "the member belongs to cluster " + connection.cluster() + ", but this client uses " + own);
         }
     }
 
@@ -156,9 +157,18 @@ final class Route {
 
     /** Words that follow the failures if the client has never reached its cluster, and they show no other cause. */
     String remedy() {
-        return !cluster.equals(Connection.NO_CLUSTER) || hasMetLimit() || hasFailedInTls()
+        return !cluster.equals(Connection.NO_CLUSTER) || hasMetLimit() || hasFailedInTls() || allHaveRemedies()
                 ? ""
                 : "; check that the cluster is running, and that the endpoints (LOCK_ENDPOINTS) are correct";
+    }
+
+    /** A failure that has its own remedy gives it after a semicolon. */
+    private boolean allHaveRemedies() {
+        return !failures.isEmpty() && failures.values().stream().allMatch(Route::hasRemedy);
+    }
+
+    private static boolean hasRemedy(IOException failure) {
+        return String.valueOf(failure.getMessage()).contains("; ");
     }
 
     boolean hasMetLimit() {

@@ -130,7 +130,10 @@ public final class TaskLock implements AutoCloseable {
         } catch (RefusedException e) {
 
             guard.state.clerk.log(
-                    Level.WARNING, "'" + guard.name() + "' can run again at " + from + " instead of " + until, e);
+                    Level.WARNING,
+                    "the cluster refused to extend lockAtLeastFor, so the task '" + guard.name() + "' can run again at "
+                            + from + " instead of " + until + "; see the attached cause",
+                    e);
             return true;
         }
     }
@@ -185,7 +188,10 @@ public final class TaskLock implements AutoCloseable {
         } catch (RefusedException e) {
             // This task needs no mark of its own, so a wrong clock must not stop it.
             guard.state.clerk.log(
-                    Level.WARNING, "'" + guard.name() + "' runs without checking whether it has already run", e);
+                    Level.WARNING,
+                    "cannot check whether the task '" + guard.name()
+                            + "' has already run, so it is running anyway; check this host's clock",
+                    e);
             return true;
         }
     }

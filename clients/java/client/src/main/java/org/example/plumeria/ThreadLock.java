@@ -301,7 +301,8 @@ public final class ThreadLock implements Lock {
         owned.guard.state.release(false);
         request.clerk.log(
                 Level.WARNING,
-                "the lost lock '" + name + "' was released without an unlock() call, after tryLock() returned false",
+                "the lock '" + name + "' was lost and tryLock() returned false, so it was released without an "
+                        + "unlock() call; stop any work that relies on it",
                 null);
     }
 

@@ -23,7 +23,7 @@ public final class Answers {
             boolean isCrowded,
             @Nullable Long waitsVersion) {
         static Renewed read(Decoder in) throws ProtocolException {
-            Decoder.require(in.number() == 1, "it renews the wrong number of sessions");
+            Decoder.require(in.number() == 1, "wrong number of renewed sessions");
             in.number();
             Refusal refusal = in.optional(Refusal::read);
             List<Notice> notices = List.of();
@@ -35,7 +35,7 @@ public final class Answers {
             }
             long spreadMs = in.number();
             boolean isCrowded = in.flag();
-            Decoder.require(in.number() == 1, "it has the wrong number of versions");
+            Decoder.require(in.number() == 1, "wrong number of versions");
             return new Renewed(refusal, notices, hasMore, spreadMs, isCrowded, in.optional(Decoder::number));
         }
     }

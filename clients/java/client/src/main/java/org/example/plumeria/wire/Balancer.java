@@ -5,15 +5,15 @@ import javax.net.ssl.SSLException;
 
 /** Remedies for the errors that a load balancer with a wrong configuration causes. */
 public final class Balancer {
-    static final String NO_HTTP = "use a member's port, usually 7101; "
-            + "a load balancer must forward TCP, not HTTP, to port 7121 (forward-listen), not 7111";
-    static final String NO_TERMINATION = "a load balancer must not terminate TLS";
-    static final String PASS_THROUGH = "a load balancer must pass TCP through";
+    static final String NO_HTTP = "use a member's port (usually 7101, not the metrics port 7111), "
+            + "or a load balancer that forwards TCP rather than HTTP to port 7121";
+    static final String NO_TERMINATION = "if you use a load balancer, configure it not to terminate TLS";
+    static final String PASS_THROUGH = "if you use a load balancer, configure it to pass TCP through";
     private static final String OTHER_CA =
             "check that the client has this cluster's CA, and that load balancers do not terminate TLS";
-    private static final String NO_PROXY = "a load balancer must not send the PROXY protocol";
+    private static final String NO_PROXY = "if you use a load balancer, disable the PROXY protocol on it";
     private static final String NO_OWN_PORT =
-            "a load balancer or tunnel must point to port 7121 (forward-listen), not 7101";
+            "if you use a load balancer or tunnel, point it at port 7121 (forward-listen), not 7101";
 
     private Balancer() {}
 

@@ -80,7 +80,7 @@ public final class Call<T> {
             in.number();
             throw new Refusal(Refusal.Kind.UNKNOWN, in.text());
         }
-        Decoder.require(in.number() == number, "it belongs to another call");
+        Decoder.require(in.number() == number, "the response belongs to another call");
         if (number != STATUS && in.flag()) {
             Refusal refusal = Refusal.read(in);
             in.end();
@@ -173,7 +173,7 @@ public final class Call<T> {
             }
         };
         return new Call<>(100, arguments, in -> {
-            Decoder.require(in.number() == 2, "it has no outcomes");
+            Decoder.require(in.number() == 2, "the response has no results");
             return plain.reader.read(in);
         });
     }

@@ -110,11 +110,11 @@ public final class Connection {
             if (hasTls) {
                 throw new SSLException("the member received unencrypted data; " + Balancer.NO_TERMINATION);
             }
-            throw new SSLException("it accepts only TLS, but this client has no certificate; "
+            throw new SSLException("the member accepts only TLS, but this client has no certificate; "
                     + "set LOCK_CREDENTIALS, or LOCK_TLS_CERT, LOCK_TLS_KEY and LOCK_TLS_CA");
         }
         if (start.length < WELCOME_BYTES || !Arrays.equals(start, 0, START.length, START, 0, START.length)) {
-            throw new ProtocolException("it does not speak Plumeria's protocol; "
+            throw new ProtocolException("the server does not speak Plumeria's protocol; "
                     + (start.length == 0 ? Balancer.PASS_THROUGH : Balancer.NO_HTTP));
         }
         ByteBuffer welcome = ByteBuffer.wrap(start).order(ByteOrder.LITTLE_ENDIAN);
@@ -126,7 +126,8 @@ public final class Connection {
             revision = ByteBuffer.wrap(rest).order(ByteOrder.LITTLE_ENDIAN).getInt();
         }
         if (revision < REVISION_MIN) {
-            throw new ProtocolException("it runs a version before 0.1.7; upgrade the members before their clients");
+            throw new ProtocolException(
+                    "the member runs a version older than 0.1.7; upgrade the members before their clients");
         }
         cluster = new UUID(welcome.getLong(19), welcome.getLong(11));
         member = welcome.getLong(27);
@@ -208,7 +209,7 @@ public final class Connection {
     public IOException close(IOException because) {
         IOException first = closedBecause;
         if (first == null) {
-            first = because instanceof EOFException ? new EOFException("it closed the connection") : because;
+            first = because instanceof EOFException ? new EOFException("the server closed the connection") : because;
             closedBecause = first;
         }
         try {

@@ -64,7 +64,7 @@ public final class Decoder {
         try {
             return UTF_8.newDecoder().decode(bytes).toString();
         } catch (CharacterCodingException e) {
-            throw new ProtocolException("malformed response: a string is not UTF-8");
+            throw malformed("a string is not UTF-8");
         }
     }
 
@@ -92,13 +92,19 @@ public final class Decoder {
     }
 
     private int nextByte() throws ProtocolException {
-        require(body.hasRemaining(), "it ends early");
+        require(body.hasRemaining(), "the message ends early");
         return body.get() & 0xff;
     }
 
     static void require(boolean holds, String problem) throws ProtocolException {
         if (!holds) {
-            throw new ProtocolException("malformed response: " + problem);
+            throw malformed(problem);
         }
+    }
+
+    /** Returns the error for a response that violates the protocol. */
+    public static ProtocolException malformed(String problem) {
+        return new ProtocolException("the server sent a malformed message (" + problem + "); "
+                + "check that the address belongs to a Plumeria member, and report a bug if it does");
     }
 }

@@ -84,7 +84,7 @@ public final class PemFiles implements Supplier<SSLContext> {
             System.getLogger("org.example.plumeria")
                     .log(
                             System.Logger.Level.WARNING,
-                            "cannot reload the TLS files, so the client keeps using the previous ones",
+                            "cannot reload the TLS files, so the client uses the previous ones until you fix them",
                             e);
         }
         Instant end = unreportedEnd;
@@ -104,7 +104,7 @@ public final class PemFiles implements Supplier<SSLContext> {
             chain[0].checkValidity();
             file = parts.get(1);
             PrivateKey key = PrivateKeys.read(file.read(), chain[0].getPublicKey())
-                    .orElseThrow(() -> new IOException("its key does not match the certificate " + parts.get(0)));
+                    .orElseThrow(() -> new IOException("the key does not match the certificate " + parts.get(0)));
             own.setKeyEntry("client", key, new char[0], chain);
             KeyManagerFactory identity = KeyManagerFactory.getInstance(KeyManagerFactory.getDefaultAlgorithm());
             identity.init(own, new char[0]);
@@ -137,7 +137,7 @@ public final class PemFiles implements Supplier<SSLContext> {
         }
         return error instanceof IOException
                 ? String.valueOf(error.getMessage())
-                : "it is damaged or in an unsupported format";
+                : "the file is damaged or in an unsupported format";
     }
 
     /** This type of store does not derive a key from the password, which would take long. */
@@ -154,7 +154,7 @@ public final class PemFiles implements Supplier<SSLContext> {
                     CertificateFactory.getInstance("X.509").generateCertificate(new ByteArrayInputStream(bytes)));
         }
         if (found.isEmpty()) {
-            throw new IOException("it contains no certificate in PEM format");
+            throw new IOException("the file contains no certificate in PEM format");
         }
         return found.toArray(X509Certificate[]::new);
     }

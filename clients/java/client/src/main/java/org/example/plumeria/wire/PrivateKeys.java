@@ -30,7 +30,7 @@ final class PrivateKeys {
     static Optional<PrivateKey> read(String text, PublicKey certified) throws IOException {
         Matcher begin = BEGIN.matcher(text);
         if (!begin.find()) {
-            throw new IOException("it contains no private key in PEM format");
+            throw new IOException("the file contains no private key in PEM format");
         }
         String label = begin.group(1);
         if (label.startsWith("ENCRYPTED") || text.contains("Proc-Type: 4,ENCRYPTED")) {

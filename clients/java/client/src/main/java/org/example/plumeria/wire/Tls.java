@@ -49,12 +49,13 @@ public record Tls(Supplier<SSLContext> contexts, String cluster) {
         } catch (SSLException e) {
             // The JDK has no types for alerts.
             if (String.valueOf(e.getMessage()).contains("no_application_protocol")) {
-                throw new IOException("it declined the spare connection", e);
+                throw new IOException("the member declined the spare connection", e);
             }
             throw Balancer.explain(e);
         }
         if (!isHostName && !hasName((X509Certificate) secured.getSession().getPeerCertificates()[0], name)) {
-            throw new SSLPeerUnverifiedException("its certificate is not valid for " + name);
+            throw new SSLPeerUnverifiedException(
+                    "the server's certificate is not valid for " + name + "; check tlsCluster (LOCK_TLS_CLUSTER)");
         }
         return secured;
     }

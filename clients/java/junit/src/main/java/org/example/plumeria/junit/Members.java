@@ -113,7 +113,8 @@ final class Members {
             process.getOutputStream().flush();
             String answer = answers.readLine();
             if (!"ok".equals(answer)) {
-                throw new IllegalStateException("the cluster responded to '" + command + "' with: " + answer);
+                String cause = answer == null ? "the cluster has exited" : answer.replaceFirst("^error ", "");
+                throw new IllegalStateException("the test cluster cannot run '" + command + "': " + cause);
             }
         } catch (IOException e) {
             throw new UncheckedIOException(e);

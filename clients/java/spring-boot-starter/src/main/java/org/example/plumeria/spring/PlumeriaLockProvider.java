@@ -126,7 +126,8 @@ public final class PlumeriaLockProvider implements ExtensibleLockProvider {
         public Optional<SimpleLock> extend(Duration lockAtMostFor, Duration lockAtLeastFor) {
             checkUnused();
             if (lockAtLeastFor.compareTo(lockAtMostFor) > 0) {
-                throw new IllegalArgumentException("lockAtLeastFor must not exceed lockAtMostFor");
+                throw new IllegalArgumentException("lockAtLeastFor (" + lockAtLeastFor.toMillis()
+                        + " ms) must not exceed lockAtMostFor (" + lockAtMostFor.toMillis() + " ms)");
             }
             try {
                 isUsed = lock.extend(ClockProvider.now(), lockAtLeastFor, lockAtMostFor);
@@ -138,7 +139,8 @@ public final class PlumeriaLockProvider implements ExtensibleLockProvider {
 
         private void checkUnused() {
             if (isUsed) {
-                throw new IllegalStateException("'" + lock.guard().name() + "' was already unlocked or extended");
+                throw new IllegalStateException("the lock '" + lock.guard().name()
+                        + "' was already unlocked or extended; after extend(), use the lock that it returns");
             }
         }
     }
