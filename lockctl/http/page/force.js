@@ -38,7 +38,7 @@ function consequence(losers) {
   }
   if (losers.length !== state.holders?.length) return 'The other holders are not affected.';
   const lender = state.reservations.find((it) => it.borrower === losers[0].session);
-  const next = lender ? `It returns to ${lender.holder}’s reservation` : 'The next client can acquire it';
+  const next = lender ? `The lock returns to ${lender.holder}’s reservation` : 'The next client can acquire it';
   return `${next} once the holder acknowledges the forced release or its lease expires.`;
 }
 
@@ -94,12 +94,13 @@ async function send({ kind, name }, grant) {
   try {
     /** @type {{ended: {withheld_ms: number | null}[]}} */
     const { ended: [{ withheld_ms: withheldMs }] } = await ask('v1/force-release', { token: field.value, body: { kind, name, token: grant.token } });
-    const [what, when] = grant.isReservation ? ['reservation', 'no HTTP client can still be relying on it']
-      : [kind === 'lock' ? 'lock' : 'permit', 'the holder acknowledges the forced release'];
-    const next = withheldMs === null ? `The ${what} has been released.`
-      : `The ${what} will be released when ${when}, in ${age(withheldMs)} at the latest.`;
+    let next = '';
+    if (withheldMs !== null) {
+      next = grant.isReservation ? ` It will become available within ${age(withheldMs)}, once no HTTP client can still be relying on it.`
+        : ` It will become available as soon as that client responds, or in ${age(withheldMs)} if it does not.`;
+    }
     report(`“${name}” was taken from ${grant.names}`);
-    return { grant, status: 'done', text: `This ${kind === 'lock' ? 'lock' : 'permit'} was taken from ${grant.names}. ${next}` };
+    return { grant, status: 'done', text: `This ${kind === 'lock' ? 'lock' : 'permit'} was taken from ${grant.names}.${next}` };
   } catch (error) {
     if (!isOutage(error) || (error instanceof Failure && error.outcome === 'not_executed')) throw error;
     const silent = error instanceof Failure && error.outcome ? 'cluster' : 'service';
@@ -136,7 +137,7 @@ form.addEventListener('submit', async (event) => {
     if (earlier) results.set(key, earlier);
     else results.delete(key);
     if (chosen === grant) write($('force-problem'), problemWithToken(error));
-    else report(`Forced release of “${resource.name}” from ${grant.names}: ${problemWithToken(error)}`);
+    else report(`Could not take “${resource.name}” from ${grant.names}: ${problemWithToken(error)}`);
   }
   show();
   if (chosen === grant) field.select();

@@ -27,14 +27,14 @@ pub(crate) struct Certificate {
 impl Certificate {
     /// Reads a certificate and its key. Fails if the certificate has expired.
     pub(crate) fn read(certificate: &Path, key: &Path, now: SystemTime) -> Result<Self, String> {
-        let wrong = |problem: String| format!("{}: {problem}", certificate.display());
+        let wrong = |problem: String| format!("the HTTPS certificate {} {problem}", certificate.display());
         let (chain, private_key) = wire::read_identity(certificate, key).map_err(|error| error.to_string())?;
         let validity = validity(&chain[0]).map_err(wrong)?;
         if *validity.end() < now {
             let end = format_rfc3339_seconds(*validity.end());
-            return Err(wrong(format!("this certificate expired at {end}; renew it")));
+            return Err(wrong(format!("expired at {end}; renew it")));
         }
-        let unusable = format!("this certificate cannot be used with the key in {}; check --https-key", key.display());
+        let unusable = format!("cannot be used with the key in {}; check --https-key", key.display());
         let config = ServerConfig::builder_with_provider(Arc::new(default_provider()));
         let config = config.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
         let config = config.with_no_client_auth().with_single_cert(chain, private_key);
@@ -61,9 +61,9 @@ impl Certificate {
 /// The verifier has no call for the dates, but it checks them first, and its errors contain them.
 fn validity(certificate: &CertificateDer<'static>) -> Result<RangeInclusive<SystemTime>, String> {
     let mut roots = RootCertStore::empty();
-    roots.add(certificate.clone()).map_err(|_| "this is not a valid X.509 certificate; check --https-cert")?;
+    roots.add(certificate.clone()).map_err(|_| "is not a valid X.509 certificate; check --https-cert")?;
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::new(default_provider()));
-    let verifier = verifier.build().map_err(|error| error.to_string())?;
+    let verifier = verifier.build().map_err(|error| format!("cannot be checked: {error}"))?;
     let nearest_valid = |seconds| {
         let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
         let time = match verifier.verify_client_cert(certificate, &[], time) {

@@ -142,7 +142,7 @@ impl<T: Clone> Reloaded<T> {
             .lock()
             .problem
             .as_ref()
-            .map(|problem| format!("{problem}. Meanwhile, the service keeps using the file's previous contents"))
+            .map(|problem| format!("{problem} (until this is fixed, the service uses the file's previous contents)"))
     }
 }
 
@@ -160,12 +160,12 @@ fn create_token(file: &Path) -> Result<(), String> {
 }
 
 fn read_token(file: &Path) -> Result<String, String> {
-    let wrong = |problem: String| format!("{}: {problem}", file.display());
+    let wrong = |problem: String| format!("cannot use the token file {}: {problem}", file.display());
     let token = input::read_text(file, TOKEN_FILE_MAX_BYTES).map_err(wrong)?.trim().to_owned();
     if token.len() < TOKEN_MIN_BYTES {
         return Err(wrong(format!(
-            "the access token must be at least {TOKEN_MIN_BYTES} characters long; delete the file and restart to get a \
-             random one"
+            "the access token must be at least {TOKEN_MIN_BYTES} characters long; to generate a random one, delete the \
+             file and restart the service"
         )));
     }
     Ok(token)

@@ -126,7 +126,7 @@ impl Server {
         if needs_token && token_file.is_none() {
             return Err(StartError::Settings(format!(
                 "any process on this host could use the service's client certificate through {address}; pass \
-                 --token-file FILE so that callers need the access token, or --trust-local (LOCK_TRUST_LOCAL=true) \
+                 --token-file FILE to require an access token, or --trust-local (LOCK_TRUST_LOCAL=true) \
                  if you trust every local process"
             )));
         }

@@ -54,7 +54,7 @@ impl Credentials {
             for (name, _) in CLOUD_VARIABLES.iter().filter(|(name, _)| name.ends_with("_FILE")) {
                 let file = PathBuf::from(std::env::var_os(name).unwrap_or_default());
                 secret::check_file(&file)
-                    .map_err(|problem| format!("invalid environment variable {name}: {problem}"))?;
+                    .map_err(|problem| format!("cannot read the file specified by {name}: {problem}"))?;
             }
             return Ok(Credentials::Cloud);
         }
@@ -99,9 +99,7 @@ impl CredentialProvider for KeyFile {
             let problem = KeyFile::read(&self.path).map(|new| *keys = Arc::new(new)).err();
             let before = std::mem::replace(&mut *self.problem.lock(), problem.clone());
             if let Some(line) = problem.filter(|line| before.as_ref() != Some(line)) {
-                tracing::warn!(
-                    "cannot reload the bucket credentials ({line}); using the previous keys until the file is fixed"
-                );
+                tracing::warn!("{line} (using the previous keys until the file is fixed)");
             }
         }
         Ok(Arc::clone(keys))
@@ -114,7 +112,8 @@ impl KeyFile {
 
     fn read(path: &Path) -> Result<AwsCredential, String> {
         let text = wire::input::read_text(path, KeyFile::MAX_BYTES);
-        text.and_then(|text| KeyFile::parse(&text)).map_err(|problem| format!("{}: {problem}", path.display()))
+        text.and_then(|text| KeyFile::parse(&text))
+            .map_err(|problem| format!("cannot load the bucket credentials from {}: {problem}", path.display()))
     }
 
     /// Accepts an env file, and a credentials file of AWS with one profile. No error contains a value.
@@ -173,7 +172,7 @@ mod tests {
         for keys in ["marmalade", "heron:marmalade/toast", "KEY=marmalade/toast"] {
             assert!(error(keys).starts_with("--bucket-credentials") && !error(keys).contains("marmalade"), "{keys}");
         }
-        assert!(error("/no/such/bucket").starts_with("/no/such/bucket: "));
+        assert!(error("/no/such/bucket").contains(" /no/such/bucket: "));
     }
 
     proptest! {

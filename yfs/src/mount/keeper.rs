@@ -266,7 +266,7 @@ impl Mount {
                 () = isolation::blocks_others(&session, &self.settings).boxed() => {
                     "the store was unreachable while other mounts were waiting for this mount's files".to_owned()
                 }
-                () = lost.notified() => "its lease expired, or an operator ended the session".to_owned(),
+                () = lost.notified() => "the lease expired, or an operator ended the session".to_owned(),
                 () = session.log.write(&self.store, &self.copies) => session.log.failed().await,
                 reason = session.log.failed() => reason,
             };
@@ -292,7 +292,7 @@ impl Mount {
                     return opened;
                 }
                 Err(error) => {
-                    tracing::warn!("the file system is not available: {error}");
+                    tracing::warn!("the file system is not available, retrying: {error}");
                     if matches!(error, OpenError::OtherStore) {
                         self.give_up_changes("the store was restored or recreated");
                         self.give_up_locks(ended);

@@ -79,7 +79,7 @@ pub(super) async fn run(flags: BackupFlags) -> ExitCode {
 
 fn verify(dir: &Path) -> Result<Outcome, String> {
     directories::require("the backup", dir)?;
-    verify_backup::verify(dir).map_err(|error| format!("{}: {error}", dir.display()))
+    verify_backup::verify(dir).map_err(|error| format!("cannot verify {}: {error}", dir.display()))
 }
 
 /// Keeps other commands from changing a complete backup.
@@ -100,7 +100,7 @@ async fn back_up(flags: &BackupFlags) -> Result<Outcome, String> {
         copies.wait_for_details(&store).await?.id.ok_or("the store uses an older format; run 'yfs upgrade' first")?;
     copies.use_bucket(flags.credentials.read()?.as_ref())?;
     copies.check_bucket().await?;
-    let (_lock, earlier) = claim(dir, id).map_err(|error| format!("{}: {error}", dir.display()))?;
+    let (_lock, earlier) = claim(dir, id).map_err(|error| format!("cannot back up to {}: {error}", dir.display()))?;
     let reader = store.read_state(Extents::Pinned).await.map_err(|error| error.to_string())?;
     let saved = save(dir, earlier, &reader, &copies, &store).await;
     reader.end().await;
@@ -162,7 +162,7 @@ async fn save(
     copies: &Copies,
     store: &StoreClient,
 ) -> Result<Outcome, String> {
-    let in_dir = |error: io::Error| format!("{}: {error}", dir.display());
+    let in_dir = |error: io::Error| format!("cannot back up to {}: {error}", dir.display());
     let extents = Arc::new(ExtentDir::open(&dir.join(extents::DIRECTORY)).map_err(in_dir)?);
     let path = dir.join(UNFINISHED);
     let mut database = Database::create(&path).map_err(in_dir)?;
@@ -227,7 +227,7 @@ async fn keep_alive(reader: &Reader) -> Infallible {
 fn check_new_database(dir: &Path, new: &Contents, earlier: Option<&Contents>) -> Result<Saved, String> {
     let Contents { saved: Some(saved), damage: None, .. } = new else {
         return Err(format!(
-            "{}: the new backup's database was corrupted on disk; check the disk, then run the backup again",
+            "the new backup's database in {} was corrupted on disk; check the disk, then run the backup again",
             dir.display()
         ));
     };
@@ -235,7 +235,7 @@ fn check_new_database(dir: &Path, new: &Contents, earlier: Option<&Contents>) ->
         && earlier.op > saved.op
     {
         return Err(format!(
-            "{}: the existing backup is newer than the store's current state, so it was not overwritten; use a new \
+            "the existing backup in {} is newer than the store's current state, so it was not overwritten; use a new \
              directory",
             dir.display()
         ));
@@ -333,8 +333,8 @@ async fn read(copies: &Copies, extent: ExtentId) -> Result<Option<Bytes>, String
 
         if is_last_attempt {
             return Err(format!(
-                "cannot read file data from the store (extent {extent}): {problem}; check 'yfs status', then run the \
-                 backup again"
+                "cannot read file data from the store (extent {extent}): {problem}\nhint: check 'yfs status', then \
+                 run the backup again"
             ));
         }
         sleep(RETRY_PAUSE).await;

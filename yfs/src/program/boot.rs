@@ -40,7 +40,7 @@ pub(super) async fn start(
     let mut report = |reason: String| {
         if reported.len() < REASONS_MAX && !reported.contains(&reason) {
             tracing::info!("waiting to mount: {reason}");
-            tell_helper(flags, &format!("{} is waiting: {reason}", directory.display()));
+            tell_helper(flags, &format!("{} is waiting to be mounted: {reason}", directory.display()));
             reported.insert(reason);
         }
     };

@@ -52,7 +52,8 @@ async fn start_and_watch(flags: &DevFlags) -> Result<ExitCode, String> {
     if flags.dir.is_none() {
         // Other users of this host can then use the mounts, but not see the data beside them.
         let passable = std::fs::Permissions::from_mode(0o711);
-        std::fs::set_permissions(dir.path(), passable).map_err(|error| format!("{}: {error}", dir.path().display()))?;
+        std::fs::set_permissions(dir.path(), passable)
+            .map_err(|error| format!("cannot set the permissions of {}: {error}", dir.path().display()))?;
     }
     let dev = Dev::new(dir.path(), flags, bucket)?;
     let mut processes = Processes::new(&dir)?;
@@ -73,7 +74,7 @@ impl Dev {
         for mount in &mounts {
             match std::fs::create_dir(mount) {
                 Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-                    return Err(format!("{}: {error}", mount.display()));
+                    return Err(format!("cannot create the mount point {}: {error}", mount.display()));
                 }
                 _ => {}
             }
@@ -212,7 +213,7 @@ fn addresses(dir: &Path, count: u16) -> Result<Vec<String>, String> {
     let file = dir.join("addresses");
     if file.exists() {
         let text = wire::input::read_text(&file, ADDRESSES_MAX_BYTES);
-        let text = text.map_err(|problem| format!("{}: {problem}", file.display()))?;
+        let text = text.map_err(|problem| format!("cannot read {}: {problem}", file.display()))?;
         let addresses: Vec<String> = text.lines().map(str::to_owned).collect();
         if addresses.len() != usize::from(count) {
             let (dir, before) = (dir.display(), addresses.len() / 2);
@@ -225,6 +226,6 @@ fn addresses(dir: &Path, count: u16) -> Result<Vec<String>, String> {
     let ports = ports.map_err(|error| format!("cannot listen on {host}: {error}"))?;
     let addresses: Vec<String> = endpoints(&ports)?.iter().map(ToString::to_string).collect();
     daemon::files::replace(&file, addresses.join("\n").as_bytes(), 0o644)
-        .map_err(|error| format!("{}: {error}", file.display()))?;
+        .map_err(|error| format!("cannot write {}: {error}", file.display()))?;
     Ok(addresses)
 }

@@ -40,15 +40,15 @@ async fn init(flags: &AccessFlags) -> Result<&'static str, String> {
             for (endpoint, member) in members {
                 // After a broken connection, the next round asks again.
                 if let Ok(Err(refusal)) = member.ask(|client| client.allow_bootstrap(context())).await {
-                    return Err(format!("member at {endpoint}: {refusal}"));
+                    return Err(format!("the member at {endpoint} refused to create the store: {refusal}"));
                 }
             }
         }
 
         if began.elapsed() >= TIMEOUT {
             return Err(format!(
-                "the store was not created within {}; {}make sure that --store lists every member, and check the \
-                 members' logs",
+                "the store was not created within {}{}\nhint: make sure that every member is running and listed in \
+                 --store, and check the members' logs",
                 wire::readable(TIMEOUT),
                 problems.concat()
             ));
@@ -64,7 +64,7 @@ async fn dial_all<'a>(endpoints: &'a [Endpoint], tls: Option<&Tls>) -> (Vec<(&'a
     for (endpoint, result) in endpoints.iter().zip(dialled) {
         match result {
             Ok(member) => members.push((endpoint, member)),
-            Err(error) => problems.push(format!("member at {endpoint}: {error}; ")),
+            Err(error) => problems.push(format!("; cannot connect to the member at {endpoint}: {error}")),
         }
     }
     (members, problems)

@@ -20,7 +20,7 @@ pub(super) fn run(flags: &LossesFlags) -> ExitCode {
             PROGRAM.complain(&format!("the mount process for {directory} has exited; mount the file system again"))
         }
         Errno::PERM => PROGRAM.complain("only root can list and acknowledge losses; use sudo"),
-        error => PROGRAM.complain(&format!("{directory}: {error}")),
+        error => PROGRAM.complain(&format!("cannot access the list of lost changes for {directory}: {error}")),
     });
     daemon::output::flush();
     status

@@ -54,7 +54,9 @@ async fn serve(flags: MountFlags) -> Result<(), String> {
     let directory = &flags.directory;
     detach_dead_mount(directory);
     directories::require("the mount point", directory)?;
-    let absolute = directory.canonicalize().map_err(|error| format!("{}: {error}", directory.display()))?;
+    let absolute = directory
+        .canonicalize()
+        .map_err(|error| format!("cannot use the mount point {}: {error}", directory.display()))?;
     let _running = umount_helper::show_running(&absolute);
     let uname = rustix::system::uname();
     let place = Place {

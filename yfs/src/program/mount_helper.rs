@@ -115,7 +115,7 @@ fn mount(arguments: &[String]) -> Result<(), String> {
         if let Ok(Some(status)) = process.try_wait() {
             // The process has written its error to the log just before it ended.
             let text = read_tail(&log).unwrap_or_default();
-            let line = text.lines().last().unwrap_or("the mount failed");
+            let line = text.lines().last().unwrap_or("the mount process exited without logging an error");
             return Err(format!("{} ({status})", line.strip_prefix("yfs: ").unwrap_or(line)));
         }
         std::thread::sleep(LOOK);

@@ -103,7 +103,7 @@ impl CatchUp {
     /// error if the copy stays unused and the source has no newer state.
     async fn copy_rounds(&self, reader: &Reader) -> Result<(), String> {
         let path = self.files.path(COPY);
-        let problem = |error| format!("{}: {error}", path.display());
+        let problem = |error| format!("cannot write {}: {error}", path.display());
         let database = Database::create(&path).map_err(problem)?;
         let mut last_long_round = Duration::MAX;
         let (mut last_op, mut advanced_at) = (0, Instant::now());

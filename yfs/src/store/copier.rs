@@ -184,7 +184,7 @@ impl Copier {
             if let Err(error) = self.dir.check_room() {
                 let was_full = self.is_full.swap(true, Ordering::Relaxed);
                 if !was_full {
-                    tracing::warn!("copying file data to this member is paused: {error}");
+                    tracing::warn!("cannot copy file data to this member: {error} (copying will resume automatically)");
                 }
                 return false;
             }

@@ -316,7 +316,9 @@ impl Disk for MemberDisk {
             if let Some(copy) = offered.take_if(|copy| copy.marker.includes(marker)) {
                 let installed = self.files.install(copy);
                 self.files.forget_wanted();
-                return Ok(installed.map_err(|error| format!("{}: {error}", self.files.path(COPY).display()))?);
+                return Ok(installed.map_err(|error| {
+                    format!("cannot install the copied database {}: {error}", self.files.path(COPY).display())
+                })?);
             }
             drop(offered);
             if !self.has_others {

@@ -178,14 +178,14 @@ pub(crate) fn read(dir: &Path, extent: ExtentId, first: u32, count: u32) -> io::
     let size = usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?;
     let blocks = size / (BLOCK_BYTES + CHECKSUM_BYTES);
     if blocks > EXTENT_MAX_BLOCKS as usize {
-        return Err(io::Error::other("its file is too large"));
+        return Err(io::Error::other("the extent file is too large"));
     }
     if size % (BLOCK_BYTES + CHECKSUM_BYTES) == LABEL_BYTES {
         let mut found = [0; LABEL_BYTES];
         file.read_exact_at(&mut found, (size - LABEL_BYTES) as u64)?;
         let (id, checksum) = found.split_at(LABEL_BYTES - CHECKSUM_BYTES);
         if crc32c::crc32c(id).to_le_bytes() == checksum && label(extent) != found {
-            return Err(io::Error::other("its file contains a different extent's data"));
+            return Err(io::Error::other("the extent file contains another extent's data"));
         }
     }
     let count = (count as usize).min(blocks.saturating_sub(first));
@@ -196,7 +196,7 @@ pub(crate) fn read(dir: &Path, extent: ExtentId, first: u32, count: u32) -> io::
     if blocks > 0 && data.chunks(BLOCK_BYTES).zip(checksums.chunks(CHECKSUM_BYTES)).all(is_whole) {
         return Ok(data.into());
     }
-    Err(io::Error::other("it is damaged"))
+    Err(io::Error::other("the extent file is damaged"))
 }
 
 /// Reads all intact blocks of an extent in a directory.

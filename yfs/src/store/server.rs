@@ -274,6 +274,11 @@ impl StoreService for Service {
             return Ok(Err("the store uses an older format; run 'yfs upgrade' first".into()));
         }
         let view = self.handle.status().view.clone().ok_or(Refusal::Unavailable)?;
+        let action = match &change {
+            MemberChange::Add(member, address) => format!("added member {member} at {address}"),
+            MemberChange::Remove(member) => format!("removed member {member}"),
+            MemberChange::Replace(member, address) => format!("replaced member {member}, which is now at {address}"),
+        };
         let change = match change {
             // A repeated replacement would declare the new store lost.
             MemberChange::Add(member, address) | MemberChange::Replace(member, address)
@@ -287,9 +292,9 @@ impl StoreService for Service {
             MemberChange::Remove(member) => Change::Remove { member: MemberId(member) },
             MemberChange::Replace(member, address) => Change::Replace { member: MemberId(member), address },
         };
-        match self.handle.change(change.clone()).await {
+        match self.handle.change(change).await {
             Ok(view) => {
-                tracing::warn!(view, ?change, "an operator changed the store's membership");
+                tracing::warn!(view, "an operator {action}");
                 Ok(Ok(()))
             }
             Err(ChangeError::NotPrimary { hint }) => Err(Refusal::NotPrimary { hint }),

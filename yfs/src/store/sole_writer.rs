@@ -50,7 +50,7 @@ impl Writer {
         let renewed = bucket.write_note(WRITER, format!("{} {}\n", last_op + 1, self.id)).await;
         let is_shared = bucket.read_note(SHARED).await?.is_some();
         if let Err(line) = &renewed {
-            bucket.warn(line);
+            bucket.warn(&format!("{line}; will try again later"));
         }
         if is_shared {
             return Err(shared_line(bucket));

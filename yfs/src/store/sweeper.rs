@@ -77,7 +77,7 @@ pub(super) async fn run(handle: Handle, deletions: Deletions, credentials: Optio
             sleep(LOOK).await;
         }
         if let Err(line) = sweeper.sweep(&handle, credentials.as_ref()).await {
-            tracing::warn!("cannot delete unused data from the bucket ({line}); will try again later");
+            tracing::warn!("postponing the cleanup of unused data: {line}");
             sleep(RETRY_PAUSE).await;
         }
     }

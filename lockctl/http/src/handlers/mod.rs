@@ -85,7 +85,7 @@ impl Api {
         let caller = head.extensions.get::<Caller>().expect("the listener adds it to each request");
         // Such a caller has given up on this request, and may have sent later ones.
         if !head.method.is_safe() && caller.has_closed() {
-            return Err(bad("the request was not executed, because the caller closed the connection".to_owned()));
+            return Err(bad("the request was not executed, because the client closed the connection".to_owned()));
         }
 
         match route {

@@ -68,8 +68,10 @@ impl Api {
                 if ended.is_empty() {
                     // This is also the answer if the request took effect before a failover, and was then repeated.
                     let (kind, name) = (resource.kind(), resource.name());
-                    let reason =
-                        format!("the {kind} '{name}' is not held with token {token}, or has just been released");
+                    let reason = format!(
+                        "the {kind} '{name}' is not held with token {token}, or has just been released; see GET \
+                         /v1/{kind}s for the current holders"
+                    );
                     Err(Problem::new(StatusCode::NOT_FOUND, reason))
                 } else {
                     ok(&json!({ "ended": ended }))

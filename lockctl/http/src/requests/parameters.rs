@@ -127,7 +127,7 @@ pub(crate) fn required<T>(key: &str, value: Option<T>) -> Result<T, String> {
 }
 
 fn twice(key: &str) -> String {
-    format!("the parameter '{key}' is given twice")
+    format!("the parameter '{key}' is given twice; send it only once")
 }
 
 fn of_body(body: &[u8]) -> Result<Vec<(String, Value)>, String> {

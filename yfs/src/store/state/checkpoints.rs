@@ -109,7 +109,7 @@ impl Saved {
 
     pub(crate) fn decode(row: &[u8]) -> Result<Self, String> {
         if !matches!(row.first(), Some(FORMAT..=FORMAT_WITH_REPLAYS)) {
-            return Err("it was written by a newer version of yfs".into());
+            return Err("the database was written by a newer version of yfs".into());
         }
         let malformed = |_| "the file system's header is damaged";
         let (mut saved, rest) = postcard::take_from_bytes::<Saved>(row).map_err(malformed)?;
