@@ -87,22 +87,22 @@ func TestOlderMembersAreReportedAtOnceButSkippedBesideANewOne(t *testing.T) {
 	old := []string{answering(t, welcome("\x00", "")), answering(t, welcome("\x00", "\x09\x00\x00\x00"))}
 	err := errorOf(Connect(limited(t), Config{Endpoints: old, ConnectTimeout: time.Hour}))
 	expect(t, err, ErrTooOld,
-		old[1]+": it runs a version older than 0.1.7 (protocol revision 9, but 10 is required); upgrade")
+		old[1]+": the member runs a version older than 0.1.7 (protocol revision 9, but 10 is required); upgrade")
 	c.connect(t, Config{Endpoints: append(old, c.endpoints...)})
 }
 
 func TestAFailedSearchNamesTheAnswerOfEachServer(t *testing.T) {
 	t.Parallel()
 	causes := map[string]string{
-		answering(t, strings.Replace(welcome("\x00", "\x0a\x00\x00\x00"), strings.Repeat("\x01", 16), strings.Repeat("\x00", 16), 1)): "it has not joined a cluster",
+		answering(t, strings.Replace(welcome("\x00", "\x0a\x00\x00\x00"), strings.Repeat("\x01", 16), strings.Repeat("\x00", 16), 1)): "the member has not joined a cluster",
 
-		answering(t, "HTTP/1.1 400"):                         "it does not speak Plumeria's protocol",
-		answering(t, ""):                                     "it does not respond",
-		answering(t, welcome("\x01", "no room")):             "it refused the connection: no room",
-		answering(t, "PLUMERIA\x02"+welcome("\x00", "")[9:]): "it uses protocol version 2",
+		answering(t, "HTTP/1.1 400"):                         "the server does not speak Plumeria's protocol",
+		answering(t, ""):                                     "the server did not respond",
+		answering(t, welcome("\x01", "no room")):             "the member refused the connection: no room",
+		answering(t, "PLUMERIA\x02"+welcome("\x00", "")[9:]): "the member uses protocol version 2",
 		"unix:" + filepath.Join(t.TempDir(), "s"):            "connect: ",
 
-		answering(t, welcome("\x00", "\x0a\x00\x00\x00")+"\xff\xff\xff\xff"): "malformed message",
+		answering(t, welcome("\x00", "\x0a\x00\x00\x00")+"\xff\xff\xff\xff"): "the server sent a malformed message",
 	}
 	config := Config{Lease: 4 * time.Second, ConnectTimeout: 2 * time.Second}
 	for endpoint := range causes {
@@ -159,7 +159,7 @@ func TestTLSAndAccessRules(t *testing.T) {
 	expect(t, errorOf(Connect(ctx, otherCluster)), ErrDenied, "member.west")
 	expect(t, errorOf(Connect(ctx, with(own, foreign))), ErrDenied, "unknown authority")
 	expect(t, errorOf(Connect(ctx, with(foreign, own))), ErrDenied, "rejected the client's certificate")
-	expect(t, errorOf(Connect(ctx, Config{Endpoints: c.endpoints})), ErrDenied, "it accepts only TLS")
+	expect(t, errorOf(Connect(ctx, Config{Endpoints: c.endpoints})), ErrDenied, "the member accepts only TLS")
 
 	// A half-written file does not replace a working one.
 	check(t, os.WriteFile(own+"/app.crt", nil, 0o600))

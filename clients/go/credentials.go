@@ -30,7 +30,7 @@ func parseCredentials(text string) (credentials, error) {
 	encoded := strings.TrimPrefix(line, prefix)
 	switch {
 	case encoded == line:
-		return credentials{}, errors.New("does not begin with " + prefix + "; set it to the contents of the " +
+		return credentials{}, errors.New("does not begin with '" + prefix + "'; set it to the contents of the " +
 			"'credentials' file, not its path")
 	case strings.Trim(encoded, alphabet) != "":
 		return wrong("has a character other than letters, digits, '-' and '_'")

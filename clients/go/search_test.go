@@ -57,7 +57,7 @@ func TestC4AClientStaysWithAClusterWhoseMemberWelcomesItAndIsThenSlow(t *testing
 	clusterAt := func(address string) string { return clusters[address] }
 	client := clientAmong(t, 2*time.Second, clusterAt, "own:1", "foreign:1", "foreign:2")
 	_, err := searching(within(t, 4*time.Second), newPool(client), hangsIn(client.route.cluster)).get()
-	expect(t, err, ErrUnavailable, "it belongs to cluster")
+	expect(t, err, ErrUnavailable, "the member belongs to cluster")
 }
 
 func TestC4AClientFollowsItsAddressToANewClusterWhileTheOldHostHangs(t *testing.T) {

@@ -207,13 +207,13 @@ class Values(TestCase):
             ({"storage": {"logMib": 3}}, "storage.logMib"),
             ({"resources": {"limits": {"memory": "1 GB"}}}, "resources.limits.memory"),
             ({"env": {"LOCK_SERVER_DURABILITY": "ring"}}, "LOCK_SERVER_DURABILITY"),
-            ({"tls": {"certManager": {"enabled": True}}}, "needs tls.certManager.issuerRef.name"),
-            ({"tls": {"certManager": {**CERT_MANAGER, "caSecretName": ""}}}, "needs tls.certManager.caSecretName"),
+            ({"tls": {"certManager": {"enabled": True}}}, "requires tls.certManager.issuerRef.name"),
+            ({"tls": {"certManager": {**CERT_MANAGER, "caSecretName": ""}}}, "requires tls.certManager.caSecretName"),
             ({"tls": {"certManager": {"clients": ["a"]}}}, "without tls.certManager.enabled"),
             ({"tls": {"certManager": CERT_MANAGER, "secretName": "a"}}, "either tls.secretName or"),
             ({"tls": {"certManager": {**CERT_MANAGER, "clients": ["member.plumeria"]}}}, "is reserved"),
             ({"access": {"rules": [RULE]}}, "without access.enabled"),
-            ({"access": {"enabled": True}}, "needs access.rules"),
+            ({"access": {"enabled": True}}, "requires access.rules"),
             (rule(may=["write"]), "access.rules.0.may"),
             (rule(quota={"locks": 1}), "locks"),
             (rule(quota={"marks": -1}), "access.rules.0.quota.marks"),
@@ -221,18 +221,18 @@ class Values(TestCase):
             ({"access": {"enabled": True, "rules": 2 * [{"client": "*", "quota": {"marks": 1}}]}}, "an earlier rule"),
             (rule(prefixes="a/"), "prefixes"),
             (rule(prefix="a/*"), "a prefix must not contain"),
-            (rule(prefix="a/", may=["backup"]), "need a rule without prefix"),
-            ({"web": {"enabled": True, "service": {"enabled": True}}}, "needs web.enabled, web.tokenSecretName"),
-            ({"backup": {"schedule": "@daily"}}, "needs backup.claimName"),
+            (rule(prefix="a/", may=["backup"]), "in a rule without a prefix"),
+            ({"web": {"enabled": True, "service": {"enabled": True}}}, "requires web.enabled, web.tokenSecretName"),
+            ({"backup": {"schedule": "@daily"}}, "requires backup.claimName"),
             ({"backup": {**BACKUP, "keep": 0}}, "backup.keep"),
-            ({**RESTORE, "backup": {}}, "needs backup.claimName"),
+            ({**RESTORE, "backup": {}}, "requires backup.claimName"),
             ({**RESTORE, "restore": {"enabled": True}}, "either restore.file or"),
             ({"restore": {"file": "a.backup"}}, "without restore.enabled"),
             ({"env": {"LOCK_SERVER_AUTO_INIT": True}, "noBootstrap": True}, "noBootstrap forbids that"),
             ({"env": {"LOCK_SERVER_AUTO_INIT": True}, "backup": BACKUP}, "before you set backup.schedule"),
             ({**RESTORE, "restore": {"survivor": 4}}, "only 3 members"),
-            ({**RESTORE, "restore": {"survivor": 2, "enabled": True}}, "needs restore.survivor=0"),
-            ({"monitoring": {"alerts": True}}, "needs monitoring.podMonitor"),
+            ({**RESTORE, "restore": {"survivor": 2, "enabled": True}}, "cannot be combined"),
+            ({"monitoring": {"alerts": True}}, "requires monitoring.podMonitor"),
         ]
         for values, message in cases:
             with self.subTest(values), self.assertRaisesRegex(Refused, message):
@@ -261,7 +261,7 @@ class Upgrade(TestCase):
             install({"members": 1, "memberChange": "2-to-1"}, installed=released())
         objects, _ = install({"members": 4, "memberChange": "3-to-4"}, installed=released())
         # An upgrade without values falls back to the default of three.
-        with self.assertRaisesRegex(Refused, "Set members=4 to keep it"):
+        with self.assertRaisesRegex(Refused, "Set members=4 to keep its size"):
             install({"memberChange": "3-to-4"}, installed=objects)
 
     def test_a_cluster_that_was_scaled_to_zero_keeps_its_number(self):

@@ -25,7 +25,7 @@ class Yfs(Deployment):
         # The operator mounts too early on the first host.
         as_root(first, "enable --now yfs-store")
         as_root(first, "/etc/fstab")
-        first.eventually("{ systemctl status --full /mnt/shared || true; } | grep 'is waiting: .*10.0.0.2:7201'")
+        first.eventually("{ systemctl status --full /mnt/shared || true; } | grep 'is waiting.*10.0.0.2:7201'")
         for step in ("enable --now yfs-store", "/etc/fstab"):
             as_root(second, step)
             as_root(third, step)
@@ -61,7 +61,7 @@ class Yfs(Deployment):
             host.wait_until_off()
 
         second.boot()
-        second.eventually("{ systemctl status /mnt/shared || true; } | grep 'is waiting: .*10.0.0.1:7201'")
+        second.eventually("{ systemctl status /mnt/shared || true; } | grep 'is waiting.*10.0.0.1:7201'")
         third.boot()
         second.eventually("grep last /mnt/shared/last")
         first.boot()

@@ -58,7 +58,7 @@ def page(browser: Browser) -> Iterator[Page]:
         ("log-mib", r"reference/settings", "log-mib"),
         ("POST /v1/locks", r"api/http", "POST /v1/locks"),
         ('LockTimeout: the lock "orders/42" was not acquired within 5 s', r"troubleshooting", "was not acquired"),
-        ("lockctl: 10.0.0.7:7101: the other side speaks TLS, but this side does not", r"troubleshooting", "speaks TLS"),
+        ("lockctl: 10.0.0.7:7101: the peer speaks TLS, but this process has no", r"troubleshooting", "speaks TLS"),
         ("lockctl: unknown option '--ttl'; see 'lockctl run --help'", r"troubleshooting", "--lease 30s"),
         ("check if locked without acquiring", r"concepts/questions", "lockctl inspect"),
         ("is locked", r"concepts/questions", "lockctl inspect"),

@@ -67,10 +67,10 @@ fn a_file_alone_configures_a_member_and_check_config_describes_it() {
     let checked = output(&["check-config", &file]);
     assert_eq!(checked.status.code(), Some(0), "{checked:?}");
     let said = String::from_utf8_lossy(&checked.stdout).into_owned();
-    assert!(said.starts_with("ok: member 1 of the cluster plumeria\n") && said.contains("8 MiB"), "{said}");
+    assert!(said.starts_with("ok: member 1 of cluster 'plumeria'\n") && said.contains("8 MiB"), "{said}");
     let in_environment = lock_server().env("LOCK_SERVER_NAME", "other").args(["check-config", &file]).output();
     let said = String::from_utf8_lossy(&in_environment.expect("it runs").stdout).into_owned();
-    assert!(said.starts_with("ok: member 1 of the cluster other\n"), "{said}");
+    assert!(said.starts_with("ok: member 1 of cluster 'other'\n"), "{said}");
     assert!(!cluster.data_dir(1).exists(), "the check created the directory");
 
     let file_alone = vec!["--config".to_owned(), file.clone()];
@@ -155,7 +155,7 @@ fn an_empty_variable_counts_as_unset_and_a_flag_takes_precedence() {
         let arguments = if **name == "CONFIG" { vec!["--id", "1"] } else { vec!["check-config", &file] };
         let checked = lock_server().env(&variable, wrong).args(arguments).output().expect("it runs");
         let line = complaint(&checked);
-        assert!(line.contains(&format!("the variable {variable}: ")), "{line}");
+        assert!(line.contains(&format!("environment variable {variable}: ")), "{line}");
     }
     let checked = lock_server().env("LOCK_SERVER_CONFIG", wrong).args(["check-config", &file]).output();
     assert!(checked.expect("it runs").status.success());

@@ -364,7 +364,7 @@ fn a_caller_with_another_protocol_version_is_told_both_versions() {
         // after the answer.
         drop(stream.read_to_end(&mut answer));
         let answer = String::from_utf8_lossy(&answer).into_owned();
-        assert!(answer.contains("uses protocol version 1, but the caller uses 2313"), "{answer}");
+        assert!(answer.contains("uses protocol version 1, but the peer uses 2313"), "{answer}");
     });
 }
 

@@ -25,7 +25,7 @@ fn a_member_counts_and_logs_each_client_that_rejects_its_certificate() {
             assert!(matches!(dialled, Err(wire::DialError::Tls(_))), "{dialled:?}");
         }
         wait_for(ports[0], r#"plumeria_connections_refused_total{reason="tls"}"#, |count| count == 5.0).await;
-        until("a line in the log", || secured.cluster.logged(1).contains("this side's certificate")).await;
+        until("a line in the log", || secured.cluster.logged(1).contains("rejected our certificate")).await;
     });
 }
 

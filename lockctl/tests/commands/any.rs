@@ -26,7 +26,7 @@ fn the_command_gets_the_first_free_lock_and_its_name() {
     let _b = client.acquire("b", Mode::Exclusive).expect("the lock");
     for limit in ["--try", "--wait 300ms"] {
         let (exit, _, stderr) = output(&server.endpoint, &words(&format!("run {limit} --any a --any b -- true")));
-        assert!(exit == 75 && stderr.contains("one of a and b was not acquired"), "{stderr}");
+        assert!(exit == 75 && stderr.contains("none of the locks 'a' and 'b' was acquired"), "{stderr}");
     }
     for line in [
         "run --any a c -- true",

@@ -28,7 +28,7 @@ fn an_error_in_the_command_line_is_one_line_and_exit_2() {
         (&["--endpoints", "localhost", "status"], "use HOST:PORT"),
         (&["--endpoints", "h:1,h:x", "locks"], "port"),
         (&["run", "--lease", "10", "a", "--", "true"], "such as 500ms, 30s, 5m"),
-        (&["run", "--lease", "2h", "a", "--", "true"], "it must be between 500 ms and 1 h"),
+        (&["run", "--lease", "2h", "a", "--", "true"], "must be between 500 ms and 1 h"),
         (&["run", "--lease", "600ms", "a", "--", "true"], "a lease of 600 ms is too short"),
         (&["run", "--wait", "1M", "a", "--", "true"], "such as 500ms, 30s, 5m"),
         (&["run", "--timeout", "1H", "a", "--", "true"], "such as 500ms, 30s, 5m"),

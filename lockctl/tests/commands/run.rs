@@ -53,12 +53,12 @@ fn a_run_that_gives_up_names_the_holder() {
     let (exit, _, stderr) = output(&endpoints(&cluster), &["run", "--try", "l", "--", "true"]);
     assert_eq!((exit, stderr.lines().count()), (75, 1), "{stderr}");
     assert!(
-        stderr.contains("l was not acquired within") && stderr.contains("held by someone (host host, pid 1)"),
+        stderr.contains("'l' was not acquired within") && stderr.contains("held by someone (host host, pid 1)"),
         "{stderr}"
     );
     let (exit, _, stderr) = output(&endpoints(&cluster), &["run", "--wait", "1500ms", "l", "--", "true"]);
     assert_eq!((exit, stderr.lines().count()), (75, 2), "{stderr}");
-    assert!(stderr.starts_with("lockctl: waiting for l ("), "{stderr}");
+    assert!(stderr.starts_with("lockctl: waiting for lock 'l' ("), "{stderr}");
     drop(held);
 }
 

@@ -47,7 +47,7 @@ fn a_run_that_gets_no_permit_names_a_holder_and_leaves_the_queue() {
     job.started();
     for how in ["--try", "--wait=100ms"] {
         let (exit, _, stderr) = output(&server.endpoint, &["run", how, "--limit", "1", "s", "--", "true"]);
-        assert!(exit == 75 && stderr.contains("a permit of s was not acquired within"), "{exit} {stderr}");
+        assert!(exit == 75 && stderr.contains("semaphore 's' was not acquired within"), "{exit} {stderr}");
         assert!(stderr.contains("1 of 1 in use, held by encoder (host "), "{stderr}");
     }
     let mut ended = Job::spawn(&server, "--limit 1 s");

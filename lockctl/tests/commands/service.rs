@@ -76,7 +76,7 @@ fn a_try_for_several_locks_fails_if_one_is_in_use_and_succeeds_if_one_is_only_ca
     drop(cached);
     let (exit, _, stderr) = output(&server.endpoint, &["run", "--try", "--all", "a", "b", "--", "true"]);
     assert_eq!(exit, 75, "{stderr}");
-    assert!(stderr.contains("a and b were not acquired within") && stderr.contains("b: held by "), "{stderr}");
+    assert!(stderr.contains("'a' and 'b' were not acquired") && stderr.contains("'b': held by "), "{stderr}");
     drop(used);
     let (exit, _, stderr) = output(&server.endpoint, &["run", "--try", "--all", "a", "b", "--", "true"]);
     assert_eq!((exit, stderr.as_str()), (0, ""));

@@ -142,7 +142,7 @@ fn an_acquire_that_fails_or_is_killed_leaves_the_queue() {
     let (cluster, dir) = (Cluster::start(1), directory());
     let held = held_elsewhere(&cluster, "l");
     let (exit, text) = said(script(&cluster, &dir, "lockctl acquire --pid $$ --try l; exit $?"));
-    assert!(exit == Some(75) && text.contains("l was not acquired within") && text.lines().count() == 1, "{text}");
+    assert!(exit == Some(75) && text.contains("'l' was not acquired") && text.lines().count() == 1, "{text}");
     let mut waiting = started(script(&cluster, &dir, "exec lockctl acquire --pid $PPID l"));
     until("it waits", || cluster.control.waiters("l") == 1);
     signal(&waiting, Signal::KILL);

@@ -138,7 +138,7 @@ fn a_store_of_one_mode_is_refused_in_another() {
             wrong.durability = other;
             let runtime = tokio::runtime::Handle::current();
             let error = Node::start(wrong, Words::default(), runtime.clone()).expect_err("refused").to_string();
-            assert!(error.ends_with("another durability mode; start the member with its previous mode"), "{error}");
+            assert!(error.contains("a different durability mode; set durability back to '"), "{error}");
             assert!(Node::start(right, Words::default(), runtime).is_ok());
         }
     });

@@ -142,8 +142,8 @@ fn members_with_tls_serve_their_clients_and_refuse_others_with_the_reason() {
         let issued = strangers.issue(&client("indexer-7"), SystemTime::now() + DAY).expect("issued");
         let stranger = Tls::client(write_pair(dir.path(), "stranger", &issued, CLUSTER)).expect("right for itself");
         for (tls, words) in [
-            (None, "the other side speaks TLS, but this side does not"),
-            (Some(&stranger), "rejected this side's certificate: it is not from a CA"),
+            (None, "the peer speaks TLS, but this process has no certificate"),
+            (Some(&stranger), "rejected our certificate because it does not trust the CA"),
         ] {
             let line = member_status(&endpoints[0], tls).await.expect_err("refused").to_string();
             assert!(line.contains(words), "{line}");

@@ -272,7 +272,7 @@ fn an_older_copy_of_a_store_does_not_replace_a_newer_backup() {
     }
     assert_eq!(back_up(&newer, &backup).0, 0);
     let refusal = back_up(&older, &backup);
-    assert!(refusal.0 == 2 && refusal.1.contains("backup is newer than the store"), "{refusal:?}");
+    assert!(refusal.0 == 2 && refusal.1.contains("is newer than the store"), "{refusal:?}");
     assert_eq!(fs::read(restore(&backup).0.mount(1).join("new")).expect("read"), [99]);
 }
 

@@ -32,7 +32,7 @@ fn variables_are_read_as_env_files_leave_them() {
     let line = status("", "");
     assert!(line.contains("pass --store or set YFS_STORE"), "{line}");
     let line = status("127.0.0.1;1", "");
-    assert!(line.contains("the variable YFS_STORE: ") && line.contains("';'"), "{line}");
+    assert!(line.contains("environment variable YFS_STORE: ") && line.contains("';'"), "{line}");
     let line = status(&first, "/x.key");
     assert!(line.contains("--tls-ca must be used together"), "{line}");
 }

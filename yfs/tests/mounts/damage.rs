@@ -175,7 +175,7 @@ fn a_member_with_the_last_copy_is_given_up_only_with_a_flag() {
     }
     let address = free_address(cluster.addresses().0.split(':').next().expect("a host"));
     let refusal = cluster.ask(&["members", "replace", "3", &address]);
-    assert!(refusal.contains("no other running member has a copy of 2 extents of data in 2 files"), "{refusal}");
+    assert!(refusal.contains("no other running member has a copy of 2 extents in 2 files"), "{refusal}");
     let mut remove = yfs_command();
     remove.args(["members", "remove", "3", "--store", cluster.addresses().0]).stderr(Stdio::piped());
     let mut remove = Process(remove.spawn().expect("yfs starts"));

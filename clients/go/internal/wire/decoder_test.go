@@ -57,7 +57,7 @@ func mutated(random *rand.Rand, original []byte) []byte {
 // readAnyAnswer checks what must hold for every input, apart from the absence of a panic.
 func readAnyAnswer(t *testing.T, call anyCall, body []byte) (isAccepted bool) {
 	answer, err := call.read(body)
-	if err != nil && !errors.Is(err, ErrMalformed) && !strings.HasPrefix(err.Error(), "it dropped a call") {
+	if err != nil && !errors.Is(err, ErrMalformed) && !strings.HasPrefix(err.Error(), "the member dropped a call") {
 		t.Fatalf("%x: %v", body, err)
 	}
 	if changes, ok := answer.(Changes); ok {

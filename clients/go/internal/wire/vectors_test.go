@@ -221,7 +221,7 @@ func TestCallsAndAnswersHaveTheBytesOfTheRustTypes(t *testing.T) {
 				t.Errorf("answer %s: %v\n got %+v\nwant %+v", v.name, err, got, answers[v.name])
 			}
 		default:
-			if _, err := calls["close"].read(body); err == nil || err.Error() != "it dropped a call: too many calls" {
+			if _, err := calls["close"].read(body); err == nil || err.Error() != "the member dropped a call: too many calls" {
 				t.Errorf("a dropped call: %v", err)
 			}
 		}

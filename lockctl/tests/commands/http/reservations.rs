@@ -269,14 +269,14 @@ fn the_page_shows_a_reservation_as_text_and_says_what_a_forced_release_does() {
     page.shows(".reservation", "borrowed");
     page.shows(".holder", &format!("token {}", borrowed.0.token().0));
     page.click(".take");
-    page.shows("#force-text", "It returns to <i>al");
+    page.shows("#force-text", "The lock returns to <i>al");
     drop(borrowed);
     page.shows(".holder", "reserved by");
     page.click(".take");
     page.shows("#force-text", "The holder is not notified");
     page.value(&format!("document.getElementById('force-token').value = '{}'", service.token));
     page.click("#force .danger");
-    page.shows("#force-result", "The reservation will be released when no HTTP client");
+    page.shows("#force-result", "once no HTTP client can still be relying on it");
     page.shows(".reservation", "taken by force");
     call(&service, "PUT", &format!("id={}&for=1h", first["id"]), 410);
     assert_eq!(page.errors(), [""; 0]);

@@ -67,7 +67,7 @@ fn with_a_certificate_the_service_speaks_https_and_refuses_an_expired_one() {
     expired.not_after = date_time_ymd(2020, 1, 2);
     fs::write(&certificate, expired.self_signed(&signing_key).expect("a certificate").pem()).expect("written");
     let answer = ask(&["--cacert", &trusted, &format!("https://localhost:{port}/v1/status")]);
-    assert!(answer.contains("expired at 2020-01-02T00:00:00Z; renew it. Meanwhile"), "{answer}");
+    assert!(answer.contains("expired at 2020-01-02T00:00:00Z; renew it (until this"), "{answer}");
     drop(service);
     let arguments = ["serve", "--listen", "127.0.0.1:0", "--https-cert", &certificate, "--https-key", &key];
     let (exit, _, stderr) = output(NO_SERVER, &arguments);

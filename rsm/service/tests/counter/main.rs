@@ -153,9 +153,9 @@ fn refuse_wrong_settings() -> anyhow::Result<()> {
         (
             ["--id=1", "--log-mib=8"],
             "",
-            "counter: the setting cluster is missing; use --cluster, the variable COUNTER_CLUSTER",
+            "counter: the setting 'cluster' is missing; pass --cluster, set COUNTER_CLUSTER",
         ),
-        (["--id=1", "--log-mib=8"], "1", "counter: the variable COUNTER_CLUSTER: '1' is not a valid member"),
+        (["--id=1", "--log-mib=8"], "1", "counter: invalid environment variable COUNTER_CLUSTER: '1' is not a valid"),
     ] {
         let mut command = Command::new(std::env::current_exe()?);
         let output = command.args(arguments).env("COUNTER_CLUSTER", OsStr::new(variable)).output()?;

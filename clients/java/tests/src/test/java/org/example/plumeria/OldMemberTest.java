@@ -44,7 +44,7 @@ class OldMemberTest {
         try (Plumeria client = builder.build()) {
             String message = assertThrows(UnavailableException.class, () -> client.acquire("a"))
                     .getMessage();
-            assertTrue(message.contains(address + ": it runs a version before 0.1.7; upgrade the members"), message);
+            assertTrue(message.contains(address + ": the member runs a version older than 0.1.7; upgrade"), message);
         }
     }
 

@@ -106,7 +106,7 @@ class PoolTest {
             route.cluster = new UUID(2, 2);
             beginSearch(client);
             assertEquals(-1, first.welcome(1, 11).getInputStream().read());
-            waitUntil(() -> route.failures().contains("it belongs to cluster "));
+            waitUntil(() -> route.failures().contains("the member belongs to cluster "));
         }
     }
 

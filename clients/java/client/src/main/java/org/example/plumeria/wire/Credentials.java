@@ -19,7 +19,7 @@ public record Credentials(String endpoints, String cluster, String authority, St
         String line = text.replaceAll("[ \t\r\n\\x{FEFF}]", "").replaceAll("^[\"']+|[\"']+$", "");
         if (!line.startsWith(PREFIX)) {
             throw new IllegalArgumentException(
-                    source + " does not begin with " + PREFIX + "; set it to the contents of the 'credentials' file");
+                    source + " does not begin with '" + PREFIX + "'; set it to the contents of the 'credentials' file");
         }
         String encoded = line.substring(PREFIX.length());
         if (!encoded.matches("[A-Za-z0-9_-]*")) {
