@@ -12,7 +12,7 @@ use lock_client::{
 const OUTAGE_REMEDY: &str = "; set outage_grace to wait out outages";
 const CONNECT_REMEDY: &str = "check that the cluster is running, and that the endpoints (LOCK_ENDPOINTS) are correct";
 /// Words that mark a cause with its own remedy, which [`CONNECT_REMEDY`] would contradict or repeat.
-const OWN_REMEDIES: [&str; 5] = ["'lockctl init'", "must point to port", "certificate", "; check ", "please report"];
+const OWN_REMEDIES: [&str; 5] = ["'lockctl init'", "(forward-listen)", "certificate", "; check ", "please report"];
 const QUOTA_REMEDY: &str = "reduce its usage (see 'lockctl usage'), or raise the quota in the access rules";
 const LOCKS_REMEDY: &str = "release some locks, or retry later";
 const SESSIONS_REMEDY: &str = "close unused clients (see 'lockctl usage'), or retry later";
