@@ -333,7 +333,7 @@ async fn read(copies: &Copies, extent: ExtentId) -> Result<Option<Bytes>, String
 
         if is_last_attempt {
             return Err(format!(
-                "cannot read file data from the store (extent {extent}): {problem}\nhint: check 'yfs status', then \
+                "cannot read file data from the store (extent {extent}): {problem}; check 'yfs status', then \
                  run the backup again"
             ));
         }

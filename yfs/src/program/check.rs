@@ -96,7 +96,7 @@ async fn check_data(
         }
         if answers.is_empty() {
             return Err(format!(
-                "cannot check the data, because no member responded ({})\nhint: run 'yfs status' to check the members",
+                "cannot check the data, because no member responded ({}); run 'yfs status' to check the members",
                 Vec::from_iter(silent).join("; ")
             ));
         }
@@ -203,7 +203,7 @@ pub(super) async fn check_rows(reader: Reader) -> Result<Checker, String> {
 async fn read_rows(reader: Reader, mut visit: impl FnMut(&Bytes, &[u8])) -> Result<(), String> {
     let mut progress = Progress::new("rows checked", None);
     loop {
-        let hint = |line| format!("{line}\nhint: if this keeps happening, check that member's log for database errors");
+        let hint = |line| format!("{line}; if this keeps happening, check that member's log for database errors");
         let page = reader.next_page().await.map_err(hint)?;
         progress.add(page.rows.len() as u64);
         page.rows.iter().for_each(|(key, value)| visit(key, value.as_deref().unwrap_or_default()));

@@ -47,7 +47,7 @@ async fn init(flags: &AccessFlags) -> Result<&'static str, String> {
 
         if began.elapsed() >= TIMEOUT {
             return Err(format!(
-                "the store was not created within {}{}\nhint: make sure that every member is running and listed in \
+                "the store was not created within {}{}; make sure that every member is running and listed in \
                  --store, and check the members' logs",
                 wire::readable(TIMEOUT),
                 problems.concat()

@@ -142,8 +142,8 @@ async fn prove_other_copies(
     let files: BTreeSet<_> = unproven.values().collect();
     let named: Vec<String> = files.iter().take(NAMED_MAX).map(ToString::to_string).collect();
     Err(format!(
-        "this change would lose data, because no other running member has a copy of {} in {} (inodes: {})\n\
-         hint: start all members and let them catch up, or pass --accept-data-loss to discard this data permanently",
+        "this change would lose data, because no other running member has a copy of {} in {} (inodes: {}); \
+         start all members and let them catch up, or pass --accept-data-loss to discard this data permanently",
         counted(unproven.len(), "extent"),
         counted(files.len(), "file"),
         named.join(", ")

@@ -66,7 +66,7 @@ fn restore(backup: &Path, settings: &NodeSettings) -> Result<Outcome, Box<dyn Er
     let made = make(backup, &work, settings).and_then(|outcome| {
         let problem = |error| {
             format!(
-                "cannot create {}: {error}\nhint: if this is a mount point, set --data-dir to a directory inside it",
+                "cannot create {}: {error}; if this is a mount point, set --data-dir to a directory inside it",
                 dir.display()
             )
         };
