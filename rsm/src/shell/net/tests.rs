@@ -252,12 +252,9 @@ async fn connect(
     (connection, served)
 }
 
-fn assert_garbage(result: Result<(), PeerError>, what: &str) {
+fn assert_garbage(result: Result<(), PeerError>) {
     let line = result.expect_err("closed").to_string();
-    assert!(
-        line.starts_with("member 1 sent an invalid message; ") && line.contains(what) && !line.contains('\n'),
-        "{line}"
-    );
+    assert!(line.starts_with("member 1 sent an invalid message; ") && !line.contains('\n'), "{line}");
 }
 
 #[test]
@@ -268,7 +265,7 @@ fn an_invalid_message_closes_the_connection() {
         for frame in [invalid.to_vec(), too_large.to_vec(), after(invalid), after(too_large)] {
             let (mut connection, requests, incoming, served) = connected().await;
             connection.write_all(&frame).await.expect("written");
-            assert_garbage(served.await.expect("no panic"), "");
+            assert_garbage(served.await.expect("no panic"));
             assert_eq!((incoming.broken(), incoming.is_connected(identity(1))), (1, false));
             assert!(requests.is_empty(), "garbage does not say that a process is gone");
         }

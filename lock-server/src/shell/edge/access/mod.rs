@@ -329,7 +329,6 @@ pub(super) fn check_size(what: &str, text: &str, most_bytes: usize) -> Result<()
 }
 
 /// The alternate form (`{:#}`) quotes the names, for use in a sentence. The plain form is for log fields.
-/// The plain form is the value of a log field, and the alternate form is part of a sentence.
 impl fmt::Display for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.names() {

@@ -23,8 +23,8 @@ import org.example.plumeria.TaskLock;
  *
  * <p>{@code LockExtender} is supported, and you need neither a {@code KeepAliveLockProvider} nor a {@code shedlock}
  * table. See {@link org.example.plumeria.TaskLock} for the exact times. To allow a detected mistake for one task, call
- * {@code currentGuard().allow(...)} inside it. If the log says that a task runs without checking whether it has already
- * run, or can run again early, the cluster rejected its mark, so check this node's clock.
+ * {@code currentGuard().allow(...)} inside it. If the log says that the client cannot check whether a task has already
+ * run, or that it can run again early, the cluster rejected its mark, so check this node's clock.
  */
 public final class PlumeriaLockProvider implements ExtensibleLockProvider {
     /** The open locks that each thread has taken, the innermost first. Another thread can unlock them. */
