@@ -60,7 +60,8 @@ pub fn shown(text: &str) -> &str {
 }
 
 /// Hides the parts of a finished message that can be secrets, such as the values that a parser repeats.
-/// Parts are separated by `: `, `; ` and the quotes around a value.
+/// Parts are separated by `: `, `; ` and the quotes around a value. The last word before `: ` is also checked by
+/// itself, because it is the path in "cannot read PATH: CAUSE".
 pub fn hide_in(message: &str) -> String {
     const QUOTES: [char; 2] = ['\'', '`'];
     let (mut result, mut part) = (String::new(), String::new());
@@ -71,7 +72,13 @@ pub fn hide_in(message: &str) -> String {
         let is_before_quote_or_end = words.peek().is_none_or(|next| next.starts_with(QUOTES));
         if ends_with_separator || is_before_quote_or_end {
             let (text, separator) = part.split_at(part.trim_end_matches([' ', ',', ':', ';']).len());
-            result.extend([if can_be_secret(text.trim_matches(QUOTES)) { HIDDEN } else { text }, separator]);
+            let is_path_secret = |path: &str| separator.starts_with(':') && can_be_secret(path);
+            match text.rsplit_once(' ') {
+                _ if can_be_secret(text.trim_matches(QUOTES)) => result += HIDDEN,
+                Some((action, path)) if is_path_secret(path) => result.extend([action, " ", HIDDEN]),
+                _ => result += text,
+            }
+            result += separator;
             part.clear();
         }
     }
@@ -111,6 +118,8 @@ mod tests {
             assert_eq!(hidden == message, kind == "plain", "{hidden}");
             assert!(hidden.starts_with("invalid value ") && hidden.ends_with(": no such file; see --help"), "{hidden}");
             assert!(hidden.contains(" for '--key <FILE>': ") && !hidden.contains("toast"), "{hidden}");
+            let message = format!("cannot read {text}: no such file");
+            assert_eq!(hide_in(&message) == message, kind == "plain", "{message}");
         }
     }
 
