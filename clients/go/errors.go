@@ -153,7 +153,8 @@ var limitReplies = []struct {
 	{regexp.MustCompile(`the quota (\S+ = \d+) of the client (.+?) is used up`),
 		"the client '$2' has used up its quota ($1)", quotaRemedy},
 	{regexp.MustCompile(`(?:^|busy: )at most (\d+) sessions`), "the cluster allows at most $1 sessions", sessionsRemedy},
-	{regexp.MustCompile(`^([^:]+): at most (\d+)$`), "the number of $1 cannot exceed $2", locksRemedy},
+	{regexp.MustCompile(`^([^:]+?) of ([^:]+): at most (\d+)$`), "too many $1 in $2 (the maximum is $3)", locksRemedy},
+	{regexp.MustCompile(`^([^:]+): at most (\d+)$`), "too many $1 (the maximum is $2)", locksRemedy},
 }
 
 func explainLimit(reason string) string {

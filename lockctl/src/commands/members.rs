@@ -208,7 +208,7 @@ fn check_removal(ids: &[u64], cluster: &Cluster) -> Result<(), Failure> {
             )));
         }
         if let Some(reason) = why_not_removable(*id, earlier, cluster) {
-            return Err(Failure::usage(format!("no members were removed, because without member {id}, {reason}")));
+            return Err(Failure::usage(format!("no members were removed: after member {id} is gone, {reason}")));
         }
     }
     Ok(())
@@ -235,9 +235,7 @@ fn why_not_removable(id: u64, earlier: &[u64], cluster: &Cluster) -> Option<Stri
     }
     // A witness votes, but has no state. The members with the state must remain a majority.
     if 2 * witnesses >= voters {
-        return Some(format!(
-            "{witnesses} of {voters} members would be witnesses, which must be a minority; remove a witness first"
-        ));
+        return Some("witnesses would no longer be a minority; remove a witness first".into());
     }
 
     // An outage is no reason to refuse, because `make` waits for a primary. Other members can be in sync by then, so

@@ -129,7 +129,7 @@ fn parse_duration(text: &str, examples: &str) -> Result<Duration, String> {
         Ok(duration) => return Ok(duration),
         Err(DurationError::UnknownUnit { unit, .. }) if unit.is_empty() => "the unit is missing",
         Err(DurationError::UnknownUnit { .. }) => WRONG_UNIT,
-        Err(DurationError::NumberOverflow) => "the number is out of range",
+        Err(DurationError::NumberOverflow) => "the duration is too long",
         Err(_) => "expected a number and a unit",
     };
     Err(format!("{problem}; use a value such as {examples}"))

@@ -369,7 +369,7 @@ fn a_list_of_removals_that_would_fail_halfway_removes_no_member() {
     server.text(&["members", "wait"]);
     server.text(&["members", "promote", "1"]);
     assert_refused(&server, &["5", "4", "3", "2", "1"], "no member would be left");
-    assert_refused(&server, &["2", "3", "4"], "1 of 2 members would be witnesses");
+    assert_refused(&server, &["2", "3", "4"], "witnesses would no longer be a minority");
     server.cluster.kill(4);
     assert_refused(&server, &["5", "3", "2", "4"], "only 1 of 2 members would be up");
     let said = server.text(&["members", "remove", "4", "5"]);

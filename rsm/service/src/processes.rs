@@ -281,7 +281,7 @@ impl Program {
         let parent = std::env::var(self.variable(PARENT)).ok().and_then(|parent| parent.parse::<i32>().ok());
         let Some(parent) = parent else { return true };
         if let Err(error) = daemon::platform::signal_at_end_of_parent(Signal::TERM) {
-            self.warn(&format!("cannot monitor the parent process: {error}; this process must be stopped manually"));
+            self.warn(&format!("cannot monitor the parent process: {error}; if it is killed, stop this one manually"));
         }
         rustix::process::getppid().map(Pid::as_raw_nonzero).is_some_and(|now| now.get() == parent)
     }

@@ -295,7 +295,8 @@ fn explain_limit(message: &str) -> String {
     } else if let Some((before, most, after)) = around("busy: at most ", " sessions") {
         format!("{before}the cluster allows at most {most} sessions{after}; {SESSIONS_REMEDY}")
     } else if let Some((before, what, most)) = around("limit reached: ", ": at most ") {
-        format!("{before}limit reached: the number of {what} cannot exceed {most}; {LOCKS_REMEDY}")
+        let what = what.replacen(" of ", " in ", 1);
+        format!("{before}limit reached: too many {what} (the maximum is {most}); {LOCKS_REMEDY}")
     } else {
         message.to_owned()
     }

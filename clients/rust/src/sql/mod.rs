@@ -290,7 +290,7 @@ const ENDED: &str = "the transaction was committed or rolled back inside the clo
 const ABORTED: &str = "a statement failed inside the fenced transaction, so nothing was committed; let the error \
     propagate, or wrap the statement in a savepoint";
 const WRONG_TABLE: &str =
-    "the plumeria_fences table must compare names byte by byte; match the definition in create_table";
+    "the plumeria_fences table must compare names byte by byte; match the definition in create_table()";
 const NO_TABLE: &str = "the plumeria_fences table was not found; create it with create_table, or in a migration";
 const NO_ROW: &str = "the adapter's `value` method must return the text that its statement selects";
 const NO_TRANSACTION: &str =

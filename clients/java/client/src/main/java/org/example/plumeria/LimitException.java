@@ -7,6 +7,7 @@ import java.util.regex.Pattern;
 public final class LimitException extends RefusedException {
     private static final long serialVersionUID = 1;
 
+    private static final String LOCKS_REMEDY = "release some locks, or retry later";
     private static final String QUOTA_REMEDY =
             "reduce its usage (see 'lockctl usage'), or raise the quota in the access rules";
 
@@ -23,7 +24,8 @@ public final class LimitException extends RefusedException {
             "the cluster allows at most $1 sessions",
             "close unused clients (see 'lockctl usage'), or retry later"
         },
-        {"^([^:]+): at most (\\d+)$", "the number of $1 cannot exceed $2", "release some locks, or retry later"}
+        {"^([^:]+?) of ([^:]+): at most (\\d+)$", "too many $1 in $2 (the maximum is $3)", LOCKS_REMEDY},
+        {"^([^:]+): at most (\\d+)$", "too many $1 (the maximum is $2)", LOCKS_REMEDY}
     };
 
     /**
