@@ -19,7 +19,8 @@ pub const PASS_THROUGH: &str = "if you use a load balancer, it must pass TCP thr
 /// Likely cause of a connection that is closed before any answer. A client cannot tell it from other causes.
 pub(crate) const NO_ROOM: &str = "a load balancer may be full or have no healthy member";
 /// Remedy for a client whose only address names a primary that it cannot reach.
-pub const NO_OWN_PORT: &str = "if you use a load balancer or tunnel, point it at port 7121 (forward-listen), not 7101";
+pub const NO_OWN_PORT: &str =
+    "check that the primary is running, or point your load balancer or tunnel at port 7121 (forward-listen)";
 
 /// Starts of the versions 1 and 2.
 const PROXY_STARTS: [&str; 2] = ["PROXY ", "\r\n\r\n\0\r\n"];

@@ -11,7 +11,8 @@ const (
 	otherCA       = "check that the client has this cluster's CA, and that load balancers do not terminate TLS"
 	otherName     = "check TLSCluster (LOCK_TLS_CLUSTER), and that load balancers do not terminate TLS"
 	passThrough   = "if you use a load balancer, configure it to pass TCP through"
-	noOwnPort     = "if you use a load balancer or tunnel, point it at port 7121 (forward-listen), not 7101"
+	noOwnPort     = "check that the primary is running, or point your load balancer or tunnel at port 7121 " +
+		"(forward-listen)"
 )
 
 // WithOwnPortRemedy completes the answers of a failed search at one address, if that address has named a primary.

@@ -13,7 +13,7 @@ public final class Balancer {
             "check that the client has this cluster's CA, and that load balancers do not terminate TLS";
     private static final String NO_PROXY = "if you use a load balancer, disable the PROXY protocol on it";
     private static final String NO_OWN_PORT =
-            "if you use a load balancer or tunnel, point it at port 7121 (forward-listen), not 7101";
+            "check that the primary is running, or point your load balancer or tunnel at port 7121 (forward-listen)";
 
     private Balancer() {}
 
