@@ -1,4 +1,4 @@
-"""The guide's sample and its Node and Go versions, in five queues with their default retries."""
+"""The guide's sample and its Node and Go versions, in five queues with retries."""
 
 import re
 import shutil

@@ -173,4 +173,4 @@ def test_a_member_that_was_stopped_for_good_stays_stopped(copy_of: Copy, name: s
     reason = (cluster.data(member) / name.partition("-")[2]).read_text().splitlines()[0]
     cluster.start([member])
     until(lambda: reason in cluster.log(member).read_text(), "the recorded reason")
-    assert any(words in cluster.log(member).read_text() for words in ("stays stopped", "cannot start"))
+    assert any(words in cluster.log(member).read_text() for words in ("stays stopped", "member has diverged"))

@@ -56,11 +56,13 @@ fn a_member_listens_on_each_local_address_of_its_name_and_logs_them() {
         cluster.spawn(1);
         until("the member serves", || cluster.logged(1).contains("serving on")).await;
         let log = cluster.logged(1);
-        for port in ports {
-            for address in ["[::1]", "127.0.0.1", "127.0.0.2"].map(|host| format!("{host}:{port}")) {
-                TcpStream::connect(&address).expect(&address);
-                assert_eq!(log.matches(&address).count(), 1, "{address} in {log}");
-            }
+        let at_port = |port| ["[::1]", "127.0.0.1", "127.0.0.2"].map(|host| format!("{host}:{port}"));
+        let addresses: Vec<String> = ports.iter().flat_map(at_port).collect();
+        for address in &addresses {
+            TcpStream::connect(address).expect(address);
+        }
+        for address in &addresses {
+            assert_eq!(log.matches(address).count(), 1, "{address} in {log}");
         }
     });
 }

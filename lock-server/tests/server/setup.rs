@@ -34,7 +34,7 @@ fn each_directory_is_valid_and_private_and_a_later_member_never_creates_a_cluste
     assert!(is_ok && text.contains("lockctl init"), "{text}");
     for (id, metrics) in [(1, "10.0.0.1:7111"), (2, "db2.example:7111"), (3, "[fd00::3]:7111")] {
         let text = check(&dir.join(format!("member-{id}")));
-        for expected in [&format!("member {id} of the cluster orders"), THREE, metrics, "with TLS", "by lockctl init"] {
+        for expected in [&format!("member {id} of cluster 'orders'"), THREE, metrics, "with TLS", "by lockctl init"] {
             assert!(text.contains(expected), "{text}");
         }
     }
@@ -59,7 +59,7 @@ fn each_directory_is_valid_and_private_and_a_later_member_never_creates_a_cluste
     let (is_ok, text) = setup(&dir, &format!("--cluster {THREE} --name plumeria"));
     assert!(!is_ok && text.contains("is for the cluster 'orders'") && !dir.join("member-1").exists(), "{text}");
     let (is_ok, text) = setup(&dir, &format!("--cluster {THREE}"));
-    assert!(is_ok && check(&dir.join("member-1")).contains("member 1 of the cluster orders"), "{text}");
+    assert!(is_ok && check(&dir.join("member-1")).contains("member 1 of cluster 'orders'"), "{text}");
 
     fs::rename(dir.join("ca"), parent.path().join("safe")).expect("moved");
     let (is_ok, text) = setup(&dir, &format!("--cluster {THREE}"));
