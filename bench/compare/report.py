@@ -120,7 +120,8 @@ def sections(about: str, parts: Parts) -> dict[str, str]:
         "rounds.\n",
         f"- Acquiring and releasing a lock takes {use[OURS]}, compared with "
         f"{use[ETCD]} for etcd. A single Valkey server takes {use[ALONE]}, but "
-        "loses its locks if it crashes.",
+        "loses its locks if it crashes. Unlike their clients, Plumeria's does not "
+        "wait for a release to be acknowledged.",
         f"- If the lock is cached, it takes from {short(min(cached.values()))} to "
         f"{short(max(cached.values()))} µs, depending on the language.",
         f"- If the primary's host hangs or dies, a client waits {hung[OURS]}, compared "
