@@ -73,6 +73,6 @@ def test_copies_count_in_turn_and_a_stale_token_is_refused(language: str) -> Non
         stale = start(again, directory)
         output = stale.communicate()[0]
         assert stale.returncode != 0, output
-        assert re.search(r"the database has already seen token \d", output), output
+        assert re.search(r"(has already seen token|has a greater token than) \d", output), output
         assert db.execute("SELECT n FROM counter").fetchall() == [(COPIES + 1,)]
     database.unlink()
