@@ -616,6 +616,17 @@ fn a_restore_states_the_time_of_a_directory_and_of_a_file() {
 }
 
 #[test]
+fn a_second_restore_does_not_date_the_state_by_the_first() {
+    run(async {
+        let mut cluster = Cluster::start(1).await;
+        try_job(&cluster, "a").await;
+        cluster.terminate(1);
+        restore(&cluster, 1, &[&old(&cluster, 1)]).expect("restored");
+        assert_says(&restore_elsewhere(&[&old(&cluster, 1)]).expect("restored"), &["is from an unknown time"]);
+    });
+}
+
+#[test]
 fn a_backup_from_a_member_without_a_majority_has_the_time_of_its_state() {
     run(async {
         let mut cluster = Cluster::start(3).await;

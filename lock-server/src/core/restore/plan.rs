@@ -183,6 +183,11 @@ fn choose_members(sources: &[Source], old: &Inheritance, request: &Request) -> R
 
 /// A backup file states its time. A directory does not, but clock tokens follow the time of the last op within seconds.
 fn state_time_us(source: &Source, state: &Machine, now_us: u64) -> Option<u64> {
+    // Such a cluster has served no client. Both times would date its restore, and not its data.
+    if state.waits_after_restore().is_some() {
+        return None;
+    }
+
     let last_token = state.applied();
     let tokens_show_time = state.has_clock_tokens() && last_token <= now_us;
     source.token.at_us.or(tokens_show_time.then_some(last_token))
