@@ -80,7 +80,9 @@ def test_c15_the_listener_gets_an_outage_and_the_close(stage: Stage) -> None:
     client.release(key)
     client.expect(client.send("close"), "closed")
     wait_until("it is closed", lambda: events(client)[-1] == ["state", "closed"])
-    assert events(client)[0] == ["state", "connected"]
+    # If the first dial is slow, `disconnected` comes before it.
+    first = next(it for it in events(client) if it != ["state", "disconnected"])
+    assert first == ["state", "connected"]
     assert [use[1:3] for use in uses(client, 2)] == [
         ["b", "unavailable"],
         ["a", "released"],
