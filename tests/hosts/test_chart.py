@@ -127,7 +127,7 @@ class Chart(Case):
         holder.assert_was_held()
 
     def test_no_update_stops_a_member_that_the_majority_needs(self) -> None:
-        install, init = samples("Install")
+        install, init, _ = samples("Install")
         self.install(install)
         self.assertIn("already exists", self.sh(init))
         holder = self.hold()
@@ -177,8 +177,9 @@ class Chart(Case):
             "kubernetes", "lines of the log", log.replace(", including log entries from another directory", "")
         )
         self.assertRegex(self.sh(f"{uninstall}\n{install}\n{report}"), "(?s)restored before.*marks restored: 1;")
-        self.assertIn("data-plumeria-1 exists", self.node.fails(finish.splitlines()[-1]))
-        self.assertIn("data-plumeria-1 exists", self.node.fails(f"{uninstall}\n{install.partition(' --set')[0]}"))
+        old_claim = "data-plumeria-1 still belongs to the old cluster"
+        self.assertIn(old_claim, self.node.fails(finish.splitlines()[-1]))
+        self.assertIn(old_claim, self.node.fails(f"{uninstall}\n{install.partition(' --set')[0]}"))
         # The survivor is of a new cluster already, so the marks of volume 3 would be lost.
         self.node.fails(replaced(install, "maxLease=1s", "maxLease=2s"))
         self.assertIn("a source is of another cluster", self.sh(report))
