@@ -44,7 +44,7 @@ class Proxy:
     def _accept(self) -> None:
         with self.listener, contextlib.suppress(OSError):
             while True:
-                self.links.append(Link(self, self.listener.accept()[0]))
+                Link(self, self.listener.accept()[0])
 
     def close(self) -> None:
         self.listener.shutdown(socket.SHUT_RDWR)
@@ -61,6 +61,8 @@ class Link:
         self.ends = (client, socket.create_connection(("127.0.0.1", proxy.target)))
         self.sent = bytearray()
         self.is_answered, self.in_transaction = True, False
+        # A test that has seen an answer must find its connection in this list.
+        proxy.links.append(self)
         threading.Thread(target=self._serve, daemon=True).start()
 
     def cut(self) -> None:

@@ -74,7 +74,7 @@ class CancellationProxy(Proxy):
                 client.sendall(b"N")
                 start = client.recv(8, socket.MSG_PEEK | socket.MSG_WAITALL)
             if start[4:] != CANCEL_REQUEST:
-                self.links.append(Link(self, client))
+                Link(self, client)
                 return
             client.recv(1024)
             if self.fate == "ignored":
