@@ -213,7 +213,7 @@ fn new_keys_are_used_without_a_restart_and_sighup_ends_nothing() {
     for (text, logged) in [
         (valid.as_str(), "ExpiredToken"),
         ("AWS_ACCESS_KEY_ID=new", "AWS_SECRET_ACCESS_KEY is missing"),
-        ("AWS_ACCESS_KEY_ID=new\nAWS_SECRET_ACCESS_KEY=unknown", "403"),
+        ("AWS_ACCESS_KEY_ID=new\nAWS_SECRET_ACCESS_KEY=unknown", "403 Forbidden"),
     ] {
         fs::write(&keys, text).expect("written");
         wait_until(logged, || log().contains(logged));
