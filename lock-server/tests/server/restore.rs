@@ -622,7 +622,17 @@ fn a_second_restore_does_not_date_the_state_by_the_first() {
         try_job(&cluster, "a").await;
         cluster.terminate(1);
         restore(&cluster, 1, &[&old(&cluster, 1)]).expect("restored");
-        assert_says(&restore_elsewhere(&[&old(&cluster, 1)]).expect("restored"), &["is from an unknown time"]);
+        cluster.spawn(1);
+        let file = loop {
+            match backup(&cluster, 1).await {
+                (header, file) if header.taken_us > 0 => break file,
+                _ => tokio::time::sleep(POLL).await,
+            }
+        };
+        cluster.terminate(1);
+        for source in [old(&cluster, 1), file] {
+            assert_says(&restore_elsewhere(&[&source]).expect("restored"), &["is from an unknown time"]);
+        }
     });
 }
 
