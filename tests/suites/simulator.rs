@@ -222,9 +222,7 @@ fn l32_the_clients_of_a_failed_primary_do_not_overrun_the_next_one() {
     let options = Options { hung_primary: Some(clients), storm: true, ..Options::default() };
     let counters = expect_whole_with(1, options.clone()).counters;
     assert_eq!(["leases suspended", "sessions lost"].map(|name| counters.get(name)), [0, 0]);
-    // A client that connects before the next primary serves keeps that connection, and is not counted.
-    let connections = counters.get("connections in a storm");
-    assert!(connections >= clients as u64 * 4 / 5, "{connections} connections of {clients} clients");
+    assert!(counters.get("connections in a storm") >= clients as u64);
     if cfg!(feature = "mutants") {
         let failure = run(1, &Options { mutant: Some("stampedes".to_owned()), ..options }).failure;
         assert_eq!(failure.map(|violation| violation.rule), Some("clients do not overrun a new primary"));

@@ -34,10 +34,11 @@ impl World {
         let Some(process) = self.members[index].process.as_mut() else { return Ok(()) };
         let (run, edge) = (process.run, &mut process.edge);
         self.locks.lines.get_mut(id).into_iter().for_each(|line| line.member_run = Some(run));
-        if !(self.locks.is_storm && edge.serving) {
+        if !self.locks.is_storm {
             self.send_on(id, false, Packet::Welcome);
             return Ok(());
         }
+        // A member that does not serve yet is just as slow, and clients keep the connections that they make to it.
         edge.accepts_at = edge.accepts_at.max(now) + TAKE_OVER_US / clients;
         let wait = edge.accepts_at - now;
         self.schedule(wait, Event::Lock(LockEvent::Handle { line: id, member: index, run, packet: Packet::Hello }));
