@@ -183,7 +183,7 @@ fn choose_members(sources: &[Source], old: &Inheritance, request: &Request) -> R
 
 /// A backup file states its time. A directory does not, but clock tokens follow the time of the last op within seconds.
 fn state_time_us(source: &Source, state: &Machine, now_us: u64) -> Option<u64> {
-    // Such a cluster has served no client. Both times would date its restore, and not its data.
+    // A restored cluster that still waits has served no client. Its backups and tokens look new, but its data is not.
     if state.waits_after_restore().is_some() {
         return None;
     }
