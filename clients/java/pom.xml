@@ -3,7 +3,7 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>org.example.plumeria</groupId>
   <artifactId>plumeria-parent</artifactId>
-  <version>0.2.0</version>
+  <version>0.3.0</version>
   <packaging>pom</packaging>
   <description>Client of the Plumeria lock service</description>
   <url>https://example.org/plumeria</url>

@@ -35,7 +35,7 @@ metadata:
     app.kubernetes.io/instance: "plumeria"
     app.kubernetes.io/part-of: "plumeria"
     app.kubernetes.io/managed-by: "Helm"
-    helm.sh/chart: "plumeria-0.2.0"
+    helm.sh/chart: "plumeria-0.3.0"
 spec:
   maxUnavailable: 1
   selector:
@@ -54,7 +54,7 @@ metadata:
     app.kubernetes.io/instance: "plumeria"
     app.kubernetes.io/part-of: "plumeria"
     app.kubernetes.io/managed-by: "Helm"
-    helm.sh/chart: "plumeria-0.2.0"
+    helm.sh/chart: "plumeria-0.3.0"
 spec:
   clusterIP: None
   # Members must find each other before they are ready.
@@ -76,7 +76,7 @@ metadata:
     app.kubernetes.io/instance: "plumeria"
     app.kubernetes.io/part-of: "plumeria"
     app.kubernetes.io/managed-by: "Helm"
-    helm.sh/chart: "plumeria-0.2.0"
+    helm.sh/chart: "plumeria-0.3.0"
 spec:
   clusterIP: None
   selector:
@@ -95,7 +95,7 @@ metadata:
     app.kubernetes.io/instance: "plumeria"
     app.kubernetes.io/part-of: "plumeria"
     app.kubernetes.io/managed-by: "Helm"
-    helm.sh/chart: "plumeria-0.2.0"
+    helm.sh/chart: "plumeria-0.3.0"
 spec:
   publishNotReadyAddresses: true
   selector:
@@ -115,7 +115,7 @@ metadata:
     app.kubernetes.io/instance: "plumeria"
     app.kubernetes.io/part-of: "plumeria"
     app.kubernetes.io/managed-by: "Helm"
-    helm.sh/chart: "plumeria-0.2.0"
+    helm.sh/chart: "plumeria-0.3.0"
 spec:
   publishNotReadyAddresses: true
   selector:
@@ -135,7 +135,7 @@ metadata:
     app.kubernetes.io/instance: "plumeria"
     app.kubernetes.io/part-of: "plumeria"
     app.kubernetes.io/managed-by: "Helm"
-    helm.sh/chart: "plumeria-0.2.0"
+    helm.sh/chart: "plumeria-0.3.0"
 spec:
   publishNotReadyAddresses: true
   selector:
@@ -155,7 +155,7 @@ metadata:
     app.kubernetes.io/instance: "plumeria"
     app.kubernetes.io/part-of: "plumeria"
     app.kubernetes.io/managed-by: "Helm"
-    helm.sh/chart: "plumeria-0.2.0"
+    helm.sh/chart: "plumeria-0.3.0"
 spec:
   serviceName: "plumeria"
   replicas: 3
@@ -175,7 +175,7 @@ spec:
         app.kubernetes.io/instance: "plumeria"
         app.kubernetes.io/part-of: "plumeria"
         app.kubernetes.io/managed-by: "Helm"
-        helm.sh/chart: "plumeria-0.2.0"
+        helm.sh/chart: "plumeria-0.3.0"
     spec:
       # The longest time for which a member that the majority needs delays its stop.
       terminationGracePeriodSeconds: 3600
@@ -200,7 +200,7 @@ spec:
                   app.kubernetes.io/name: "plumeria"
       containers:
         - name: lock-server
-          image: plumeria:0.2.0
+          image: plumeria:0.3.0
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false

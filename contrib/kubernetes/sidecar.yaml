@@ -24,7 +24,7 @@ spec:
       initContainers:
         - name: locks
           restartPolicy: Always
-          image: plumeria:0.2.0
+          image: plumeria:0.3.0
           # Probes come from outside of the pod. If the nodes have no IPv6, write 0.0.0.0:7181.
           command: [/usr/bin/lockctl, serve, --metrics-listen, "[::]:7181", --stop-timeout, 2s]
           env:

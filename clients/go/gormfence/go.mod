@@ -3,7 +3,7 @@ module example.org/plumeria/clients/go/gormfence
 go 1.19
 
 require (
-	example.org/plumeria/clients/go v0.2.0
+	example.org/plumeria/clients/go v0.3.0
 	gorm.io/gorm v1.30.0
 )
 

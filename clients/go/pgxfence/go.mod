@@ -3,7 +3,7 @@ module example.org/plumeria/clients/go/pgxfence
 go 1.25.0
 
 require (
-	example.org/plumeria/clients/go v0.2.0
+	example.org/plumeria/clients/go v0.3.0
 	github.com/jackc/pgx/v5 v5.13.0
 )
 

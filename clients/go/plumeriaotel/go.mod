@@ -3,7 +3,7 @@ module example.org/plumeria/clients/go/plumeriaotel
 go 1.25.0
 
 require (
-	example.org/plumeria/clients/go v0.2.0
+	example.org/plumeria/clients/go v0.3.0
 	go.opentelemetry.io/otel v1.43.0
 	go.opentelemetry.io/otel/metric v1.43.0
 	go.opentelemetry.io/otel/sdk v1.43.0

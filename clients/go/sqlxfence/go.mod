@@ -3,7 +3,7 @@ module example.org/plumeria/clients/go/sqlxfence
 go 1.19
 
 require (
-	example.org/plumeria/clients/go v0.2.0
+	example.org/plumeria/clients/go v0.3.0
 	github.com/jmoiron/sqlx v1.3.5
 )
 

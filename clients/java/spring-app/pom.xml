@@ -15,7 +15,7 @@
     <dependency>
       <groupId>org.example.plumeria</groupId>
       <artifactId>plumeria-spring-boot-starter</artifactId>
-      <version>0.2.0</version>
+      <version>0.3.0</version>
     </dependency>
     <dependency>
       <groupId>org.springframework.integration</groupId>
@@ -33,7 +33,7 @@
     <dependency>
       <groupId>org.example.plumeria</groupId>
       <artifactId>plumeria-junit</artifactId>
-      <version>0.2.0</version>
+      <version>0.3.0</version>
       <scope>test</scope>
     </dependency>
     <dependency>

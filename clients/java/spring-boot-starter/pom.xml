@@ -4,7 +4,7 @@
   <parent>
     <groupId>org.example.plumeria</groupId>
     <artifactId>plumeria-parent</artifactId>
-    <version>0.2.0</version>
+    <version>0.3.0</version>
   </parent>
   <artifactId>plumeria-spring-boot-starter</artifactId>
   <description>Plumeria for Spring Boot, Spring Integration and ShedLock</description>

@@ -3,7 +3,7 @@ module example.org/plumeria/tests/queues/river
 go 1.26.0
 
 require (
-	example.org/plumeria/clients/go v0.2.0
+	example.org/plumeria/clients/go v0.3.0
 	example.org/plumeria/clients/go/pgxfence v0.0.0
 	github.com/jackc/pgx/v5 v5.13.0
 	github.com/riverqueue/river v0.51.2

@@ -3,7 +3,7 @@ module worker
 go 1.26.0
 
 require (
-	example.org/plumeria/clients/go v0.2.0
+	example.org/plumeria/clients/go v0.3.0
 	example.org/plumeria/clients/go/pgxfence v0.0.0
 	github.com/go-redsync/redsync/v4 v4.18.1
 	github.com/go-zookeeper/zk v1.0.4

@@ -3,7 +3,7 @@ module example.org/plumeria/clients/go/sqltest/observed
 go 1.26.0
 
 require (
-	example.org/plumeria/clients/go v0.2.0
+	example.org/plumeria/clients/go v0.3.0
 	example.org/plumeria/clients/go/plumeriaotel v0.0.0
 	github.com/prometheus/client_golang v1.25.0
 	go.opentelemetry.io/otel v1.48.0
