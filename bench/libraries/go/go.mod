@@ -1,6 +1,6 @@
 module bench
 
-go 1.19
+go 1.27
 
 require example.org/plumeria/clients/go v0.0.0
 

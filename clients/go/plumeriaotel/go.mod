@@ -1,6 +1,6 @@
 module example.org/plumeria/clients/go/plumeriaotel
 
-go 1.25.0
+go 1.27
 
 require (
 	example.org/plumeria/clients/go v0.3.0
