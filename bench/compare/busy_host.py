@@ -40,7 +40,7 @@ class Pauses:
             for i, process in enumerate(processes)
         }
 
-    def __enter__(self) -> "Pauses":
+    def __enter__(self) -> Pauses:
         for thread in self.threads.values():
             thread.start()
         return self

@@ -130,7 +130,7 @@ class Cluster:
                 command, env=MEMBER_VARIABLES, stdout=log, stderr=log
             )
 
-    def __enter__(self) -> "Cluster":
+    def __enter__(self) -> Cluster:
         with contextlib.ExitStack() as stack:
             stack.push(self)
             for member in range(len(self.endpoints)):

@@ -65,7 +65,7 @@ async def relay(front: str, back: str) -> asyncio.Server:
             await asyncio.sleep(2 * ONE_WAY_S)
             answers, questions = await asyncio.open_connection(*back.split(":"))
             await asyncio.gather(delay(reader, questions), delay(answers, writer))
-        except (OSError, asyncio.CancelledError):
+        except OSError, asyncio.CancelledError:
             writer.close()
 
     host, port = front.split(":")

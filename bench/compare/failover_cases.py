@@ -110,7 +110,7 @@ class Run:
             self.settle()
             yield from self.measure_fault(f"{self.plan.case} {name}".strip(), fault)
 
-    def measure_fault(self, row: str, fault: "Fault") -> list[Result]:
+    def measure_fault(self, row: str, fault: Fault) -> list[Result]:
         if self.case.prepare:
             self.case.prepare(self)
         early_handshakes = [it.count() for it in self.handshakes]

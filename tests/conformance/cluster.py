@@ -1,7 +1,5 @@
 """A cluster of real members, and what an operator sees of it."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A client library behind its driver. README.md lists the commands."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import select

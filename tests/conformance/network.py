@@ -1,7 +1,5 @@
 """A network between one client and a cluster, which counts and disturbs connections."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import itertools

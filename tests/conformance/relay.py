@@ -1,7 +1,5 @@
 """A relay between one client and its member, which counts calls and loses notices."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import socket

@@ -1,7 +1,5 @@
 """The processes and files of one scenario."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import tempfile

@@ -1,7 +1,5 @@
 """Scenarios in which a block outlives its lease or fails."""
 
-from __future__ import annotations
-
 import signal
 
 from cluster import wait_until

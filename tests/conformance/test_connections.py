@@ -1,7 +1,5 @@
 """The connection rules of the client protocol. The scenarios count connections."""
 
-from __future__ import annotations
-
 import ctypes
 import itertools
 import os

@@ -1,7 +1,5 @@
 """The variable LOCK_CREDENTIALS."""
 
-from __future__ import annotations
-
 import subprocess
 
 from cluster import environment, wait_until

@@ -1,7 +1,5 @@
 """Scenarios with a failover, lost messages, or a step of an operator."""
 
-from __future__ import annotations
-
 import signal
 
 from cluster import wait_until

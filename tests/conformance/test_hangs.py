@@ -1,7 +1,5 @@
 """Scenarios with a member that hangs. Only the client's own checks can end them in time."""
 
-from __future__ import annotations
-
 import re
 import signal
 import time

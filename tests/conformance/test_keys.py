@@ -1,7 +1,5 @@
 """The formats of private keys that all libraries read."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Measures how soon another process gets a lock that a killed process has used."""
 
-from __future__ import annotations
-
 import time
 
 from stage import Stage

@@ -1,7 +1,5 @@
 """Scenarios for the listener and the warning of a long wait."""
 
-from __future__ import annotations
-
 import time
 
 from cluster import wait_until

@@ -1,7 +1,5 @@
 """Scenarios in which an outage outlasts a lease or a connect timeout."""
 
-from __future__ import annotations
-
 import re
 import time
 

@@ -1,7 +1,5 @@
 """Scenarios in which a run-once job is called shortly before its next period."""
 
-from __future__ import annotations
-
 import itertools
 import time
 

@@ -1,7 +1,5 @@
 """Scenarios for the order in which locks, sets and permits serve their waiters."""
 
-from __future__ import annotations
-
 from cluster import wait_until
 from driver import kinds
 from stage import Stage

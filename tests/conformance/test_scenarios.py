@@ -1,7 +1,5 @@
 """One function for each situation. Its name has the rule of the contract."""
 
-from __future__ import annotations
-
 import signal
 import time
 

@@ -1,7 +1,5 @@
 """Scenarios in which a holder passes the lock `a` to another process."""
 
-from __future__ import annotations
-
 import re
 import time
 

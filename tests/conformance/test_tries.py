@@ -1,7 +1,5 @@
 """Scenarios for a try-acquire that asks the holder whether it uses the lock (L45)."""
 
-from __future__ import annotations
-
 import signal
 import time
 

@@ -1,7 +1,5 @@
 """Chooses the adapters for the scenarios, and gives each two holders and a database."""
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import os

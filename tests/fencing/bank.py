@@ -12,8 +12,6 @@ again. Each time, the next token must be above all fences, and each worker must 
 without a change to the fence table. No job that the survivor knew may run again.
 """
 
-from __future__ import annotations
-
 import collections
 import itertools
 import json

@@ -1,7 +1,5 @@
 """A careless operator, who loses the lock cluster's data in ordinary ways."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

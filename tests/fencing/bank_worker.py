@@ -4,8 +4,6 @@ A transfer reads two balances and writes both, without any lock of the database.
 order names the moment of the next transfer at which the worker stops itself.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json
@@ -71,7 +69,7 @@ class Worker:
             report("refused")
         except TokenRegressed:
             report("regressed")
-        except (plumeria.LockLost, plumeria.LockTimeout, plumeria.Unavailable):
+        except plumeria.LockLost, plumeria.LockTimeout, plumeria.Unavailable:
             pass
         except psycopg.errors.DeadlockDetected:
             # Only workers without a fence update the same rows at the same time.

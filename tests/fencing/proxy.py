@@ -1,7 +1,5 @@
 """A TCP proxy that pauses a program before any statement, in any language."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

@@ -1,7 +1,5 @@
 """The driver of the scenarios for Python. drivers/__init__.py has its protocol."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

@@ -5,8 +5,6 @@ for ever while five callers wait, and uses a third one every 100 ms. It serves i
 metrics at METRICS_PORT, or pushes them as the variables of OpenTelemetry say.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import subprocess

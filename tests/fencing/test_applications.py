@@ -5,8 +5,6 @@ For `POST /deposits/N`, it reads the balance in one fenced transaction. In a sec
 it records N, and writes the balance plus 1 if N is new.
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import signal

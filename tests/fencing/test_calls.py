@@ -4,8 +4,6 @@ test_scenarios.py examines the fenced call in depth, by default with one adapter
 language. This table is short, so that each run has time for the other adapters, too.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Mistakes and faults around `plumeria.sql.fenced` that only Python can express."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import subprocess

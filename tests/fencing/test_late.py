@@ -3,8 +3,6 @@
 The drivers have only the setup that the manual prints.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

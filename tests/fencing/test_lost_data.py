@@ -1,7 +1,5 @@
 """The lock cluster loses data. Its tokens do not fall, and the loss is reported."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import sqlite3

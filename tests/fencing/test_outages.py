@@ -4,8 +4,6 @@ Each test runs the programs of `imports` side by side, on clusters of three memb
 OUTAGES=short or OUTAGES=full selects these tests and their times.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

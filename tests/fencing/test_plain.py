@@ -4,8 +4,6 @@ Both must give the same rows, except for the listed differences. After a fenced 
 no connection has an open transaction, and the lock is free.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from functools import partial

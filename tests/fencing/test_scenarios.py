@@ -3,8 +3,6 @@
 Each scenario keeps the balance right, or fails with an error that names the remedy.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import re

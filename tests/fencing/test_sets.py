@@ -1,7 +1,5 @@
 """Several locks in one fenced call, which PostgreSQL checks in one statement."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Python's `fenced` with a lock that becomes suspended before the program's block."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import Any

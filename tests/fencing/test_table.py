@@ -1,7 +1,5 @@
 """The table of the fences: its creation, its conflicts, and the guide's maintenance."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """An adapter that uses a library's internals names its highest supported version."""
 
-from __future__ import annotations
-
 import importlib
 import json
 import pkgutil

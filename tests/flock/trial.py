@@ -3,8 +3,6 @@
 A trial needs a process of its own, which acts as the user's shell. It has the terminal, and adopts all orphans.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import fcntl

@@ -40,9 +40,9 @@ class Command:
     # The paragraphs below the flags, with their line breaks.
     details: list[str]
     arguments: list[Argument] = field(default_factory=list)
-    subcommands: list["Command"] = field(default_factory=list)
+    subcommands: list[Command] = field(default_factory=list)
 
-    def descendants(self) -> Iterator["Command"]:
+    def descendants(self) -> Iterator[Command]:
         for command in self.subcommands:
             yield command
             yield from command.descendants()

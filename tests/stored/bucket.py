@@ -1,7 +1,5 @@
 """A bucket on a real S3 server, whose objects can be saved in a fixture."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import subprocess

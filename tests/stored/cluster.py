@@ -1,7 +1,5 @@
 """Members of any version in one directory. Their addresses are relative Unix sockets, so the directory can move."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

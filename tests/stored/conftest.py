@@ -1,7 +1,5 @@
 """Gives each test a copy of a fixture, and today's programs to open it."""
 
-from __future__ import annotations
-
 import contextlib
 import tempfile
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Reads the format numbers of stored files, independently of the code under test. nvm-log/FORMAT.md has the offsets."""
 
-from __future__ import annotations
-
 import re
 import struct
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What the fixtures need from their host. These functions need private mount and network namespaces."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import subprocess

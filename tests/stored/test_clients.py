@@ -1,7 +1,5 @@
 """The files that earlier versions gave to operators and applications still work."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 from collections.abc import Callable

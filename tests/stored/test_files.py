@@ -1,7 +1,5 @@
 """The stores of yfs keep their files. yfs/tests/fixtures has those of the versions before 0.1.3."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Every store rises to level 10 by itself, and keeps its kind of tokens."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from pathlib import Path

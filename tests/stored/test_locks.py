@@ -1,7 +1,5 @@
 """The stores and backups of the lock service show today what their own version showed."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Writes one fixture with the programs of the version that its name begins with. See README.md."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Starts and stops real members for the suites in Python."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import signal

@@ -1,7 +1,5 @@
 """Real servers on loopback addresses. Each function removes its server's data."""
 
-from __future__ import annotations
-
 import contextlib
 import glob
 import json

@@ -1,7 +1,5 @@
 """Clients of two versions, which check that the cluster keeps their locks and marks."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import threading

@@ -1,7 +1,5 @@
 """Three real members, each of which can run another version on its data directory."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

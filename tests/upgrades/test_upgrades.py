@@ -1,7 +1,5 @@
 """Upgrades clusters from the previous version under load, and rolls them back."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import shutil

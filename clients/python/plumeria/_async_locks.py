@@ -1,7 +1,5 @@
 """The lock objects of `AsyncClient`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools
@@ -10,7 +8,7 @@ import sys
 from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import ContextVar
 from types import FrameType, TracebackType
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from plumeria import _native
 from plumeria._exit import all_sessions
@@ -76,10 +74,9 @@ def task_of_block() -> int:
     return task
 
 
-def _as_coroutine_function(function: F) -> F:
+def _as_coroutine_function[F: Callable[..., Any]](function: F) -> F:
     """Lets mocks and frameworks see that a plain function returns a coroutine."""
-    if sys.version_info >= (3, 12):
-        return inspect.markcoroutinefunction(function)
+    return inspect.markcoroutinefunction(function)
     vars(function)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
     return function
 
@@ -107,7 +104,7 @@ async def _confirm_and_finish(ending: Ending) -> None:
     await finish(ending.release(), None)
 
 
-class Awaiting(_native.Request, Generic[H]):
+class Awaiting[H: _native.Held](_native.Request):
     """What locks, sets and semaphores for asyncio have in common."""
 
     __slots__ = ()

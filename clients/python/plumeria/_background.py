@@ -1,7 +1,5 @@
 """The threads of a client, which take items from native queues."""
 
-from __future__ import annotations
-
 import _thread
 import os
 import threading
@@ -90,7 +88,7 @@ class Consumer:
             while True:
                 try:
                     return wait(take(), sleep)
-                except (OSError, MemoryError):
+                except OSError, MemoryError:
                     time.sleep(EXHAUSTED_PAUSE_S)
 
         def run() -> None:

@@ -1,7 +1,5 @@
 """The client for threads."""
 
-from __future__ import annotations
-
 import datetime
 import threading
 from collections.abc import Callable, Iterable

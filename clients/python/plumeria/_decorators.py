@@ -1,7 +1,5 @@
 """Decorators whose lock depends on the arguments of each call."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, ParamSpec, TypeVar
@@ -60,7 +58,7 @@ class AsyncLockDecorator:
         return locked
 
 
-def by_name(
+def by_name[R](
     kind: Callable[..., R], session: object, shared: bool, options: object
 ) -> Callable[[str], R]:
     """Returns a function that makes a lock of the class `kind` from its name.

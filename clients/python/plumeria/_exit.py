@@ -6,8 +6,6 @@ Two kinds of sessions must end earlier: those with a hook thread, which is a dae
 thread itself, and those in `multiprocessing` children, which end with `os._exit`.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """Locks that need no server, for the unit tests of a program."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time
@@ -13,7 +11,7 @@ from plumeria._locks import Held
 from plumeria.errors import InvalidArgument, LockLost
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing import Self
 
 _LEASE_S = 15.0
 _POLL_S = 0.005

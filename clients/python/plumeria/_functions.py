@@ -1,7 +1,5 @@
 """Checks that the body of a program's function runs while the lock is held."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import inspect
@@ -51,7 +49,7 @@ def check_can_decorate(function: Callable[..., object]) -> None:
     check_runs_at_once(function)
 
 
-def has_run(function: Callable[..., object], result: R) -> R:
+def has_run[R](function: Callable[..., object], result: R) -> R:
     """Returns the result of a call, unless it is a body that has yet to run.
 
     A wrapper or a lambda hides the kind of a function until it is called.
@@ -67,7 +65,7 @@ def has_run(function: Callable[..., object], result: R) -> R:
     return result
 
 
-def has_finished(
+def has_finished[R](
     lock: _native.Request, function: Callable[..., object], result: R
 ) -> R:
     """Like `has_run`, but for a critical section, whose work must also have ended."""

@@ -1,7 +1,5 @@
 """Runs the program's revoke hook, for one lock at a time."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars
@@ -125,5 +123,5 @@ class HookTask(Hook):
                 if asyncio.current_task() is self.task:
                     self._wait = wait
                 return await wait_async(wait)
-            except (OSError, MemoryError):
+            except OSError, MemoryError:
                 await asyncio.sleep(EXHAUSTED_PAUSE_S)

@@ -1,7 +1,5 @@
 """Passes the uses and state changes of a client to the program's listener (C15)."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import inspect

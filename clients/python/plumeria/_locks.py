@@ -1,14 +1,12 @@
 """The lock objects of `Client`."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import sys
 import threading
 from collections.abc import Callable
 from types import FrameType
-from typing import Any, Generic, ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar
 
 from plumeria import _native
 from plumeria._exit import all_sessions
@@ -111,7 +109,7 @@ def describe(request: _native.Request) -> str:
     return f"<{state} plumeria.{kind} object {names} at {id(request):#x}>"
 
 
-class Blocking(_native.Request, Generic[H]):
+class Blocking[H: _native.Held](_native.Request):
     """What locks, sets and semaphores for threads have in common.
 
     A signal handler can raise after any call. So each way to acquire makes its `Held`

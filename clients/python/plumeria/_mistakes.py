@@ -4,8 +4,6 @@ A mistake that the library detects reliably is an error. If a check depends on t
 garbage collection, or often applies to correct code, it only logs a warning.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect
@@ -167,7 +165,7 @@ def check_no_template(
 def _has_parameter(function: Callable[..., object], name: str) -> bool:
     try:
         return name in inspect.signature(function).parameters
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         # Some built-in functions have no signature.
         return False
 

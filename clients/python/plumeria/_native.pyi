@@ -1,7 +1,5 @@
 from types import FrameType, TracebackType
-from typing import Any, Generic, Literal, TypeAlias, TypeVar, final
-
-from typing_extensions import Self
+from typing import Any, Literal, Self, TypeVar, final
 
 from plumeria._mistakes import Allow
 from plumeria._once import Between, Every
@@ -10,7 +8,7 @@ from plumeria._session import Session, Settings
 _T_co = TypeVar("_T_co", covariant=True)
 _H = TypeVar("_H", bound=Held)
 
-Kind: TypeAlias = Literal[
+type Kind = Literal[
     "state",
     "granted",
     "downgraded",
@@ -22,22 +20,22 @@ Kind: TypeAlias = Literal[
     "silent",
     "resumed",
 ]
-LockRow: TypeAlias = tuple[
+type LockRow = tuple[
     str,
     list[tuple[str, str, int, bool, int, str | None]],
     list[tuple[str, str, int, bool]],
 ]
 # Positions to remove from a list, and then rows to insert with their positions.
-Edit: TypeAlias = tuple[list[int], list[tuple[int, tuple[Any, ...]]]]
+type Edit = tuple[list[int], list[tuple[int, tuple[Any, ...]]]]
 # Number, kind, the locks of a state, and the name, holders and waiters of a change.
-Update: TypeAlias = tuple[int, Kind, list[LockRow], tuple[str, Edit, Edit] | None]
-Turn: TypeAlias = tuple[Literal["ran", "done", "active"], tuple[str, str, int] | None]
+type Update = tuple[int, Kind, list[LockRow], tuple[str, Edit, Edit] | None]
+type Turn = tuple[Literal["ran", "done", "active"], tuple[str, str, int] | None]
 # Kind, whether it is a warning, and message.
-Event: TypeAlias = tuple[str, bool, str]
+type Event = tuple[str, bool, str]
 # Name, kind, wait and hold of a use, and its outcome. Or None, and a change of state.
-Row: TypeAlias = tuple[tuple[str, Any, float, float] | None, Any]
+type Row = tuple[tuple[str, Any, float, float] | None, Any]
 # The arguments `timeout`, `cache`, `max_hold`, `outage_grace` and `allow`.
-RequestOptions: TypeAlias = tuple[
+type RequestOptions = tuple[
     float | None, bool | None, float | None, float | None, Allow
 ]
 
@@ -50,7 +48,7 @@ class Doorbell:
     def drain(self) -> list[int]: ...
 
 @final
-class Operation(Generic[_T_co]):
+class Operation[T_co]:
     def poll(self, doorbell: Doorbell, key: int) -> tuple[_T_co] | None: ...
     def wait_briefly(self) -> tuple[_T_co] | None: ...
     def block(self, limit_ms: int) -> None: ...

@@ -1,12 +1,10 @@
 """Jobs that run once per period."""
 
-from __future__ import annotations
-
 import dataclasses
 import datetime
 import inspect
 import types
-from typing import Generic, Literal, NamedTuple, SupportsFloat, SupportsIndex, TypeVar
+from typing import Literal, NamedTuple, SupportsFloat, SupportsIndex, TypeVar
 
 from plumeria import _native
 from plumeria._async_locks import AsyncHeld
@@ -15,7 +13,7 @@ from plumeria.errors import InvalidArgument
 
 R = TypeVar("R")
 
-_EPOCH = datetime.datetime(1970, 1, 1, tzinfo=datetime.timezone.utc)
+_EPOCH = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
 
 
 class _Run(_native.Held):
@@ -45,7 +43,7 @@ class AsyncRun(AsyncHeld, _Run):
 
 
 @dataclasses.dataclass(frozen=True)
-class OnceResult(Generic[R]):
+class OnceResult[R]:
     """The result of `run_once`.
 
     Attributes:
@@ -95,7 +93,7 @@ def check_job(job: object) -> None:
     if is_plain and not hasattr(function, "__signature__"):
         try:
             inspect.signature(job, follow_wrapped=False).bind(None)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise TypeError(
                 f"the job {job!r} must take one argument (the Run object)"
             ) from None

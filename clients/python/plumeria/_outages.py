@@ -3,8 +3,6 @@
 A wait there would keep the fence's row locked, and so block the next holder.
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from typing import TYPE_CHECKING
 

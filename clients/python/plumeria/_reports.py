@@ -1,7 +1,5 @@
 """Logs the changes of a client's session, and reports a loss to the program."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

@@ -1,7 +1,5 @@
 """Semaphores and their permits."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from typing import Any

@@ -1,7 +1,5 @@
 """What `Client` and `AsyncClient` have in common."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

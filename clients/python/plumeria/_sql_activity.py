@@ -1,7 +1,5 @@
 """Finds a fenced block that has not used its transaction. See spec/fence.sql."""
 
-from __future__ import annotations
-
 import itertools
 
 from plumeria import _sql_statements as sql

@@ -5,8 +5,6 @@ that transaction is still open: its id in PostgreSQL, and otherwise a savepoint.
 A `Gate` refuses the statements of tasks that outlive the fenced block.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import importlib

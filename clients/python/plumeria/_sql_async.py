@@ -1,7 +1,5 @@
 """Runs the steps of the SQL fence on an asynchronous connection."""
 
-from __future__ import annotations
-
 import abc
 import asyncio
 import contextlib

@@ -4,8 +4,6 @@ Each step has a deadline, because the block keeps its lock meanwhile. No step fr
 descriptor or a connection of libpq while another task or thread waits on it.
 """
 
-from __future__ import annotations
-
 import _socket
 import asyncio
 import contextlib
@@ -103,7 +101,7 @@ async def _is_free_within_async(db: Any, seconds: float) -> bool:
     if db.lock.locked():
         try:
             await asyncio.wait_for(db.lock.acquire(), seconds)
-        except asyncio.TimeoutError:
+        except TimeoutError:
             return False
         db.lock.release()
     return bool(db.info.transaction_status != _ACTIVE)

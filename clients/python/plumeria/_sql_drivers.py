@@ -5,8 +5,6 @@ has what the database reported when a transaction passed the fence. The *mark* s
 whether that transaction is still open: its id in PostgreSQL, and otherwise a savepoint.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import re

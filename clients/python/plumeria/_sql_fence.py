@@ -4,8 +4,6 @@ Each generator yields statements and receives their results, so blocking and
 asynchronous drivers share it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import re

@@ -1,7 +1,5 @@
 """Runs the steps of the SQL fence in the transactions of Django and SQLAlchemy."""
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import sys

@@ -3,8 +3,6 @@
 Such a statement would commit without a fence, or join the connection's next user.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect
@@ -38,7 +36,7 @@ def _cancellations(task: asyncio.Task[Any] | None) -> int:
 async def _ends_within(work: Coroutine[Any, Any, None], seconds: float) -> bool:
     try:
         await asyncio.wait_for(work, seconds)
-    except asyncio.TimeoutError:
+    except TimeoutError:
         return False
     return True
 

@@ -5,8 +5,6 @@ older version, a write could commit outside the fenced transaction without any e
 A newer version is accepted as long as it has the internals that the fence uses.
 """
 
-from __future__ import annotations
-
 import functools
 import pkgutil
 import re
@@ -84,7 +82,7 @@ def _check_package(package: str) -> None:
 def _exists(name: str) -> bool:
     try:
         pkgutil.resolve_name(name)
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         return False
     return True
 

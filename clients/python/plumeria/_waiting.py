@@ -4,8 +4,6 @@ Signal handlers run within 50 ms, and gevent and eventlet can switch to another
 greenlet. Leaving a wait in any way cancels its operation.
 """
 
-from __future__ import annotations
-
 import asyncio
 import select
 import sys
@@ -32,7 +30,7 @@ _PROGRAM_POLL_MAX_S = 0.5
 _GEVENT_READ = 1
 
 
-def wait(operation: Operation[T], sleep: Sleep | None = None) -> T:
+def wait[T](operation: Operation[T], sleep: Sleep | None = None) -> T:
     """Blocks until the operation has finished, and returns its result."""
     try:
         # A doorbell costs eight system calls, so a short wait of a thread has none.
@@ -46,7 +44,7 @@ def wait(operation: Operation[T], sleep: Sleep | None = None) -> T:
     return result[0]
 
 
-def wait_at_most(
+def wait_at_most[T](
     operation: Operation[T], timeout: float | None, sleep: Sleep | None = None
 ) -> tuple[T] | None:
     """Returns `(result,)`, or `None` after `timeout` seconds."""
@@ -130,7 +128,7 @@ _dispatchers: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, _Dispatcher] 
 )
 
 
-async def wait_async(operation: Operation[T]) -> T:
+async def wait_async[T](operation: Operation[T]) -> T:
     """Suspends the task until the operation has finished, and returns its result."""
     loop = asyncio.get_running_loop()
     dispatcher = _dispatchers.get(loop)
@@ -155,7 +153,7 @@ async def finishes_within(operation: Operation[object], timeout: float | None) -
         return wait_at_most(operation, 0) is not None
     try:
         await asyncio.wait_for(wait_async(operation), timeout)
-    except asyncio.TimeoutError:
+    except TimeoutError:
         return False
     return True
 

@@ -1,7 +1,5 @@
 """The state of locks, and watches that follow it."""
 
-from __future__ import annotations
-
 import dataclasses
 import types
 from collections.abc import Callable, Mapping
@@ -63,7 +61,7 @@ def lock_state(row: LockRow) -> LockState:
     )
 
 
-def _edited(
+def _edited[Entry](
     entries: tuple[_Entry, ...], edit: Edit, entry: Callable[..., _Entry]
 ) -> tuple[_Entry, ...]:
     remove, insert = edit

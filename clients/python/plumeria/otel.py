@@ -3,8 +3,6 @@
 client = plumeria.Client(listener=plumeria.otel.Listener(prefixes=["orders/"]))
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterable, Iterator
 

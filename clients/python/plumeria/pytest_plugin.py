@@ -1,7 +1,5 @@
 """pytest fixtures, loaded automatically through an entry point."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from typing import Any

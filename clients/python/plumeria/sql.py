@@ -9,8 +9,6 @@ must be at least `seen`, and a reader's at least `written`. The row stays locked
 the transaction ends, so fenced transactions run in grant order.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import importlib

@@ -6,8 +6,6 @@ With pytest, use the `plumeria_cluster` and `plumeria_client` fixtures. Otherwis
         ...
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

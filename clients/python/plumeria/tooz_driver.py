@@ -5,8 +5,6 @@ no hosts, the driver reads `LOCK_ENDPOINTS`. TLS uses the same environment varia
 `Client`. Groups are not supported.
 """
 
-from __future__ import annotations
-
 import contextlib
 import urllib.parse
 from collections.abc import Iterator
@@ -64,7 +62,7 @@ class Lock(locking.Lock):
         lock = self._shared if self._shared.locked() else self._exclusive
         try:
             lock.release()
-        except (plumeria.NotHeld, plumeria.LockLost):
+        except plumeria.NotHeld, plumeria.LockLost:
             return False
         return True
 

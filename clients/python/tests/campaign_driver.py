@@ -3,8 +3,6 @@
 tests/conformance/README.md describes the arguments and the commands.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

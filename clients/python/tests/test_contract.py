@@ -366,7 +366,7 @@ def test_the_tasks_of_an_async_hook_are_refused_too(other, name):
 
 
 def test_a_job_runs_once_between_any_start_and_end(client, name):
-    now = datetime.datetime.now(datetime.timezone.utc).replace(microsecond=0)
+    now = datetime.datetime.now(datetime.UTC).replace(microsecond=0)
     day = {"start": now, "end": now + datetime.timedelta(hours=23)}
     ran = client.run_once(name, lambda run: [run.period_start, run.period_end], **day)
     assert ran.value == list(day.values())

@@ -206,7 +206,7 @@ def test_a_decorator_can_supply_further_arguments_of_a_job(client, name):
 
 
 def test_a_job_that_another_schedule_blocks_logs_a_warning(client, name, caplog):
-    now = datetime.datetime.now(datetime.timezone.utc)
+    now = datetime.datetime.now(datetime.UTC)
     quiet, loud = f"{name}/quiet", f"{name}/loud"
     for job in (quiet, loud):
         assert client.run_once(job, repr, **ONCE).status == "ran"

@@ -52,8 +52,6 @@ test_calls.py uses these lines for the other public calls of a fence:
 `EXPORTERS` and `observed(exporter)` those of test_alert.py.
 """
 
-from __future__ import annotations
-
 import select
 import subprocess
 from urllib.parse import urlsplit

@@ -6,8 +6,6 @@ line of its input becomes a row of the table `parts`, in a fenced transaction of
 own. The job succeeds at the end of its input. After a loss, its exit status is 76.
 """
 
-from __future__ import annotations
-
 import functools
 import shutil
 import subprocess
