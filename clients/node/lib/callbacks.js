@@ -151,4 +151,4 @@ function releaseAll(locks) {
   return loss;
 }
 
-module.exports = { Callbacks };
+exports.Callbacks = Callbacks;

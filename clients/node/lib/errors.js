@@ -112,22 +112,20 @@ function lostError({ message, reason }, options) {
   return Object.assign(new LockLostError(message, options), { reason });
 }
 
-module.exports = {
-  ClosedError,
-  DeniedError,
-  InvalidArgumentError,
-  LimitReachedError,
-  LockLostError,
-  LockTimeoutError,
-  PlumeriaError,
-  TicketSpentError,
-  TransferUnknownError,
-  UnavailableError,
-  lostError,
-  typed,
-};
+exports.ClosedError = ClosedError;
+exports.DeniedError = DeniedError;
+exports.InvalidArgumentError = InvalidArgumentError;
+exports.LimitReachedError = LimitReachedError;
+exports.LockLostError = LockLostError;
+exports.LockTimeoutError = LockTimeoutError;
+exports.PlumeriaError = PlumeriaError;
+exports.TicketSpentError = TicketSpentError;
+exports.TransferUnknownError = TransferUnknownError;
+exports.UnavailableError = UnavailableError;
+exports.lostError = lostError;
+exports.typed = typed;
 
 // A minifier renames classes, but no keys. The first line of a stack trace takes the name from the prototype.
-for (const [name, Class] of Object.entries(module.exports)) {
+for (const [name, Class] of Object.entries(exports)) {
   if (Class.prototype instanceof Error) Object.defineProperty(Class, 'name', { value: name }).prototype.name = name;
 }

@@ -77,4 +77,5 @@ async function shielded(what, call) {
   }
 }
 
-module.exports = { SessionEvents, eventsOf };
+exports.SessionEvents = SessionEvents;
+exports.eventsOf = eventsOf;

@@ -332,4 +332,9 @@ class Permit extends Held {
   }
 }
 
-module.exports = { ALLOWED, CHECK_STEP, Held, Lock, Permit, Run };
+exports.ALLOWED = ALLOWED;
+exports.CHECK_STEP = CHECK_STEP;
+exports.Held = Held;
+exports.Lock = Lock;
+exports.Permit = Permit;
+exports.Run = Run;

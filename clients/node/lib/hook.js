@@ -68,4 +68,4 @@ class Hook {
   }
 }
 
-module.exports = { Hook };
+exports.Hook = Hook;

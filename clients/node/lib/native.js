@@ -51,6 +51,7 @@ function load() {
         `plumeria: cannot load the native module for ${name}. Install the optional dependency plumeria-${name} at the same ` +
           'version as plumeria, if you installed that from a registry. ' +
           'A bundler must copy the file plumeria.node, or treat the package as external.',
+        // eslint-disable-next-line preserve-caught-error -- The rule does not look into the AggregateError.
         { cause: new AggregateError([cause, error]) },
       );
     }

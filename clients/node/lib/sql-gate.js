@@ -90,4 +90,4 @@ class Gate {
   }
 }
 
-module.exports = { Gate };
+exports.Gate = Gate;

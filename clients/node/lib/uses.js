@@ -96,4 +96,4 @@ class Uses {
   }
 }
 
-module.exports = { Uses };
+exports.Uses = Uses;

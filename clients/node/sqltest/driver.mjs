@@ -38,7 +38,7 @@ function parse(length) {
 
 /**
  * @param {any} tx
- * @param {ReturnType<parse>} line
+ * @param {ReturnType<typeof parse>} line
  * @returns {any}
  */
 function statement(tx, { verb, argument }) {
@@ -100,7 +100,7 @@ function synchronousBlock(tx) {
   }
 }
 
-/** @param {ReturnType<parse>} line */
+/** @param {ReturnType<typeof parse>} line */
 async function obey(line) {
   const db = enclosing ?? library.db;
   const work = library.isSynchronous ? synchronousBlock : block;
