@@ -1,9 +1,10 @@
 package plumeria
 
 import (
+	"cmp"
 	"context"
 	"fmt"
-	"sort"
+	"slices"
 	"strings"
 	"time"
 	"unicode"
@@ -195,7 +196,7 @@ func (c *Client) acquireSet(ctx context.Context, locks map[string]Mode, given []
 	for name, mode := range locks {
 		wanted = append(wanted, wantedLock{name, mode})
 	}
-	sort.Slice(wanted, func(i, j int) bool { return wanted[i].name < wanted[j].name })
+	slices.SortFunc(wanted, func(a, b wantedLock) int { return cmp.Compare(a.name, b.name) })
 	return c.acquire(ctx, wanted, o.with(c, given))
 }
 

@@ -2,6 +2,7 @@ package plumeria
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"example.org/plumeria/clients/go/internal/wire"
@@ -68,7 +69,7 @@ func (c *Client) present(ctx context.Context, ticket wire.Ticket, o options) (*G
 		if o.isTry {
 			return o.searchTimeout(ctx, c)
 		}
-		return untilDeadline(ctx, longer(o.grace, transferMax))
+		return untilDeadline(ctx, max(o.grace, transferMax))
 	}
 	return observeWait(ctx, c, &o, KindLock, []string{ticket.Name}, searchTimeout, func(s *session) (*Guard, error) {
 		secret := &ticket.Secret
@@ -116,7 +117,7 @@ func (c *claim) refuse() {
 }
 
 // claims returns a copy, in the order of their arrival.
-func (l *lock) claims() []*claim { return append([]*claim(nil), l.session.claims[l]...) }
+func (l *lock) claims() []*claim { return slices.Clone(l.session.claims[l]) }
 
 // serveClaims runs while the session holds the lock. The lock is not parked then, so all other tickets are spent.
 func (l *lock) serveClaims() {

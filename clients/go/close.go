@@ -20,7 +20,7 @@ var errClosed error = &Error{Kind: ErrClosed}
 func (s *session) close() error {
 	s.enter()
 	s.refuseUsers(errClosed)
-	waited := shorter(s.lease.length, workWaitMax)
+	waited := min(s.lease.length, workWaitMax)
 	limit := s.now.mono + waited
 	if s.flushers == 0 {
 		s.adoptUsersOfHooks()
@@ -152,7 +152,7 @@ func (s *session) spend(grants map[*lock]*grant) {
 
 // flushAll waits for the hooks. They can use further locks, which then need a flush, too.
 func (s *session) flushAll() error {
-	limit := s.now.mono + longer(s.lease.length, s.config.FlushTimeout)
+	limit := s.now.mono + max(s.lease.length, s.config.FlushTimeout)
 	for used := s.needsFlush(); len(used) > 0; used = s.needsFlush() {
 		s.spend(used)
 		for l, g := range used {

@@ -6,20 +6,13 @@ import (
 	"time"
 )
 
-// detached is context.WithoutCancel, which Go 1.19 lacks.
-type detached struct{ context.Context }
-
-func (detached) Deadline() (time.Time, bool) { return time.Time{}, false }
-func (detached) Done() <-chan struct{}       { return nil }
-func (detached) Err() error                  { return nil }
-
 func TestC5CloseWaitsForWorkThatOutlivesTheHookThatStartedIt(t *testing.T) {
 	c, name := commonCluster(t), t.Name()
 	var client *Client
 	entered, stops := make(chan context.Context, 1), make(chan struct{})
 	client = c.connect(t, Config{Lease: time.Hour, FlushTimeout: deadline, OnRevoke: func(ctx context.Context, _ *Revocation) error {
 		hasPermit := make(chan struct{})
-		go client.Semaphore(name, 1).Do(detached{ctx}, func(ctx context.Context, _ *Permit) error {
+		go client.Semaphore(name, 1).Do(context.WithoutCancel(ctx), func(ctx context.Context, _ *Permit) error {
 			entered <- ctx
 			close(hasPermit)
 			<-stops

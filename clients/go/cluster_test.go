@@ -2,6 +2,7 @@ package plumeria
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -160,10 +161,10 @@ func (c *cluster) connect(t testing.TB, config Config) *Client {
 	if config.Endpoints == nil {
 		config.Endpoints = c.endpoints
 	}
-	setDefault(&config.ConnectTimeout, deadline)
-	setDefault(&config.Lease, 2*deadline)
+	config.ConnectTimeout = cmp.Or(config.ConnectTimeout, deadline)
+	config.Lease = cmp.Or(config.Lease, 2*deadline)
 	if len(c.members) == 1 {
-		setDefault(&config.extraTimeout, deadline)
+		config.extraTimeout = cmp.Or(config.extraTimeout, deadline)
 	}
 	if config.Logf == nil {
 		config.Logf = func(string, ...any) {}
@@ -257,7 +258,7 @@ func within(t testing.TB, timeout time.Duration) context.Context {
 
 func eventually(t *testing.T, what string, holds func() bool) {
 	t.Helper()
-	for began := time.Now(); !holds(); time.Sleep(shorter(2*time.Millisecond+time.Since(began)/4, 50*time.Millisecond)) {
+	for began := time.Now(); !holds(); time.Sleep(min(2*time.Millisecond+time.Since(began)/4, 50*time.Millisecond)) {
 		if time.Since(began) > deadline {
 			t.Fatal("timeout while waiting for ", what)
 		}

@@ -1,6 +1,7 @@
 package plumeria
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -113,21 +114,19 @@ func (c *Config) complete() error {
 		c.Caching = AlwaysCache
 	}
 	if len(os.Args) > 0 {
-		setDefault(&c.Name, cut(filepath.Base(os.Args[0])))
+		c.Name = cmp.Or(c.Name, cut(filepath.Base(os.Args[0])))
 	}
-	setDefault(&c.Caching, HotCache)
-	setDefault(&c.Lease, 15*time.Second)
-	setDefault(&c.isPatient, c.ConnectTimeout == 0)
-	setDefault(&c.ConnectTimeout, 10*time.Second)
-	setDefault(&c.FlushTimeout, 10*time.Second)
-	setDefault(&c.CacheLocks, 100_000)
-	setDefault(&c.CacheIdle, time.Hour)
-	setDefault(&c.TLSCert, c.variable("LOCK_TLS_CERT"))
-	setDefault(&c.TLSKey, c.variable("LOCK_TLS_KEY"))
-	setDefault(&c.TLSCA, c.variable("LOCK_TLS_CA"))
-	setDefault(&c.TLSCluster, c.variable("LOCK_TLS_CLUSTER"))
-	setDefault(&c.TLSCluster, c.line.cluster)
-	setDefault(&c.TLSCluster, "plumeria")
+	c.Caching = cmp.Or(c.Caching, HotCache)
+	c.Lease = cmp.Or(c.Lease, 15*time.Second)
+	c.isPatient = c.isPatient || c.ConnectTimeout == 0
+	c.ConnectTimeout = cmp.Or(c.ConnectTimeout, 10*time.Second)
+	c.FlushTimeout = cmp.Or(c.FlushTimeout, 10*time.Second)
+	c.CacheLocks = cmp.Or(c.CacheLocks, 100_000)
+	c.CacheIdle = cmp.Or(c.CacheIdle, time.Hour)
+	c.TLSCert = cmp.Or(c.TLSCert, c.variable("LOCK_TLS_CERT"))
+	c.TLSKey = cmp.Or(c.TLSKey, c.variable("LOCK_TLS_KEY"))
+	c.TLSCA = cmp.Or(c.TLSCA, c.variable("LOCK_TLS_CA"))
+	c.TLSCluster = cmp.Or(c.TLSCluster, c.variable("LOCK_TLS_CLUSTER"), c.line.cluster, "plumeria")
 	if c.Dial == nil {
 		c.Dial = new(net.Dialer).DialContext
 	}
@@ -151,13 +150,6 @@ func (c *Config) complete() error {
 		return tooLong("the client name", c.Name, nameMaxBytes)
 	}
 	return c.Caching.check()
-}
-
-func setDefault[T comparable](setting *T, value T) {
-	var zero T
-	if *setting == zero {
-		*setting = value
-	}
 }
 
 // variable returns the value of a variable without what env files leave around it: a byte order
@@ -199,7 +191,7 @@ func (c *Config) completeEndpoints() error {
 		if list == "" && c.line.endpoints != "" {
 			source, list = "the credentials", c.line.endpoints
 		}
-		setDefault(&list, devCluster)
+		list = cmp.Or(list, devCluster)
 	}
 	c.Endpoints = strings.Split(strings.TrimSuffix(strings.TrimSpace(list), ","), ",")
 	for i, endpoint := range c.Endpoints {
@@ -367,9 +359,6 @@ func (c *certificates) read() (*tls.Config, error) {
 	var pair tls.Certificate
 	if err == nil {
 		pair, err = tls.X509KeyPair(cert, key)
-	}
-	if err == nil {
-		pair.Leaf, err = x509.ParseCertificate(pair.Certificate[0])
 	}
 	if err != nil {
 		return nil, fmt.Errorf("cannot use the certificate %q with the key %q: %w", c.cert, c.key, err)

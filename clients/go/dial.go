@@ -66,7 +66,7 @@ func (d *dial) run(ctx context.Context, c *Client, timeout time.Duration) (*wire
 		defer cancel()
 		return c.config.Dial(ctx, network, address)
 	}
-	ctx, cancel := context.WithTimeout(ctx, longer(timeout, welcomeTimeout(c.config.Lease)))
+	ctx, cancel := context.WithTimeout(ctx, max(timeout, welcomeTimeout(c.config.Lease)))
 	defer cancel()
 	conn, err := handshakeTurns.dial(ctx, connect, d.endpoint, d.wanted, c.certificates.current(c.warn))
 	if err != nil {
@@ -78,7 +78,7 @@ func (d *dial) run(ctx context.Context, c *Client, timeout time.Duration) (*wire
 	}
 	welcomes.Store(d.endpoint, time.Now())
 	// A late welcome measures the member's queue, not the network.
-	c.route.onDialled(shorter(time.Since(began), timeout))
+	c.route.onDialled(min(time.Since(began), timeout))
 	return conn, nil
 }
 
@@ -93,7 +93,7 @@ func (d *dial) age() time.Duration {
 // silence is like age, but an address that welcomes other clients of the process is busy, not silent.
 func (d *dial) silence() time.Duration {
 	if welcomed, isKnown := welcomes.Load(d.endpoint); isKnown {
-		return shorter(d.age(), time.Since(welcomed.(time.Time)))
+		return min(d.age(), time.Since(welcomed.(time.Time)))
 	}
 	return d.age()
 }

@@ -195,5 +195,5 @@ func doubled(first time.Duration, times int, limit time.Duration) time.Duration 
 	for ; times > 0 && first < limit; times-- {
 		first *= 2
 	}
-	return shorter(first, limit)
+	return min(first, limit)
 }

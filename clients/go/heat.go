@@ -36,14 +36,14 @@ func (h *heat) onUse(name string, now, waited time.Duration) bool {
 	h.waited += waited
 	age := now - h.seriesBegan
 	// A series may outlast the window if the client has spent at least half of its time waiting for grants.
-	isTooSlow := age > longer(hotWindow, 2*h.waited)
+	isTooSlow := age > max(hotWindow, 2*h.waited)
 	if h.repeats == 0 || isTooSlow {
 		h.repeats, h.waited, h.seriesBegan = 1, 0, now
 	} else {
 		h.repeats++
 		if h.repeats == hotRepeats {
 			h.repeats = 0
-			h.hotUntil = now + longer(hotWindow, age)
+			h.hotUntil = now + max(hotWindow, age)
 		}
 	}
 	return now < h.hotUntil

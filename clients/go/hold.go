@@ -142,7 +142,7 @@ func (h *hold) timeLeft() (time.Duration, error) {
 func (h *hold) left() time.Duration {
 	s := h.session
 	if h.expiry != nil {
-		return shorter(s.lease.left(s.now), h.expires-s.now.mono)
+		return min(s.lease.left(s.now), h.expires-s.now.mono)
 	}
 	return s.lease.left(s.now)
 }
@@ -160,7 +160,7 @@ func (h *hold) ValidFor() time.Duration {
 	}
 	left := h.left()
 	h.wasSeenInvalid = h.wasSeenInvalid || h.isSuspended()
-	h.promised = longer(h.promised, s.now.mono+left)
+	h.promised = max(h.promised, s.now.mono+left)
 	return left
 }
 

@@ -36,12 +36,12 @@ const (
 type average time.Duration
 
 func (a *average) add(took time.Duration) {
-	*a = (*a*(averagedAnswers-1) + average(shorter(took, usualAnswerMax))) / averagedAnswers
+	*a = (*a*(averagedAnswers-1) + average(min(took, usualAnswerMax))) / averagedAnswers
 }
 
 func (k *link) suspicionTimeout() time.Duration {
-	usual := longer(time.Duration(k.usualAnswer), time.Duration(k.usualStatus))
-	return longer(suspicionTimeoutMin, suspicionFactor*usual)
+	usual := max(time.Duration(k.usualAnswer), time.Duration(k.usualStatus))
+	return max(suspicionTimeoutMin, suspicionFactor*usual)
 }
 
 // nextStatus returns the monotonic time of the next status call.
@@ -61,7 +61,7 @@ func (k *link) nextStatus() time.Duration {
 	if !k.hasOthers || s.waiting+s.cache.explicit.Len()+s.cache.hot.Len() == 0 {
 		return next
 	}
-	return shorter(next, k.lastAnswer+s.pace.probeInterval(s.client.certificates != nil))
+	return min(next, k.lastAnswer+s.pace.probeInterval(s.client.certificates != nil))
 }
 
 func (k *link) sendStatus() {
@@ -87,15 +87,15 @@ func (k *link) untilSuspect() time.Duration {
 		due = s.now.mono - k.oldestCall()
 	}
 	if len(k.keepAlives) > 0 {
-		due = shorter(due, k.keepAlives[0].mono+s.renewalDue())
+		due = min(due, k.keepAlives[0].mono+s.renewalDue())
 	}
 	if k.statusSent != 0 {
-		due = shorter(due, k.statusSent+s.pace.statusSlack(s.client.certificates != nil))
+		due = min(due, k.statusSent+s.pace.statusSlack(s.client.certificates != nil))
 	}
 	if due == never {
 		return never
 	}
-	return longer(k.quietUntil, due+k.suspicionTimeout()) + s.pace.jitter(searchDelayMax, k.lot) - s.now.mono
+	return max(k.quietUntil, due+k.suspicionTimeout()) + s.pace.jitter(searchDelayMax, k.lot) - s.now.mono
 }
 
 func (k *link) partOf(spread time.Duration) time.Duration {

@@ -27,12 +27,10 @@ type lease struct {
 }
 
 // margin is the time by which the client ends the lease early (L9).
-func (l lease) margin() time.Duration { return longer(l.length/10, 50*time.Millisecond) }
+func (l lease) margin() time.Duration { return max(l.length/10, 50*time.Millisecond) }
 
 // tick is the longest time for which the primary holds back its answer to a keep-alive.
-func (l lease) tick() time.Duration {
-	return shorter(longer(l.length/20, 50*time.Millisecond), time.Second)
-}
+func (l lease) tick() time.Duration { return min(max(l.length/20, 50*time.Millisecond), time.Second) }
 
 // deadline is the monotonic time at which the lease ends at the latest.
 func (l lease) deadline() time.Duration { return l.start.mono + l.length - l.margin() }
@@ -41,7 +39,7 @@ func (l lease) deadline() time.Duration { return l.start.mono + l.length - l.mar
 // a forward step counts as elapsed time, and a backward step does not undo that (L9).
 func (l *lease) elapsed(now instant) time.Duration {
 	passed := now.mono - l.start.mono
-	l.lead = longer(l.lead, now.wall-l.start.wall-passed)
+	l.lead = max(l.lead, now.wall-l.start.wall-passed)
 	return passed + l.lead
 }
 
@@ -49,18 +47,4 @@ func (l *lease) elapsed(now instant) time.Duration {
 func (l *lease) overdue(now instant) time.Duration { return l.elapsed(now) - (l.length - l.margin()) }
 
 // left returns the remaining time, or 0.
-func (l *lease) left(now instant) time.Duration { return longer(-l.overdue(now), 0) }
-
-func longer(a, b time.Duration) time.Duration {
-	if a > b {
-		return a
-	}
-	return b
-}
-
-func shorter(a, b time.Duration) time.Duration {
-	if a < b {
-		return a
-	}
-	return b
-}
+func (l *lease) left(now instant) time.Duration { return max(-l.overdue(now), 0) }

@@ -3,6 +3,7 @@ package plumeria
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 )
 
@@ -45,7 +46,7 @@ func (s *session) loseAll(reason string, promised time.Duration, selects func(*h
 		if !selects(h) {
 			return false
 		}
-		h.promised = longer(h.promised, promised)
+		h.promised = max(h.promised, promised)
 		if h.isBlock && h.permit == nil {
 			h.closeGate()
 		}
@@ -131,7 +132,7 @@ func (l *lock) warnIfUnderLostBlock() {
 
 // forceLostBlocks ends the stale critical sections of a grant that an operator took.
 func (l *lock) forceLostBlocks(token uint64) {
-	for _, h := range append([]*hold(nil), l.session.lostBlocks[l.name]...) {
+	for _, h := range slices.Clone(l.session.lostBlocks[l.name]) {
 		if h.session == l.session && h.token == token {
 			h.openGate()
 			h.dismiss()

@@ -25,7 +25,7 @@ func (o options) checkMaxHold() error {
 // limit starts the maximum hold.
 func (h *hold) limit(maxHold time.Duration) {
 	s := h.session
-	maxHold = shorter(maxHold, maxHoldMax)
+	maxHold = min(maxHold, maxHoldMax)
 	h.expires, h.maxHold = s.now.mono+maxHold, maxHold
 	h.expiry = s.after(maxHold, func() {
 		h.checkMaxHold()

@@ -89,7 +89,7 @@ func (c *Client) RunOnce(ctx context.Context, name string, schedule Schedule,
 func (c *Client) RunOnceWith(ctx context.Context, name string, schedule Schedule,
 	job func(context.Context, Run) error, given ...Option) (Once, error) {
 	now := time.Unix(0, int64(c.config.clock().wall))
-	period, err := schedule.PeriodAt(now.Add(shorter(schedule.Period/10, earlyCallMax)))
+	period, err := schedule.PeriodAt(now.Add(min(schedule.Period/10, earlyCallMax)))
 	if err != nil {
 		return Once{}, err
 	}
@@ -307,7 +307,7 @@ func (r *runRecord) succeed(caller context.Context) (err error) {
 // would report a loss for finished work.
 func (r *runRecord) fail() {
 	left, _ := r.guard.timeLeft()
-	ctx, cancel := context.WithTimeout(context.Background(), shorter(r.guard.session.answerTimeout(), left/2))
+	ctx, cancel := context.WithTimeout(context.Background(), min(r.guard.session.answerTimeout(), left/2))
 	defer cancel()
 	r.report(ctx, false)
 }

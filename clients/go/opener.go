@@ -42,16 +42,16 @@ func newOpener(c *Client) *opener {
 }
 
 // nextRequest takes a new nonce when half of the lease has passed.
-func (o *opener) nextRequest() (request wire.Session, first instant, err error) {
+func (o *opener) nextRequest() (request wire.Session, first instant) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if now := o.client.config.clock(); o.first == nil || now.mono-o.first.mono > o.request.Lease/2 {
-		if err := binary.Read(rand.Reader, binary.LittleEndian, &o.request.Nonce); err != nil {
-			return request, first, fmt.Errorf("plumeria: cannot generate a random number for the session: %w", err)
-		}
+		var nonce [16]byte
+		rand.Read(nonce[:])
+		o.request.Nonce = wire.Uint128{Low: binary.LittleEndian.Uint64(nonce[:8]), High: binary.LittleEndian.Uint64(nonce[8:])}
 		o.first = &now
 	}
-	return o.request, *o.first, nil
+	return o.request, *o.first
 }
 
 func (o *opener) discardNonce() {
@@ -78,10 +78,7 @@ func (o *opener) openedOn(conn *wire.Conn) opened {
 }
 
 func (o *opener) open(ctx context.Context, conn *wire.Conn) (opened, error) {
-	request, first, err := o.nextRequest()
-	if err != nil {
-		return opened{}, final{err}
-	}
+	request, first := o.nextRequest()
 	answer, err := wire.Do(ctx, conn, wire.Open(request))
 	if refusal := new(wire.Refusal); errors.As(err, &refusal) && finalError(refusal) != nil {
 		return opened{}, final{refused(ErrDenied, refusal)}

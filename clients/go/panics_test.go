@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand"
+	"math/rand/v2"
 	"net"
 	"runtime"
 	"strings"
@@ -71,16 +71,16 @@ func (i *injector) step(parent context.Context, random *rand.Rand, client *Clien
 	}()
 	inner, cancel := context.WithCancel(parent)
 	defer cancel()
-	inContext, inWork := []int{0, 1, 2, 4}[random.Intn(4)], random.Intn(failureKinds)
+	inContext, inWork := []int{0, 1, 2, 4}[random.IntN(4)], random.IntN(failureKinds)
 	ctx := &failingContext{Context: inner, fail: func() { i.fail(inContext, cancel) }}
-	ctx.callsLeft.Store(random.Int31n(16))
+	ctx.callsLeft.Store(random.Int32N(16))
 	work := func(h *hold) error {
 		i.holds.Store(h, nil)
 		return i.fail(inWork, cancel)
 	}
 	block := func(_ context.Context, guard *Guard) error { return work(guard.hold) }
-	name, mode, caching := fmt.Sprint(random.Intn(64)), Mode(random.Intn(2)), Caching(1+random.Intn(4))
-	switch random.Intn(8) {
+	name, mode, caching := fmt.Sprint(random.IntN(64)), Mode(random.IntN(2)), Caching(1+random.IntN(4))
+	switch random.IntN(8) {
 	case 0:
 		client.Semaphore(name, 1).Do(ctx, func(_ context.Context, permit *Permit) error { return work(permit.hold) })
 	case 1:
@@ -125,7 +125,7 @@ func TestC12SeededPanicsExitsAndCancellationsLeaveNoLockAndNoValidGuard(t *testi
 		OnSessionLost: runtime.Goexit,
 	})
 	var workers sync.WaitGroup
-	for seed := int64(0); seed < 64; seed++ {
+	for seed := uint64(0); seed < 64; seed++ {
 		workers.Add(1)
 		go func(random *rand.Rand) {
 			defer workers.Done()
@@ -135,7 +135,7 @@ func TestC12SeededPanicsExitsAndCancellationsLeaveNoLockAndNoValidGuard(t *testi
 					return nil, nil
 				}).get()
 			}
-		}(rand.New(rand.NewSource(seed)))
+		}(rand.New(rand.NewPCG(seed, 0)))
 	}
 	eventually(t, "progress", func() bool { return i.count.Load() > failures/10 })
 	check(t, client.loseSession(ctx))

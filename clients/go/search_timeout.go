@@ -28,7 +28,7 @@ func (o *options) beginTry(c *Client) {
 	if o.isTry && o.grace > 0 {
 		wait := o.grace
 		if o.periodLeft > 0 {
-			wait = shorter(wait, o.periodLeft)
+			wait = min(wait, o.periodLeft)
 		}
 		o.triesUntil = c.config.clock().mono + wait
 	}

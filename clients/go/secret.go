@@ -2,6 +2,7 @@ package plumeria
 
 import (
 	"fmt"
+	"log/slog"
 	"regexp"
 	"strings"
 )
@@ -59,3 +60,6 @@ func (c *Client) GoString() string { return c.String() }
 
 // GoString returns a placeholder. The %s and %v verbs still print the ticket, so that you can send it.
 func (Ticket) GoString() string { return hidden }
+
+// LogValue returns a placeholder, because anyone who read the ticket in a log could claim the lock.
+func (Ticket) LogValue() slog.Value { return slog.StringValue(hidden) }

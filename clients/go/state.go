@@ -1,8 +1,9 @@
 package plumeria
 
 import (
+	"cmp"
 	"context"
-	"sort"
+	"slices"
 
 	"example.org/plumeria/clients/go/internal/wire"
 )
@@ -78,6 +79,7 @@ func holderOf(party wire.Party) Holder {
 	return Holder{Process(party.Process), modeOf(party.Mode), party.Token, party.Value}
 }
 
+// clone returns empty lists as nil, like stateOf. slices.Clone would not.
 func (l *LockState) clone() LockState {
 	return LockState{l.Name, append([]Holder(nil), l.Holders...), append([]Waiter(nil), l.Waiters...)}
 }
@@ -101,24 +103,13 @@ func (l *LockState) apply(event wire.Event) {
 			l.Waiters = append(l.Waiters, Waiter{Process(party.Process), modeOf(party.Mode)})
 		}
 	default:
-		l.Holders = filter(l.Holders, func(holder Holder) bool { return holder.Session != party.Session })
-		l.Waiters = filter(l.Waiters, func(waiter Waiter) bool { return waiter.Session != party.Session })
+		l.Holders = slices.DeleteFunc(l.Holders, func(holder Holder) bool { return holder.Session == party.Session })
+		l.Waiters = slices.DeleteFunc(l.Waiters, func(waiter Waiter) bool { return waiter.Session == party.Session })
 		if event.Kind == wire.ChangeGranted && len(l.Holders) < wire.PageMax {
 			l.Holders = append(l.Holders, holderOf(party))
-			sort.Slice(l.Holders, func(i, j int) bool {
-				a, b := &l.Holders[i], &l.Holders[j]
-				return a.Token < b.Token || a.Token == b.Token && a.Session < b.Session
+			slices.SortFunc(l.Holders, func(a, b Holder) int {
+				return cmp.Or(cmp.Compare(a.Token, b.Token), cmp.Compare(a.Session, b.Session))
 			})
 		}
 	}
-}
-
-func filter[T any](items []T, keeps func(T) bool) []T {
-	kept := items[:0]
-	for _, item := range items {
-		if keeps(item) {
-			kept = append(kept, item)
-		}
-	}
-	return kept
 }

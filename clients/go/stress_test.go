@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand"
+	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -31,7 +31,7 @@ func (l *ledger) hook(cache map[string]uint64) func(context.Context, *Revocation
 	return func(_ context.Context, revocation *Revocation) error {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		if rand.Intn(30) == 0 {
+		if rand.IntN(30) == 0 {
 			return errors.New("the write has failed")
 		}
 		if count, isDirty := cache[revocation.Name]; isDirty {
@@ -92,18 +92,18 @@ func (l *ledger) pause(work time.Duration) {
 
 // step makes one random call. Half of the calls wait without a limit, so a lost wake-up stops the test.
 func (l *ledger) step(ctx context.Context, random *rand.Rand, client *Client, cache map[string]uint64) (err error) {
-	if random.Intn(2) == 0 {
+	if random.IntN(2) == 0 {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, time.Duration(random.Intn(20_000))*time.Microsecond)
+		ctx, cancel = context.WithTimeout(ctx, time.Duration(random.IntN(20_000))*time.Microsecond)
 		defer cancel()
 	}
-	work, caching := time.Duration(random.Intn(300))*time.Microsecond, Caching(1+random.Intn(4))
-	name, mode := fmt.Sprint(random.Intn(stressLocks)), Mode(random.Intn(2))
+	work, caching := time.Duration(random.IntN(300))*time.Microsecond, Caching(1+random.IntN(4))
+	name, mode := fmt.Sprint(random.IntN(stressLocks)), Mode(random.IntN(2))
 	locks := map[string]Mode{name: mode}
 	var guard *Guard
-	switch random.Intn(10) {
+	switch random.IntN(10) {
 	case 0:
-		weight := 1 + random.Intn(stressLimit)
+		weight := 1 + random.IntN(stressLimit)
 		permit, err := client.Semaphore("pool", stressLimit).WithWeight(weight).Acquire(ctx)
 		if err != nil {
 			return err
@@ -111,11 +111,11 @@ func (l *ledger) step(ctx context.Context, random *rand.Rand, client *Client, ca
 		l.usePermit(permit.Slot(), weight, work)
 		return permit.Release()
 	case 1, 2:
-		locks[fmt.Sprint(random.Intn(stressLocks))] = Mode(random.Intn(2))
-		locks[fmt.Sprint(random.Intn(stressLocks))] = Mode(random.Intn(2))
+		locks[fmt.Sprint(random.IntN(stressLocks))] = Mode(random.IntN(2))
+		locks[fmt.Sprint(random.IntN(stressLocks))] = Mode(random.IntN(2))
 		guard, err = client.AcquireAll(ctx, locks, caching)
 	case 4:
-		locks[fmt.Sprint(random.Intn(stressLocks))] = Mode(random.Intn(2))
+		locks[fmt.Sprint(random.IntN(stressLocks))] = Mode(random.IntN(2))
 		guard, err = client.TryAcquireAll(ctx, locks, caching)
 	case 3:
 		guard, err = client.TryAcquire(ctx, name, mode)
@@ -125,7 +125,7 @@ func (l *ledger) step(ctx context.Context, random *rand.Rand, client *Client, ca
 	if err != nil {
 		return err
 	}
-	if random.Intn(2) == 0 {
+	if random.IntN(2) == 0 {
 		guard.Token()
 	}
 	l.use(locks, guard.token, cache, work)
@@ -165,10 +165,10 @@ func TestUnderRandomFaultsNoUsersConflictNoUpdateIsLostAndEveryWaiterIsServed(t 
 						t.Error(err)
 					}
 				}
-			}(rand.New(rand.NewSource(int64(10*i + worker))))
+			}(rand.New(rand.NewPCG(uint64(10*i+worker), 0)))
 		}
 	}
-	random := rand.New(rand.NewSource(1))
+	random := rand.New(rand.NewPCG(1, 0))
 	progress := func(count int64) {
 		goal := uses.Load() + count
 		eventually(t, "progress", func() bool { return uses.Load() >= goal })
@@ -176,7 +176,7 @@ func TestUnderRandomFaultsNoUsersConflictNoUpdateIsLostAndEveryWaiterIsServed(t 
 	for round := 0; round < shortOrLong(2, 12); round++ {
 		for i := 0; i < shortOrLong(3, 10); i++ {
 			progress(25)
-			networks[random.Intn(len(networks))].reset(false)
+			networks[random.IntN(len(networks))].reset(false)
 		}
 		if primary := c.primary(t, clients[0]); round%2 == 0 {
 			c.kill(primary)

@@ -75,7 +75,7 @@ func (s *session) endGraces() {
 	var kept []*grant
 	for entry := s.holds.Front(); entry != nil; entry = entry.Next() {
 		if h := entry.Value.(*hold); h.err == nil && h.grace > overdue {
-			o.shortestGrace = shorter(o.shortestGrace, h.grace)
+			o.shortestGrace = min(o.shortestGrace, h.grace)
 			for _, l := range h.locks {
 				if !l.grant.isSpent {
 					kept = append(kept, l.grant)

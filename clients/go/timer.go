@@ -27,13 +27,13 @@ func (s *session) keepTime() {
 
 // setTimer plans the next step of keepTime, after the usual interval or after a longer rest.
 func (s *session) setTimer(rest time.Duration) {
-	interval := shorter(s.config.Lease/20, 100*time.Millisecond)
-	next := longer(interval, rest)
+	interval := min(s.config.Lease/20, 100*time.Millisecond)
+	next := max(interval, rest)
 	if k := s.link; k != nil && k.untilSuspect() > 0 {
-		next = shorter(next, k.untilSuspect())
+		next = min(next, k.untilSuspect())
 	}
 	if s.isResting = next > interval; s.isLive {
-		next = shorter(next, s.lease.left(s.now))
+		next = min(next, s.lease.left(s.now))
 	}
 	s.timer.Reset(next)
 }
@@ -50,20 +50,20 @@ func (s *session) rest() time.Duration {
 	}
 	now, rest := s.now.mono, s.lease.length/5
 	if oldest := s.cache.explicit.Front(); oldest != nil {
-		rest = shorter(rest, s.config.CacheIdle-(now-oldest.Value.(*lock).lastUsed))
+		rest = min(rest, s.config.CacheIdle-(now-oldest.Value.(*lock).lastUsed))
 	}
 	if k := s.link; k != nil {
 		if k.noticeDue != 0 {
 			return 0
 		}
-		rest = shorter(rest, shorter(k.nextKeepAlive(), k.nextStatus())-now)
+		rest = min(rest, min(k.nextKeepAlive(), k.nextStatus())-now)
 		if until := k.untilSilent(); until > 0 {
-			rest = shorter(rest, until)
+			rest = min(rest, until)
 		}
 		if until := k.untilSuspect(); until > 0 {
-			return shorter(rest, until)
+			return min(rest, until)
 		}
-		return shorter(rest, s.lease.tick())
+		return min(rest, s.lease.tick())
 	}
 	return rest
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	"fmt"
 	"runtime"
 	"time"
 
@@ -42,9 +41,7 @@ func (g *Guard) Transfer(within time.Duration) (ticket string, err error) {
 	defer runtime.KeepAlive(g)
 	s, l := g.session, g.locks[0]
 	t := &transfer{TicketUse: wire.TicketUse{Within: within}, token: g.token, wait: newWait(false)}
-	if _, err := rand.Read(t.Secret[:]); err != nil {
-		return "", fmt.Errorf("plumeria: cannot generate a random number for the ticket: %w", err)
-	}
+	rand.Read(t.Secret[:])
 	ticket = wire.Ticket{Cluster: s.cluster, Secret: t.Secret, Name: g.name}.Text()
 	g.enter()
 	defer s.mu.Unlock()
@@ -110,7 +107,7 @@ func (h *hold) checkTransfer(within time.Duration) error {
 
 // awaitTransfer unlocks the session while it waits.
 func (s *session) awaitTransfer(t *transfer) {
-	timer := time.NewTimer(longer(s.lease.length, s.timeout(answerWait)))
+	timer := time.NewTimer(max(s.lease.length, s.timeout(answerWait)))
 	defer timer.Stop()
 	s.waiting++
 	s.mu.Unlock()

@@ -65,7 +65,7 @@ func (s *session) await(ctx context.Context, name string, w *wait, triesUntil ti
 		s.settle()
 	}()
 	// Only a try has a deadline. Until then, it repeats its last wait unless a primary has answered throughout.
-	deadline := longer(s.now.mono+s.timeout(answerWait), triesUntil)
+	deadline := max(s.now.mono+s.timeout(answerWait), triesUntil)
 	ended := s.block(ctx, w, deadline)
 	for wasServed := true; ended == nil && !w.isOver && s.now.mono < deadline && !(wasServed && s.isServed()); {
 		if wasServed = s.isServed(); hasSeenUse() {
@@ -120,7 +120,7 @@ func (s *session) block(ctx context.Context, w *wait, deadline time.Duration) er
 		case <-inUse:
 			// The other client's release takes as long as this client's request.
 			timer.Stop()
-			timer = time.NewTimer(tryWait + shorter(s.config.clock().mono-began, roundTripMax))
+			timer = time.NewTimer(tryWait + min(s.config.clock().mono-began, roundTripMax))
 			inUse, timeout = nil, timer.C
 			continue
 		case <-w.done:

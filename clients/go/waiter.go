@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -174,7 +175,7 @@ func (w *waiter) finish(err error) {
 
 // without removes an item from a short list.
 func without[T comparable](items []T, item T) []T {
-	if i := index(items, item); i >= 0 {
+	if i := slices.Index(items, item); i >= 0 {
 		return append(items[:i], items[i+1:]...)
 	}
 	return items

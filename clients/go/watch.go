@@ -1,9 +1,10 @@
 package plumeria
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"sort"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -135,7 +136,7 @@ func (w *Watch) Locks() []LockState {
 	for _, lock := range w.locks {
 		locks = append(locks, lock.clone())
 	}
-	sort.Slice(locks, func(i, j int) bool { return locks[i].Name < locks[j].Name })
+	slices.SortFunc(locks, func(a, b LockState) int { return cmp.Compare(a.Name, b.Name) })
 	return locks
 }
 
@@ -265,13 +266,13 @@ func (w *Watch) covers(name string) bool { return !w.isExact || name == w.prefix
 func (w *Watch) fetch(ctx context.Context, s *session, from wire.Position, wait time.Duration) (wire.Changes, error) {
 	changes, err := callWith(ctx, s, fetchCall, func(isFull bool) wire.Call[wire.Changes] {
 		if w.isSilent.Load() {
-			wait = shorter(wait, callPause)
+			wait = min(wait, callPause)
 		} else if isFull {
-			wait = shorter(wait, watchWaitInTurn)
+			wait = min(wait, watchWaitInTurn)
 		}
 		return wire.FetchChanges(w.prefix, from, wait)
 	})
-	changes.Events = filter(changes.Events, func(event wire.Event) bool { return w.covers(event.Name) })
+	changes.Events = slices.DeleteFunc(changes.Events, func(event wire.Event) bool { return !w.covers(event.Name) })
 	return changes, err
 }
 
@@ -311,7 +312,7 @@ func (w *Watch) read(ctx context.Context, s *session) (watchAnswer, error) {
 		}
 		answer.position = s.positionAt(changes.Position)
 		for _, event := range changes.Events {
-			if page := sort.SearchStrings(lasts, event.Name); event.Op > answer.op {
+			if page, _ := slices.BinarySearch(lasts, event.Name); event.Op > answer.op {
 				answer.changes = append(answer.changes, event)
 			} else if page < len(ops) && event.Op > ops[page] {
 				answer.locks.apply(event)

@@ -2,12 +2,14 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"math"
-	"sort"
+	"slices"
 
 	"github.com/anishathalye/porcupine"
 )
@@ -86,15 +88,10 @@ func readHistory(reader io.Reader) ([]*object, error) {
 		}
 	}
 	h.applyTickets()
-	var objects []*object
-	for _, o := range h.objects {
-		objects = append(objects, o)
-	}
-	if len(objects) == 0 {
+	if len(h.objects) == 0 {
 		return nil, errors.New("the history has no grant")
 	}
-	sort.Slice(objects, func(i, j int) bool { return objects[i].name < objects[j].name })
-	return objects, nil
+	return slices.SortedFunc(maps.Values(h.objects), func(a, b *object) int { return cmp.Compare(a.name, b.name) }), nil
 }
 
 func (h *history) object(kind, name string, model porcupine.Model) *object {
@@ -212,7 +209,7 @@ func (h *history) complete(g grant, operations []porcupine.Operation) []porcupin
 			guards++
 			input.isAfterEnd = operation.Call > end.returned
 			operations[i].Input = input
-			lastReturn = latest(lastReturn, operation.Return)
+			lastReturn = max(lastReturn, operation.Return)
 		}
 	}
 	for ; guards > 0; guards-- {
@@ -222,15 +219,8 @@ func (h *history) complete(g grant, operations []porcupine.Operation) []porcupin
 	// guards of the grant exist.
 	for i, operation := range operations {
 		if _, isRelease := operation.Input.(release); isRelease && operation.Return == never {
-			operations[i].Return = latest(operation.Call, lastReturn)
+			operations[i].Return = max(operation.Call, lastReturn)
 		}
 	}
 	return operations
-}
-
-func latest(a, b int64) int64 {
-	if a > b {
-		return a
-	}
-	return b
 }

@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"maps"
 
 	"github.com/anishathalye/porcupine"
 )
@@ -77,7 +78,7 @@ var lockModel = porcupine.Model{
 	},
 	Equal: func(one, other any) bool {
 		a, b := one.(lockState), other.(lockState)
-		return a.writer == b.writer && a.isWriting == b.isWriting && sameEntries(a.readers, b.readers)
+		return a.writer == b.writer && a.isWriting == b.isWriting && maps.Equal(a.readers, b.readers)
 	},
 }
 
@@ -161,7 +162,7 @@ var semaphoreModel = porcupine.Model{
 		isLegal := units <= p.Limit && isLatest && own.weight == 0 && own.token < p.Token
 		return isLegal, with(slots, p.Slot, slot{p.Token, p.Weight})
 	},
-	Equal: func(one, other any) bool { return sameEntries(one.(map[uint64]slot), other.(map[uint64]slot)) },
+	Equal: func(one, other any) bool { return maps.Equal(one.(map[uint64]slot), other.(map[uint64]slot)) },
 }
 
 // period is the start of a job for this time, in ms since 1970.
@@ -187,18 +188,7 @@ var jobModel = porcupine.Model{
 // with returns a changed copy, because Porcupine keeps the earlier states.
 func with[T any](entries map[uint64]T, key uint64, value T) map[uint64]T {
 	changed := make(map[uint64]T, len(entries)+1)
-	for k, v := range entries {
-		changed[k] = v
-	}
+	maps.Copy(changed, entries)
 	changed[key] = value
 	return changed
-}
-
-func sameEntries[T comparable](a, b map[uint64]T) bool {
-	for key, value := range a {
-		if b[key] != value {
-			return false
-		}
-	}
-	return len(a) == len(b)
 }

@@ -3,7 +3,7 @@ package main
 import (
 	"encoding/json"
 	"fmt"
-	"math/rand"
+	"math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -142,26 +142,26 @@ func TestASearchThatGivesUpIsUndecided(t *testing.T) {
 func randomHistory(random *rand.Rand, uses, moved int) string {
 	var text strings.Builder
 	for i := 0; i < uses; i++ {
-		at, session, mode := 1000+10*i, 1+random.Intn(4), []string{"exclusive", "shared"}[random.Intn(2)]
+		at, session, mode := 1000+10*i, 1+random.IntN(4), []string{"exclusive", "shared"}[random.IntN(2)]
 		if i == moved {
-			at += random.Intn(400) - 200
+			at += random.IntN(400) - 200
 		}
-		text.WriteString(granted(session, mode, i+1, at-random.Intn(60), at+random.Intn(3)))
-		text.WriteString(released(session, i+1, at+5, at+5+random.Intn(30)))
-		text.WriteString(held(3, 1, i+1, i%3, at, at+random.Intn(30)))
+		text.WriteString(granted(session, mode, i+1, at-random.IntN(60), at+random.IntN(3)))
+		text.WriteString(released(session, i+1, at+5, at+5+random.IntN(30)))
+		text.WriteString(held(3, 1, i+1, i%3, at, at+random.IntN(30)))
 	}
 	return text.String()
 }
 
 func TestSmallWindowsGiveTheVerdictOfTheWholeHistory(t *testing.T) {
 	verdicts := map[porcupine.CheckResult]int{}
-	for seed := int64(0); seed < 200; seed++ {
-		random := rand.New(rand.NewSource(seed))
-		objects, err := readHistory(strings.NewReader(randomHistory(random, 40, random.Intn(60))))
+	for seed := uint64(0); seed < 200; seed++ {
+		random := rand.New(rand.NewPCG(seed, 0))
+		objects, err := readHistory(strings.NewReader(randomHistory(random, 40, random.IntN(60))))
 		check(t, err)
 		for _, o := range objects {
 			whole, _ := o.check(windowOperations, time.Minute)
-			if parts, _ := o.check(1+random.Intn(8), time.Minute); parts != whole {
+			if parts, _ := o.check(1+random.IntN(8), time.Minute); parts != whole {
 				t.Fatalf("seed %d, %s: %v in windows, %v as a whole", seed, o.name, parts, whole)
 			}
 			verdicts[whole]++
@@ -182,7 +182,7 @@ func TestALongHistoryIsDecidedUpToItsLastGuard(t *testing.T) {
 	if isLongRun() {
 		uses = 300_000
 	}
-	text := randomHistory(rand.New(rand.NewSource(1)), uses, -1)
+	text := randomHistory(rand.New(rand.NewPCG(1, 0)), uses, -1)
 	expect(t, linearizable, fmt.Sprint(4*uses, " operations"), write(t, text))
 	expect(t, violation, "token 7 of session 9", write(t, text+guard(9, "exclusive", 7, 10*uses+2000, 10*uses+2001)))
 }
@@ -221,7 +221,7 @@ func TestACampaignWithAnInjectedBugIsRefused(t *testing.T) {
 	for file, change := range map[string][2]string{
 		"lock.go": {"return (mode == Shared || g.mode == Exclusive) && ", "return "},
 		// The bug needs a cached grant.
-		"config.go": {"&c.Caching, HotCache", "&c.Caching, AlwaysCache"},
+		"config.go": {"(c.Caching, HotCache)", "(c.Caching, AlwaysCache)"},
 	} {
 		path := filepath.Join(library, file)
 		source, err := os.ReadFile(path)

@@ -1,8 +1,10 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
-	"sort"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/anishathalye/porcupine"
@@ -54,19 +56,15 @@ func (o *object) add(token uint64, operations ...porcupine.Operation) {
 	}
 }
 
-func (g *group) extend(until int64) { g.lastCall = latest(g.lastCall, until) }
+func (g *group) extend(until int64) { g.lastCall = max(g.lastCall, until) }
 
 // check returns the first window that is illegal, or else one that is undecided.
 func (o *object) check(size int, timeout time.Duration) (porcupine.CheckResult, []porcupine.Operation) {
-	groups := make([]*group, 0, len(o.groups))
-	for _, g := range o.groups {
-		groups = append(groups, g)
-	}
-	sort.Slice(groups, func(i, j int) bool { return groups[i].token < groups[j].token })
+	groups := slices.SortedFunc(maps.Values(o.groups), func(a, b *group) int { return cmp.Compare(a.token, b.token) })
 	// For each group, the last call of this one and all earlier ones.
 	lastCalls := make([]int64, len(groups))
 	for i, last := 0, int64(0); i < len(groups); i++ {
-		last = latest(last, groups[i].lastCall)
+		last = max(last, groups[i].lastCall)
 		lastCalls[i] = last
 	}
 
@@ -126,7 +124,7 @@ func (o *object) describe(window []porcupine.Operation, timeout time.Duration) s
 			rest = append(rest, operation)
 		}
 	}
-	sort.SliceStable(rest, func(i, j int) bool { return rest[i].Return < rest[j].Return })
+	slices.SortStableFunc(rest, func(a, b porcupine.Operation) int { return cmp.Compare(a.Return, b.Return) })
 	text += "\nThe first of these operations must follow, and cannot:"
 	for i := 0; i < len(rest) && i < shown; i++ {
 		text += line(rest[i])

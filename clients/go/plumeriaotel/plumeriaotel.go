@@ -5,10 +5,10 @@
 package plumeriaotel
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
-	"sort"
 	"strings"
 	"sync"
 
@@ -53,8 +53,8 @@ func New(options Options) plumeria.Listener {
 	if options.TracerProvider == nil {
 		options.TracerProvider = otel.GetTracerProvider()
 	}
-	l := &listener{prefixes: append([]string(nil), options.Prefixes...), tracer: options.TracerProvider.Tracer(scope)}
-	sort.Slice(l.prefixes, func(i, j int) bool { return len(l.prefixes[i]) > len(l.prefixes[j]) })
+	l := &listener{prefixes: slices.Clone(options.Prefixes), tracer: options.TracerProvider.Tracer(scope)}
+	slices.SortFunc(l.prefixes, func(a, b string) int { return cmp.Compare(len(b), len(a)) })
 
 	meter, seconds := options.MeterProvider.Meter(scope), metric.WithUnit("s")
 	buckets := metric.WithExplicitBucketBoundaries(0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1, 5, 10, 60, 300)

@@ -4,8 +4,9 @@ import (
 	"bytes"
 	"errors"
 	"math/big"
-	"math/rand"
+	"math/rand/v2"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -22,7 +23,7 @@ func answerVectors(t testing.TB) (some []vector) {
 func TestAnAnswerThatIsCutOrHasFurtherBytesIsMalformed(t *testing.T) {
 	for _, v := range answerVectors(t) {
 		body := v.frame[4:]
-		wrong := [][]byte{append(body[:len(body):len(body)], 0)}
+		wrong := [][]byte{append(slices.Clip(body), 0)}
 		for length := range body {
 			wrong = append(wrong, body[:length])
 		}
@@ -35,19 +36,19 @@ func TestAnAnswerThatIsCutOrHasFurtherBytesIsMalformed(t *testing.T) {
 }
 
 func mutated(random *rand.Rand, original []byte) []byte {
-	bytes := append([]byte(nil), original...)
-	for n := 1 + random.Intn(3); n > 0 && len(bytes) > 0; n-- {
-		switch at := random.Intn(len(bytes)); random.Intn(4) {
+	bytes := slices.Clone(original)
+	for n := 1 + random.IntN(3); n > 0 && len(bytes) > 0; n-- {
+		switch at := random.IntN(len(bytes)); random.IntN(4) {
 		case 0:
-			bytes[at] = byte(random.Intn(256))
+			bytes[at] = byte(random.IntN(256))
 		case 1:
-			bytes[at] = byte(random.Intn(20))
+			bytes[at] = byte(random.IntN(20))
 		case 2:
-			bytes = append(bytes[:at], bytes[at+1:]...)
+			bytes = slices.Delete(bytes, at, at+1)
 		default:
 			// A number of any size, such as a huge length.
 			e := &encoder{bytes[:at:at]}
-			e.uint128(Uint128{random.Uint64() >> random.Intn(64), uint64(random.Intn(5) / 4)})
+			e.uint128(Uint128{random.Uint64() >> random.IntN(64), uint64(random.IntN(5) / 4)})
 			bytes = append(e.bytes, bytes[at+1:]...)
 		}
 	}
@@ -72,7 +73,7 @@ func readAnyAnswer(t *testing.T, call anyCall, body []byte) (isAccepted bool) {
 
 func TestDamagedAnswersCauseNoPanicAndLittleAllocation(t *testing.T) {
 	const rounds = 2000
-	random := rand.New(rand.NewSource(1))
+	random := rand.New(rand.NewPCG(1, 0))
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	all, accepted := answerVectors(t), 0
@@ -103,9 +104,9 @@ func FuzzAnswers(f *testing.F) {
 }
 
 func TestNumbersOfAllSizesAreGroupsOfSevenBits(t *testing.T) {
-	random := rand.New(rand.NewSource(2))
+	random := rand.New(rand.NewPCG(2, 0))
 	for i := 0; i < 5000; i++ {
-		n := Uint128{random.Uint64() >> random.Intn(65), random.Uint64() >> random.Intn(128)}
+		n := Uint128{random.Uint64() >> random.IntN(65), random.Uint64() >> random.IntN(128)}
 		e := &encoder{}
 		e.uint128(n)
 		got, want := new(big.Int), new(big.Int).SetUint64(n.High)
@@ -134,7 +135,7 @@ func TestOnlyACompleteWelcomeIsAcceptedAndNoneCausesAPanic(t *testing.T) {
 			t.Errorf("%d bytes are accepted", length)
 		}
 	}
-	random := rand.New(rand.NewSource(3))
+	random := rand.New(rand.NewPCG(3, 0))
 	for i := 0; i < 5000; i++ {
 		damaged := mutated(random, welcome)
 		if _, err := readWelcome(bytes.NewReader(damaged)); err == nil && !bytes.HasPrefix(damaged, welcome[:11]) {

@@ -2,7 +2,7 @@ package wire
 
 import (
 	"errors"
-	"math/rand"
+	"math/rand/v2"
 	"strings"
 	"testing"
 )
@@ -22,18 +22,20 @@ func TestATicketHasTheTextOfTheProtocol(t *testing.T) {
 }
 
 func TestATicketSurvivesSpacesAroundItAndNoOtherChange(t *testing.T) {
-	random, letters := rand.New(rand.NewSource(13)), []rune("a/ ö€🔒")
+	random, letters := rand.New(rand.NewPCG(13, 0)), []rune("a/ ö€🔒")
 	for round := 0; round < 3000; round++ {
 		ticket := Ticket{Cluster: Cluster{random.Uint64(), random.Uint64()}}
-		random.Read(ticket.Secret[:])
-		for left := random.Intn(63); left >= 0; left-- {
-			ticket.Name += string(letters[random.Intn(len(letters))])
+		for i := range ticket.Secret {
+			ticket.Secret[i] = byte(random.Uint32())
+		}
+		for left := random.IntN(63); left >= 0; left-- {
+			ticket.Name += string(letters[random.IntN(len(letters))])
 		}
 		text := ticket.Text()
-		if got, err := ParseTicket(" \t"[random.Intn(3):]+text+" \r\n"[random.Intn(4):], anyName); got != ticket {
+		if got, err := ParseTicket(" \t"[random.IntN(3):]+text+" \r\n"[random.IntN(4):], anyName); got != ticket {
 			t.Fatalf("%s gives %v, %v", text, got, err)
 		}
-		at, other := random.Intn(len(text)), string([]byte{byte(random.Intn(256))})
+		at, other := random.IntN(len(text)), string([]byte{byte(random.IntN(256))})
 		head, tail := text[:at], text[at+1:]
 		for _, changed := range []string{
 			head, tail, head + tail, head + other + tail, head + other + text[at:], text[:len(text)-1] + other, text + "=",

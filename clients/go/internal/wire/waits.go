@@ -1,6 +1,6 @@
 package wire
 
-import "sort"
+import "slices"
 
 // Waits are the queued acquires of a session.
 type Waits struct {
@@ -13,8 +13,8 @@ type Waits struct {
 
 // Lacks reports whether the client must repeat this queued acquire.
 func (w Waits) Lacks(acquire uint64) bool {
-	i := sort.Search(len(w.Waiting), func(i int) bool { return w.Waiting[i] >= acquire })
-	return acquire < w.Below && (i == len(w.Waiting) || w.Waiting[i] != acquire)
+	_, isWaiting := slices.BinarySearch(w.Waiting, acquire)
+	return acquire < w.Below && !isWaiting
 }
 
 // ListWaits asks for the queued acquires of a session.
