@@ -68,10 +68,8 @@ func (q *callQueue) drain() {
 	}
 	// A call that blocks forever must not let these markers pile up.
 	q.add(func() { close(done) }, 2*eventsMax)
-	timer := time.NewTimer(drainWait)
-	defer timer.Stop()
 	select {
 	case <-done:
-	case <-timer.C:
+	case <-time.After(drainWait):
 	}
 }

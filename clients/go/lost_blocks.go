@@ -174,9 +174,7 @@ func (s *session) awaitLostBlock(ctx context.Context, h *hold, name string, o op
 	}
 	var stuck <-chan time.Time
 	if _, hasDeadline := ctx.Deadline(); !hasDeadline && !g.isUnrelated {
-		timer := time.NewTimer(g.givesUp - s.now.mono)
-		defer timer.Stop()
-		stuck = timer.C
+		stuck = time.After(g.givesUp - s.now.mono)
 	}
 	var closing <-chan struct{}
 	if !o.isOfHook {

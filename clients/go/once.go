@@ -115,10 +115,8 @@ func (c *Client) awaitPeriod(ctx context.Context, name string, early time.Durati
 	if early <= 0 {
 		return nil
 	}
-	timer := time.NewTimer(early)
-	defer timer.Stop()
 	select {
-	case <-timer.C:
+	case <-time.After(early):
 		return nil
 	case <-ctx.Done():
 		return &Error{Name: name, Kind: ctx.Err(), Reason: "the call was waiting for the job's period to start"}

@@ -108,14 +108,13 @@ func (o *outbox) awaitWrites(writes []chan struct{}) {
 	o.awaited.Add(1)
 	defer o.awaited.Add(-1)
 	o.session.mu.Unlock()
-	timer := time.NewTimer(writeWait)
-	defer timer.Stop()
+	timeout := time.After(writeWait)
 	for _, written := range writes {
 		select {
 		case <-written:
 		case <-k.done:
 			return
-		case <-timer.C:
+		case <-timeout:
 			o.session.mu.Lock()
 			k.isStalled = true
 			o.session.mu.Unlock()

@@ -78,9 +78,7 @@ func (c *Client) session(ctx context.Context, searchTimeout searchTimeout) (*ses
 			return nil, attempt.err
 		}
 		if timeout == nil {
-			timer := time.NewTimer(left)
-			defer timer.Stop()
-			timeout = timer.C
+			timeout = time.After(left)
 		}
 	}
 }

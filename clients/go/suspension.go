@@ -132,18 +132,16 @@ func (h *hold) awaitValid(ctx context.Context, isExplicit, mayBeFenced bool) err
 		case ended != nil:
 			return s.client.unavailable(h.name, ended)
 		}
-		timer := time.NewTimer(length)
 		select {
 		case <-o.ended:
 			hasWaitedALease = false
-		case <-timer.C:
+		case <-time.After(length):
 			hasWaitedALease = true
 		case <-h.Context().Done():
 		case <-ctx.Done():
 			// A loss also ends the context of the work, so the hold is checked once more.
 			ended = ctx.Err()
 		}
-		timer.Stop()
 	}
 }
 

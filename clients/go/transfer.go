@@ -107,13 +107,12 @@ func (h *hold) checkTransfer(within time.Duration) error {
 
 // awaitTransfer unlocks the session while it waits.
 func (s *session) awaitTransfer(t *transfer) {
-	timer := time.NewTimer(max(s.lease.length, s.timeout(answerWait)))
-	defer timer.Stop()
+	timeout := time.After(max(s.lease.length, s.timeout(answerWait)))
 	s.waiting++
 	s.mu.Unlock()
 	select {
 	case <-t.done:
-	case <-timer.C:
+	case <-timeout:
 	case <-s.context.Done():
 	}
 	s.enter()

@@ -108,20 +108,16 @@ func (s *session) block(ctx context.Context, w *wait, deadline time.Duration) er
 	roundTripMax := s.timeout(time.Second)
 	s.mu.Unlock()
 	defer s.enter()
-	var timer *time.Timer
 	var timeout <-chan time.Time
 	if inUse != nil {
-		timer = time.NewTimer(limit)
-		timeout = timer.C
-		defer func() { timer.Stop() }()
+		timeout = time.After(limit)
 	}
 	for {
 		select {
 		case <-inUse:
 			// The other client's release takes as long as this client's request.
-			timer.Stop()
-			timer = time.NewTimer(tryWait + min(s.config.clock().mono-began, roundTripMax))
-			inUse, timeout = nil, timer.C
+			timeout = time.After(tryWait + min(s.config.clock().mono-began, roundTripMax))
+			inUse = nil
 			continue
 		case <-w.done:
 		case <-ctx.Done():

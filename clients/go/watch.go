@@ -167,9 +167,7 @@ func (w *Watch) Next(ctx context.Context) (Event, error) {
 			w.isSilent.Store(true)
 			return Event{Kind: EventSilent}, nil
 		} else if isCutOff {
-			timer := time.NewTimer(left)
-			defer timer.Stop()
-			outageLasts = timer.C
+			outageLasts = time.After(left)
 		}
 		select {
 		case answer := <-q.answers:
