@@ -99,10 +99,7 @@ func (o options) check() error {
 }
 
 // Guard represents one acquisition of a lock or lock set. Its methods are safe for concurrent use.
-type Guard struct {
-	*hold
-	sentinel *sentinel
-}
+type Guard struct{ *hold }
 
 // Acquire blocks until the lock is granted or ctx is done. A cached lock is acquired without a request. Waiters are
 // served in order, and keep waiting through a failover or a lost session.

@@ -6,16 +6,12 @@ import (
 )
 
 // handle is the Guard or Permit through which the program can release a hold.
-type handle interface{ keep(*sentinel) }
+type handle interface{ warnIfDropped() }
 
-// sentinel has the finalizer of a handle, because the program may set its own on the handle. Only the handle
-// points to it.
-type sentinel struct{ *hold }
+func (g *Guard) warnIfDropped()  { runtime.AddCleanup(g, (*hold).warnIfHeld, g.hold) }
+func (p *Permit) warnIfDropped() { runtime.AddCleanup(p, (*hold).warnIfHeld, p.hold) }
 
-func (g *Guard) keep(own *sentinel)  { g.sentinel = own }
-func (p *Permit) keep(own *sentinel) { p.sentinel = own }
-
-// handOut notes the handle of a hold that the program must release itself. A finalizer would slow down each
+// handOut notes the handle of a hold that the program must release itself. A cleanup would slow down each
 // use of a cached lock, so only a handle that is still held at the next step of the timer gets one.
 func (h *hold) handOut(own handle) {
 	if !h.isBlock && h.entry != nil {
@@ -28,9 +24,7 @@ func (h *hold) handOut(own handle) {
 func (s *session) watchHandles() {
 	for entry := s.holds.Front(); entry != nil && entry.Value.(*hold).handle != nil; entry = entry.Next() {
 		h := entry.Value.(*hold)
-		own := &sentinel{h}
-		runtime.SetFinalizer(own, (*sentinel).warnIfHeld)
-		h.handle.keep(own)
+		h.handle.warnIfDropped()
 		h.handle = nil
 	}
 }
@@ -64,7 +58,7 @@ func (p *Permit) Release() error {
 	return p.releaseAndWrite()
 }
 
-// String returns the lock's name for [fmt] and logs. Without it, fmt would read a field that the timer writes.
+// String returns the lock's name for [fmt] and logs.
 func (g *Guard) String() string { return fmt.Sprintf("plumeria.Guard(%q)", g.Name()) }
 
 // GoString is like [Guard.String].

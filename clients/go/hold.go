@@ -59,7 +59,7 @@ type hold struct {
 	entry *list.Element
 	// Nil unless the hold is a stale critical section. It is closed when that ends.
 	stopped chan struct{}
-	// The program's handle, until it has a finalizer.
+	// The program's handle, until it has a cleanup.
 	handle handle
 	// Monotonic time until which the user may rely on the grant, even if the hold is invalid (L28).
 	promised time.Duration

@@ -187,8 +187,8 @@ func TestADroppedGuardOrPermitStaysTakenWithAWarning(t *testing.T) {
 	client, name := commonCluster(t).connect(t, Config{Lease: time.Hour, Logf: log.logf}), t.Name()
 	defer must(client.Acquire(limited(t), name+"/deferred"))(t).Release()
 	released := must(client.Acquire(limited(t), name+"/released"))(t)
-	until(t, "the finalizer", client, func(*session) bool { return released.handle == nil })
-	// This would be fatal if the library had set its finalizer on the same object.
+	until(t, "the cleanup", client, func(*session) bool { return released.handle == nil })
+	// The application may set a finalizer of its own.
 	runtime.SetFinalizer(released, func(*Guard) {})
 	check(t, released.Release())
 	must(client.Acquire(limited(t), name+"/lock"))(t)

@@ -57,8 +57,7 @@ func (m Semaphore) WithAllow(warnings ...Warning) Semaphore {
 // lost permit counts towards the limit until it is released or its session ends.
 type Permit struct {
 	*hold
-	slot     int
-	sentinel *sentinel
+	slot int
 }
 
 // Slot returns the lowest number, starting from 0, that no other permit had when this one was granted. Use it to choose
