@@ -3,7 +3,7 @@
 import asyncio
 import datetime
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Any, TypeVar, overload
+from typing import Any, Self, overload
 
 from plumeria._async_locks import (
     AsyncClaim,
@@ -31,8 +31,6 @@ from plumeria._session import (
 from plumeria._waiting import retire_doorbells, wait_async
 from plumeria._watch import AsyncWatch, LockState, lock_state
 from plumeria.errors import Unavailable
-
-R = TypeVar("R")
 
 
 class AsyncClient(BaseClient):
@@ -162,7 +160,7 @@ class AsyncClient(BaseClient):
             check_options(options)
             raise
 
-    async def run_once(
+    async def run_once[R](
         self,
         name: str,
         job: Callable[[AsyncRun], Awaitable[R]],
@@ -239,7 +237,7 @@ class AsyncClient(BaseClient):
         }
         return not asyncio.all_tasks() <= own
 
-    async def __aenter__(self) -> AsyncClient:
+    async def __aenter__(self) -> Self:
         self._warn_if_closed()
         return self
 

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import ContextVar
 from types import FrameType, TracebackType
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from plumeria import _native
 from plumeria._exit import all_sessions
@@ -22,10 +22,6 @@ from plumeria.errors import LockLost, LockTimeout
 if TYPE_CHECKING:
     from plumeria._native import Ending, Released
 
-P = ParamSpec("P")
-R = TypeVar("R")
-F = TypeVar("F", bound=Callable[..., Any])
-H = TypeVar("H", bound=_native.Held)
 
 # This task and its nearest ancestors, if they have entered a block. The native module
 # reads it to find out whether a stale critical section may be waiting for the caller.
@@ -181,7 +177,7 @@ class Awaiting[H: _native.Held](_native.Request):
         else:
             await finish(rest, error)
 
-    def __call__(
+    def __call__[**P, R](
         self, function: Callable[P, Awaitable[R]]
     ) -> Callable[P, Coroutine[Any, Any, R]]:
         """Decorates a coroutine function so that each call runs under the lock."""

@@ -5,14 +5,13 @@ import os
 import threading
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from plumeria._waiting import sleep_of_new_thread, wait
 
 if TYPE_CHECKING:
     from plumeria._native import Operation
 
-T = TypeVar("T")
 
 _THREAD_PREFIX = "plumeria-"
 # Pause of a background wait after the process has run out of descriptors or memory.
@@ -78,7 +77,7 @@ class Consumer:
         """Whether the current code handles an item."""
         return threading.current_thread() is self.thread
 
-    def start(
+    def start[T](
         self, take: Callable[[], Operation[T | None]], handle: Callable[[T], None]
     ) -> None:
         """Starts the thread, unless another caller has just done so."""
@@ -110,7 +109,7 @@ class Consumer:
     def _make_thread(self, target: Callable[[], None]) -> AnyThread:
         return threading.Thread(target=target, name=self._name, daemon=True)
 
-    def _handle(self, handle: Callable[[T], None], item: T) -> None:
+    def _handle[T](self, handle: Callable[[T], None], item: T) -> None:
         handle(item)
 
 
@@ -129,7 +128,7 @@ class UnlistedConsumer(Consumer):
     def _make_thread(self, target: Callable[[], None]) -> AnyThread:
         return UnlistedThread(target)
 
-    def _handle(self, handle: Callable[[T], None], item: T) -> None:
+    def _handle[T](self, handle: Callable[[T], None], item: T) -> None:
         # `Thread.join` would list the calling thread.
         handled = threading.Event()
 

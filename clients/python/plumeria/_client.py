@@ -3,7 +3,7 @@
 import datetime
 import threading
 from collections.abc import Callable, Iterable
-from typing import Any, TypeVar, overload
+from typing import Any, Self, overload
 
 from plumeria._background import has_other_threads
 from plumeria._decorators import LockDecorator, by_name
@@ -24,8 +24,6 @@ from plumeria._session import (
 from plumeria._waiting import wait
 from plumeria._watch import LockState, Watch, lock_state
 from plumeria.errors import Unavailable
-
-R = TypeVar("R")
 
 
 class Client(BaseClient):
@@ -267,7 +265,7 @@ class Client(BaseClient):
             check_options(options)
             raise
 
-    def run_once(
+    def run_once[R](
         self,
         name: str,
         job: Callable[[Run], R],
@@ -373,7 +371,7 @@ class Client(BaseClient):
             raise
         self._session.join_threads()
 
-    def __enter__(self) -> Client:
+    def __enter__(self) -> Self:
         self._warn_if_closed()
         return self
 

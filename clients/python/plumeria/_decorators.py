@@ -2,14 +2,11 @@
 
 import functools
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from plumeria._async_locks import AsyncLock
 from plumeria._functions import check_can_decorate, check_is_coroutine, has_finished
 from plumeria._locks import Lock
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 
 class LockDecorator:
@@ -22,7 +19,7 @@ class LockDecorator:
     ) -> None:
         self._name, self._lock = name, lock
 
-    def __call__(self, function: Callable[P, R]) -> Callable[P, R]:
+    def __call__[**P, R](self, function: Callable[P, R]) -> Callable[P, R]:
         check_can_decorate(function)
 
         @functools.wraps(function)
@@ -44,7 +41,7 @@ class AsyncLockDecorator:
     ) -> None:
         self._name, self._lock = name, lock
 
-    def __call__(
+    def __call__[**P, R](
         self, function: Callable[P, Awaitable[R]]
     ) -> Callable[P, Coroutine[Any, Any, R]]:
         check_is_coroutine(function)

@@ -3,15 +3,12 @@
 import asyncio
 import threading
 import time
-from typing import TYPE_CHECKING, NoReturn
+from typing import NoReturn, Self
 
 from plumeria import _native
 from plumeria._async_locks import AsyncHeld
 from plumeria._locks import Held
 from plumeria.errors import InvalidArgument, LockLost
-
-if TYPE_CHECKING:
-    from typing import Self
 
 _LEASE_S = 15.0
 _POLL_S = 0.005

@@ -5,12 +5,9 @@ import concurrent.futures
 import inspect
 import types
 from collections.abc import Callable, Coroutine
-from typing import TypeVar
 
 from plumeria import _native
 from plumeria._mistakes import UNFINISHED_WORK
-
-R = TypeVar("R")
 
 _UNPROTECTED = (
     "{!r} returns before its body runs, so the lock would not protect it; "

@@ -6,7 +6,7 @@ import sys
 import threading
 from collections.abc import Callable
 from types import FrameType
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from plumeria import _native
 from plumeria._exit import all_sessions
@@ -25,10 +25,6 @@ from plumeria.errors import (
     Unavailable,
     UnavailableTimeout,
 )
-
-P = ParamSpec("P")
-R = TypeVar("R")
-H = TypeVar("H", bound=_native.Held)
 
 
 class Held(_native.Held):
@@ -192,7 +188,7 @@ class Blocking[H: _native.Held](_native.Request):
     def __enter__(self) -> object:
         raise NotImplementedError
 
-    def __call__(self, function: Callable[P, R]) -> Callable[P, R]:
+    def __call__[**P, R](self, function: Callable[P, R]) -> Callable[P, R]:
         """Decorates a function so that each call runs under the lock."""
         check_can_decorate(function)
         check_no_template(self, function)

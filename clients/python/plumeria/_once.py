@@ -4,14 +4,12 @@ import dataclasses
 import datetime
 import inspect
 import types
-from typing import Literal, NamedTuple, SupportsFloat, SupportsIndex, TypeVar
+from typing import Literal, NamedTuple, SupportsFloat, SupportsIndex
 
 from plumeria import _native
 from plumeria._async_locks import AsyncHeld
 from plumeria._locks import Held
 from plumeria.errors import InvalidArgument
-
-R = TypeVar("R")
 
 _EPOCH = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
 

@@ -27,7 +27,6 @@ from plumeria._sql_fence import (
     Passage,
     Result,
     Steps,
-    T,
     UnsafeTransaction,
     mark,
 )
@@ -66,7 +65,7 @@ class AsyncDatabase(abc.ABC):
     def mark(self, passage: Passage) -> Steps[None]:
         return mark(self.dialect)
 
-    async def perform(self, work: Steps[T]) -> T:
+    async def perform[T](self, work: Steps[T]) -> T:
         try:
             statement = next(work)
             while True:

@@ -13,7 +13,7 @@ from typing import Any
 
 from plumeria import _sql_fence as steps
 from plumeria._sql_cleanup import free_psycopg
-from plumeria._sql_fence import Dialect, Passage, Result, Steps, T, UnsafeTransaction
+from plumeria._sql_fence import Dialect, Passage, Result, Steps, UnsafeTransaction
 
 END_IT_FIRST = (
     "call commit() or rollback() first, even after a read. If fenced() calls are "
@@ -61,7 +61,7 @@ class Database:
             rows = [tuple(r.values() if isinstance(r, Mapping) else r) for r in found]
             return Result(rows, cursor.rowcount)
 
-    def perform(self, work: Steps[T]) -> T:
+    def perform[T](self, work: Steps[T]) -> T:
         """Runs each statement of `work`, and sends its result or error back."""
         try:
             statement = next(work)

@@ -8,7 +8,7 @@ import contextlib
 import functools
 import re
 from collections.abc import Generator, Iterable, Iterator, Mapping
-from typing import Any, Literal, NamedTuple, TypeVar
+from typing import Any, Literal, NamedTuple
 
 from plumeria import _sql_statements as sql
 from plumeria._mistakes import UnsafeTransaction as UnsafeTransaction
@@ -45,10 +45,9 @@ class Result(NamedTuple):
     row_count: int
 
 
-T = TypeVar("T")
 # Yields a statement with the values of its `:name` parameters. The yield returns the
 # result, or raises the driver's error.
-Steps = Generator[tuple[str, Mapping[str, object]], Result, T]
+type Steps[T] = Generator[tuple[str, Mapping[str, object]], Result, T]
 
 # Slot in the row of a lock. A semaphore of the same name has the slots from 0.
 _NO_SLOT = -1

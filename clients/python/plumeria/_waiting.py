@@ -10,14 +10,13 @@ import sys
 import time
 import weakref
 from collections.abc import Callable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from plumeria._native import Doorbell
 
 if TYPE_CHECKING:
     from plumeria._native import Operation
 
-T = TypeVar("T")
 # Waits until a descriptor is readable. The number is a hint: a timeout in seconds.
 Sleep = Callable[[int, float], object]
 

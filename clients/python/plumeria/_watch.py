@@ -3,7 +3,7 @@
 import dataclasses
 import types
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from plumeria._session import check_times
 from plumeria._waiting import wait, wait_async, wait_at_most
@@ -11,8 +11,6 @@ from plumeria._waiting import wait, wait_async, wait_at_most
 if TYPE_CHECKING:
     from plumeria._native import Edit, Kind, LockRow, Update
     from plumeria._session import Session
-
-_Entry = TypeVar("_Entry")
 
 
 @dataclasses.dataclass(frozen=True)
@@ -62,8 +60,8 @@ def lock_state(row: LockRow) -> LockState:
 
 
 def _edited[Entry](
-    entries: tuple[_Entry, ...], edit: Edit, entry: Callable[..., _Entry]
-) -> tuple[_Entry, ...]:
+    entries: tuple[Entry, ...], edit: Edit, entry: Callable[..., Entry]
+) -> tuple[Entry, ...]:
     remove, insert = edit
     for at in remove:
         entries = entries[:at] + entries[at + 1 :]

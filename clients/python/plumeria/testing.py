@@ -13,7 +13,7 @@ import subprocess
 import sysconfig
 import tempfile
 import threading
-from typing import Any
+from typing import Any, Self
 
 from plumeria._async_client import AsyncClient
 from plumeria._client import Client
@@ -153,7 +153,7 @@ class Cluster:
             self._process.terminate()
             self._process.communicate()
 
-    def __enter__(self) -> Cluster:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *exception: object) -> None:
