@@ -70,13 +70,6 @@ def task_of_block() -> int:
     return task
 
 
-def _as_coroutine_function[F: Callable[..., Any]](function: F) -> F:
-    """Lets mocks and frameworks see that a plain function returns a coroutine."""
-    return inspect.markcoroutinefunction(function)
-    vars(function)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
-    return function
-
-
 async def finish(released: Released, error: BaseException | None) -> None:
     """Waits until a release has left the process. `error` has ended the block."""
     if isinstance(error, GeneratorExit):
@@ -131,13 +124,14 @@ class Awaiting[H: _native.Held](_native.Request):
             self._undo(locks)
             raise
 
-    @_as_coroutine_function
+    # Mocks and frameworks must see that this plain function returns a coroutine.
+    @inspect.markcoroutinefunction
     def acquire(
         self, blocking: bool = True, timeout: float | None = None
     ) -> Coroutine[Any, Any, bool]:
         """Like `Lock.acquire`. Cancelling the task removes it from the queue."""
         # The calling task is the one that will read `held` and release. The coroutine
-        # can run in another one, for example in `asyncio.wait_for`.
+        # can run in another one, for example in `asyncio.gather`.
         return self._acquire_for(current_task(), blocking, timeout)
 
     async def _acquire_for(

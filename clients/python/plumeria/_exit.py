@@ -13,6 +13,7 @@ import sys
 import threading
 import weakref
 from typing import TYPE_CHECKING
+lazy import multiprocessing.util
 
 from plumeria._background import has_other_threads
 from plumeria._hooks import HookThread
@@ -20,8 +21,6 @@ from plumeria._waiting import wait_at_most
 from plumeria.errors import PlumeriaError
 
 if TYPE_CHECKING:
-    from multiprocessing.util import Finalize
-
     from plumeria._native import Client
     from plumeria._session import Session
 
@@ -32,7 +31,7 @@ _CONFIRM_MAX_MS = 2000
 _log = logging.getLogger("plumeria")
 
 sessions: weakref.WeakSet[Session] = weakref.WeakSet()
-_finalizer: Finalize | None = None
+_finalizer: multiprocessing.util.Finalize | None = None
 
 
 def all_sessions() -> list[Client]:
@@ -45,8 +44,6 @@ def all_sessions() -> list[Client]:
 def expect_exit_of_child() -> None:
     """Arranges the end of all sessions if this is a `multiprocessing` child."""
     global _finalizer
-    import multiprocessing.util
-
     is_arranged = _finalizer is not None and _finalizer.still_active()
     if not is_arranged and multiprocessing.parent_process() is not None:
         _finalizer = multiprocessing.util.Finalize(None, _end_child, exitpriority=-100)

@@ -109,8 +109,10 @@ class HookTask(Hook):
                         result = await result
                     has_run(self._hook, result)
             except asyncio.CancelledError:
-                # The hook may have awaited a cancelled task. Python 3.10 cannot tell.
-                if getattr(asyncio.current_task(), "cancelling", lambda: True)():
+                # The hook may only have awaited another task that was cancelled.
+                task = asyncio.current_task()
+                assert task is not None
+                if task.cancelling():
                     raise
                 _log.exception(_FAILED, revocation.name)
             except Exception:

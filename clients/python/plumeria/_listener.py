@@ -92,7 +92,7 @@ class Delivery:
             observed = client.observed()
             self._sources.setdefault(os.getpid(), (observed, threading.Lock()))
             _deliveries[id(self)] = self
-            # Some versions of Python start no thread in an atexit handler.
+            # Python starts no thread once the interpreter is shutting down.
             with contextlib.suppress(RuntimeError):
                 self.consumer.start(observed.ready, lambda _: self.flush())
 

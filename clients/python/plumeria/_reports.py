@@ -33,7 +33,7 @@ class Reporter:
     def start(self, client: Client) -> None:
         """Starts the thread if this process has none."""
         if self.consumer.thread is None:
-            # Some versions of Python start no thread in an atexit handler.
+            # Python starts no thread once the interpreter is shutting down.
             with contextlib.suppress(RuntimeError):
                 self.consumer.start(client.events().next, self._report)
 

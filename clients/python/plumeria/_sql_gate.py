@@ -6,7 +6,6 @@ Such a statement would commit without a fence, or join the connection's next use
 import asyncio
 import contextlib
 import inspect
-import sys
 from collections.abc import AsyncIterator, Coroutine, Iterator
 from typing import Any
 
@@ -30,7 +29,7 @@ _COMMIT = (
 
 
 def _cancellations(task: asyncio.Task[Any] | None) -> int:
-    return task.cancelling() if sys.version_info >= (3, 11) and task else 0
+    return task.cancelling() if task else 0
 
 
 async def _ends_within(work: Coroutine[Any, Any, None], seconds: float) -> bool:

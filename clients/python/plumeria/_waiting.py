@@ -147,11 +147,9 @@ async def wait_async[T](operation: Operation[T]) -> T:
 
 async def finishes_within(operation: Operation[object], timeout: float | None) -> bool:
     """Suspends the task until the operation has finished, for at most `timeout` s."""
-    if timeout is not None and timeout <= 0:
-        # asyncio.wait_for would not even look at the operation.
-        return wait_at_most(operation, 0) is not None
     try:
-        await asyncio.wait_for(wait_async(operation), timeout)
+        async with asyncio.timeout(timeout):
+            await wait_async(operation)
     except TimeoutError:
         return False
     return True

@@ -105,7 +105,7 @@ def test_cancelled_tasks_and_hooks_leave_no_lock(other: Client, name: str) -> No
     chance, hooks = random.Random(1), itertools.count()
 
     async def hook(_revocation: plumeria.Revocation) -> None:
-        if next(hooks) == 0 and sys.version_info >= (3, 11):
+        if next(hooks) == 0:
             raise asyncio.CancelledError
 
     async def use(client: plumeria.AsyncClient) -> None:

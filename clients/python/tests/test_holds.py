@@ -145,9 +145,9 @@ def test_a_break_from_an_async_generator_returns_its_own_permit(name):
     asyncio.run(main())
 
 
-def test_an_acquire_inside_wait_for_belongs_to_the_calling_task(name):
+def test_an_acquire_in_another_task_belongs_to_the_calling_task(name):
     async def work(semaphore, slots):
-        assert await asyncio.wait_for(semaphore.acquire(), TIMEOUT)
+        assert await asyncio.wait_for(asyncio.create_task(semaphore.acquire()), TIMEOUT)
         permit = semaphore.held
         slots.append(permit.slot)
         await asyncio.sleep(0.01)

@@ -93,7 +93,7 @@ def test_a_forked_child_leaves_the_spare_connections_of_its_parent_intact(script
         assert program.finish() == []
 
 
-@pytest.mark.parametrize("method", ["fork", "spawn"])
+@pytest.mark.parametrize("method", ["fork", "forkserver", "spawn"])
 def test_multiprocessing_children_exclude_each_other_and_give_locks_back(
     script, client, name, method
 ):

@@ -4,22 +4,14 @@ import os
 import unittest
 
 import pytest
+import tooz
+from tooz.coordination import ToozConnectionError, get_coordinator
+from tooz.tests import test_coordination
 
 from plumeria.testing import Cluster
 
-try:
-    import tooz
-    from tooz.coordination import ToozConnectionError, get_coordinator
-    from tooz.tests import test_coordination
-except ImportError:
-    tooz = None
-
-pytestmark = pytest.mark.skipif(tooz is None, reason="tooz needs Python 3.11")
-
 
 def lock_tests():
-    if tooz is None:
-        return []
     names = unittest.TestLoader().getTestCaseNames(test_coordination.TestAPI)
     return [name for name in names if "lock" in name or "acquire" in name]
 
