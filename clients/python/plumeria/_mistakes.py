@@ -12,6 +12,7 @@ import re
 import sys
 import threading
 import time
+from annotationlib import Format
 from collections.abc import Callable, Collection, Iterator
 from typing import Any, Literal, NamedTuple
 
@@ -164,10 +165,12 @@ def check_no_template(
 
 def _has_parameter(function: Callable[..., object], name: str) -> bool:
     try:
-        return name in inspect.signature(function).parameters
+        # An annotation can use a name that only type checkers import.
+        signature = inspect.signature(function, annotation_format=Format.FORWARDREF)
     except TypeError, ValueError:
         # Some built-in functions have no signature.
         return False
+    return name in signature.parameters
 
 
 def check_block(request: _native.Request) -> None:

@@ -4,19 +4,8 @@ from typing import Any, Literal, Self, final
 from plumeria._mistakes import Allow
 from plumeria._once import Between, Every
 from plumeria._session import Session, Settings
+from plumeria._watch import Kind
 
-type Kind = Literal[
-    "state",
-    "granted",
-    "downgraded",
-    "published",
-    "released",
-    "lost",
-    "waiting",
-    "left",
-    "silent",
-    "resumed",
-]
 type LockRow = tuple[
     str,
     list[tuple[str, str, int, bool, int, str | None]],

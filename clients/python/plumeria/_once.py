@@ -4,6 +4,7 @@ import dataclasses
 import datetime
 import inspect
 import types
+from annotationlib import Format
 from typing import Literal, NamedTuple, SupportsFloat, SupportsIndex
 
 from plumeria import _native
@@ -90,7 +91,11 @@ def check_job(job: object) -> None:
         raise TypeError(f"the job must be callable, not {job!r}")
     if is_plain and not hasattr(function, "__signature__"):
         try:
-            inspect.signature(job, follow_wrapped=False).bind(None)
+            # An annotation can use a name that only type checkers import.
+            signature = inspect.signature(
+                job, follow_wrapped=False, annotation_format=Format.FORWARDREF
+            )
+            signature.bind(None)
         except TypeError, ValueError:
             raise TypeError(
                 f"the job {job!r} must take one argument (the Run object)"

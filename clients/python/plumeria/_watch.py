@@ -3,14 +3,26 @@
 import dataclasses
 import types
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal
 
-from plumeria._session import check_times
+from plumeria._session import Session, check_times
 from plumeria._waiting import wait, wait_async, wait_at_most
 
 if TYPE_CHECKING:
-    from plumeria._native import Edit, Kind, LockRow, Update
-    from plumeria._session import Session
+    from plumeria._native import Edit, LockRow, Update
+
+Kind = Literal[
+    "state",
+    "granted",
+    "downgraded",
+    "published",
+    "released",
+    "lost",
+    "waiting",
+    "left",
+    "silent",
+    "resumed",
+]
 
 
 @dataclasses.dataclass(frozen=True)

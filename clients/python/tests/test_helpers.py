@@ -1,6 +1,7 @@
 """`plumeria.testing`, and the fixtures for pytest."""
 
 import asyncio
+import inspect
 import os
 import shutil
 import socket
@@ -12,6 +13,8 @@ import pytest
 from support import TIMEOUT, until
 
 import plumeria
+import plumeria.otel
+import plumeria.sql
 from plumeria.testing import Cluster, FakeAsyncHeld, FakeHeld, find_program
 
 
@@ -19,6 +22,18 @@ def is_listening(endpoint):
     host, port = endpoint.split(":")
     with socket.socket() as probe:
         return probe.connect_ex((host, int(port))) == 0
+
+
+@pytest.mark.parametrize(
+    "module", [plumeria, plumeria.otel, plumeria.sql, plumeria.testing]
+)
+def test_mocks_and_frameworks_can_evaluate_the_public_annotations(module):
+    for name in module.__all__:
+        public = getattr(module, name)
+        inspect.get_annotations(public)
+        for key, method in inspect.getmembers(public, inspect.isfunction):
+            if key.startswith("__") or not key.startswith("_"):
+                inspect.signature(method)
 
 
 def test_a_stopped_member_comes_back_with_its_locks(name):

@@ -187,6 +187,13 @@ def test_a_job_that_cannot_run_does_not_use_its_period(client, name):
     assert client.run_once(name, repr, **ONCE).status == "ran"
 
 
+def test_an_annotation_of_a_job_can_use_a_name_that_is_not_imported(client, name):
+    def job(run: OnlyForTypeCheckers):  # noqa: F821
+        return 7
+
+    assert client.run_once(name, job, **ONCE).value == 7
+
+
 def test_a_decorator_can_supply_further_arguments_of_a_job(client, name):
     def job(run, factor):
         return factor

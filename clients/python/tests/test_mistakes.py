@@ -134,7 +134,7 @@ def test_a_template_is_rejected_and_a_function_makes_the_name(client):
     def holders(id):
         return [len(client.inspect(f"orders/{it}").holders) for it in (id, "{id}")]
 
-    async def ship(id):
+    async def ship(id: OnlyForTypeCheckers):  # noqa: F821
         pass
 
     client.lock("orders/{other}")(holders)
