@@ -1,5 +1,6 @@
 """CPython's own tests of threading.Lock and threading.RLock, with our locks."""
 
+import glob
 import unittest
 import uuid
 
@@ -8,6 +9,11 @@ import pytest
 import plumeria
 
 try:
+    import test
+
+    # Some builds of Python, such as conda-forge's, keep only the helpers of this
+    # package. The lock tests of Debian's Python work with those helpers.
+    test.__path__ += glob.glob("/usr/lib/python3.*/test")
     from test import lock_tests
 except ImportError:
     lock_tests = None
@@ -23,23 +29,23 @@ EXCLUDED = {
 
 def cases():
     if lock_tests is None:
-        reason = "Python's package `test` is missing; Debian has libpython3-testsuite"
+        reason = "no test.lock_tests; Debian has it in libpython3.*-testsuite"
         yield pytest.param(None, None, None, marks=pytest.mark.skip(reason=reason))
         return
     for method, suite in [
         ("lock", lock_tests.LockTests),
         ("rlock", lock_tests.RLockTests),
     ]:
-        for test in unittest.TestLoader().getTestCaseNames(suite):
-            reason = f"excluded: {test} needs {EXCLUDED.get(test)}"
-            skip = pytest.mark.skipif(test in EXCLUDED, reason=reason)
-            yield pytest.param(method, suite, test, id=f"{method}-{test}", marks=skip)
+        for name in unittest.TestLoader().getTestCaseNames(suite):
+            reason = f"excluded: {name} needs {EXCLUDED.get(name)}"
+            skip = pytest.mark.skipif(name in EXCLUDED, reason=reason)
+            yield pytest.param(method, suite, name, id=f"{method}-{name}", marks=skip)
 
 
-@pytest.mark.parametrize(("method", "suite", "test"), list(cases()))
-def test_cpython(method, suite, test):
+@pytest.mark.parametrize(("method", "suite", "name"), list(cases()))
+def test_cpython(method, suite, name):
     with plumeria.Client() as client:
         client.connect()
-        case = suite(test)
+        case = suite(name)
         case.locktype = lambda: getattr(client, method)(f"cpython/{uuid.uuid4()}")
         case.debug()
