@@ -4,8 +4,8 @@ This process is the router. Packets are discarded there, because a sender's kern
 notice the loss of its own.
 """
 
-import ctypes
 import math
+import os
 import re
 import subprocess
 import threading
@@ -15,7 +15,6 @@ from pathlib import Path
 
 from clusters import Command, guarded
 
-CLONE_NEWNS, CLONE_NEWNET = 0x20000, 0x40000000
 # The router's address, at which load balancers and tunnels listen.
 FRONT = "10.1.0.1"
 # A directory in memory that only this run sees.
@@ -32,8 +31,7 @@ def shell(script: str) -> str:
 
 def become_router() -> None:
     """Moves this process into new namespaces. It must not have started a thread."""
-    if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWNS | CLONE_NEWNET):
-        raise OSError(ctypes.get_errno(), "cannot create namespaces")
+    os.unshare(os.CLONE_NEWNS | os.CLONE_NEWNET)
     shell(f"""
         mount --make-rprivate /; mount -t tmpfs none {PRIVATE}; ip link set lo up
         ip address add {FRONT}/32 dev lo; echo 1 > /proc/sys/net/ipv4/ip_forward

@@ -18,9 +18,9 @@ def load_stub() -> None:
     """Replaces the native module with its stub, which has the types and docstrings and needs no build."""
     stub = (LIBRARY / "plumeria/_native.pyi").read_text()
     native = sys.modules["plumeria._native"] = ModuleType("plumeria._native")
-    # The stub's imports from the package would form a cycle, and it uses Held before the definition.
-    vars(native).update(VERSION="", Allow=Any, Held=Any, Session=Any)
-    exec("from __future__ import annotations\n" + re.sub(r"(?m)^from plumeria.*", "", stub), vars(native))
+    vars(native).update(VERSION="")
+    # The stub's imports from the package would otherwise form a cycle.
+    exec(re.sub(r"(?m)^from plumeria", "lazy from plumeria", stub), vars(native))
 
 
 def members(owner: pdoc.doc.Class) -> list[pdoc.doc.Doc[Any]]:

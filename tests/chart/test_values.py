@@ -4,6 +4,7 @@ import json
 import re
 import shutil
 import subprocess
+import tomllib
 from pathlib import Path
 from unittest import TestCase
 
@@ -69,7 +70,8 @@ class Manifest(TestCase):
             self.assertEqual(old[name]["spec"], new[name]["spec"])
 
     def test_the_chart_has_the_version_of_the_programs(self):
-        version = re.search(r'^version = "(.*)"', (DIRECTORY / "../../Cargo.toml").read_text(), re.MULTILINE)[1]
+        manifest = tomllib.loads((DIRECTORY / "../../Cargo.toml").read_text())
+        version = manifest["workspace"]["package"]["version"]
         chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
         self.assertEqual((chart["version"], chart["appVersion"]), (version, version))
 

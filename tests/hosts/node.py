@@ -2,8 +2,8 @@
 
 import functools
 import json
-import re
 import secrets
+import tomllib
 
 import images
 from hosts import CACHE, CHECKOUT, Host, local
@@ -114,7 +114,7 @@ def start(host: Host) -> None:
             f"systemd-run --unit {unit} --same-dir -p Restart=always -p RestartSec=3 /opt/kubernetes/bin/{command}"
         )
 
-    (version,) = re.findall(r'^version = "(.*)"', (CHECKOUT / "Cargo.toml").read_text(), re.MULTILINE)
+    version = tomllib.loads((CHECKOUT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
     host.run(f"""
         (cd /checkout; podman build --layers=false -f contrib/container/Containerfile -t {IMAGE} -t {IMAGE}:{version} .)
         dpkg-deb --extract /packages/former/*.deb former

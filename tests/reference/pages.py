@@ -87,7 +87,7 @@ def overview(command: Command) -> Iterator[str]:
 
 def settings_page(settings: list[Argument]) -> Iterator[str]:
     # A test of lock-server checks that this file has each key, with a valid value.
-    example = (CHECKOUT / "lock-server/plumeria.toml.example").read_text(encoding="utf-8")
+    example = (CHECKOUT / "lock-server/plumeria.toml.example").read_text()
     values = dict(re.findall(r"^#?([a-z-]+) = (.*)", example, re.MULTILINE))
     by_key = {it.name[2:]: it for it in settings}
     yield from ("# Server settings", NOTICE, SETTINGS_INTRODUCTION)
@@ -118,8 +118,8 @@ def main() -> None:
         for name, parts in pages(binary.absolute()).items():
             page, new = CHECKOUT / "docs/reference" / name, "\n\n".join(parts) + "\n"
             if options.action == "write":
-                page.write_text(new, encoding="utf-8")
-            elif (old := page.read_text(encoding="utf-8") if page.exists() else "") != new:
+                page.write_text(new)
+            elif (old := page.read_text() if page.exists() else "") != new:
                 difference = "".join(difflib.unified_diff(old.splitlines(True), new.splitlines(True), "page", "help"))
                 raise SystemExit(f"{page.relative_to(CHECKOUT)} is stale: run {UPDATE}\n{difference}")
 

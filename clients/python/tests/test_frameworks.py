@@ -638,23 +638,21 @@ def test_gunicorn_with_django(shop):
 TYPES = """
 import contextlib, sqlite3, time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
-from typing import TypeVar
 import pytest
 from django.http import HttpRequest, HttpResponse  # type: ignore[import-untyped]
 from fastapi import Depends, FastAPI
 from fastapi.responses import StreamingResponse
 from plumeria.testing import Cluster
 
-F = TypeVar("F")
 connection = object()
 class transaction:
     @staticmethod
-    def non_atomic_requests(view: F) -> F: return view
+    def non_atomic_requests[F](view: F) -> F: return view
 class Celery:
-    def task(self, soft_time_limit: int) -> Callable[[F], F]: return lambda f: f
+    def task[F](self, soft_time_limit: int) -> Callable[[F], F]: return lambda f: f
 def ship(order: int) -> None: ...
 async def ship_async(order: int) -> None: ...
-async def answer(chat: int, held: object) -> AsyncGenerator[str, None]: yield ""
+async def answer(chat: int, held: object) -> AsyncGenerator[str]: yield ""
 def do_one_step(token: int) -> None: ...
 celery, db, order, ADDRESS = Celery(), sqlite3.connect(""), 42, "here"
 """

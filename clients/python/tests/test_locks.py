@@ -373,7 +373,7 @@ def test_a_name_of_another_type_is_named(client, call):
 
 def test_durations_read_as_in_the_shared_table():
     table = pathlib.Path(__file__).parents[3] / "spec/durations.txt"
-    lines = table.read_text(encoding="utf-8").splitlines()
+    lines = table.read_text().splitlines()
     rows = [line.split(" ", 1) for line in lines if line and line[0] != "#"]
     assert rows
     for nanoseconds, text in rows:
