@@ -55,8 +55,8 @@ func (s *session) close() error {
 
 // adoptUsersOfHooks makes ordinary users of the holds that have outlived their hooks.
 func (s *session) adoptUsersOfHooks() {
-	for entry := s.holds.Front(); entry != nil; entry = entry.Next() {
-		entry.Value.(*hold).isHook = false
+	for h := range valuesOf[*hold](&s.holds) {
+		h.isHook = false
 	}
 }
 
@@ -72,8 +72,8 @@ func isBlock(h *hold) bool {
 
 // users returns the selected holds that do not belong to a hook.
 func (s *session) users(selects func(*hold) bool) (holds []*hold) {
-	for entry := s.holds.Front(); entry != nil; entry = entry.Next() {
-		if h := entry.Value.(*hold); !h.isHook && selects(h) {
+	for h := range valuesOf[*hold](&s.holds) {
+		if !h.isHook && selects(h) {
 			holds = append(holds, h)
 		}
 	}
@@ -82,8 +82,8 @@ func (s *session) users(selects func(*hold) bool) (holds []*hold) {
 
 // firstUser is like users, but returns only one hold, or nil.
 func (s *session) firstUser(selects func(*hold) bool) *hold {
-	for entry := s.holds.Front(); entry != nil; entry = entry.Next() {
-		if h := entry.Value.(*hold); !h.isHook && selects(h) {
+	for h := range valuesOf[*hold](&s.holds) {
+		if !h.isHook && selects(h) {
 			return h
 		}
 	}

@@ -22,8 +22,10 @@ func (h *hold) handOut(own handle) {
 
 // watchHandles leaves the new handles to the garbage collector. Their holds are first in the session's list.
 func (s *session) watchHandles() {
-	for entry := s.holds.Front(); entry != nil && entry.Value.(*hold).handle != nil; entry = entry.Next() {
-		h := entry.Value.(*hold)
+	for h := range valuesOf[*hold](&s.holds) {
+		if h.handle == nil {
+			return
+		}
 		h.handle.warnIfDropped()
 		h.handle = nil
 	}

@@ -300,9 +300,7 @@ func (h *hold) retire() {
 // lose invalidates the selected holds. Their grants serve no further user, and go back when each user
 // has released its hold or its promise has ended (L10, L28). A permit goes back only by its release.
 func (s *session) lose(reason string, selects func(*hold) bool) {
-	for entry := s.holds.Front(); entry != nil; {
-		h := entry.Value.(*hold)
-		entry = entry.Next()
+	for h := range valuesOf[*hold](&s.holds) {
 		if h.err != nil || !selects(h) {
 			continue
 		}

@@ -61,9 +61,7 @@ func (h *hold) closeGate() {
 	h.stopped = make(chan struct{})
 	for _, l := range h.locks {
 		lost[l.name] = append(lost[l.name], h)
-		for entry := l.waiters.Front(); entry != nil; {
-			w := entry.Value.(*waiter)
-			entry = entry.Next() // finish removes the current entry.
+		for w := range valuesOf[*waiter](&l.waiters) {
 			if w.mayPass {
 				continue
 			}

@@ -73,12 +73,12 @@ func (c *Client) currentUses() (uses []CurrentUse) {
 			uses = append(uses, CurrentUse{o.names[i], o.kind, isGranted})
 		}
 	}
-	for entry := c.lineage.waits.Front(); entry != nil; entry = entry.Next() {
-		add(entry.Value.(*observation), false)
+	for o := range valuesOf[*observation](&c.lineage.waits) {
+		add(o, false)
 	}
 	if s := c.current.Load(); s != nil {
-		for entry := s.holds.Front(); entry != nil; entry = entry.Next() {
-			add(entry.Value.(*hold).observation, true)
+		for h := range valuesOf[*hold](&s.holds) {
+			add(h.observation, true)
 		}
 	}
 	return uses

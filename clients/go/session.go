@@ -249,9 +249,7 @@ func (s *session) refuseUsers(err error) {
 		s.refusesUsers = err
 	}
 	for _, l := range s.locks {
-		for entry := l.waiters.Front(); entry != nil; {
-			w := entry.Value.(*waiter)
-			entry = entry.Next() // finish removes the current entry.
+		for w := range valuesOf[*waiter](&l.waiters) {
 			if s.refuses(w.options) {
 				w.finish(err)
 			}

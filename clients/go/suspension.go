@@ -73,8 +73,8 @@ func (s *session) endGraces() {
 	}
 	o.shortestGrace = math.MaxInt64
 	var kept []*grant
-	for entry := s.holds.Front(); entry != nil; entry = entry.Next() {
-		if h := entry.Value.(*hold); h.err == nil && h.grace > overdue {
+	for h := range valuesOf[*hold](&s.holds) {
+		if h.err == nil && h.grace > overdue {
 			o.shortestGrace = min(o.shortestGrace, h.grace)
 			for _, l := range h.locks {
 				if !l.grant.isSpent {
