@@ -28,8 +28,9 @@ def is_listening(endpoint):
     "module", [plumeria, plumeria.otel, plumeria.sql, plumeria.testing]
 )
 def test_mocks_and_frameworks_can_evaluate_the_public_annotations(module):
-    for name in module.__all__:
-        public = getattr(module, name)
+    for name, public in inspect.getmembers(module, callable):
+        if name.startswith("_") or not public.__module__.startswith("plumeria"):
+            continue
         inspect.get_annotations(public)
         for key, method in inspect.getmembers(public, inspect.isfunction):
             if key.startswith("__") or not key.startswith("_"):
