@@ -35,7 +35,7 @@ func TestAdaptiveCachingStopsForLocksThatMoveAndStartsAgain(t *testing.T) {
 	// The next grant of this lock has not been cached yet.
 	use(t, one, name+"/stays", NeverCache)
 	cached := 0
-	for i := 0; i < 80; i++ {
+	for i := range 80 {
 		moving := fmt.Sprint(name, i)
 		use(t, one, moving)
 		until(t, "the session", one, func(s *session) bool {
@@ -183,7 +183,7 @@ func TestCloseFlushesEachUsedLockOnceAndReportsAFailure(t *testing.T) {
 		calls.Add(1)
 		return nil
 	}})
-	for i := 0; i < 2*flushesAtOnce; i++ {
+	for i := range 2 * flushesAtOnce {
 		use(t, client, fmt.Sprint(name, i))
 	}
 	must(client.Acquire(limited(t), name+"/used"))(t)

@@ -46,7 +46,7 @@ func TestC2AReleaseIsWrittenBeforeItReturns(t *testing.T) {
 	for i := 0; i < shortOrLong(3, 20); i++ {
 		// More releases in a row than submissions that are normally in flight.
 		releases := []func() error{must(client.Semaphore(t.Name(), 1).Acquire(ctx))(t).Release}
-		for j := 0; j < 2*submissionsMax; j++ {
+		for j := range 2 * submissionsMax {
 			releases = append(releases, must(client.Acquire(ctx, fmt.Sprint(t.Name(), i, "/", j)))(t).Release)
 		}
 		for _, release := range releases {
@@ -135,7 +135,7 @@ func TestC7CancelledWatchesFreeTheirPlacesAndLoseNoEvent(t *testing.T) {
 	}
 	until(t, "a link", client, func(s *session) bool { link = s.link; return link != nil })
 	// Without the cancels, the member would have more unanswered calls than it accepts.
-	for round := 0; round < 3; round++ {
+	for range 3 {
 		for _, watch := range watches {
 			eventually(t, "a question", func() bool {
 				expect(t, errorOf(watch.Next(within(t, 0))), context.DeadlineExceeded, "")
@@ -143,7 +143,6 @@ func TestC7CancelledWatchesFreeTheirPlacesAndLoseNoEvent(t *testing.T) {
 			})
 		}
 		for _, watch := range watches {
-			watch := watch
 			eventually(t, "the end of the question", func() bool { return len(watch.question.answers) == 1 })
 		}
 		equal(t, len(link.fetches), 0)

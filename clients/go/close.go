@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"example.org/plumeria/clients/go/internal/testhook"
@@ -62,10 +63,8 @@ func (s *session) adoptUsersOfHooks() {
 
 // isBlock selects running work for which the session still has a lock or permit.
 func isBlock(h *hold) bool {
-	for _, l := range h.locks {
-		if h.hasGrantOf(l) {
-			return h.isBlock
-		}
+	if slices.ContainsFunc(h.locks, h.hasGrantOf) {
+		return h.isBlock
 	}
 	return h.isBlock && !h.isRetired
 }

@@ -174,7 +174,7 @@ func TestC7WaitsAndWatchesThatWereGivenUpKeepNoMemoryDuringAnOutage(t *testing.T
 	eventually(t, "the end of the watches", func() bool { return runtime.NumGoroutine() < goroutines+10 })
 
 	before := heapBytes()
-	for i := 0; i < 5000; i++ {
+	for i := range 5000 {
 		client.Acquire(givesUp{context.Background(), new(atomic.Bool)}, fmt.Sprint("lock", i))
 		client.Semaphore("pool", 1).TryAcquire(givesUp{context.Background(), new(atomic.Bool)})
 	}
@@ -205,7 +205,6 @@ func (g givesUp) Err() error {
 
 func TestHooksThatTakeAnotherLockFinishAfterRevokesAndAtAClose(t *testing.T) {
 	for _, way := range []string{"revoke", "close", "close with a context of its own"} {
-		way := way
 		t.Run(way, func(t *testing.T) {
 			c, name := commonCluster(t), t.Name()
 			var flushed sync.Map
@@ -228,7 +227,7 @@ func TestHooksThatTakeAnotherLockFinishAfterRevokesAndAtAClose(t *testing.T) {
 			}
 			client = c.connect(t, Config{OnRevoke: hook, FlushTimeout: deadline})
 			other, locks := c.connect(t, Config{}), map[string]Mode{}
-			for i := 0; i < 64; i++ {
+			for i := range 64 {
 				locks[fmt.Sprint(name, i)] = Exclusive
 			}
 			check(t, must(client.AcquireAll(limited(t), locks))(t).Release())

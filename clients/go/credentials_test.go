@@ -12,7 +12,7 @@ func TestEachExampleOfCredentialsGivesItsResult(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Setenv("LOCK_ENDPOINTS", "other:1")
-	for _, row := range strings.Split(string(spec), "\n") {
+	for row := range strings.SplitSeq(string(spec), "\n") {
 		result, text, isRow := strings.Cut(row, ": ")
 		if !isRow || row[0] == '#' {
 			continue

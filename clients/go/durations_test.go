@@ -11,7 +11,7 @@ import (
 
 func TestDurationsReadAsInTheSharedTable(t *testing.T) {
 	rows := 0
-	for _, row := range strings.Split(string(must(os.ReadFile("../../spec/durations.txt"))(t)), "\n") {
+	for row := range strings.SplitSeq(string(must(os.ReadFile("../../spec/durations.txt"))(t)), "\n") {
 		if nanoseconds, text, isRow := strings.Cut(row, " "); isRow && row[0] != '#' {
 			rows++
 			equal(t, readable(time.Duration(must(strconv.ParseInt(nanoseconds, 10, 64))(t))), text)

@@ -15,7 +15,7 @@ func TestEachRefusalHasItsSpecifiedClass(t *testing.T) {
 		"Invalid": wire.RefusedInvalid, "Denied": wire.RefusedDenied,
 	}
 	examples := 0
-	for _, line := range strings.Split(string(must(os.ReadFile("../../spec/errors.txt"))(t)), "\n") {
+	for line := range strings.SplitSeq(string(must(os.ReadFile("../../spec/errors.txt"))(t)), "\n") {
 		if line == "" || line[0] == '#' {
 			continue
 		}

@@ -4,6 +4,7 @@ import (
 	"container/list"
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"example.org/plumeria/clients/go/internal/wire"
@@ -233,12 +234,7 @@ func (s *session) begin(h *hold, o options) {
 }
 
 func (h *hold) uses(l *lock) bool {
-	for _, own := range h.locks {
-		if own == l {
-			return true
-		}
-	}
-	return false
+	return slices.Contains(h.locks, l)
 }
 
 func (h *hold) invalidate(err error) {

@@ -127,7 +127,7 @@ func TestC15AListenerThatPanicsOrBlocksBreaksNoUse(t *testing.T) {
 	use(t, client, t.Name()+"/begin")
 	use(t, client, t.Name()+"/end")
 	<-isBlocked
-	for i := 0; i < eventsMax+10; i++ {
+	for range eventsMax + 10 {
 		use(t, client, t.Name()+"/end")
 	}
 	check(t, client.Close())

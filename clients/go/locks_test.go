@@ -122,7 +122,7 @@ func TestMoreAcquiresThanTheRequestWindowSucceed(t *testing.T) {
 	client, ctx := ownCluster(t, 1, nil).connect(t, Config{Dial: n.dial}), limited(t)
 	n.reset(true)
 	var all []*future[*Guard]
-	for i := 0; i < 4200; i++ {
+	for i := range 4200 {
 		name := fmt.Sprint(t.Name(), i)
 		all = append(all, start(func() (*Guard, error) { return client.Acquire(ctx, name) }))
 	}
@@ -147,7 +147,7 @@ func TestWrongArgumentsAreRefusedWithTheirCause(t *testing.T) {
 	expect(t, errorOf(client.Watch(strings.Repeat("x", 256)).Next(ctx)), ErrInvalid, "the prefix must be at most 255")
 	set := map[string]Mode{}
 	expect(t, errorOf(client.AcquireAll(ctx, set)), ErrInvalid, "1 to 64 locks")
-	for i := 0; i < 64; i++ {
+	for i := range 64 {
 		set[fmt.Sprint(t.Name(), "ö", i)] = Shared
 	}
 	must(client.AcquireAll(ctx, set))(t)

@@ -7,7 +7,7 @@ import (
 
 func TestAWarningAboutOneLockNeverHidesAnother(t *testing.T) {
 	var w warned
-	for i := 0; i < 3*warnedNamesMax; i++ {
+	for i := range 3 * warnedNamesMax {
 		equal(t, w.mayWarn(fmt.Sprint(i)), true)
 		equal(t, w.mayWarn(fmt.Sprint(i)), false)
 	}

@@ -125,7 +125,7 @@ func (o *outbox) awaitWrites(writes []chan struct{}) {
 
 func (o *outbox) number(command wire.Command, answered func(uint64, wire.Outcome)) *request {
 	o.last++
-	r := &request{Request: wire.Request{Number: o.last, Command: command}, answered: answered}
+	r := &request{Number: o.last, Command: command, answered: answered}
 	o.window = append(o.window, r)
 	return r
 }

@@ -13,7 +13,7 @@ func TestL32TheClientFollowsTheTracesOfItsPace(t *testing.T) {
 	equal(t, len(traces) > 0, true)
 	for _, trace := range traces {
 		var k *link
-		for _, row := range strings.Split(strings.TrimSpace(trace), "\n") {
+		for row := range strings.SplitSeq(strings.TrimSpace(trace), "\n") {
 			words := strings.Fields(row)
 			count := func(at int) int { return must(strconv.Atoi(words[at]))(t) }
 			ms := func(at int) time.Duration { return time.Duration(count(at)) * time.Millisecond }

@@ -125,7 +125,7 @@ func TestC12SeededPanicsExitsAndCancellationsLeaveNoLockAndNoValidGuard(t *testi
 		OnSessionLost: runtime.Goexit,
 	})
 	var workers sync.WaitGroup
-	for seed := uint64(0); seed < 64; seed++ {
+	for seed := range uint64(64) {
 		workers.Add(1)
 		go func(random *rand.Rand) {
 			defer workers.Done()

@@ -146,7 +146,7 @@ func (p *permit) ask() *request {
 	}
 	p.isStale = false
 	if p.number != 0 {
-		return &request{Request: wire.Request{Number: p.number, Command: command}, answered: p.onAcquire}
+		return &request{Number: p.number, Command: command, answered: p.onAcquire}
 	}
 	r := p.session.outbox.number(command, p.onAcquire)
 	p.number, p.session.permits.byNumber[r.Number] = r.Number, p

@@ -26,7 +26,7 @@ func counted(n *network) *[256]atomic.Int64 {
 
 func waitForPermits(t *testing.T, client *Client, name string, count int) (last *future[*Permit]) {
 	ctx := limited(t)
-	for i := 0; i < count; i++ {
+	for range count {
 		last = start(func() (*Permit, error) { return client.Semaphore(name, 1).Acquire(ctx) })
 	}
 	return last

@@ -109,7 +109,7 @@ func (l *lock) repeat() *request {
 		l.refuseWaiters(outcome)
 		l.session.settle(l)
 	}
-	return &request{Request: wire.Request{Number: asked.number, Command: command}, answered: answered}
+	return &request{Number: asked.number, Command: command, answered: answered}
 }
 
 // onAcquire handles the outcome of an acquire. After any other outcome than these, the session has

@@ -133,7 +133,7 @@ func TestL9AGuardOutlastsAStepOfTheTimeOfDayAndItsLeaseIsRenewedEarly(t *testing
 	var clock shiftedClock
 	client := commonCluster(t).connect(t, Config{Lease: time.Hour, clock: clock.read})
 	guard := must(client.Acquire(limited(t), t.Name()))(t)
-	for i := 0; i < 2; i++ {
+	for range 2 {
 		clock.wall.Add(int64(45 * time.Minute))
 		eventually(t, "a renewal", func() bool { return guard.ValidFor() > 50*time.Minute })
 	}

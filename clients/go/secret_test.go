@@ -10,7 +10,7 @@ import (
 )
 
 func TestAnErrorRepeatsAMistypedPathButNoSecret(t *testing.T) {
-	for _, line := range strings.Split(string(must(os.ReadFile("../../spec/secrets.txt"))(t)), "\n") {
+	for line := range strings.SplitSeq(string(must(os.ReadFile("../../spec/secrets.txt"))(t)), "\n") {
 		kind, text, _ := strings.Cut(strings.ReplaceAll(line, "<LF>", "\n"), " ")
 		if kind != "secret" && kind != "plain" {
 			continue

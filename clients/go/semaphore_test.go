@@ -46,7 +46,7 @@ func TestTriesSucceedAfterTheirOwnReleasesAndNeedOnePlaceEach(t *testing.T) {
 	client, ctx := commonCluster(t).connect(t, Config{}), limited(t)
 	pool := client.Semaphore(t.Name(), count)
 	var held []*Permit
-	for i := 0; i < count; i++ {
+	for range count {
 		held = append(held, must(pool.Acquire(ctx))(t))
 	}
 
@@ -161,7 +161,7 @@ func TestWithRetriesOnlyASuccessMarksThePeriod(t *testing.T) {
 	client, schedule := commonCluster(t).connect(t, Config{}), daily()
 	schedule.RetryAfterFailure = true
 	runs := 0
-	for i := 0; i < 4; i++ {
+	for i := range 4 {
 		untilState(t, client, t.Name(), 0, 0)
 		once, err := client.RunOnce(limited(t), t.Name(), schedule, func(context.Context, Run) error {
 			if runs++; runs == 1 {

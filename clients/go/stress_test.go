@@ -153,7 +153,7 @@ func TestUnderRandomFaultsNoUsersConflictNoUpdateIsLostAndEveryWaiterIsServed(t 
 		}
 		client := c.connect(t, config)
 		clients = append(clients, client)
-		for worker := 0; worker < 4; worker++ {
+		for worker := range 4 {
 			workers.Add(1)
 			go func(random *rand.Rand) {
 				defer workers.Done()

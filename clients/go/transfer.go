@@ -40,7 +40,7 @@ type transfer struct {
 func (g *Guard) Transfer(within time.Duration) (ticket string, err error) {
 	defer runtime.KeepAlive(g)
 	s, l := g.session, g.locks[0]
-	t := &transfer{TicketUse: wire.TicketUse{Within: within}, token: g.token, wait: newWait(false)}
+	t := &transfer{Within: within, token: g.token, wait: newWait(false)}
 	rand.Read(t.Secret[:])
 	ticket = wire.Ticket{Cluster: s.cluster, Secret: t.Secret, Name: g.name}.Text()
 	g.enter()

@@ -47,9 +47,9 @@ func TestL27AFollowerSeesEachLeaderAndAValueEndsWithItsUser(t *testing.T) {
 func TestL26AStateOfSeveralPagesContainsTheChangesBetweenThemOnce(t *testing.T) {
 	c, prefix, ctx := ownCluster(t, 1, nil), t.Name()+"/", limited(t)
 	holder := c.connect(t, Config{Caching: NeverCache})
-	for set := 0; set < 20; set++ {
+	for set := range 20 {
 		locks := map[string]Mode{}
-		for i := 0; i < 64; i++ {
+		for i := range 64 {
 			locks[fmt.Sprintf("%sm%02d-%02d", prefix, set, i)] = Shared
 		}
 		must(holder.AcquireAll(ctx, locks))(t)

@@ -50,7 +50,7 @@ func main() {
 // forEach does the work of each host in a goroutine of its own.
 func forEach(count int, work func(int)) {
 	var all sync.WaitGroup
-	for host := 0; host < hosts; host++ {
+	for host := range hosts {
 		all.Add(1)
 		go func(first int) {
 			defer all.Done()

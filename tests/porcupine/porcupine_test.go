@@ -141,7 +141,7 @@ func TestASearchThatGivesUpIsUndecided(t *testing.T) {
 // randomHistory has overlapping calls of a correct lock and semaphore. The use with this number is moved.
 func randomHistory(random *rand.Rand, uses, moved int) string {
 	var text strings.Builder
-	for i := 0; i < uses; i++ {
+	for i := range uses {
 		at, session, mode := 1000+10*i, 1+random.IntN(4), []string{"exclusive", "shared"}[random.IntN(2)]
 		if i == moved {
 			at += random.IntN(400) - 200
@@ -155,7 +155,7 @@ func randomHistory(random *rand.Rand, uses, moved int) string {
 
 func TestSmallWindowsGiveTheVerdictOfTheWholeHistory(t *testing.T) {
 	verdicts := map[porcupine.CheckResult]int{}
-	for seed := uint64(0); seed < 200; seed++ {
+	for seed := range uint64(200) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		objects, err := readHistory(strings.NewReader(randomHistory(random, 40, random.IntN(60))))
 		check(t, err)

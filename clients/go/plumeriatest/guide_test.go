@@ -172,7 +172,7 @@ func TestAStreamedAnswerHasItsLockUntilADisconnect(t *testing.T) {
 		}
 	}))
 	defer server.Close()
-	for i := 0; i < 2; i++ {
+	for range 2 {
 		response, err := server.Client().Get(server.URL)
 		if err != nil || response.StatusCode != http.StatusOK {
 			t.Fatal(response, err)

@@ -141,7 +141,7 @@ func (d *driver) nest(id string) (answer string, err error) {
 
 func (d *driver) readLate(name string, count int) (string, error) {
 	var older, newer *plumeria.Guard
-	for i := 0; i < count; i++ {
+	for range count {
 		err := d.client.Do(context.Background(), name, func(_ context.Context, guard *plumeria.Guard) error {
 			older, newer = newer, guard
 			return nil

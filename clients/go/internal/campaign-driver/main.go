@@ -287,7 +287,7 @@ func (d *driver) runOnce(name string, period time.Duration) (string, error) {
 
 func (d *driver) use(name string, count int, readsToken bool) (string, error) {
 	var tokens strings.Builder
-	for i := 0; i < count; i++ {
+	for range count {
 		err := d.client.Do(context.Background(), name, func(_ context.Context, guard *plumeria.Guard) error {
 			if readsToken {
 				fmt.Fprint(&tokens, " ", guard.Token())
@@ -334,13 +334,14 @@ func (d *driver) watch(name string, isExact bool) (string, error) {
 		watch = d.client.WatchLock(name)
 	}
 	_, err := watch.Next(context.Background())
-	answer := "watching"
+	var answer strings.Builder
+	answer.WriteString("watching")
 	for _, lock := range watch.Locks() {
 		if len(lock.Holders) > 0 {
-			answer += " " + lock.Name
+			answer.WriteString(" " + lock.Name)
 		}
 	}
-	return answer, err
+	return answer.String(), err
 }
 
 func failure(err error) string {

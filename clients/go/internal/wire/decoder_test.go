@@ -78,7 +78,7 @@ func TestDamagedAnswersCauseNoPanicAndLittleAllocation(t *testing.T) {
 	runtime.ReadMemStats(&before)
 	all, accepted := answerVectors(t), 0
 	for _, v := range all {
-		for i := 0; i < rounds; i++ {
+		for range rounds {
 			if readAnyAnswer(t, v.call(), mutated(random, v.frame[4:])) {
 				accepted++
 			}
@@ -105,7 +105,7 @@ func FuzzAnswers(f *testing.F) {
 
 func TestNumbersOfAllSizesAreGroupsOfSevenBits(t *testing.T) {
 	random := rand.New(rand.NewPCG(2, 0))
-	for i := 0; i < 5000; i++ {
+	for range 5000 {
 		n := Uint128{random.Uint64() >> random.IntN(65), random.Uint64() >> random.IntN(128)}
 		e := &encoder{}
 		e.uint128(n)
@@ -136,7 +136,7 @@ func TestOnlyACompleteWelcomeIsAcceptedAndNoneCausesAPanic(t *testing.T) {
 		}
 	}
 	random := rand.New(rand.NewPCG(3, 0))
-	for i := 0; i < 5000; i++ {
+	for range 5000 {
 		damaged := mutated(random, welcome)
 		if _, err := readWelcome(bytes.NewReader(damaged)); err == nil && !bytes.HasPrefix(damaged, welcome[:11]) {
 			t.Errorf("%q is accepted", damaged)

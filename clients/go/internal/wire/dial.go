@@ -60,8 +60,8 @@ func (u *Unwelcome) Unwrap() error { return u.Cause }
 func Dial(ctx context.Context, dial func(context.Context, string, string) (net.Conn, error), endpoint string,
 	wanted MemberSet, config *tls.Config) (*Conn, error) {
 	network, address := "tcp", endpoint
-	if strings.HasPrefix(endpoint, "unix:") {
-		network, address = "unix", strings.TrimPrefix(endpoint, "unix:")
+	if after, ok := strings.CutPrefix(endpoint, "unix:"); ok {
+		network, address = "unix", after
 	}
 	socket, err := dial(ctx, network, address)
 	var failed *net.OpError

@@ -23,7 +23,7 @@ func TestATicketHasTheTextOfTheProtocol(t *testing.T) {
 
 func TestATicketSurvivesSpacesAroundItAndNoOtherChange(t *testing.T) {
 	random, letters := rand.New(rand.NewPCG(13, 0)), []rune("a/ ö€🔒")
-	for round := 0; round < 3000; round++ {
+	for range 3000 {
 		ticket := Ticket{Cluster: Cluster{random.Uint64(), random.Uint64()}}
 		for i := range ticket.Secret {
 			ticket.Secret[i] = byte(random.Uint32())

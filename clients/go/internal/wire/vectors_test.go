@@ -145,12 +145,12 @@ var answers = map[string]any{
 	"read_locks/none": Page{Op: 200},
 	"fetch_changes": Changes{[]Event{
 		{201, "a", ChangeGranted, holder},
-		{201, "a", ChangeDowngraded, Party{Process: Process{Session: session}, Token: token}},
-		{201, "a", ChangePublished, Party{Process: Process{Session: session}, Token: token, Value: "10.0.0.7:80"}},
-		{201, "a", ChangeReleased, Party{Process: Process{Session: session}, Token: token}},
-		{201, "a", ChangeLost, Party{Process: Process{Session: session}, Token: token}},
+		{201, "a", ChangeDowngraded, Party{Session: session, Token: token}},
+		{201, "a", ChangePublished, Party{Session: session, Token: token, Value: "10.0.0.7:80"}},
+		{201, "a", ChangeReleased, Party{Session: session, Token: token}},
+		{201, "a", ChangeLost, Party{Session: session, Token: token}},
 		{201, "a", ChangeWaiting, waiter},
-		{201, "a", ChangeLeft, Party{Process: Process{Session: session}}},
+		{201, "a", ChangeLeft, Party{Session: session}},
 	}, &position},
 	"fetch_changes/lost":     Changes{},
 	"renew_waits":            Renewed{Session: session, Stamp: 9, WaitsVersion: &waits.Version},
@@ -183,7 +183,7 @@ func vectorsIn(t testing.TB, file string) (all []vector) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, line := range strings.Split(string(text), "\n") {
+	for line := range strings.SplitSeq(string(text), "\n") {
 		if line == "" || line[0] == '#' {
 			continue
 		}
