@@ -21,12 +21,17 @@
   </modules>
 
   <properties>
-    <maven.compiler.release>17</maven.compiler.release>
+    <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <junit.version>6.1.3</junit.version>
-    <spring-boot.version>4.2.0</spring-boot.version>
-    <spring-boot-3.version>3.5.7</spring-boot-3.version>
-    <shedlock.version>7.2.1</shedlock.version>
+    <spring-boot.version>4.2.1</spring-boot.version>
+    <spring-boot-3.version>3.5.16</spring-boot-3.version>
+    <shedlock.version>7.12.0</shedlock.version>
+    <!-- The JDBC drivers of the tests and benchmarks. -->
+    <postgresql.version>42.7.15</postgresql.version>
+    <mariadb.version>4.0.0</mariadb.version>
+    <mysql.version>26.10.0</mysql.version>
+    <sqlite.version>3.55.0.0</sqlite.version>
     <nullaway>ERROR</nullaway>
     <!-- Seconds after which Maven kills the JVM of a module's tests. JUnit's timeout only interrupts a test. -->
     <surefire.timeout>900</surefire.timeout>
@@ -45,6 +50,25 @@
   <build>
     <plugins>
       <plugin>
+        <artifactId>maven-enforcer-plugin</artifactId>
+        <version>3.8.0</version>
+        <executions>
+          <execution><goals><goal>enforce</goal></goals></execution>
+        </executions>
+        <configuration>
+          <rules>
+            <requireJavaVersion>
+              <version>${maven.compiler.release}</version>
+              <message>Plumeria needs Java ${maven.compiler.release} or later, but Maven runs on Java ${java.version}; set JAVA_HOME to a newer JDK</message>
+            </requireJavaVersion>
+            <requireMavenVersion>
+              <version>3.10</version>
+              <message>Plumeria needs Maven 3.10 or later, but this is Maven ${maven.version}; install a newer one</message>
+            </requireMavenVersion>
+          </rules>
+        </configuration>
+      </plugin>
+      <plugin>
         <artifactId>maven-compiler-plugin</artifactId>
         <version>3.16.0</version>
         <configuration>
@@ -59,10 +83,10 @@
       <plugin><artifactId>maven-resources-plugin</artifactId><version>3.5.0</version></plugin>
       <plugin><artifactId>maven-jar-plugin</artifactId><version>3.5.1</version></plugin>
       <plugin><artifactId>maven-install-plugin</artifactId><version>3.2.0</version></plugin>
-      <plugin><artifactId>maven-surefire-plugin</artifactId><version>3.6.1</version></plugin>
+      <plugin><artifactId>maven-surefire-plugin</artifactId><version>3.7.0</version></plugin>
       <plugin>
         <artifactId>maven-source-plugin</artifactId>
-        <version>3.3.1</version>
+        <version>3.5.0</version>
         <executions>
           <execution><goals><goal>jar-no-fork</goal></goals></execution>
         </executions>
@@ -86,7 +110,7 @@
       <plugin>
         <groupId>com.diffplug.spotless</groupId>
         <artifactId>spotless-maven-plugin</artifactId>
-        <version>3.11.0</version>
+        <version>3.12.0</version>
         <configuration>
           <java>
             <includes><include>**/*.java</include></includes>
@@ -121,12 +145,12 @@
                 <path>
                   <groupId>com.google.errorprone</groupId>
                   <artifactId>error_prone_core</artifactId>
-                  <version>2.42.0</version>
+                  <version>2.54.0</version>
                 </path>
                 <path>
                   <groupId>com.uber.nullaway</groupId>
                   <artifactId>nullaway</artifactId>
-                  <version>0.13.2</version>
+                  <version>0.14.4</version>
                 </path>
               </annotationProcessorPaths>
             </configuration>

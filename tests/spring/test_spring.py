@@ -24,8 +24,8 @@ MAVEN = ["mvn", "-q", "-B"]
 LEASE_S = 8
 # The replacements that make it an application of Spring Boot 3.
 BOOT_3 = {
-    ">4.2.0<": ">3.5.7<",
-    ">7.2.1<": ">6.10.0<",
+    ">4.2.1<": ">3.5.16<",
+    ">7.12.0<": ">6.10.0<",
     "LockRegistry<?>": "LockRegistry",
     "boot.health.actuate.endpoint": "boot.actuate.health",
 }

@@ -49,25 +49,29 @@
     <dependency>
       <groupId>org.postgresql</groupId>
       <artifactId>postgresql</artifactId>
+      <version>${postgresql.version}</version>
     </dependency>
     <dependency>
       <groupId>org.mariadb.jdbc</groupId>
       <artifactId>mariadb-java-client</artifactId>
+      <version>${mariadb.version}</version>
     </dependency>
     <dependency>
       <groupId>com.mysql</groupId>
       <artifactId>mysql-connector-j</artifactId>
+      <version>${mysql.version}</version>
     </dependency>
     <dependency>
       <groupId>org.xerial</groupId>
       <artifactId>sqlite-jdbc</artifactId>
+      <version>${sqlite.version}</version>
     </dependency>
   </dependencies>
   <build>
     <plugins>
       <plugin>
         <artifactId>maven-dependency-plugin</artifactId>
-        <version>3.8.1</version>
+        <version>3.11.0</version>
         <executions>
           <execution>
             <goals><goal>build-classpath</goal></goals>
@@ -84,12 +88,11 @@
       <properties>
         <tested-boot.version>3.5.0</tested-boot.version>
         <web-starter>spring-boot-starter-web</web-starter>
+        <postgresql.version>42.3.10</postgresql.version>
+        <mariadb.version>2.7.12</mariadb.version>
+        <mysql.version>8.0.33</mysql.version>
+        <sqlite.version>3.49.1.0</sqlite.version>
       </properties>
-      <dependencies>
-        <dependency><groupId>org.postgresql</groupId><artifactId>postgresql</artifactId><version>42.3.10</version></dependency>
-        <dependency><groupId>org.mariadb.jdbc</groupId><artifactId>mariadb-java-client</artifactId><version>2.7.12</version></dependency>
-        <dependency><groupId>com.mysql</groupId><artifactId>mysql-connector-j</artifactId><version>8.0.33</version></dependency>
-      </dependencies>
       <build><directory>target/oldest</directory></build>
     </profile>
   </profiles>

@@ -13,7 +13,7 @@
     <maven.javadoc.skip>true</maven.javadoc.skip>
     <!-- Tests have no null annotations. -->
     <nullaway>OFF</nullaway>
-    <!-- With fewer than three, the futures of Java 17 do not use the common pool. -->
+    <!-- The common pool and virtual threads must run tasks in parallel, even on a small host. -->
     <processors>8</processors>
   </properties>
   <dependencyManagement>
@@ -69,21 +69,25 @@
     <dependency>
       <groupId>org.xerial</groupId>
       <artifactId>sqlite-jdbc</artifactId>
+      <version>${sqlite.version}</version>
       <scope>test</scope>
     </dependency>
     <dependency>
       <groupId>org.postgresql</groupId>
       <artifactId>postgresql</artifactId>
+      <version>${postgresql.version}</version>
       <scope>test</scope>
     </dependency>
     <dependency>
       <groupId>org.mariadb.jdbc</groupId>
       <artifactId>mariadb-java-client</artifactId>
+      <version>${mariadb.version}</version>
       <scope>test</scope>
     </dependency>
     <dependency>
       <groupId>com.mysql</groupId>
       <artifactId>mysql-connector-j</artifactId>
+      <version>${mysql.version}</version>
       <scope>test</scope>
     </dependency>
     <dependency>
