@@ -16,9 +16,6 @@ import org.jspecify.annotations.Nullable;
 final class Mutex {
     private static final AtomicReferenceFieldUpdater<Mutex, Thread> OWNER =
             AtomicReferenceFieldUpdater.newUpdater(Mutex.class, Thread.class, "owner");
-    /** Java 17 lacks {@code Thread.isVirtual}. */
-    private static final @Nullable Class<?> VIRTUAL_THREAD =
-            Class.forName(Thread.class.getModule(), "java.lang.VirtualThread");
     /** Attempts before the first pause. They outlast a usual step of the clerk. */
     private static final int SPINS_MAX = 200;
 
@@ -35,7 +32,7 @@ final class Mutex {
     /** Runs the work under the mutex, which is not reentrant. */
     <T> T run(Supplier<T> work) {
         Thread self = Thread.currentThread();
-        synchronized (self.getClass() == VIRTUAL_THREAD ? virtualQueue : platformQueue) {
+        synchronized (self.isVirtual() ? virtualQueue : platformQueue) {
             for (int spins = 0; !OWNER.compareAndSet(this, null, self); spins++) {
                 if (spins < SPINS_MAX) {
                     Thread.onSpinWait();

@@ -9,7 +9,6 @@ import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertInstanceOf;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
-import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
 import java.sql.SQLException;
 import java.time.Duration;
@@ -128,23 +127,22 @@ class LocksTest {
 
     @Test
     void thousandsOfVirtualThreadsShareOneLock(Plumeria client) throws Exception {
-        assumeTrue(Runtime.version().feature() >= 21, "virtual threads need Java 21");
-        ExecutorService threads = (ExecutorService)
-                Executors.class.getMethod("newVirtualThreadPerTaskExecutor").invoke(null);
         int[] counter = {0};
         List<Future<Integer>> tasks = new ArrayList<>();
-        for (int task = 0; task < 5000; task++) {
-            tasks.add(threads.submit(() -> {
-                try (Guard guard = client.acquire("virtual")) {
-                    int seen = counter[0];
-                    Thread.sleep(0, 1);
-                    counter[0] = seen + 1;
-                    return seen;
-                }
-            }));
-        }
-        for (Future<Integer> task : tasks) {
-            get(task);
+        try (ExecutorService threads = Executors.newVirtualThreadPerTaskExecutor()) {
+            for (int task = 0; task < 5000; task++) {
+                tasks.add(threads.submit(() -> {
+                    try (Guard guard = client.acquire("virtual")) {
+                        int seen = counter[0];
+                        Thread.sleep(0, 1);
+                        counter[0] = seen + 1;
+                        return seen;
+                    }
+                }));
+            }
+            for (Future<Integer> task : tasks) {
+                get(task);
+            }
         }
         assertEquals(5000, counter[0]);
     }

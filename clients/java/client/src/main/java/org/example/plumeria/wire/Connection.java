@@ -17,6 +17,7 @@ import java.net.StandardProtocolFamily;
 import java.net.StandardSocketOptions;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
+import java.nio.channels.Channels;
 import java.nio.channels.SocketChannel;
 import java.util.Arrays;
 import java.util.Objects;
@@ -81,8 +82,8 @@ public final class Connection {
 
     /** Exchanges the hello and the welcome. */
     public void greet(@Nullable Tls tls, MemberSet wanted) throws IOException {
-        InputStream input = new ChannelInput();
-        out = new ChannelOutput();
+        InputStream input = Channels.newInputStream(channel);
+        out = Channels.newOutputStream(channel);
         if (address instanceof InetSocketAddress) {
             channel.setOption(StandardSocketOptions.TCP_NODELAY, true);
         }
@@ -231,34 +232,6 @@ public final class Connection {
             int count = super.read(bytes, offset, length);
             lastHeard = System.nanoTime();
             return count;
-        }
-    }
-
-    /** The streams of {@code Channels} share a lock in Java 17, so a waiting read would block each write. */
-    private final class ChannelInput extends InputStream {
-        @Override
-        public int read(byte[] bytes, int offset, int length) throws IOException {
-            return channel.read(ByteBuffer.wrap(bytes, offset, length));
-        }
-
-        @Override
-        public int read() throws IOException {
-            byte[] one = new byte[1];
-            return read(one, 0, 1) < 0 ? -1 : one[0] & 0xff;
-        }
-    }
-
-    private final class ChannelOutput extends OutputStream {
-        @Override
-        public void write(byte[] bytes, int offset, int length) throws IOException {
-            for (ByteBuffer rest = ByteBuffer.wrap(bytes, offset, length); rest.hasRemaining(); ) {
-                channel.write(rest);
-            }
-        }
-
-        @Override
-        public void write(int one) throws IOException {
-            write(new byte[] {(byte) one}, 0, 1);
         }
     }
 }
