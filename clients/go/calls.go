@@ -69,12 +69,11 @@ func callWith[T any](ctx context.Context, s *session, kind callKind, build func(
 			continue
 		}
 		answer, err := callOnce(ctx, k, kind, build)
-		var refusal *wire.Refusal
 		if err == nil {
 			return answer, nil
-		} else if errors.As(err, &refusal) && finalError(refusal) != nil {
+		} else if refusal, ok := errors.AsType[*wire.Refusal](err); ok && finalError(refusal) != nil {
 			return nothing, finalError(refusal)
-		} else if refusal != nil && refusal.IsLimit() && kind != fetchCall {
+		} else if ok && refusal.IsLimit() && kind != fetchCall {
 			// A fetch is repeated, because an earlier connection of its watch may still have the place.
 			return nothing, &Error{Kind: ErrLimit, Reason: refusal.Text}
 		}

@@ -100,10 +100,10 @@ func (e *Error) stateOfName() (state string, isState bool) {
 		return "", false
 	} else if e.Kind == ErrInUse && e.Reason == "" {
 		return "in use; retry later, or wait for it", true
-	} else if !strings.HasPrefix(e.Reason, "it is ") {
+	}
+	if state, isState = strings.CutPrefix(e.Reason, "it is "); !isState {
 		return "", false
 	}
-	state = strings.TrimPrefix(e.Reason, "it is ")
 	if e.Kind == context.DeadlineExceeded || e.Kind == context.Canceled {
 		fact, _, _ := strings.Cut(state, "; ")
 		return fmt.Sprintf("%s (%v)%s", fact, e.Kind, state[len(fact):]), true

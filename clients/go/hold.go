@@ -404,8 +404,8 @@ func withLoss(ctx context.Context, err, loss error) error {
 	if loss == nil {
 		return err
 	}
-	var lost *Error
-	if err == nil || !errors.As(loss, &lost) {
+	lost, ok := errors.AsType[*Error](loss)
+	if err == nil || !ok {
 		return loss
 	}
 	both := *lost

@@ -62,12 +62,12 @@ func newCensus(s *session) census {
 
 // note takes the connection to an address, or else the error of its dial.
 func (c census) note(endpoint string, conn *wire.Conn, err error) {
-	var unwelcome *wire.Unwelcome
+	unwelcome, isUnwelcome := errors.AsType[*wire.Unwelcome](err)
 	switch {
 	case c == nil:
 	case conn != nil:
 		c[endpoint] = conn.Cluster
-	case errors.As(err, &unwelcome) && unwelcome.Cluster != wire.Cluster{}:
+	case isUnwelcome && unwelcome.Cluster != wire.Cluster{}:
 		c[endpoint] = unwelcome.Cluster
 	}
 }

@@ -80,7 +80,7 @@ func (o *opener) openedOn(conn *wire.Conn) opened {
 func (o *opener) open(ctx context.Context, conn *wire.Conn) (opened, error) {
 	request, first := o.nextRequest()
 	answer, err := wire.Do(ctx, conn, wire.Open(request))
-	if refusal := new(wire.Refusal); errors.As(err, &refusal) && finalError(refusal) != nil {
+	if refusal, ok := errors.AsType[*wire.Refusal](err); ok && finalError(refusal) != nil {
 		return opened{}, final{refused(ErrDenied, refusal)}
 	} else if err != nil {
 		return opened{}, err

@@ -126,16 +126,15 @@ func TestC12SeededPanicsExitsAndCancellationsLeaveNoLockAndNoValidGuard(t *testi
 	})
 	var workers sync.WaitGroup
 	for seed := range uint64(64) {
-		workers.Add(1)
-		go func(random *rand.Rand) {
-			defer workers.Done()
+		random := rand.New(rand.NewPCG(seed, 0))
+		workers.Go(func() {
 			for i.count.Load() < failures && ctx.Err() == nil {
 				start(func() (any, error) {
 					i.step(ctx, random, client)
 					return nil, nil
 				}).get()
 			}
-		}(rand.New(rand.NewPCG(seed, 0)))
+		})
 	}
 	eventually(t, "progress", func() bool { return i.count.Load() > failures/10 })
 	check(t, client.loseSession(ctx))

@@ -154,9 +154,8 @@ func TestUnderRandomFaultsNoUsersConflictNoUpdateIsLostAndEveryWaiterIsServed(t 
 		client := c.connect(t, config)
 		clients = append(clients, client)
 		for worker := range 4 {
-			workers.Add(1)
-			go func(random *rand.Rand) {
-				defer workers.Done()
+			random := rand.New(rand.NewPCG(uint64(10*i+worker), 0))
+			workers.Go(func() {
 				for !isOver.Load() && ctx.Err() == nil {
 					switch err := l.step(ctx, random, client, cache); {
 					case err == nil:
@@ -165,7 +164,7 @@ func TestUnderRandomFaultsNoUsersConflictNoUpdateIsLostAndEveryWaiterIsServed(t 
 						t.Error(err)
 					}
 				}
-			}(rand.New(rand.NewPCG(uint64(10*i+worker), 0)))
+			})
 		}
 	}
 	random := rand.New(rand.NewPCG(1, 0))

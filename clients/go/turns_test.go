@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/tls"
 	"io"
-	"net"
 	"testing"
 	"time"
 
@@ -47,7 +46,7 @@ func TestL32HandshakesThatWaitForTheNetworkHoldNoTurn(t *testing.T) {
 		}))
 		socket := q.at(t, "hangs:1", count)[count-1]
 		must(socket.Read(make([]byte, 1)))(t)
-		go func(socket net.Conn) { io.Copy(io.Discard, socket) }(socket)
+		go io.Copy(io.Discard, socket)
 	}
 	cancel()
 	for _, dial := range dials {

@@ -51,13 +51,11 @@ func main() {
 func forEach(count int, work func(int)) {
 	var all sync.WaitGroup
 	for host := range hosts {
-		all.Add(1)
-		go func(first int) {
-			defer all.Done()
-			for i := first; i < count; i += hosts {
+		all.Go(func() {
+			for i := host; i < count; i += hosts {
 				work(i)
 			}
-		}(host)
+		})
 	}
 	all.Wait()
 }

@@ -94,16 +94,14 @@ func execute(holders []*holder, spacing time.Duration, work func(*holder) error)
 		running sync.WaitGroup
 	)
 	for _, h := range holders {
-		running.Add(1)
-		go func(h *holder) {
-			defer running.Done()
+		running.Go(func() {
 			time.Sleep(time.Duration(h.number) * spacing)
 			began := time.Now()
 			err := work(h)
 			mu.Lock()
 			defer mu.Unlock()
 			sum.add(err, time.Since(began))
-		}(h)
+		})
 	}
 	running.Wait()
 	if err := json.NewEncoder(os.Stdout).Encode(sum); err != nil {

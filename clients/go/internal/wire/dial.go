@@ -60,14 +60,13 @@ func (u *Unwelcome) Unwrap() error { return u.Cause }
 func Dial(ctx context.Context, dial func(context.Context, string, string) (net.Conn, error), endpoint string,
 	wanted MemberSet, config *tls.Config) (*Conn, error) {
 	network, address := "tcp", endpoint
-	if after, ok := strings.CutPrefix(endpoint, "unix:"); ok {
-		network, address = "unix", after
+	if path, ok := strings.CutPrefix(endpoint, "unix:"); ok {
+		network, address = "unix", path
 	}
 	socket, err := dial(ctx, network, address)
-	var failed *net.OpError
-	if errors.As(err, &failed) && failed.Timeout() {
+	if failed, ok := errors.AsType[*net.OpError](err); ok && failed.Timeout() {
 		return nil, context.DeadlineExceeded
-	} else if failed != nil {
+	} else if ok {
 		// The caller names the address.
 		return nil, failed.Err
 	} else if err != nil {
@@ -102,7 +101,7 @@ func (c *Conn) greet(wanted MemberSet, config *tls.Config) (err error) {
 		c.Welcome, err = readWelcome(c.reader)
 	}
 	// In TLS 1.3, a refusal of the client's certificate arrives with the first read.
-	if alert := new(net.OpError); errors.As(err, &alert) && alert.Op == "remote error" {
+	if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" {
 		return fmt.Errorf("%w: the member rejected the client's certificate (%v); check that the certificate "+
 			"is current, and was issued by this cluster's CA", ErrTLS, alert.Err)
 	} else if config != nil && errors.Is(err, ErrTLS) {

@@ -35,6 +35,6 @@ func (set MemberSet) offerIn(config *tls.Config) *tls.Config {
 
 // isDecline takes the error of a TLS handshake. The type of alerts is not exported.
 func isDecline(err error) bool {
-	var alert *net.OpError
-	return errors.As(err, &alert) && alert.Op == "remote error" && alert.Err.Error() == "tls: no application protocol"
+	alert, ok := errors.AsType[*net.OpError](err)
+	return ok && alert.Op == "remote error" && alert.Err.Error() == "tls: no application protocol"
 }
