@@ -65,7 +65,7 @@ function createInstruments(meter) {
 const otelListener = (/** @type {any} */ api, options = {}) => {
   check('the first argument', api, ['the module @opentelemetry/api', () => Boolean(api?.metrics && api.trace)]);
   checkOptions(options, { prefixes: RULES.texts });
-  const prefixes = [...(options.prefixes ?? [])].sort((a, b) => b.length - a.length);
+  const prefixes = (options.prefixes ?? []).toSorted((a, b) => b.length - a.length);
   /** @type {(name: string, kind: string) => object} */
   const labelsOf = (name, kind) => ({ 'plumeria.kind': kind, 'plumeria.prefix': prefixes.find((it) => name.startsWith(it)) ?? 'other' });
   instrumentsOf(api);

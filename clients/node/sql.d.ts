@@ -33,8 +33,6 @@ export function fenced<D extends { unsafe: unknown; begin: unknown }, T extends 
  * statement, such as `SET LOCAL`, in `work`. A Prisma wrapper also works if it forwards `$transaction` with
  * `.apply(this, ...)`.
  *
- * This function uses `AsyncLocalStorage`, which slows down every promise in Node 20.
- *
  * @param db A `pg` or `mysql2/promise` pool or connection, a `better-sqlite3` database, or Knex or Drizzle with one of
  *   these drivers. Also accepts a Prisma, Sequelize, Kysely or postgres.js client, a TypeORM `DataSource`, or an
  *   {@link Adapter}. With `better-sqlite3`, `work` must be synchronous, except under Knex.

@@ -1,7 +1,7 @@
 // Runs the program's callbacks while it holds locks or permits.
 //
-// Callbacks that await a call are found in V8's async stack trace, because AsyncLocalStorage would slow down every
-// promise in the process.
+// Callbacks that await a call are found in V8's async stack trace, because AsyncLocalStorage cannot tell an awaited
+// call from one that the callback has only started.
 'use strict';
 
 const { setImmediate: nextTurn } = require('node:timers/promises');

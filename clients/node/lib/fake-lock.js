@@ -13,9 +13,8 @@ const fakeLock = (name, options = {}) => {
   checkOptions(options, { token: ['a positive whole number', (token) => Number.isSafeInteger(token) && Number(token) > 0], mode: RULES.mode });
   const loss = new AbortController();
   let isReleased = false;
-  let end = () => {};
-  /** @type {Promise<void>} */
-  const ended = new Promise((resolve) => (end = resolve));
+  /** @type {PromiseWithResolvers<void>} */
+  const { promise: ended, resolve: end } = Promise.withResolvers();
   /** @type {import('../testing.js').FakeLock} */
   const lock = {
     name,

@@ -11,8 +11,7 @@ const { wait } = require('./waiting.js');
 
 class Hook {
   /**
-   * Marks the code that a run of the hook has started. It is enabled only during a run, because it can slow down all
-   * promises of the process.
+   * Marks the code that a run of the hook has started.
    * @type {AsyncLocalStorage<Revoked>}
    */
   #context = new AsyncLocalStorage();
@@ -61,7 +60,6 @@ class Hook {
         process.emitWarning(message, { type: 'PlumeriaWarning', detail: inspect(error) });
       } finally {
         this.#running = null;
-        this.#context.disable();
         client.endRevocation(hasSucceeded);
       }
     }

@@ -41,7 +41,7 @@ function settle() {
 
 /**
  * The steps that each signal runs at its abort. They share one listener, because Node warns of more than ten.
- * @type {WeakMap<AbortSignal, { steps: Set<() => void>, listener: () => void }>}
+ * @type {WeakMap<AbortSignal, { steps: Set<() => void>, listener: Disposable }>}
  */
 const groups = new WeakMap();
 
@@ -50,15 +50,11 @@ const groups = new WeakMap();
  * @param {() => void} step
  */
 function onAbort(signal, step) {
-  let group = groups.get(signal);
-  if (!group) {
+  const group = groups.getOrInsertComputed(signal, () => {
     /** @type {Set<() => void>} */
     const steps = new Set();
-    group = { steps, listener: () => steps.forEach((step) => step()) };
-    // The result is of no use in a sandbox such as Jest's, which has another `Symbol.dispose` than Node.
-    addAbortListener(signal, group.listener);
-    groups.set(signal, group);
-  }
+    return { steps, listener: addAbortListener(signal, () => steps.forEach((step) => step())) };
+  });
   group.steps.add(step);
 }
 
@@ -70,7 +66,7 @@ function offAbort(signal, step) {
   const group = groups.get(signal);
   if (group?.steps.delete(step) && group.steps.size === 0) {
     groups.delete(signal);
-    signal.removeEventListener('abort', group.listener);
+    group.listener[Symbol.dispose]();
   }
 }
 

@@ -6,7 +6,7 @@ import { connect } from '../index.js';
 import { createTable, fenced } from '../sql.js';
 import { ADAPTERS } from './adapters.mjs';
 
-const locks = await connect();
+await using locks = await connect();
 
 for (const adapter of ['pg', 'postgres_js', 'postgres_js_3']) {
   const { db, run, close } = await ADAPTERS[adapter]();
@@ -29,11 +29,13 @@ for (const adapter of ['pg', 'postgres_js', 'postgres_js_3']) {
   await close();
 }
 
+const { signal } = new AbortController();
+await locks.request('signal', { signal }, async () => {
+  await assert.rejects(locks.acquire('signal', { signal: AbortSignal.timeout(10) }), { name: 'TimeoutError' });
+});
+
 const { Bun } = /** @type {any} */ (globalThis);
 if (Bun) {
-  const sql = new Bun.SQL(process.env.DATABASE_URL);
+  await using sql = new Bun.SQL(process.env.DATABASE_URL);
   await assert.rejects(locks.request('bun', (lock) => fenced(sql, lock, () => {})), /cannot guard.*Bun\.SQL/);
-  await sql.close();
 }
-
-await locks.close();
