@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	plumeria "example.org/plumeria/clients/go"
@@ -41,4 +42,19 @@ func TestALostFakeGuardEndsItsContextAndFailsItsRelease(t *testing.T) {
 	if err := guard.Release(); !errors.Is(err, plumeria.ErrLost) || guard.ValidFor() != 0 {
 		t.Fatal(err, guard.ValidFor())
 	}
+}
+
+func TestAFakeGuardOutlastsAnHourInASynctestBubble(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		guard, lose := plumeriatest.FakeGuard(t, "orders/42", plumeriatest.AnyToken)
+		time.Sleep(time.Hour)
+		if err := guard.Confirm(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		lose()
+		<-guard.Context().Done()
+		if err := guard.Release(); !errors.Is(err, plumeria.ErrLost) {
+			t.Fatal(err)
+		}
+	})
 }

@@ -4,15 +4,12 @@ import (
 	"bufio"
 	"net"
 	"testing"
-	"time"
+	"testing/synctest"
 )
-
-const testTimeout = time.Minute
 
 // piped returns a connection and the member's end of it.
 func piped(t *testing.T) (*Conn, net.Conn) {
 	near, far := net.Pipe()
-	far.SetDeadline(time.Now().Add(testTimeout))
 	c := &Conn{socket: near, stream: near, reader: bufio.NewReader(near)}
 	c.start()
 	t.Cleanup(func() { c.Close(net.ErrClosed) })
@@ -21,46 +18,47 @@ func piped(t *testing.T) (*Conn, net.Conn) {
 
 func awaitEndOfWriter(t *testing.T, c *Conn) {
 	t.Helper()
-	for began := time.Now(); time.Since(began) < testTimeout; time.Sleep(time.Millisecond) {
-		c.mu.Lock()
-		isWriting := c.isWriting
-		c.mu.Unlock()
-		if !isWriting {
-			return
-		}
+	synctest.Wait()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.isWriting {
+		t.Fatal("the writer is still running")
 	}
-	t.Fatal("the writer is still running")
 }
 
 func TestConcurrentCallsAreWrittenOnceAndThenTheWriterEnds(t *testing.T) {
-	c, member := piped(t)
-	seen := map[string]bool{}
-	for calls := 1; calls <= 30; calls++ {
-		for i := 0; i < calls; i++ {
-			go Send(c, Attach(uint64(100*calls+i), Uint128{}), func(bool, *Refusal) {})
-		}
-		for i := 0; i < calls; i++ {
-			frame, err := readFrame(member)
-			if err != nil || seen[string(frame)] {
-				t.Fatalf("missing or duplicate frame %x: %v", frame, err)
+	synctest.Test(t, func(t *testing.T) {
+		c, member := piped(t)
+		seen := map[string]bool{}
+		for calls := 1; calls <= 30; calls++ {
+			for i := 0; i < calls; i++ {
+				go Send(c, Attach(uint64(100*calls+i), Uint128{}), func(bool, *Refusal) {})
 			}
-			seen[string(frame)] = true
+			for i := 0; i < calls; i++ {
+				frame, err := readFrame(member)
+				if err != nil || seen[string(frame)] {
+					t.Fatalf("missing or duplicate frame %x: %v", frame, err)
+				}
+				seen[string(frame)] = true
+			}
+			awaitEndOfWriter(t, c)
 		}
-		awaitEndOfWriter(t, c)
-	}
+	})
 }
 
 func TestAWakeDuringBeforeWriteCausesAnotherCallOfIt(t *testing.T) {
-	c, _ := piped(t)
-	calls := 0
-	c.BeforeWrite(func() []chan struct{} {
-		if calls++; calls == 1 {
-			c.Wake()
+	synctest.Test(t, func(t *testing.T) {
+		c, _ := piped(t)
+		calls := 0
+		c.BeforeWrite(func() []chan struct{} {
+			if calls++; calls == 1 {
+				c.Wake()
+			}
+			return nil
+		})
+		c.Wake()
+		if awaitEndOfWriter(t, c); calls != 2 {
+			t.Fatalf("got %d calls, want 2", calls)
 		}
-		return nil
 	})
-	c.Wake()
-	if awaitEndOfWriter(t, c); calls != 2 {
-		t.Fatalf("got %d calls, want 2", calls)
-	}
 }
