@@ -3,8 +3,9 @@ package org.example.plumeria;
 import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
-import java.util.Map;
 import java.util.Optional;
+import java.util.SequencedMap;
+import java.util.SequencedSet;
 import java.util.Set;
 import org.jspecify.annotations.Nullable;
 
@@ -15,11 +16,11 @@ final class Cache {
     private static final long WANTED_TIME = 10 * Clerk.SECOND;
 
     private final Clerk clerk;
-    private final Set<LocalLock> hot = new LinkedHashSet<>();
-    private final Set<LocalLock> explicit = new LinkedHashSet<>();
+    private final SequencedSet<LocalLock> hot = new LinkedHashSet<>();
+    private final SequencedSet<LocalLock> explicit = new LinkedHashSet<>();
     private final Heat heat = new Heat();
     /** Monotonic times until which names are not hot, the earliest first. */
-    private final Map<String, Long> wantedUntil = new LinkedHashMap<>();
+    private final SequencedMap<String, Long> wantedUntil = new LinkedHashMap<>();
 
     private long nextSweep;
 
@@ -64,11 +65,9 @@ final class Cache {
 
     /** Records that another client has asked for the lock. */
     void onWanted(String name) {
-        // A put alone would keep the old position of the name.
-        wantedUntil.remove(name);
-        wantedUntil.put(name, clerk.now + WANTED_TIME);
+        wantedUntil.putLast(name, clerk.now + WANTED_TIME);
         if (wantedUntil.size() > Heat.NAMES_MAX) {
-            wantedUntil.remove(wantedUntil.keySet().iterator().next());
+            wantedUntil.pollFirstEntry();
         }
     }
 
@@ -85,7 +84,7 @@ final class Cache {
         }
         remove(lock);
         if (hot.size() + explicit.size() >= clerk.settings.cacheLocks()) {
-            LocalLock oldest = (hot.isEmpty() ? explicit : hot).iterator().next();
+            LocalLock oldest = (hot.isEmpty() ? explicit : hot).getFirst();
             remove(oldest);
             oldest.giveUp();
         }

@@ -11,6 +11,7 @@ import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.Queue;
+import java.util.SequencedSet;
 import java.util.Set;
 import java.util.concurrent.Executor;
 import java.util.function.BooleanSupplier;
@@ -64,7 +65,7 @@ final class Clerk {
      * A try must not fail because of the client's own releases, so it waits for the earlier ones. A semaphore's line has
      * the permits whose release has no answer yet, and the tries behind them. No line is empty.
      */
-    final Map<String, Set<PermitWaiter>> permitLines = new HashMap<>();
+    final Map<String, SequencedSet<PermitWaiter>> permitLines = new HashMap<>();
     /** Callers that wait for a session. */
     final Set<Promise<Boolean>> connecting = new LinkedHashSet<>();
 

@@ -53,7 +53,7 @@ final class Dial {
                     cancel();
                 }
                 within(connection, timeout, connection::connect);
-                boolean isLast = address.equals(addresses.get(addresses.size() - 1));
+                boolean isLast = address.equals(addresses.getLast());
                 within(connection, isLast ? welcomeTimeout : timeout, () -> connection.greet(tls, wanted));
                 return connection;
             } catch (IOException e) {

@@ -127,7 +127,7 @@ final class DialChoice {
     Optional<Endpoint> next() {
         List<Endpoint> endpoints = route.endpointsAfter(left);
         if (lead.endpoint() != null) {
-            endpoints.add(0, lead.endpoint());
+            endpoints.addFirst(lead.endpoint());
         }
         return endpoints.stream()
                 .filter(endpoint -> !tried.contains(endpoint) && !isCovered(endpoint))

@@ -234,11 +234,12 @@ final class Keeper {
         if (search == null) {
             return;
         }
-        if (answer instanceof Greeting.Accepted accepted) {
-            moveTo(spare, accepted.session());
-        } else if (answer instanceof Greeting.Rejected rejected) {
-            search.onRejected(spare, rejected.lead(), rejected.refusal());
-            onRefusal(spare, rejected.refusal());
+        switch (answer) {
+            case Greeting.Accepted(Session session) -> moveTo(spare, session);
+            case Greeting.Rejected(Refusal refusal, Lead lead) -> {
+                search.onRejected(spare, lead, refusal);
+                onRefusal(spare, refusal);
+            }
         }
     }
 

@@ -6,6 +6,7 @@ import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
+import java.util.SequencedSet;
 import java.util.Set;
 import org.example.plumeria.Outbox.Due;
 import org.example.plumeria.wire.Call;
@@ -44,7 +45,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     final String name;
     final List<LocalLock> alone = List.of(this);
     /** In the order of their arrival. */
-    final Set<LockWaiter> waiters = new LinkedHashSet<>();
+    final SequencedSet<LockWaiter> waiters = new LinkedHashSet<>();
     /** The waiters that have not learned yet that the lock is in use. */
     final Set<LockWaiter> uninformed = new LinkedHashSet<>();
     /** See {@link Blocks}. */
@@ -87,7 +88,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
 
     @Nullable
     LockWaiter front() {
-        return waiters.isEmpty() ? null : waiters.iterator().next();
+        return waiters.isEmpty() ? null : waiters.getFirst();
     }
 
     private boolean hasClaims() {

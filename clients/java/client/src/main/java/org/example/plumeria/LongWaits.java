@@ -3,7 +3,7 @@ package org.example.plumeria;
 import java.lang.System.Logger.Level;
 import java.util.Collection;
 import java.util.LinkedHashSet;
-import java.util.Set;
+import java.util.SequencedSet;
 import org.jspecify.annotations.Nullable;
 
 /** Logs calls that have waited for 5 s (C15). One timer serves all waiters, so a short wait costs almost nothing. */
@@ -18,7 +18,7 @@ final class LongWaits {
 
     private final Clerk clerk;
     /** Names that were logged and not obtained since, the oldest first. */
-    private final Set<String> logged = new LinkedHashSet<>();
+    private final SequencedSet<String> logged = new LinkedHashSet<>();
     /** Arrival of the last waiter that a check has found to be long. */
     private long checked;
     /** Monotonic time from which a line may be logged. */
@@ -68,7 +68,7 @@ final class LongWaits {
     private void log(Waiter<?> waiter) {
         nextLine = clerk.now + LINE_INTERVAL;
         if (logged.size() > NAMES_MAX) {
-            logged.remove(logged.iterator().next());
+            logged.removeFirst();
         }
         String held = waiter.names().stream()
                 .filter(name -> isHeld(name, waiter instanceof PermitWaiter))

@@ -3,7 +3,7 @@ package org.example.plumeria;
 import java.lang.System.Logger.Level;
 import java.sql.SQLException;
 import java.util.LinkedHashMap;
-import java.util.Map;
+import java.util.SequencedMap;
 import java.util.ServiceLoader;
 import java.util.concurrent.atomic.AtomicLong;
 import org.example.plumeria.FenceConnection.Dialect;
@@ -32,7 +32,7 @@ final class Mistakes {
 
     private final Clerk clerk;
     /** Monotonic time from which each line may be logged again, the oldest first. */
-    private final Map<String, Long> nextWarning = new LinkedHashMap<>();
+    private final SequencedMap<String, Long> nextWarning = new LinkedHashMap<>();
 
     private final AtomicLong blocks = new AtomicLong();
 
@@ -97,10 +97,9 @@ final class Mistakes {
     private synchronized void warnOfUnusedTransaction(String name) {
         String line = "'" + name + "': " + UNUSED;
         if (Clerk.mono() >= nextWarning.getOrDefault(line, 0L)) {
-            nextWarning.remove(line);
-            nextWarning.put(line, Clerk.mono() + WARNING_INTERVAL);
+            nextWarning.putLast(line, Clerk.mono() + WARNING_INTERVAL);
             if (nextWarning.size() > REMEMBERED_MAX) {
-                nextWarning.remove(nextWarning.keySet().iterator().next());
+                nextWarning.pollFirstEntry();
             }
             clerk.log(Level.WARNING, line, null);
         }

@@ -7,7 +7,7 @@ import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Queue;
-import java.util.Set;
+import java.util.SequencedSet;
 import org.example.plumeria.wire.Call;
 import org.example.plumeria.wire.Command;
 import org.example.plumeria.wire.Outcome;
@@ -60,7 +60,7 @@ final class Outbox {
         }
     }
 
-    private final Map<Due, Set<Requester>> due = new EnumMap<>(Due.class);
+    private final Map<Due, SequencedSet<Requester>> due = new EnumMap<>(Due.class);
     /** Requests whose submission was refused, or whose connection has ended. */
     final Queue<Entry> again = new ArrayDeque<>();
     /** Numbered requests from the floor on. */
@@ -75,7 +75,7 @@ final class Outbox {
         }
     }
 
-    private Set<Requester> requesters(Due kind) {
+    private SequencedSet<Requester> requesters(Due kind) {
         return due.computeIfAbsent(kind, unused -> new LinkedHashSet<>());
     }
 
@@ -128,12 +128,10 @@ final class Outbox {
         return batch;
     }
 
-    private void fill(List<Entry> batch, Set<Requester> from, int most) {
+    private void fill(List<Entry> batch, SequencedSet<Requester> from, int most) {
         int end = Math.min(batch.size() + most, SUBMISSION_MAX);
         while (batch.size() < end && !from.isEmpty() && last + 1 < floor() + WINDOW) {
-            Requester first = from.iterator().next();
-            from.remove(first);
-            Entry entry = first.nextRequest(this);
+            Entry entry = from.removeFirst().nextRequest(this);
             if (entry != null) {
                 batch.add(entry);
             }

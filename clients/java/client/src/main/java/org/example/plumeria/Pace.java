@@ -70,7 +70,7 @@ final class Pace {
 
     /** The primary answers a keep-alive with its next tick. */
     long primaryTick() {
-        return Math.min(Math.max(lease / 20, 50 * Clerk.MS), Clerk.SECOND);
+        return Math.clamp(lease / 20, 50 * Clerk.MS, Clerk.SECOND);
     }
 
     /**
@@ -146,7 +146,7 @@ final class Pace {
     long dialTimeout(int addresses, int silences) {
         int doublings = (silences + 1) % (addresses + 1) == 0 ? silences / addresses : 0;
         long first = Math.max(Math.min(lease / Math.max(5, addresses + 2), Clerk.SECOND), 2 * lastDial);
-        return doubled(first, doublings, Math.min(Math.max(lease / 3, Clerk.SECOND), 8 * Clerk.SECOND)) + spread;
+        return doubled(first, doublings, Math.clamp(lease / 3, Clerk.SECOND, 8 * Clerk.SECOND)) + spread;
     }
 
     void onDialled(long took) {
@@ -159,7 +159,7 @@ final class Pace {
 
     /** Longest wait of a search for a call on a spare connection. With less, clients dial a primary that is only slow. */
     long patience() {
-        return Math.min(Math.max(lease / 5 * 2, PATIENCE_MIN), PATIENCE_MAX) + spread;
+        return Math.clamp(lease / 5 * 2, PATIENCE_MIN, PATIENCE_MAX) + spread;
     }
 
     /** Age of a link at which the client opens its spare connections. A short job has ended by then. */

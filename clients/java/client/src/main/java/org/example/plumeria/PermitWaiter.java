@@ -4,7 +4,7 @@ import java.time.Duration;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Objects;
-import java.util.Set;
+import java.util.SequencedSet;
 import org.example.plumeria.Outbox.Due;
 import org.example.plumeria.wire.Call;
 import org.example.plumeria.wire.Command;
@@ -62,10 +62,10 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
             return;
         }
         isInLine = false;
-        Set<PermitWaiter> line = Objects.requireNonNull(clerk.permitLines.get(name));
+        SequencedSet<PermitWaiter> line = Objects.requireNonNull(clerk.permitLines.get(name));
         line.remove(this);
         while (!line.isEmpty()) {
-            PermitWaiter first = line.iterator().next();
+            PermitWaiter first = line.getFirst();
             if (first.result.isDone()) {
                 return;
             }

@@ -241,7 +241,7 @@ public final class Watch implements AutoCloseable {
                 .filter(row -> covers(row.name()))
                 .forEach(row -> reading.put(row.name(), LockState.of(row)));
         if (page.hasMore() && !isExact && !page.rows().isEmpty()) {
-            pageOps.put(page.rows().get(page.rows().size() - 1).name(), page.op());
+            pageOps.put(page.rows().getLast().name(), page.op());
             return null;
         }
         lastOp = page.op();

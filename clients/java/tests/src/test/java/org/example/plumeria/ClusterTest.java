@@ -61,7 +61,7 @@ class ClusterTest {
             cluster.startMember(killed);
 
             List<String> hanging = primary();
-            run("sh", "-c", "kill -STOP " + hanging.get(hanging.size() - 1));
+            run("sh", "-c", "kill -STOP " + hanging.getLast());
             try {
                 held.publish("still here");
                 waitUntil(() -> watch.next().lock().orElseThrow().value().isPresent());
@@ -69,7 +69,7 @@ class ClusterTest {
                 held.close();
                 get(waiter).close();
             } finally {
-                run("sh", "-c", "kill -CONT " + hanging.get(hanging.size() - 1));
+                run("sh", "-c", "kill -CONT " + hanging.getLast());
             }
         }
     }
@@ -97,11 +97,11 @@ class ClusterTest {
         try (Plumeria client = cluster.builder().connect()) {
             List<Connection> before = awaitAllConnections(client);
             Connection former = client.clerk.link.connection;
-            run("sh", "-c", "kill -STOP " + hanging.get(hanging.size() - 1));
+            run("sh", "-c", "kill -STOP " + hanging.getLast());
             try {
                 client.acquire("former", DEADLINE).close();
             } finally {
-                run("sh", "-c", "kill -CONT " + hanging.get(hanging.size() - 1));
+                run("sh", "-c", "kill -CONT " + hanging.getLast());
             }
             assertEquals(Set.copyOf(before), Set.copyOf(awaitAllConnections(client)));
 

@@ -60,7 +60,7 @@ final class FakeMember implements AutoCloseable {
 
     /** The member's end of the latest connection. */
     Socket latest() {
-        return sockets.get(sockets.size() - 1);
+        return sockets.getLast();
     }
 
     @Override

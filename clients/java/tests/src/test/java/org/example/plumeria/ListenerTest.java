@@ -111,7 +111,7 @@ class ListenerTest {
         assertTrue(uses.get(2).held().toMillis() >= 50, uses::toString);
         assertEquals(List.of("a", "a InUseException", "a CancellationException", "s", "t", "v", "m", "l"), spans);
         assertThrows(ClosedException.class, () -> client.acquire("late"));
-        waitUntil(() -> uses.get(uses.size() - 1).outcome() == Listener.Outcome.ERROR);
+        waitUntil(() -> uses.getLast().outcome() == Listener.Outcome.ERROR);
     }
 
     @Test
@@ -164,7 +164,7 @@ class ListenerTest {
         assertEquals(
                 "[CONNECTED, DISCONNECTED, SUSPENDED, CONNECTED, RESUMED, LOST]",
                 changes.subList(0, 6).toString());
-        assertEquals(Listener.Change.CLOSED, changes.get(changes.size() - 1));
+        assertEquals(Listener.Change.CLOSED, changes.getLast());
     }
 
     @Test

@@ -35,7 +35,8 @@ class ViewsTest {
         // This pool refuses to add a thread for a blocked one, as the common pool does beyond 256.
         ForkJoinPool small = new ForkJoinPool(
                 3, ForkJoinPool.defaultForkJoinWorkerThreadFactory, null, false, 3, 3, 3, null, 1, TimeUnit.SECONDS);
-        try (Plumeria client = cluster.builder().cache(true).connect()) {
+        try (small;
+                Plumeria client = cluster.builder().cache(true).connect()) {
             for (ForkJoinPool pool : List.of(ForkJoinPool.commonPool(), small)) {
                 AtomicInteger inside = new AtomicInteger();
                 get(CompletableFuture.completedFuture(0)
@@ -55,15 +56,13 @@ class ViewsTest {
                                 },
                                 pool));
             }
-        } finally {
-            small.shutdown();
         }
     }
 
     @Test
     void aHolderCanUseAForkJoinPoolWhoseThreadsWaitForIt(Plumeria client) throws Exception {
-        ForkJoinPool pool = new ForkJoinPool(2);
-        try (Guard holder = client.acquire("pool")) {
+        try (ForkJoinPool pool = new ForkJoinPool(2);
+                Guard holder = client.acquire("pool")) {
             CompletableFuture<?>[] tasks = new CompletableFuture<?>[8];
             for (int task = 0; task < tasks.length; task++) {
                 tasks[task] = CompletableFuture.runAsync(() -> under(client.lock("pool"), () -> {}), pool);
@@ -71,8 +70,6 @@ class ViewsTest {
             waitUntil(() -> client.clerk.get(client.clerk.waiters::size) >= pool.getParallelism());
             pool.execute(holder::close);
             get(CompletableFuture.allOf(tasks));
-        } finally {
-            pool.shutdown();
         }
     }
 

@@ -126,18 +126,14 @@ public final class PemFiles implements Supplier<SSLContext> {
 
     /** The JDK's messages name its classes, or only repeat the path. */
     private static String problem(Exception error) {
-        if (error instanceof NoSuchFileException) {
-            return "the file does not exist";
-        } else if (error instanceof AccessDeniedException) {
-            return "permission denied";
-        } else if (error instanceof CertificateExpiredException) {
-            return "the certificate has expired; renew it";
-        } else if (error instanceof CertificateNotYetValidException) {
-            return "the certificate is not valid yet; check the system clock";
-        }
-        return error instanceof IOException
-                ? String.valueOf(error.getMessage())
-                : "the file is damaged or in an unsupported format";
+        return switch (error) {
+            case NoSuchFileException _ -> "the file does not exist";
+            case AccessDeniedException _ -> "permission denied";
+            case CertificateExpiredException _ -> "the certificate has expired; renew it";
+            case CertificateNotYetValidException _ -> "the certificate is not valid yet; check the system clock";
+            case IOException _ -> String.valueOf(error.getMessage());
+            default -> "the file is damaged or in an unsupported format";
+        };
     }
 
     /** This type of store does not derive a key from the password, which would take long. */

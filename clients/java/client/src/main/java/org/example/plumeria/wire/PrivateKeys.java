@@ -80,7 +80,7 @@ final class PrivateKeys {
         int length = Arrays.stream(parts).mapToInt(part -> part.length).sum();
         ByteArrayOutputStream out = new ByteArrayOutputStream();
         out.write(tag);
-        int lengthBytes = Math.max((BigInteger.valueOf(length).bitLength() + Byte.SIZE - 1) / Byte.SIZE, 1);
+        int lengthBytes = Math.max(Math.ceilDiv(BigInteger.valueOf(length).bitLength(), Byte.SIZE), 1);
         if (length >= LONG_LENGTH) {
             out.write(LONG_LENGTH + lengthBytes);
         }

@@ -384,7 +384,7 @@ public final class Driver {
         try (Guard guard = request(name, Mode.EXCLUSIVE).acquire()) {
             say(id, "entered");
             guard.lost().toCompletableFuture().join();
-            Thread.sleep(stop.toMillis());
+            Thread.sleep(stop);
             say(id, "left");
         }
         return "error the close did not report the loss";

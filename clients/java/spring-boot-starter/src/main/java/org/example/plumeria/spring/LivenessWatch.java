@@ -28,8 +28,7 @@ final class LivenessWatch implements SmartLifecycle {
 
     @Override
     public void start() {
-        Thread watcher = new Thread(this::watch, "plumeria-liveness");
-        watcher.setDaemon(true);
+        Thread watcher = Thread.ofPlatform().name("plumeria-liveness").daemon().unstarted(this::watch);
         thread = watcher;
         watcher.start();
     }

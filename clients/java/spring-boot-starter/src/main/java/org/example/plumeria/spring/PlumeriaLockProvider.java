@@ -88,7 +88,7 @@ public final class PlumeriaLockProvider implements ExtensibleLockProvider {
                             task.getLockAtMostFor(),
                             outageGrace)
                     .map(lock -> {
-                        open.add(0, lock);
+                        open.addFirst(lock);
                         return new Handle(lock, open);
                     });
         } catch (InterruptedException e) {
