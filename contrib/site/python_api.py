@@ -33,6 +33,8 @@ if __name__ == "__main__":
     load_stub()
     # pdoc warns about each inherited attribute that has only an annotation.
     warnings.filterwarnings("ignore", "Cannot determine where")
+    # Python looks in the wrong file for the source of a class that sets its own __module__.
+    warnings.filterwarnings("ignore", "Error parsing source code")
     pdoc.render.configure(docformat="google", show_source=False)
     with patch.multiple(pdoc.doc.Class, own_members=property(members), inherited_members={}):
         pdoc.pdoc(*MODULES, output_directory=Path(sys.argv[1]))
