@@ -104,7 +104,7 @@ func main() {
 			})
 		case "all":
 			locks := map[string]plumeria.Mode{}
-			for _, name := range strings.Fields(argument) {
+			for name := range strings.FieldsSeq(argument) {
 				locks[name] = plumeria.Exclusive
 			}
 			err = client.DoAll(ctx, locks, func(_ context.Context, set *plumeria.Guard) error {
