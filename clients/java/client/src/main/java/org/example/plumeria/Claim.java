@@ -60,7 +60,7 @@ final class Claim extends LockWaiter implements Outbox.Handler {
 
     private void beginClaim() {
         repetition = null;
-        clerk.claims.computeIfAbsent(locks.get(0), unused -> new ArrayList<>()).add(this);
+        clerk.claims.computeIfAbsent(locks.get(0), _ -> new ArrayList<>()).add(this);
         clerk.touch(locks.get(0));
     }
 

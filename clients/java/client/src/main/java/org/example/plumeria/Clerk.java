@@ -330,7 +330,7 @@ final class Clerk {
 
     /** Settling removes the state again when it is not needed. */
     LocalLock lock(String name) {
-        return locks.computeIfAbsent(name, unused -> new LocalLock(this, name));
+        return locks.computeIfAbsent(name, _ -> new LocalLock(this, name));
     }
 
     void touch(LocalLock lock) {

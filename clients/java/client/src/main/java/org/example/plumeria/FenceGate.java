@@ -107,12 +107,13 @@ final class FenceGate {
             if (target instanceof Statement statement) {
                 statement.cancel();
             }
-        } catch (SQLException ignored) {
+        } catch (SQLException _) {
             // The statement has ended, or the next round cancels it again.
         }
     }
 
     /** Wraps an object that can write. {@code origin} is the proxy that has returned it, or null for the connection. */
+    @SuppressWarnings("ReferenceEquality") // A proxy equals only itself.
     private Object wrap(Object target, @Nullable Object origin) throws SQLException {
         if (target instanceof ResultSet rows && rows.getConcurrency() != ResultSet.CONCUR_UPDATABLE) {
             return target;

@@ -76,7 +76,7 @@ final class Outbox {
     }
 
     private SequencedSet<Requester> requesters(Due kind) {
-        return due.computeIfAbsent(kind, unused -> new LinkedHashSet<>());
+        return due.computeIfAbsent(kind, _ -> new LinkedHashSet<>());
     }
 
     boolean hasDue() {
@@ -110,6 +110,7 @@ final class Outbox {
     }
 
     /** Returns the requests of the next submission. */
+    @SuppressWarnings("MixedMutabilityReturnType") // Nobody changes an empty batch.
     List<Entry> take() {
         if (again.isEmpty() && !hasDue()) {
             return List.of();

@@ -53,7 +53,7 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
 
     private void enterLine() {
         isInLine = true;
-        clerk.permitLines.computeIfAbsent(name, unused -> new LinkedHashSet<>()).add(this);
+        clerk.permitLines.computeIfAbsent(name, _ -> new LinkedHashSet<>()).add(this);
     }
 
     /** Also starts the tries that have no release ahead of them any more. */

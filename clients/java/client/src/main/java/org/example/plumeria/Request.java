@@ -348,6 +348,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
     }
 
     /** Returns the first failure. As in a try statement, a failure of the work suppresses a loss. */
+    @SuppressWarnings("ReferenceEquality") // addSuppressed rejects only the same instance.
     private static @Nullable Throwable releaseAfter(Hold hold, @Nullable Throwable failure) {
         try {
             hold.releaseOrThrow();

@@ -41,7 +41,7 @@ class ViewsTest {
                 AtomicInteger inside = new AtomicInteger();
                 get(CompletableFuture.completedFuture(0)
                         .thenComposeAsync(
-                                unused -> {
+                                _ -> {
                                     CompletableFuture<?>[] tasks = new CompletableFuture<?>[400];
                                     for (int task = 0; task < tasks.length; task++) {
                                         Lock second = client.lock("second/" + pool.getParallelism() + "/" + task % 40);
@@ -143,7 +143,7 @@ class ViewsTest {
             CompletableFuture<Long> second = new CompletableFuture<>();
             CompletableFuture<Boolean> lost = new CompletableFuture<>();
             Future<Boolean> work = request.useAsync(guard -> {
-                CompletableFuture<Boolean> rest = lost.thenCompose(unused ->
+                CompletableFuture<Boolean> rest = lost.thenCompose(_ ->
                         request.useAsync(inner -> CompletableFuture.completedFuture(second.complete(inner.token()))));
                 first.complete(guard.token());
                 return rest;

@@ -48,7 +48,7 @@ final class MetricsListener implements Listener {
         this.client = client;
         this.registry = registry;
         this.prefixes = prefixes.stream()
-                .sorted(Comparator.comparing(String::length).reversed())
+                .sorted(Comparator.comparingInt(String::length).reversed())
                 .toList();
         // A counter that begins at zero shows its first change as an increase.
         Arrays.stream(Change.values()).forEach(this::counter);
