@@ -13,12 +13,12 @@ permissions:
 
 jobs:
   plan:
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     timeout-minutes: 5
     outputs:
       scripts: ${{ steps.list.outputs.scripts }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - name: List .ci/run and the jobs of .ci/full
         id: list
         shell: bash
@@ -33,24 +33,22 @@ jobs:
       matrix:
         # The jobs of .ci/full run each night, and on request.
         script: ${{ fromJSON((github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') && needs.plan.outputs.scripts || '["run"]') }}
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     # With empty caches, a job also builds the workspace and its tools.
     timeout-minutes: 180
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           # The tests of upgrades build the previous version.
           fetch-depth: 0
-      - name: Install Rust
-        run: |
-          rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt --target x86_64-unknown-linux-musl
-          rustup default 1.95.0
+      - uses: ./.github/actions/toolchains
+      - run: rustup target add x86_64-unknown-linux-musl
       - uses: Swatinem/rust-cache@v2
         with:
           key: ${{ matrix.script }}
           save-if: ${{ github.ref == 'refs/heads/main' }}
       # .ci/install takes SeaweedFS, Valkey and MySQL from conda-forge.
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       # The package tests build a Debian root directory, and Ubuntu lacks Debian's keys.
@@ -60,13 +58,14 @@ jobs:
       - name: Run all checks
         run: |
           sudo git config --system --add safe.directory '*'
-          sudo env "PATH=$PATH:${MAMBA_EXE%/*}" "RUSTUP_HOME=$HOME/.rustup" "CARGO_HOME=$HOME/.cargo" .ci/${{ matrix.script }}
+          sudo env "PATH=$PATH:${MAMBA_EXE%/*}" "JAVA_HOME=$JAVA_HOME" "RUSTUP_HOME=$HOME/.rustup" "CARGO_HOME=$HOME/.cargo" \
+            .ci/${{ matrix.script }}
       - name: Keep the logs and the evidence of failed rounds
         if: failure()
         run: |
           mkdir "$RUNNER_TEMP/logs"
           sudo tar czf "$RUNNER_TEMP/logs/logs.tar.gz" --ignore-failed-read -C target test-logs campaign-failures tmp/campaign-failures
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: failure()
         with:
           name: logs-${{ matrix.script }}
@@ -76,15 +75,12 @@ jobs:
         run: sudo chown -R "$(id -u):$(id -g)" target "$HOME/.cargo"
 
   advisories:
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     timeout-minutes: 15
     steps:
-      - uses: actions/checkout@v4
-      - name: Install Rust
-        run: |
-          rustup toolchain install 1.95.0 --profile minimal
-          rustup default 1.95.0
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/checkout@v7
+      - uses: ./.github/actions/toolchains
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       # .ci/lint has the other checks of cargo-deny. This one can fail without a change of the code.
@@ -97,15 +93,8 @@ jobs:
     runs-on: macos-15
     timeout-minutes: 45
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-go@v5
-        with:
-          go-version: stable
-          cache: false
-      - name: Install Rust
-        run: |
-          rustup toolchain install 1.95.0 --profile minimal
-          rustup default 1.95.0
+      - uses: actions/checkout@v7
+      - uses: ./.github/actions/toolchains
       - uses: Swatinem/rust-cache@v2
         with:
           save-if: ${{ github.ref == 'refs/heads/main' }}

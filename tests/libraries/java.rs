@@ -1,8 +1,8 @@
-//! Runs the tests of the Java library with Maven. `JAVA` selects the program that runs them.
+//! Runs the tests of the Java library with Maven.
 
+use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::{env, fs};
 
 use libtest_mimic::{Completion, Failed, Trial};
 
@@ -21,7 +21,6 @@ fn test() -> Result<Completion, Failed> {
     // tests/scripts/build-drivers compiles in the same directories, and takes the same lock.
     let mut maven = Command::new("flock");
     maven.args(["pom.xml", "mvn", "--batch-mode", "--no-transfer-progress", "test"]);
-    maven.args(env::var("JAVA").ok().map(|java| format!("-Djvm={java}")));
     let output = run(maven.current_dir(Path::new(CHECKOUT).join("clients/java")).env("PATH", &*PATH))?;
     for line in output.lines().filter(|line| line.contains("Tests run:")) {
         println!("java_library: {line}");
@@ -34,15 +33,6 @@ fn test() -> Result<Completion, Failed> {
     if cases.is_empty() {
         return Err(format!("Maven ran no test:\n{output}").into());
     }
-    let mut skips = Vec::new();
-    for case in cases.into_iter().filter(|case| case.contains("<skipped")) {
-        let name = case.split('"').next().unwrap_or_default();
-        // .ci/full runs these with the newest Java.
-        if case.contains("need Java") {
-            println!("java_library: excluded: {name} needs a later Java");
-        } else {
-            skips.push(name);
-        }
-    }
-    completed(skips.into_iter())
+    let skips = cases.into_iter().filter(|case| case.contains("<skipped"));
+    completed(skips.map(|case| case.split('"').next().unwrap_or_default()))
 }

@@ -9,10 +9,9 @@ use libtest_mimic::{Completion, Failed, Trial};
 
 use crate::{CHECKOUT, PATH, PROGRAMS, completed, run, skipped, suites};
 
-/// A copy of the package with its native module and its tests, or why Node cannot run them.
+/// A copy of the package with its native module and its tests, or why Node does not run.
 static PLACE: LazyLock<Result<PathBuf, String>> = LazyLock::new(|| {
-    let is_recent = "if (!require('events').addAbortListener || !''.isWellFormed) throw 'the library needs Node 20.5'";
-    run(node().args(["-e", is_recent]))?;
+    run(node().arg("--version"))?;
     Ok(install())
 });
 
