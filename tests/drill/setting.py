@@ -79,7 +79,7 @@ class Setting:
         self.prometheus, self.web = self.reserve(), self.reserve()
         self.certs(f"tls --member 1 --member 2 --member 3 --client operator --client {TEAM}")
         self.set_rules(rules())
-        library = ["cc", "-shared", "-fPIC", "-o", "host.so", f"{ROOT}/tests/src/lab/host.c", "-ldl"]
+        library = ["cc", "-std=c23", "-shared", "-fPIC", "-o", "host.so", f"{ROOT}/tests/src/lab/host.c", "-ldl"]
         assert self.spawn("cc", library).wait() == 0
         for member in MEMBERS:
             (directory / f"ca-{member}.crt").write_text((directory / "tls/ca.crt").read_text())

@@ -29,7 +29,8 @@ impl Hosts {
         let mut hosts = Hosts { cluster, ports };
         let library = hosts.cluster.dir.path().join("host.so");
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/src/lab/host.c");
-        let built = Command::new("cc").args(["-shared", "-fPIC", source, "-ldl", "-o"]).arg(&library).status();
+        let built =
+            Command::new("cc").args(["-std=c23", "-shared", "-fPIC", source, "-ldl", "-o"]).arg(&library).status();
         assert!(built.expect("Rust needs cc, too").success());
         for id in 1..=3 {
             std::fs::write(hosts.faults(id), [0; 16]).expect("written");

@@ -11,7 +11,7 @@
 #include <unistd.h>
 
 /* Interval at which a delayed flush reads its delay again, so that it ends with the fault. */
-enum { SLICE_MS = 10 };
+constexpr int SLICE_MS = 10;
 
 static volatile struct {
     int64_t flush_ms;
@@ -19,10 +19,10 @@ static volatile struct {
 } *faults;
 static int (*system_clock_gettime)(clockid_t, struct timespec *);
 
-__attribute__((constructor)) static void attach(void) {
+[[gnu::constructor]] static void attach() {
     const char *path = getenv("PLUMERIA_HOST");
     int file = path ? open(path, O_RDONLY | O_CLOEXEC) : -1;
-    void *mapped = mmap(NULL, sizeof *faults, PROT_READ, MAP_SHARED, file, 0);
+    void *mapped = mmap(nullptr, sizeof *faults, PROT_READ, MAP_SHARED, file, 0);
     if (mapped == MAP_FAILED) abort();
     close(file);
     system_clock_gettime = dlsym(RTLD_NEXT, "clock_gettime");
@@ -37,7 +37,7 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
     return result;
 }
 
-static int64_t monotonic_ms(void) {
+static int64_t monotonic_ms() {
     struct timespec now;
     clock_gettime(CLOCK_MONOTONIC, &now);
     return (int64_t)now.tv_sec * 1000 + now.tv_nsec / 1000000;

@@ -34,7 +34,7 @@ impl Hosts {
         let binary = std::env::current_exe()?;
         let dir = TempDir::with_prefix_in("plumeria-hosts-", binary.parent().unwrap_or(Path::new(".")))?;
         std::fs::write(dir.path().join("host.c"), include_str!("host.c"))?;
-        let flags = ["-shared", "-fPIC", "-O1", "-o", "host.so", "host.c", "-ldl"];
+        let flags = ["-std=c23", "-shared", "-fPIC", "-O1", "-o", "host.so", "host.c", "-ldl"];
         let compiled = Command::new("cc").args(flags).current_dir(&dir).output()?;
         match compiled.status.success() {
             true => Ok(Hosts { dir }),
