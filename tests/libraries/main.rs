@@ -1,12 +1,10 @@
 //! Runs the tests of the libraries for Python, Node, Go and Java, and the samples of the docs.
-//! They use the native modules that Cargo has just built. `tests/run node` selects one language.
-//!
-//! Under the names `lock-server` and `lockctl`, this program is those programs. All suites share
-//! it, because it takes long to link.
+//! They use the programs in `LOCK_BIN`, or else build them. `tests/run node` selects one language.
 
 use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::{Command, ExitCode, Stdio};
 use std::sync::LazyLock;
 use std::{env, fs, io};
 
@@ -24,17 +22,13 @@ const CHECKOUT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 /// Default of `--test-threads`. It is more than two cores, because the suites mostly wait for leases to end.
 const SUITES_AT_ONCE: usize = 4;
 
-/// A directory with the native modules, and with this program as `lock-server` and `lockctl`.
+/// The directory with `lock-server`, `lockctl` and the native modules.
 static PROGRAMS: LazyLock<PathBuf> = LazyLock::new(|| {
-    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("libraries-bin");
-    fs::create_dir_all(&directory).expect("a directory for the programs");
-    for name in ["lock-server", "lockctl"] {
-        replace_link(&this_program(), &directory.join(name));
-    }
-    for name in ["libplumeria_native.so", "libplumeria_node.so"] {
-        replace_link(&this_program().with_file_name(name), &directory.join(name));
-    }
-    directory
+    let script = r#". tests/support/environment.sh; need_programs >&2; printf %s "$LOCK_BIN""#;
+    let mut bash = Command::new("bash");
+    let output = bash.args(["-ec", script]).current_dir(CHECKOUT).stderr(Stdio::inherit()).output().expect("Bash runs");
+    assert!(output.status.success(), "the programs cannot be built");
+    OsString::from_vec(output.stdout).into()
 });
 
 /// The variable `PATH`, which begins with `PROGRAMS`.
@@ -45,31 +39,13 @@ static PATH: LazyLock<OsString> = LazyLock::new(|| {
 });
 
 fn main() -> ExitCode {
-    match this_program().file_name().and_then(|name| name.to_str()) {
-        Some("lock-server") => lock_server::command_line(std::env::args_os()),
-        Some("lockctl") => lockctl::main(env::args_os()),
-        _ => {
-            let mut arguments = Arguments::from_args();
-            arguments.test_threads.get_or_insert(SUITES_AT_ONCE);
-            // The longest suites start first.
-            let trials = [java::trial(), go::trial()].into_iter();
-            let trials = trials.chain(interface::trials()).chain(python::trials()).chain(node::trials());
-            let trials = trials.chain(samples::trials()).chain([tutorial::trial()]);
-            libtest_mimic::run(&arguments, trials.collect()).exit_code()
-        }
-    }
-}
-
-fn this_program() -> PathBuf {
-    env::current_exe().expect("the path of this program")
-}
-
-/// Another run of this program may use the link, so it must never be missing.
-fn replace_link(file: &Path, link: &Path) {
-    let new = link.with_added_extension(std::process::id().to_string());
-    fs::hard_link(file, &new).and_then(|()| fs::rename(&new, link)).expect("a link in the target directory");
-    // A rename does nothing if both names are links to one file.
-    drop(fs::remove_file(new));
+    let mut arguments = Arguments::from_args();
+    arguments.test_threads.get_or_insert(SUITES_AT_ONCE);
+    // The longest suites start first.
+    let trials = [java::trial(), go::trial()].into_iter();
+    let trials = trials.chain(interface::trials()).chain(python::trials()).chain(node::trials());
+    let trials = trials.chain(samples::trials()).chain([tutorial::trial()]);
+    libtest_mimic::run(&arguments, trials.collect()).exit_code()
 }
 
 /// The result of a suite whose tools are missing. CI must have them.
