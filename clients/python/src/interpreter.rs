@@ -1,7 +1,7 @@
 //! The Python objects that this module keeps, and the rule that only one interpreter may import it.
 //!
 //! A process can run several interpreters, as under mod_wsgi. PyO3 would share the native classes between them, which
-//! corrupts the method cache of Python 3.12 and later: a method of one class is then found on another.
+//! corrupts Python's method cache: a method of one class is then found on another.
 //!
 //! The objects are fetched when the module is imported, because a later import would run Python code, and fail while
 //! the interpreter exits.

@@ -12,21 +12,11 @@ use pyo3::prelude::*;
 
 use crate::interpreter::Interpreter;
 
-/// The instructions that look up `__enter__` or `__aenter__`, in CPython 3.10 to 3.15. With other
-/// names, no block counts as a `with` statement, and no deadlock is reported.
-const WITH: [&str; 4] = ["SETUP_WITH", "BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL"];
+/// The instruction that looks up `__enter__` or `__aenter__` in CPython 3.15. If a later version uses another one, no
+/// block counts as a `with` statement, and no deadlock is reported.
+const WITH: &str = "LOAD_SPECIAL";
 /// The instructions that then call and await that method.
-const CALL: [&str; 9] = [
-    "CACHE",
-    "CALL",
-    "EXTENDED_ARG",
-    "GET_AWAITABLE",
-    "LOAD_COMMON_CONSTANT",
-    "LOAD_CONST",
-    "PUSH_NULL",
-    "SEND",
-    "YIELD_FROM",
-];
+const CALL: [&str; 7] = ["CACHE", "CALL", "EXTENDED_ARG", "GET_AWAITABLE", "LOAD_COMMON_CONSTANT", "PUSH_NULL", "SEND"];
 /// Flags of a code object.
 const CO_COROUTINE: u32 = 0x80;
 const CO_ASYNC_GENERATOR: u32 = 0x200;
@@ -91,7 +81,7 @@ impl Site {
         for at in (0..=offset).rev().step_by(INSTRUCTION_BYTES) {
             let name: String = names.get_item(code.get_item(at)?)?.extract()?;
             if !CALL.contains(&name.as_str()) {
-                return Ok(WITH.contains(&name.as_str()));
+                return Ok(name == WITH);
             }
         }
         Ok(false)
