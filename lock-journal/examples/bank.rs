@@ -49,11 +49,7 @@ pub(crate) async fn teller(locks: Builder, store: Arc<dyn ObjectStore>, bank: &s
     }
 }
 
-async fn transfers(
-    locks: Builder,
-    store: Arc<dyn ObjectStore>,
-    bank: &str,
-) -> Result<std::convert::Infallible, Failure> {
+async fn transfers(locks: Builder, store: Arc<dyn ObjectStore>, bank: &str) -> Result<!, Failure> {
     let journal = Journal::open(locks, store, bank).await?;
     loop {
         let from = rand::random_range(0..ACCOUNTS);

@@ -40,7 +40,8 @@ pub(crate) struct Entry {
 }
 
 pub(crate) fn encode(body: &impl Serialize) -> Bytes {
-    let mut file = postcard::to_extend(body, vec![0; 4]).expect("entries and objects have known lengths");
+    let mut file = vec![0; 4];
+    postcard::to_extend(body, &mut file).expect("entries and objects have known lengths");
     let checksum = crc32c::crc32c(&file[4..]);
     file[..4].copy_from_slice(&checksum.to_le_bytes());
     file.into()

@@ -219,7 +219,7 @@ mod tests {
         type Message = Extended<MemberChange, AuxiliaryCall>;
         let base = Message::Base(MemberChange::Remove { member: 9 });
         for (message, bytes) in [(base, [1, 9]), (Message::Auxiliary(AuxiliaryCall::Upgrade), [100, 1])] {
-            assert_eq!(postcard::to_stdvec(&message), Ok(bytes.to_vec()));
+            assert_eq!(postcard::to_vec(&message), Ok(bytes.to_vec()));
             assert_eq!(postcard::from_bytes(&bytes), Ok(message));
         }
         for bytes in (0..=u16::MAX).map(u16::to_be_bytes).filter(|bytes| bytes[0] & 0x7f != 100) {

@@ -113,7 +113,7 @@ impl BackupHeader {
 
     fn encode_with_view(&self, view: &[u8]) -> Vec<u8> {
         let mut header =
-            postcard::to_stdvec(self).expect("postcard fails only on types of unknown length, and this has none");
+            postcard::to_vec(self).expect("postcard fails only on types of unknown length, and this has none");
         header.extend_from_slice(view);
         let length = u32::try_from(header.len()).expect("a cluster's name and view are short");
         let start = [&MAGIC[..NAME_BYTES], &[version_with(view)]].concat();

@@ -167,11 +167,11 @@ mod tests {
 
     #[test]
     fn refusals_and_outcomes_keep_their_bytes() {
-        let bytes = |refusal: Refusal| postcard::to_stdvec(&refusal).expect("encoding to memory succeeds");
+        let bytes = |refusal: Refusal| postcard::to_vec(&refusal).expect("encoding to memory succeeds");
         assert_eq!(bytes(Refusal::NotPrimary { hint: None }), [0, 0]);
         assert_eq!(bytes(Refusal::Invalid("no".into())), [5, 2, b'n', b'o']);
         assert_eq!(bytes(Refusal::Denied("no".into())), [6, 2, b'n', b'o']);
-        let bytes = |outcome: Outcome| postcard::to_stdvec(&outcome).expect("encoding to memory succeeds");
+        let bytes = |outcome: Outcome| postcard::to_vec(&outcome).expect("encoding to memory succeeds");
         assert_eq!(bytes(Outcome::Queued), [1]);
         assert_eq!(bytes(Outcome::LimitReached { limit: "no".into() }), [10, 2, b'n', b'o']);
         assert_eq!(bytes(Outcome::NotUpgraded), [12]);

@@ -191,7 +191,7 @@ mod tests {
         fn a_ticket_needs_no_quoting_and_survives_spaces_around_it(ticket in tickets(), space in "[ \t\r\n]{0,3}") {
             prop_assert!(ticket.to_string().bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)));
             prop_assert_eq!(format!("{space}{ticket}{space}").parse(), Ok(ticket.clone()));
-            prop_assert_eq!(postcard::from_bytes(&postcard::to_stdvec(&ticket)?), Ok(ticket));
+            prop_assert_eq!(postcard::from_bytes(&postcard::to_vec(&ticket)?), Ok(ticket));
         }
 
         #[test]

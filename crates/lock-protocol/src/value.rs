@@ -103,7 +103,7 @@ mod tests {
         assert!(LockValue::new("é".repeat(512)).is_ok());
         let error = LockValue::new("x".repeat(1025)).expect_err("too long");
         assert_eq!(error.to_string(), "the value must be at most 1024 bytes long, not 1025");
-        let bytes = postcard::to_stdvec(&"x".repeat(1025)).expect("encoding to memory succeeds");
+        let bytes = postcard::to_vec(&"x".repeat(1025)).expect("encoding to memory succeeds");
         assert!(postcard::from_bytes::<LockValue>(&bytes).is_err());
     }
 }

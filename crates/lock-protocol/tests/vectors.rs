@@ -63,7 +63,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 fn encoded(message: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(message).expect("encoding to memory succeeds")
+    postcard::to_vec(message).expect("encoding to memory succeeds")
 }
 
 fn name(text: &str) -> LockName {

@@ -34,7 +34,9 @@ impl<In, Out: Serialize> tokio_serde::Serializer<Out> for Postcard<In, Out> {
     type Error = io::Error;
 
     fn serialize(self: Pin<&mut Self>, item: &Out) -> io::Result<Bytes> {
-        postcard::to_extend(item, Vec::with_capacity(MESSAGE_BYTES)).map(Bytes::from).map_err(io::Error::other)
+        let mut bytes = Vec::with_capacity(MESSAGE_BYTES);
+        postcard::to_extend(item, &mut bytes).map_err(io::Error::other)?;
+        Ok(bytes.into())
     }
 }
 
@@ -90,7 +92,7 @@ where
 pub fn add_frame(frames: &mut BytesMut, message: &impl Serialize) -> io::Result<()> {
     let start = frames.len();
     frames.put_u32(0);
-    let encoded = postcard::to_io(message, (&mut *frames).writer()).map(drop).map_err(io::Error::other);
+    let encoded = postcard::to_extend(message, frames).map_err(io::Error::other);
     let bytes = frames.len() - start - 4;
     let result = match encoded {
         Ok(()) if bytes > MAX_FRAME_BYTES => {

@@ -70,5 +70,5 @@ pub use listener::Listener;
 pub use read_share::ReadShare;
 pub use readable::readable;
 pub use tls::{Expected, Tls, TlsError, TlsFiles, any_member_name, member_name, read_identity};
-pub use tls::{Pem, TlsSource, check_issued};
+pub use tls::{Pem, TlsSource, check_issued, crypto_provider};
 pub use wanted::{WANTED_REVISION, Wanted};

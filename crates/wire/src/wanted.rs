@@ -178,7 +178,7 @@ mod tests {
     }
 
     fn client_hello(protocols: &[&str]) -> Vec<u8> {
-        let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let config = ClientConfig::builder_with_provider(Arc::new(crate::crypto_provider()));
         let config = config.with_safe_default_protocol_versions().expect("versions");
         let mut config = config.with_root_certificates(RootCertStore::empty()).with_no_client_auth();
         config.alpn_protocols = protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();

@@ -94,7 +94,7 @@ impl Lease {
     /// Returns the old deadline, or an error if the lease has ended for good.
     fn set_deadline(&self, deadline_ns: u64) -> Result<u64, u64> {
         let next = |before_ns| (before_ns != ENDED_NS).then_some(deadline_ns);
-        self.deadline_ns.fetch_update(Ordering::SeqCst, Ordering::SeqCst, next)
+        self.deadline_ns.try_update(Ordering::SeqCst, Ordering::SeqCst, next)
     }
 
     /// Ends the lease for good, and returns the new lease term. A late answer to a keep-alive must

@@ -108,7 +108,7 @@ impl Shared {
     pub(super) fn advance(&self, stage: Stage) -> Stage {
         let next =
             |before: u8| (!Stage::of(before).is_over()).then(|| before.max(Stage::of(before).ended_as(stage) as u8));
-        let before = self.stage.fetch_update(Ordering::SeqCst, Ordering::SeqCst, next).unwrap_or_else(|before| before);
+        let before = self.stage.try_update(Ordering::SeqCst, Ordering::SeqCst, next).unwrap_or_else(|before| before);
         self.lease.is_session_lost.fetch_or(self.stage() == Stage::Lost, Ordering::SeqCst);
         Stage::of(before)
     }

@@ -87,7 +87,7 @@ impl Backups {
     /// Encodes this member's view for a backup file, as in the control record. It is empty before the first view.
     pub(crate) fn view(&self) -> Vec<u8> {
         let status = self.handle.status();
-        status.view.as_ref().and_then(|view| postcard::to_stdvec(view).ok()).unwrap_or_default()
+        status.view.as_ref().and_then(|view| postcard::to_vec(view).ok()).unwrap_or_default()
     }
 
     async fn begin(self: &Arc<Self>, connection: Weak<()>) -> Result<BackupHeader, Refusal> {

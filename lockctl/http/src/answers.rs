@@ -1,7 +1,5 @@
 //! HTTP responses.
 
-use std::convert::Infallible;
-
 use futures::Stream;
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
@@ -18,13 +16,13 @@ use crate::routes::File;
 use crate::sessions::Refusal;
 
 /// The response to a request.
-pub(crate) type HttpAnswer = Response<UnsyncBoxBody<Bytes, Infallible>>;
+pub(crate) type HttpAnswer = Response<UnsyncBoxBody<Bytes, !>>;
 
 /// The page loads nothing from other hosts, runs only its own script, and cannot be embedded.
 const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
                               connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-fn answer(status: StatusCode, kind: &'static str, body: UnsyncBoxBody<Bytes, Infallible>) -> HttpAnswer {
+fn answer(status: StatusCode, kind: &'static str, body: UnsyncBoxBody<Bytes, !>) -> HttpAnswer {
     let mut answer = Response::new(body);
     *answer.status_mut() = status;
     let headers = answer.headers_mut();
@@ -40,7 +38,7 @@ fn answer(status: StatusCode, kind: &'static str, body: UnsyncBoxBody<Bytes, Inf
     answer
 }
 
-fn full(text: impl Into<Bytes>) -> UnsyncBoxBody<Bytes, Infallible> {
+fn full(text: impl Into<Bytes>) -> UnsyncBoxBody<Bytes, !> {
     Full::new(text.into()).boxed_unsync()
 }
 

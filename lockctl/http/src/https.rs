@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use humantime::format_rfc3339_seconds;
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{CertificateError, Error, RootCertStore, ServerConfig};
@@ -35,7 +34,7 @@ impl Certificate {
             return Err(wrong(format!("expired at {end}; renew it")));
         }
         let unusable = format!("cannot be used with the key in {}; check --https-key", key.display());
-        let config = ServerConfig::builder_with_provider(Arc::new(default_provider()));
+        let config = ServerConfig::builder_with_provider(Arc::new(wire::crypto_provider()));
         let config = config.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
         let config = config.with_no_client_auth().with_single_cert(chain, private_key);
         Ok(Certificate { config: Arc::new(config.map_err(|_| wrong(unusable))?), validity })
@@ -62,7 +61,7 @@ impl Certificate {
 fn validity(certificate: &CertificateDer<'static>) -> Result<RangeInclusive<SystemTime>, String> {
     let mut roots = RootCertStore::empty();
     roots.add(certificate.clone()).map_err(|_| "is not a valid X.509 certificate; check --https-cert")?;
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::new(default_provider()));
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::new(wire::crypto_provider()));
     let verifier = verifier.build().map_err(|error| format!("cannot be checked: {error}"))?;
     let nearest_valid = |seconds| {
         let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds));

@@ -37,11 +37,11 @@ impl StateMachine for Kv {
     }
 
     fn snapshot(&self) -> Vec<u8> {
-        postcard::to_stdvec(self).expect("strings and a number always encode")
+        postcard::to_vec(self).expect("strings and a number always encode")
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
-        postcard::from_bytes(snapshot).map(|kv| *self = kv).map_err(|error| error.to_string())
+        postcard::from_bytes(snapshot).map(|kv| *self = kv).map_err(|_| "the snapshot is damaged".into())
     }
 
     fn hash(&self) -> u64 {

@@ -23,13 +23,18 @@ impl Program {
         self.printed(std::io::stdout().write_all(text.as_bytes()))
     }
 
+    /// Prints text on stdout, for a program that goes on with its work even if that fails.
+    pub fn announce(&self, text: &str) {
+        let _status = self.print(text);
+    }
+
     /// Returns the exit status of a program that has printed to stdout with this result.
     ///
     /// A closed pipe is no error: its reader, for example `head`, has read enough.
     pub fn printed(&self, result: std::io::Result<()>) -> ExitCode {
         match result.and_then(|()| std::io::stdout().flush()) {
             Err(error) if error.kind() != ErrorKind::BrokenPipe => {
-                self.complain(&format!("cannot write the output: {error}"));
+                self.warn(&format!("cannot write the output: {error}"));
                 ExitCode::from(EXIT_FAULT)
             }
             _ => ExitCode::SUCCESS,

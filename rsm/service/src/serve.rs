@@ -7,7 +7,6 @@
 //! with [`EXIT_USAGE`], after which a service manager must not restart it. A member that was removed or
 //! replaced ends in the same way.
 
-use std::convert::Infallible;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::ExitCode;
@@ -220,7 +219,7 @@ fn open_socket(listen: &Endpoint, umask: u32) {
 }
 
 /// Logs the member's address, role and view when it serves, and each change of these.
-async fn log_changes(handle: &Handle, listen: &Endpoint) -> Infallible {
+async fn log_changes(handle: &Handle, listen: &Endpoint) -> ! {
     let (mut logged, mut served_at) = (String::new(), Instant::now());
     loop {
         let status = handle.status();
@@ -243,7 +242,7 @@ async fn log_changes(handle: &Handle, listen: &Endpoint) -> Infallible {
 }
 
 /// Logs this member's election timeout each time it has risen by half.
-async fn log_election_timeout(handle: &Handle) -> Infallible {
+async fn log_election_timeout(handle: &Handle) -> ! {
     let quiet = Duration::from_micros(rsm::Timing::default().suspect);
     let mut lowest_since_line = quiet;
     loop {

@@ -12,7 +12,6 @@
 //! | `WATCHDOG=1` | Repeatedly, while its replica thread works or it waits for that operator. |
 //! | `STOPPING=1` | It gets SIGTERM or SIGINT. |
 
-use std::convert::Infallible;
 use std::io;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
@@ -71,12 +70,14 @@ impl ServiceManager {
     }
 
     /// Gives signs of life while the member has no replica thread yet.
-    pub(crate) async fn feed_watchdog(&self) -> Infallible {
-        let Some(interval) = self.sign_of_life else { return std::future::pending().await };
-        loop {
-            self.send("WATCHDOG=1");
-            tokio::time::sleep(interval.min(INTERVAL)).await;
+    pub(crate) async fn feed_watchdog(&self) -> ! {
+        if let Some(interval) = self.sign_of_life {
+            loop {
+                self.send("WATCHDOG=1");
+                tokio::time::sleep(interval.min(INTERVAL)).await;
+            }
         }
+        std::future::pending().await
     }
 
     /// Reports that the member stops on request.
@@ -91,7 +92,7 @@ impl ServiceManager {
 
     /// Reports each change of the member's status. Gives signs of life while the replica thread is
     /// alive.
-    pub(crate) async fn report(&self, handle: &Handle) -> Infallible {
+    pub(crate) async fn report(&self, handle: &Handle) -> ! {
         let mut reported = String::new();
         loop {
             let status = handle.status();

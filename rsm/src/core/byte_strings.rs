@@ -73,8 +73,8 @@ mod tests {
     #[test]
     fn a_batch_is_encoded_like_lists_of_numbers() {
         let commands = vec![vec![1u8, 2, 3], vec![], vec![255; 200]];
-        let bytes = postcard::to_stdvec(&Payload::Batch(commands.clone())).expect("in memory");
-        assert_eq!(bytes[1..], postcard::to_stdvec(&commands).expect("in memory"));
+        let bytes = postcard::to_vec(&Payload::Batch(commands.clone())).expect("in memory");
+        assert_eq!(bytes[1..], postcard::to_vec(&commands).expect("in memory"));
         assert_eq!(postcard::from_bytes::<Payload>(&bytes).expect("as written"), Payload::Batch(commands));
         assert!(postcard::from_bytes::<Payload>(&bytes[..20]).is_err(), "cut short");
     }

@@ -102,7 +102,7 @@ fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
 
 /// Overwrites the file in place, because ext4 flushes a file that is truncated or renamed.
 fn write(path: PathBuf, note: impl Serialize) -> io::Result<()> {
-    let bytes = postcard::to_stdvec(&note).and_then(|bytes| postcard::to_stdvec(&(RunningHash::of(&bytes), bytes)));
+    let bytes = postcard::to_vec(&note).and_then(|bytes| postcard::to_vec(&(RunningHash::of(&bytes), bytes)));
     File::options().write(true).create(true).truncate(false).open(path)?.write_all(&bytes.map_err(io::Error::other)?)
 }
 

@@ -39,7 +39,7 @@ impl StateMachine for Words {
     }
 
     fn snapshot(&self) -> Vec<u8> {
-        postcard::to_stdvec(&(&self.words, self.hash)).expect("encodes")
+        postcard::to_vec(&(&self.words, self.hash)).expect("encodes")
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {

@@ -38,7 +38,7 @@ impl StateMachine for Kv {
     }
 
     fn snapshot(&self) -> Vec<u8> {
-        postcard::to_stdvec(self).expect("strings and a number always encode")
+        postcard::to_vec(self).expect("strings and a number always encode")
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {

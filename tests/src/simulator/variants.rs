@@ -25,7 +25,7 @@ pub(super) fn names<T: DeserializeOwned>() -> &'static [&'static str] {
 }
 
 pub(super) fn name_of<T: Serialize + DeserializeOwned>(value: &T) -> &'static str {
-    let bytes = postcard::to_extend(value, Vec::new()).expect("an op can be encoded");
+    let bytes = postcard::to_vec(value).expect("an op can be encoded");
     let (index, _) = postcard::take_from_bytes::<usize>(&bytes).expect("an enum begins with its variant");
     names::<T>()[index]
 }

@@ -93,7 +93,7 @@ impl Bucket {
             format!("no credentials for the bucket {address}; pass --bucket-credentials or set YFS_BUCKET_CREDENTIALS")
         })?;
         // This fails if an earlier call has installed it.
-        drop(rustls::crypto::ring::default_provider().install_default());
+        drop(wire::crypto_provider().install_default());
         let is_plain = address.endpoint.starts_with("http://");
         let (options, uplink) = (ClientOptions::new().with_allow_http(is_plain), Arc::default());
         let needs_certificates = !is_plain || matches!(credentials, Credentials::Cloud);

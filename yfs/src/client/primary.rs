@@ -119,7 +119,7 @@ impl StoreClient {
 
     /// Executes one command.
     pub(crate) async fn execute(&self, command: &Command) -> Result<Done, StoreError> {
-        let command = Bytes::from(postcard::to_stdvec(command).map_err(|_| StoreError::Refused(Refusal::TooLarge))?);
+        let command = Bytes::from(postcard::to_vec(command).map_err(|_| StoreError::Refused(Refusal::TooLarge))?);
         let done = self.execute_all(vec![command]).await?.pop().unwrap_or(Err(Denial::Fenced));
         done.map_err(|denial| StoreError::Refused(Refusal::Denied(denial)))
     }
@@ -136,8 +136,7 @@ impl StoreClient {
     /// Number of the last executed record of a removed mount. `None` if the mount must not replay its log.
     /// Returns an error if the store has no replays.
     pub(crate) async fn count_executed(&self, mount: MountId) -> Result<Option<u64>, StoreError> {
-        let command =
-            Bytes::from(postcard::to_stdvec(&Command::CountExecuted(mount)).expect("a command can be encoded"));
+        let command = Bytes::from(postcard::to_vec(&Command::CountExecuted(mount)).expect("a command can be encoded"));
         let ask = |client: StoreServiceClient, context| {
             let commands = vec![command.clone()];
             async move { client.execute(context, commands).await }.boxed()
@@ -302,7 +301,7 @@ impl StoreClient {
 
 /// The commands of a *probe*: a small request that changes nothing, and that only a primary accepts.
 fn probe() -> Vec<Bytes> {
-    vec![postcard::to_stdvec(&Command::NOTHING).expect("a command can be encoded").into()]
+    vec![postcard::to_vec(&Command::NOTHING).expect("a command can be encoded").into()]
 }
 
 /// Sends a request only if the member accepts a probe. Otherwise the probe's refusal is the answer.

@@ -4,7 +4,6 @@
 //! and a request that hangs is noticed early. An upload also gets the time that `uplink.rs` expects it
 //! to spend in buffers.
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -104,7 +103,7 @@ impl Transport {
             request.headers(has_length).body(reqwest::Body::wrap_stream(futures::stream::iter(steps.map(
                 move |start| {
                     sent.notify_one();
-                    Ok::<Bytes, Infallible>(body.slice(start..body.len().min(start + STEP_BYTES)))
+                    Ok::<Bytes, !>(body.slice(start..body.len().min(start + STEP_BYTES)))
                 },
             ))))
         };

@@ -12,7 +12,6 @@
 //! A mount whose bytes still arrive is not stuck. It holds a second lock in shared mode, which lets the operations of
 //! the waiting mounts outlast their timeout.
 
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use lock_client::{LockClient, LockGuard, Mode};
@@ -60,7 +59,7 @@ pub(super) async fn blocks_others(session: &Session, settings: &MountSettings) {
 
 /// Shows other mounts that this one waits for them although it reaches the store. Also finds out when
 /// a silent store is back, and whether another mount makes progress on a slow link.
-pub(super) async fn show_waits(session: &Session, settings: &MountSettings, other_links: &SlowTraffic) -> Infallible {
+pub(super) async fn show_waits(session: &Session, settings: &MountSettings, other_links: &SlowTraffic) -> ! {
     let (mut client, mut guard) = (None, None::<LockGuard>);
     loop {
         sleep(INTERVAL).await;
@@ -114,7 +113,7 @@ async fn is_blocked_only_by_mounts(session: &Session) -> bool {
 }
 
 /// Shows other mounts that this one makes progress on a slow link.
-pub(super) async fn show_slow_link(session: &Session) -> Infallible {
+pub(super) async fn show_slow_link(session: &Session) -> ! {
     let mut guard = None::<LockGuard>;
     loop {
         sleep(INTERVAL).await;

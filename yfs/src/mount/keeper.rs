@@ -4,7 +4,6 @@
 //! store refused one of its changes, or if the mount cannot use the store and blocks other mounts. The
 //! mount then drops its caches, opens a new session, and replays its log: see `replay.rs`.
 
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -309,12 +308,12 @@ impl Mount {
     }
 
     /// Replays the changes of the earlier session, and then lets operations use this one.
-    async fn serve(&self, session: &Arc<Session>) -> Infallible {
+    async fn serve(&self, session: &Arc<Session>) -> ! {
         let is_first = self.latest.lock().is_none();
         self.take_over(session).await;
         // A lock of this session would be newer than those of the replayed records.
         if session.log.flush_all().await.is_err() {
-            return std::future::pending().await;
+            std::future::pending::<()>().await;
         }
         self.take_back_files(session).await;
         self.pages.begin_drop_all();
@@ -323,7 +322,7 @@ impl Mount {
             current.is_some()
         });
         if !serves {
-            return std::future::pending().await;
+            std::future::pending::<()>().await;
         }
         self.kernel.resume();
         if !is_first {
@@ -333,7 +332,7 @@ impl Mount {
     }
 
     /// Updates the free and the used space regularly, and keeps the lock of [`Opened::sign`] in use.
-    async fn refresh(&self, session: &Session, sign: LockGuard) -> Infallible {
+    async fn refresh(&self, session: &Session, sign: LockGuard) -> ! {
         let (name, mut sign) = (sign.name().clone(), Some(sign));
         loop {
             sleep(REFRESH_INTERVAL).await;
@@ -349,7 +348,7 @@ impl Mount {
         }
     }
 
-    async fn expire_uses(&self) -> Infallible {
+    async fn expire_uses(&self) -> ! {
         loop {
             sleep(EXPIRE_INTERVAL).await;
             self.open_files.expire();

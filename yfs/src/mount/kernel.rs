@@ -8,13 +8,14 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bytes::Bytes;
 use fuser::{
-    BsdFileFlags, FileHandle, Filesystem, INodeNo, InitFlags, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags,
-    ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen,
-    ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
+    FallocateFlags, FileHandle, Filesystem, INodeNo, InitFlags, KernelConfig, LockOwner, LockType, OpenFlags, Owner,
+    RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek,
+    ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, SecurityContext, SetAttr, TimeOrNow, Whence,
+    WriteFlags, XattrFlags,
 };
 use lock_client::Mode;
 use rustix::fs::FileType;
@@ -53,6 +54,9 @@ impl Filesystem for FileSystem {
                 );
             }
         }
+        // With this feature, the parts of one large asynchronous write arrive at once, so an append could store them in
+        // the wrong order.
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
         // The error contains the nearest value that the kernel accepts.
         let is_set = config.set_max_write(WRITE_MAX_BYTES).or_else(|accepted| config.set_max_write(accepted));
         is_set.map(drop).map_err(|_| {
@@ -93,18 +97,8 @@ impl Filesystem for FileSystem {
         &self,
         request: &Request,
         number: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        accessed: Option<TimeOrNow>,
-        modified: Option<TimeOrNow>,
-        _: Option<SystemTime>,
+        changes: SetAttr,
         handle: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
         _: bool,
         reply: ReplyAttr,
     ) {
@@ -112,8 +106,14 @@ impl Filesystem for FileSystem {
             TimeOrNow::Now => NewTime::Now,
             TimeOrNow::SpecificTime(time) => NewTime::At(time.into()),
         };
-        let (accessed, modified) = (accessed.map(time), modified.map(time));
-        let new = NewAttributes { permissions: mode, uid, gid, size, accessed, modified };
+        let new = NewAttributes {
+            permissions: changes.mode.map(|mode| mode.bits().into()),
+            uid: changes.uid,
+            gid: changes.gid,
+            size: changes.size,
+            accessed: changes.atime.map(time),
+            modified: changes.mtime.map(time),
+        };
         self.change(
             request,
             Changes::All,
@@ -139,22 +139,52 @@ impl Filesystem for FileSystem {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _: u32,
+        kind: fuser::FileType,
+        mode: fuser::Mode,
+        _: fuser::Mode,
         device: u32,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        self.make(request, parent, name, New { device, ..new(request, mode) }, reply);
+        let kind = match kind {
+            fuser::FileType::RegularFile => FileType::RegularFile,
+            fuser::FileType::NamedPipe => FileType::Fifo,
+            fuser::FileType::Socket => FileType::Socket,
+            fuser::FileType::CharDevice => FileType::CharacterDevice,
+            fuser::FileType::BlockDevice => FileType::BlockDevice,
+            // The kernel creates these with requests of their own.
+            fuser::FileType::Directory | fuser::FileType::Symlink => return reply.error(fuser::Errno::EINVAL),
+        };
+        self.make(request, parent, name, New { device, ..new(request, kind, mode) }, reply);
     }
 
-    fn mkdir(&self, request: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, _: Owner, reply: ReplyEntry) {
-        self.make(request, parent, name, new(request, FileType::Directory.as_raw_mode() | mode), reply);
+    fn mkdir(
+        &self,
+        request: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: fuser::Mode,
+        _: fuser::Mode,
+        _: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
+        self.make(request, parent, name, new(request, FileType::Directory, mode), reply);
     }
 
-    fn symlink(&self, request: &Request, parent: INodeNo, name: &OsStr, target: &Path, _: Owner, reply: ReplyEntry) {
-        let mode = FileType::Symlink.as_raw_mode() | 0o777;
-        self.make(request, parent, name, New { target: Some(text(target.as_os_str())), ..new(request, mode) }, reply);
+    fn symlink(
+        &self,
+        request: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        target: &Path,
+        _: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
+        let link = new(request, FileType::Symlink, fuser::Mode::from_bits_retain(0o777));
+        self.make(request, parent, name, New { target: Some(text(target.as_os_str())), ..link }, reply);
     }
 
     fn create(
@@ -162,14 +192,15 @@ impl Filesystem for FileSystem {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _: u32,
-        flags: i32,
+        mode: fuser::Mode,
+        _: fuser::Mode,
+        OpenFlags(flags): OpenFlags,
         _: bool,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
-        let new = new(request, FileType::RegularFile.as_raw_mode() | mode);
+        let new = new(request, FileType::RegularFile, mode);
         let arguments = (ino(parent), text(name), new);
         if self.is_synchronous(Changes::Names) {
             let thread = request.pid();
@@ -383,16 +414,11 @@ impl Filesystem for FileSystem {
         });
     }
 
-    fn lseek(&self, request: &Request, number: INodeNo, _: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
-        let offset = match (u64::try_from(offset), whence) {
-            (Ok(offset), libc::SEEK_DATA | libc::SEEK_HOLE) => offset,
-            (Err(_), _) => return reply.error(fuser::Errno::ENXIO),
-            _ => return reply.error(fuser::Errno::EINVAL),
-        };
+    fn lseek(&self, request: &Request, number: INodeNo, _: FileHandle, offset: u64, whence: Whence, reply: ReplyLseek) {
         self.serve(
             request,
             reply,
-            (ino(number), offset, whence == libc::SEEK_DATA),
+            (ino(number), offset, whence == Whence::Data),
             async |session, (ino, offset, wants_data)| session.seek(ino, offset, wants_data).await,
         );
     }
@@ -403,8 +429,9 @@ impl Filesystem for FileSystem {
         number: INodeNo,
         name: &OsStr,
         value: &[u8],
-        flags: i32,
+        flags: XattrFlags,
         _: u32,
+        _: bool,
         reply: ReplyEmpty,
     ) {
         // This file system does not check access control lists, so it refuses to store them.
@@ -412,8 +439,8 @@ impl Filesystem for FileSystem {
             return reply.error(fuser::Errno::EOPNOTSUPP);
         }
         let exists = match flags {
-            libc::XATTR_CREATE => Exists::No,
-            libc::XATTR_REPLACE => Exists::Yes,
+            XattrFlags::XATTR_CREATE => Exists::No,
+            XattrFlags::XATTR_REPLACE => Exists::Yes,
             _ => Exists::Any,
         };
         let value = Bytes::copy_from_slice(value);
@@ -460,15 +487,14 @@ impl Filesystem for FileSystem {
         owner: LockOwner,
         start: u64,
         end: u64,
-        kind: i32,
-        pid: u32,
+        kind: LockType,
         reply: ReplyLock,
     ) {
-        let range = Range { kind: Kind::Range, owner: owner.0, handle: HandleId(handle.0), pid, start, end };
+        let range = Range { kind: Kind::Range, owner: owner.0, handle: HandleId(handle.0), pid: 0, start, end };
         self.serve(
             request,
             reply,
-            (ino(number), range, kind != libc::F_RDLCK),
+            (ino(number), range, kind != LockType::Read),
             async |session, (ino, range, is_write)| session.find_conflict(ino, range, is_write).await,
         );
     }
@@ -481,7 +507,7 @@ impl Filesystem for FileSystem {
         owner: LockOwner,
         start: u64,
         end: u64,
-        kind: i32,
+        kind: LockType,
         pid: u32,
         waits: bool,
         reply: ReplyEmpty,
@@ -496,7 +522,7 @@ impl Filesystem for FileSystem {
         number: INodeNo,
         handle: FileHandle,
         owner: LockOwner,
-        kind: i32,
+        kind: LockType,
         pid: u32,
         waits: bool,
         reply: ReplyEmpty,
@@ -512,15 +538,19 @@ impl Filesystem for FileSystem {
         handle: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
-        let clears = mode & (libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE) != 0;
-        let known = libc::FALLOC_FL_KEEP_SIZE | libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE;
-        if mode & !known != 0 {
+        let clearing = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_ZERO_RANGE;
+        let known = clearing | FallocateFlags::FALLOC_FL_KEEP_SIZE;
+        if !known.contains(mode) {
             return reply.error(fuser::Errno::EOPNOTSUPP);
         }
-        let how = Allocate { clears, keeps_size: mode & libc::FALLOC_FL_KEEP_SIZE != 0, caller: caller(request) };
+        let how = Allocate {
+            clears: mode.intersects(clearing),
+            keeps_size: mode.contains(FallocateFlags::FALLOC_FL_KEEP_SIZE),
+            caller: caller(request),
+        };
         let part = (ino(number), offset, length, how);
         self.change(request, Changes::All, reply, part, move |session, (ino, offset, length, how)| async move {
             session.handles.check_locks(HandleId(handle.0), None)?;
@@ -530,9 +560,9 @@ impl Filesystem for FileSystem {
     }
 }
 
-fn new(request: &Request, mode: u32) -> New {
+fn new(request: &Request, kind: FileType, permissions: fuser::Mode) -> New {
     let Caller { uid, gid, .. } = caller(request);
-    New { mode, uid, gid, device: 0, target: None }
+    New { mode: kind.as_raw_mode() | u32::from(permissions.bits()), uid, gid, device: 0, target: None }
 }
 
 /// Where a write comes from. The kernel sets `FUSE_WRITE_KILL_SUIDGID` if the caller lacks `CAP_FSETID`.

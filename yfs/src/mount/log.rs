@@ -13,7 +13,6 @@
 //! the members (see `pending/`), and `tidying.rs` moves the data later. Only writes that need a new extent wait for
 //! the bucket or fail, and they do so before they change anything.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -453,7 +452,7 @@ impl Log {
     }
 
     /// Stores the extents at once, even if the log is not due yet.
-    async fn store_extents(&self, copies: &Copies) -> Infallible {
+    async fn store_extents(&self, copies: &Copies) -> ! {
         let mut running = FuturesUnordered::new();
         let at_once = if self.has_bucket { OBJECTS_AT_ONCE } else { EXTENTS_AT_ONCE };
         let next = || self.state.lock().pending.to_store.pop_front();

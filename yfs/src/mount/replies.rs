@@ -8,8 +8,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 use fuser::{
-    FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr,
+    FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, LockType, ReplyAttr, ReplyCreate, ReplyData,
+    ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr,
 };
 use rustix::io::Errno;
 
@@ -88,7 +88,7 @@ reply! {
         reply.entry_with_ttls(&lent.valid_for, &NO_TIME, &lent_attributes(&lent), GENERATION);
     };
     ReplyAttr(Attributes): |reply, lent| reply.attr(&lent.valid_for, &lent_attributes(&lent));
-    ReplyLseek(u64): |reply, offset| reply.offset(offset.cast_signed());
+    ReplyLseek(u64): |reply, offset| reply.offset(offset);
     ReplyAttr((Ino, Inode)): |reply, (ino, inode)| reply.attr(&NO_TIME, &attributes(ino, &inode));
     ReplyCreate((Ino, Inode, HandleId)): |reply, (ino, inode, HandleId(handle))| {
         reply.created(&NO_TIME, &attributes(ino, &inode), GENERATION, FileHandle(handle), FopenFlags::FOPEN_DIRECT_IO);
@@ -97,10 +97,10 @@ reply! {
     ReplyOpen(OpenDirectory): |reply, OpenDirectory(handle)| reply.opened(FileHandle(handle.0), FopenFlags::empty());
     ReplyLock(Option<RangeLock>): |reply, conflict| match conflict {
         Some(lock) => {
-            let kind = if lock.is_write { libc::F_WRLCK } else { libc::F_RDLCK };
+            let kind = if lock.is_write { LockType::Write } else { LockType::Read };
             reply.locked(lock.start, lock.end, kind, lock.pid);
         }
-        None => reply.locked(0, 0, libc::F_UNLCK, 0),
+        None => reply.locked(0, 0, LockType::Unlock, 0),
     };
     ReplyXattr(AttributeData): |reply, AttributeData(data, room)| match u32::try_from(data.len()).unwrap_or(u32::MAX) {
         length if room == 0 => reply.size(length),

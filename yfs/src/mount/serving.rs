@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use fuser::{INodeNo, ReplyEmpty, ReplyEntry, Request, RequestId};
+use fuser::{INodeNo, LockType, ReplyEmpty, ReplyEntry, Request, RequestId};
 use futures::FutureExt;
 use parking_lot::Mutex;
 use rustix::io::Errno;
@@ -176,19 +176,20 @@ impl FileSystem {
         request: &Request,
         number: INodeNo,
         range: Range,
-        kind: i32,
+        kind: LockType,
         waits: bool,
         reply: ReplyEmpty,
     ) {
         let (file, id, thread) = (ino(number), request.request_id(), request.pid());
         let is_write = match kind {
-            libc::F_UNLCK => {
+            LockType::Unlock => {
                 return self.unlock(thread, reply, async move |mount| {
                     let stored = mount.run(|session| async move { session.before_unlock(file, range).await }).await;
                     mount.unlock_range(file, range).await.and(stored)
                 });
             }
-            kind => kind == libc::F_WRLCK,
+            LockType::Read => false,
+            LockType::Write => true,
         };
         let wait = Wait { all: Arc::clone(&self.waits), id, signal: Arc::default() };
         self.waits.lock().insert(id, Arc::clone(&wait.signal));

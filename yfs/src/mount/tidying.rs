@@ -7,7 +7,6 @@
 //! This is the mount's job because only the holder of a file's lock may move its blocks.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::ops::Bound;
 use std::time::{Duration, Instant};
 
@@ -129,7 +128,7 @@ impl Session {
     }
 
     /// Tidies files for at most half of the time.
-    pub(super) async fn keep_tidy(&self) -> Infallible {
+    pub(super) async fn keep_tidy(&self) -> ! {
         let mut last = Ino::ROOT;
         loop {
             let began = Instant::now();

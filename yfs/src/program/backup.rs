@@ -16,7 +16,6 @@
 //!
 //! A backup pins its extents with a single command instead of joining as a mount, so it needs no lock service.
 
-use std::convert::Infallible;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::Path;
@@ -216,7 +215,7 @@ async fn save(
 }
 
 /// Sends requests for a reader, because the member would end an idle reader and could then delete its extents.
-async fn keep_alive(reader: &Reader) -> Infallible {
+async fn keep_alive(reader: &Reader) -> ! {
     loop {
         sleep(ALIVE_INTERVAL).await;
         drop(reader.next_page().await);

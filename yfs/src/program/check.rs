@@ -36,16 +36,16 @@ pub(super) async fn run(flags: CheckFlags) -> ExitCode {
         Ok(problems) => problems,
         Err(line) => return PROGRAM.complain(&line),
     };
-    let status = if lines.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(rsm_service::EXIT_FAULT) };
+    let is_intact = lines.is_empty();
     skipped.iter().for_each(|line| PROGRAM.warn(line));
-    match (lines.is_empty(), skipped.is_empty()) {
+    match (is_intact, skipped.is_empty()) {
         (true, true) => lines.push("no errors".into()),
         (true, false) => lines.push("no errors found, but not all members were checked".into()),
         (false, false) => lines.push("not all members were checked".into()),
         (false, true) => {}
     }
-    PROGRAM.print(&(lines.join("\n") + "\n"));
-    status
+    let printed = PROGRAM.print(&(lines.join("\n") + "\n"));
+    if is_intact { printed } else { ExitCode::from(rsm_service::EXIT_FAULT) }
 }
 
 /// Returns one line for each problem. `skipped` gets one line for each part of a member that was not checked.

@@ -109,7 +109,7 @@ impl Dev {
                 Some(exec)
             }
             None => {
-                PROGRAM.print(&self.instructions(processes));
+                PROGRAM.announce(&self.instructions(processes));
                 None
             }
         };

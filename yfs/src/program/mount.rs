@@ -166,8 +166,7 @@ async fn serve_kernel(
 
 /// Translates the mount options into the configuration of the FUSE session.
 fn fuse_config(source: &str, flags: &MountFlags) -> Config {
-    // fuser passes `MountOption::Subtype` only to fusermount, which root does not use.
-    let subtype = MountOption::CUSTOM("subtype=yfs".into());
+    let subtype = MountOption::Subtype("yfs".into());
     let mut options = vec![MountOption::FSName(source.to_owned()), subtype, MountOption::DefaultPermissions];
     if has_option(flags, "sync") {
         options.push(MountOption::Sync);

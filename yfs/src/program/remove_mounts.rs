@@ -22,7 +22,7 @@ async fn remove(flags: AccessFlags) -> Result<ExitCode, String> {
     for mount in &primary.mounts {
         let remove = Command::Remove { locks: primary.locks, session: mount.session };
         store.execute(&remove).await.map_err(|error| error.to_string())?;
-        PROGRAM.print(&format!("removed the mount at {}\n", mount.place));
+        PROGRAM.announce(&format!("removed the mount at {}\n", mount.place));
     }
     Ok(ExitCode::SUCCESS)
 }

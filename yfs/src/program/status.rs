@@ -34,7 +34,7 @@ pub(super) async fn run(flags: StatusFlags) -> ExitCode {
     let best_informed = members.iter().max_by_key(|(_, (status, _))| (status.is_primary, status.is_serving));
     let Some((_, newest)) = best_informed else {
         if !flags.json {
-            PROGRAM.print(&silent.concat());
+            PROGRAM.announce(&silent.concat());
         }
         return PROGRAM.complain(
             "cannot reach any member of the store; check that the members are running, and check --store and the TLS \
@@ -43,19 +43,16 @@ pub(super) async fn run(flags: StatusFlags) -> ExitCode {
     };
 
     if flags.json {
-        print_json(&members, newest);
-    } else {
-        for (endpoint, report) in &members {
-            print_member(endpoint, report);
-        }
-        PROGRAM.print(&silent.concat());
-        print_file_system(newest);
+        return PROGRAM.print(&format!("{}\n", store_json(&members, newest)));
     }
-    ExitCode::SUCCESS
+    let mut lines: Vec<String> = members.iter().map(|(endpoint, report)| member_line(endpoint, report)).collect();
+    lines.extend(silent);
+    lines.extend(file_system_lines(newest));
+    PROGRAM.print(&lines.concat())
 }
 
-/// Prints one JSON object with the members that have answered, and with the file system as `newest` reports it.
-fn print_json(members: &[(String, Report)], newest: &Report) {
+/// One JSON object with the members that have answered, and with the file system as `newest` reports it.
+fn store_json(members: &[(String, Report)], newest: &Report) -> Value {
     let (status, details) = newest;
     let upgraded = details_if_upgraded(newest);
     let bucket = upgraded.and_then(|details| details.bucket.as_ref()).map(|used| {
@@ -65,7 +62,7 @@ fn print_json(members: &[(String, Report)], newest: &Report) {
     // A member that is stopping reports no details. The totals are then null.
     let totals = details.as_ref().map(|details| details.totals);
 
-    let output = json!({
+    json!({
         "members": members.iter().map(member_json).collect::<Vec<_>>(),
         "mounts": status.mounts.iter().map(mount_json).collect::<Vec<_>>(),
         "format": if upgraded.is_some() { 2 } else { 1 },
@@ -78,8 +75,7 @@ fn print_json(members: &[(String, Report)], newest: &Report) {
             "extent_bytes": totals.map(|totals| totals.extent_bytes),
             "extent_used_bytes": totals.map(|totals| totals.used_bytes),
         },
-    });
-    PROGRAM.print(&format!("{output}\n"));
+    })
 }
 
 fn member_json((endpoint, (status, details)): &(String, Report)) -> Value {
@@ -100,8 +96,8 @@ fn mount_json(mount: &MountStatus) -> Value {
     json!({ "directory": place.directory, "host": place.host, "pid": place.pid, "session": mount.session })
 }
 
-/// Prints one line with the role of a member, its free space, and what it still has to copy.
-fn print_member(endpoint: &str, (status, details): &Report) {
+/// One line with the role of a member, its free space, and what it still has to copy.
+fn member_line(endpoint: &str, (status, details): &Report) -> String {
     let role = if status.is_primary {
         "primary"
     } else if status.is_serving {
@@ -121,48 +117,55 @@ fn print_member(endpoint: &str, (status, details): &Report) {
         }
     };
     let free_gib = status.free_bytes >> 30;
-    PROGRAM.print(&format!("member {} at {endpoint}: {role}, {free_gib} GiB free{missing}\n", status.member));
+    format!("member {} at {endpoint}: {role}, {free_gib} GiB free{missing}\n", status.member)
 }
 
-/// Prints the mounts and the used space. `newest` is the report of the primary, if a primary serves.
-fn print_file_system(newest: &Report) {
+/// The mounts and the used space. `newest` is the report of the primary, if a primary serves.
+fn file_system_lines(newest: &Report) -> Vec<String> {
     let (status, _) = newest;
+    let mut lines = Vec::new();
     if !status.is_primary {
-        PROGRAM.print(
-            "no active primary: reads and writes are blocked until a majority of the members can reach each other\n",
+        lines.push(
+            "no active primary: reads and writes are blocked until a majority of the members can reach each other\n"
+                .into(),
         );
     }
     for mount in &status.mounts {
-        PROGRAM.print(&format!("mounted at {}\n", mount.place));
+        lines.push(format!("mounted at {}\n", mount.place));
     }
     match details_if_upgraded(newest) {
-        Some(details) => print_space_with_database(details),
-        None => print_space_without_database(status),
+        Some(details) => {
+            if let Some(bucket) = &details.bucket {
+                lines.push(format!("new data in large files is stored in {}\n", bucket.address));
+            }
+            lines.push(space_with_database(details));
+        }
+        None => {
+            lines.push(space_without_database(status));
+            lines.push("run 'yfs upgrade' to remove the memory limit\n".into());
+        }
     }
+    lines
 }
 
-fn print_space_with_database(details: &Details) {
-    if let Some(bucket) = &details.bucket {
-        PROGRAM.print(&format!("new data in large files is stored in {}\n", bucket.address));
-    }
+fn space_with_database(details: &Details) -> String {
     let totals = details.totals;
-    PROGRAM.print(&format!(
+    format!(
         "{}; metadata and small files: {} MiB (database: {} MiB); large files: {} MiB (extents: {} MiB)\n",
         counted(totals.inodes, "file"),
         totals.object_bytes >> 20,
         details.database_bytes >> 20,
         totals.used_bytes >> 20,
         totals.extent_bytes >> 20
-    ));
+    )
 }
 
-fn print_space_without_database(status: &StoreStatus) {
+fn space_without_database(status: &StoreStatus) -> String {
     let (memory, disk) = (status.used.memory >> 20, status.used.disk >> 20);
-    PROGRAM.print(&format!(
+    format!(
         "metadata and small files: {memory} of {} MiB in memory; large files: {disk} MiB on disk\n",
         SPACE_BYTES >> 20
-    ));
-    PROGRAM.print("run 'yfs upgrade' to remove the memory limit\n");
+    )
 }
 
 /// The details of a report, if the store has a database (format 2). Only such a store has an id.

@@ -427,7 +427,7 @@ pub(super) fn client_command(bytes: &[u8]) -> Option<Command> {
 
 /// Executes a command if this member is the primary.
 pub(super) async fn submit(handle: &Handle, command: &Command) -> Result<Done, Refusal> {
-    let command = postcard::to_stdvec(command).map_err(|_| Refusal::TooLarge)?;
+    let command = postcard::to_vec(command).map_err(|_| Refusal::TooLarge)?;
     done(handle.submit(command, false).await)?.map_err(Refusal::Denied)
 }
 

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use rand_pcg::Pcg64Mcg;
@@ -177,6 +178,37 @@ fn the_largest_appends_that_the_manual_promises_stay_whole() {
             assert!(all.chunks(buffers * bytes).all(|call| !call.contains(&(1 - call[0]))));
         }
     });
+}
+
+#[test]
+fn the_parts_of_a_large_asynchronous_append_stay_in_order() {
+    with_mounts("asynchronous-append", |[mount, _]| {
+        // The kernel sends at most 1 MiB in one request.
+        let data: Vec<u8> = (0..32).flat_map(|part| vec![part; 1 << 20]).collect();
+        let path = mount.join("log");
+        let file = OpenOptions::new().create(true).append(true).custom_flags(libc::O_DIRECT).open(&path);
+        write_asynchronously(&file.expect("opened"), &data);
+        assert!(fs::read(path).expect("read") == data, "the file differs from the data that was appended");
+    });
+}
+
+/// Submits one write with io_submit(2), and waits until it has ended.
+#[allow(unsafe_code)]
+fn write_asynchronously(file: &File, data: &[u8]) {
+    const IOCB_CMD_PWRITE: u16 = 1;
+    // SAFETY: all fields are integers.
+    let mut request: libc::iocb = unsafe { std::mem::zeroed() };
+    request.aio_lio_opcode = IOCB_CMD_PWRITE;
+    request.aio_fildes = file.as_raw_fd().cast_unsigned();
+    request.aio_buf = data.as_ptr() as u64;
+    request.aio_nbytes = data.len() as u64;
+    let mut context: libc::c_ulong = 0;
+    // SAFETY: the pointers are valid, and io_destroy returns only when the kernel no longer reads `data`.
+    unsafe {
+        assert_eq!(libc::syscall(libc::SYS_io_setup, 1_i64, &raw mut context), 0);
+        assert_eq!(libc::syscall(libc::SYS_io_submit, context, 1_i64, [&raw mut request].as_ptr()), 1);
+        assert_eq!(libc::syscall(libc::SYS_io_destroy, context), 0);
+    }
 }
 
 #[test]

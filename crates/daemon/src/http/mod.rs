@@ -2,7 +2,6 @@
 
 mod idle;
 
-use std::convert::Infallible;
 use std::error::Error;
 use std::io;
 use std::pin::{Pin, pin};
@@ -128,7 +127,7 @@ async fn answer_all<F, B>(
 {
     let service = service_fn(move |request| {
         let answer = answer(request);
-        async move { Ok::<_, Infallible>(answer.await) }
+        async move { Ok::<_, !>(answer.await) }
     });
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(limits.head_timeout);

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{Resumption, WebPkiServerVerifier};
-use rustls::crypto::ring;
+use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
@@ -25,6 +25,15 @@ use crate::{pem, secret};
 
 /// Largest file that is read. Certificates need a few KiB.
 const FILE_MAX_BYTES: u64 = 1 << 20;
+
+/// The cryptography of all TLS connections.
+///
+/// rustls deprecates ring because it has no post-quantum key exchange. We keep it, because the alternative is a large C
+/// library that every user of the clients would have to compile.
+#[expect(deprecated)]
+pub fn crypto_provider() -> CryptoProvider {
+    ring::default_provider()
+}
 
 pub(super) fn content(path: &Path, problem: String) -> TlsError {
     TlsError::Content { path: path.to_owned(), problem }
@@ -43,7 +52,7 @@ impl TlsFiles {
             added.map_err(|error| wrong_authority(format!("line {line}: {}", words(&error, "this certificate"))))?;
         }
         let authorities_fingerprint = fingerprint(&roots);
-        let (roots, provider) = (Arc::new(roots), Arc::new(ring::default_provider()));
+        let (roots, provider) = (Arc::new(roots), Arc::new(crypto_provider()));
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
         let verifier = verifier.build().map_err(|error| wrong_authority(error.to_string()))?;
         self.check_client_use(&chain, &*verifier)?;
@@ -86,7 +95,7 @@ impl TlsFiles {
     }
 
     fn check_server_use(&self, chain: &[CertificateDer<'static>], roots: &Arc<RootCertStore>) -> Result<(), TlsError> {
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(crypto_provider());
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::clone(roots), provider).build();
         let verifier = verifier.map_err(|error| content(&self.authority, error.to_string()))?;
         let name = ServerName::try_from(any_member_name(&self.cluster));
@@ -139,7 +148,7 @@ pub fn check_issued(certificate: &str, authorities: &str) -> Result<(), String> 
 fn end_of_issuer(root: &CertificateDer<'static>, chain: &[CertificateDer<'static>]) -> Result<SystemTime, Error> {
     let mut roots = RootCertStore::empty();
     roots.add(root.clone())?;
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::new(ring::default_provider()));
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::new(crypto_provider()));
     let verifier = verifier.build().map_err(|error| Error::General(error.to_string()))?;
     verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now())?;
     Ok(*validity(std::slice::from_ref(root), &*verifier).end())

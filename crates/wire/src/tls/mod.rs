@@ -32,7 +32,7 @@ use std::time::SystemTime;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ServerConfig};
 
-pub use self::files::{check_issued, read_identity};
+pub use self::files::{check_issued, crypto_provider, read_identity};
 pub(crate) use self::files::{is_valid_for, list, names, uris};
 use crate::per_process::{PerProcess, lock};
 

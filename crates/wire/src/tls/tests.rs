@@ -116,7 +116,7 @@ fn refused(error: DialError) -> String {
 async fn refusal(endpoint: &Endpoint, ca: &Ca, shown: Option<&(String, String)>) -> String {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(ca.pem.as_bytes()).expect("a certificate")).expect("a root");
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(crate::crypto_provider());
     let config = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let config = config.expect("versions").with_root_certificates(roots);
     let config = match shown {

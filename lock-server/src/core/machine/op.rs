@@ -369,7 +369,7 @@ impl Op {
             [SECOND_FORMAT, body @ ..] => {
                 let (number, fields) = split_number(body)?;
                 let position = number.checked_add(FIRST_FORMAT_OPS).ok_or(FormatError::Damaged)?;
-                let mut body = postcard::to_stdvec(&position).expect("a number can be encoded");
+                let mut body = postcard::to_vec(&position).expect("a number can be encoded");
                 body.extend_from_slice(fields);
                 decode(&body)
             }
@@ -405,7 +405,8 @@ impl Reply {
 fn encode(format: u8, value: &impl Serialize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(64);
     bytes.push(format);
-    postcard::to_extend(value, bytes).expect("postcard fails only for sequences of unknown length")
+    postcard::to_extend(value, &mut bytes).expect("postcard fails only for sequences of unknown length");
+    bytes
 }
 
 fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, FormatError> {

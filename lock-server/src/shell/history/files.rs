@@ -139,7 +139,7 @@ pub(super) fn read_served(dir: &Path) -> Option<Served> {
 
 /// Overwrites a file in place, because a rename makes some file systems flush.
 fn write_value(path: &Path, value: &(impl Serialize + ?Sized)) -> io::Result<()> {
-    let mut bytes = postcard::to_stdvec(value).map_err(io::Error::other)?;
+    let mut bytes = postcard::to_vec(value).map_err(io::Error::other)?;
     bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
     OpenOptions::new().write(true).create(true).truncate(false).open(path)?.write_all(&bytes)
 }

@@ -138,7 +138,7 @@ impl Cluster {
 
         // The cluster also runs if the page fails to start. The page's process ends when `page` is dropped.
         let page = WebPage::start(&self.lock_endpoints(), &self.dir, flags).await;
-        PROGRAM.print(&self.instructions(&statuses, page.as_ref()));
+        PROGRAM.announce(&self.instructions(&statuses, page.as_ref()));
         let result = self.processes.watch(signals, None, flags.restart).await;
         drop(page);
         result
@@ -184,7 +184,7 @@ impl Cluster {
         std::thread::Builder::new().spawn(read).map_err(|error| format!("cannot read stdin: {error}"))?;
 
         // The controlling program reads the addresses first, and then one line for each command.
-        PROGRAM.print(&format!("{}\n", self.lock_endpoints()));
+        PROGRAM.announce(&format!("{}\n", self.lock_endpoints()));
         loop {
             tokio::select! {
                 line = lines.recv() => {
@@ -193,7 +193,7 @@ impl Cluster {
                         Ok(()) => "ok\n".to_owned(),
                         Err(problem) => format!("error {problem}\n"),
                     };
-                    PROGRAM.print(&answer);
+                    PROGRAM.announce(&answer);
                 }
                 (index, how) = self.processes.next_death() => self.processes.on_death(index, &how, restart).await?,
             }

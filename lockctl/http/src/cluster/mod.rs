@@ -5,7 +5,6 @@ mod grants;
 mod session;
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -143,7 +142,7 @@ impl Cluster {
     }
 
     /// The first pause saves the connection if the session opens at once.
-    async fn read_without_session(&self, backend: &impl Backend) -> Infallible {
+    async fn read_without_session(&self, backend: &impl Backend) -> ! {
         while self.reader().is_err() {
             sleep(PAUSE).await;
             self.reader.send_replace(backend.operator().await);

@@ -102,7 +102,7 @@ struct Server {
 
 impl Counter for Server {
     async fn add(self, _: Context, before: u64, number: u64) -> Result<u64, String> {
-        let command = postcard::to_stdvec(&(before, number)).map_err(|error| error.to_string())?;
+        let command = postcard::to_vec(&(before, number)).map_err(|error| error.to_string())?;
         let reply = self.handle.submit(command, false).await.map_err(|rejection| format!("{rejection:?}"))?;
         reply.try_into().map(u64::from_le_bytes).map_err(|_| "not a sum".into())
     }

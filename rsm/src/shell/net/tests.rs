@@ -314,7 +314,7 @@ fn a_member_below_the_oldest_revision_gets_no_messages_and_its_own_connection_is
 
 #[test]
 fn the_calls_between_members_keep_their_numbers() {
-    let number = |request: MemberServiceRequest| postcard::to_stdvec(&request).expect("it is encoded")[0];
+    let number = |request: MemberServiceRequest| postcard::to_vec(&request).expect("it is encoded")[0];
     assert_eq!(number(MemberServiceRequest::ServingView {}), 2);
 }
 

@@ -219,7 +219,7 @@ fn malformed_control() -> FormatError {
 }
 
 fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    postcard::to_stdvec(value).expect("writing to memory, of types whose lengths are known")
+    postcard::to_vec(value).expect("writing to memory, of types whose lengths are known")
 }
 
 #[cfg(test)]
@@ -260,7 +260,7 @@ mod tests {
     #[test]
     fn a_batch_is_plain_postcard() {
         let commands = vec![vec![0, 255, 128], vec![7; 300], Vec::new()];
-        assert_eq!(encode(&Commands(&commands)), postcard::to_stdvec(&commands).expect("encodes"));
+        assert_eq!(encode(&Commands(&commands)), postcard::to_vec(&commands).expect("encodes"));
     }
 
     #[test]

@@ -28,7 +28,7 @@ fn decode(bytes: &[u8]) -> Option<CurrentMemory> {
 /// Names this memory. Durable on return. On a full disk, a directory without the file continues to name no memory.
 pub(super) fn write(dir: &Path, incarnation: Incarnation, memory: MemoryId) -> Result<(), nvm_log::Error> {
     let write = || {
-        let body = postcard::to_stdvec(&(incarnation, memory)).map_err(io::Error::other)?;
+        let body = postcard::to_vec(&(incarnation, memory)).map_err(io::Error::other)?;
         let bytes = [&RunningHash::of(&body).to_le_bytes()[..], &body].concat();
         replace(dir, &bytes).or_else(|error| match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => overwrite(dir, &bytes),

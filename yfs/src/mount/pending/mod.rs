@@ -284,7 +284,7 @@ impl Pending {
                 Command::Commit { mount, number, records }
             };
             taken += count;
-            commits.push((Bytes::from(postcard::to_stdvec(&commit).expect("a commit can be encoded")), count));
+            commits.push((Bytes::from(postcard::to_vec(&commit).expect("a commit can be encoded")), count));
         }
 
         // An earlier request may have carried more records than this one.

@@ -92,7 +92,7 @@ pub(crate) fn after(key: &[u8]) -> Bytes {
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> Bytes {
-    postcard::to_stdvec(value).expect("the state can be encoded").into_boxed_slice().into()
+    postcard::to_vec(value).expect("the state can be encoded").into_boxed_slice().into()
 }
 
 /// Decodes a value that this member has stored and verified.

@@ -29,7 +29,7 @@ impl StateMachine for Store {
         };
         self.progress.included = op;
         let result = self.execute(decoded);
-        let answer = postcard::to_stdvec(&result).expect("an answer can be encoded");
+        let answer = postcard::to_vec(&result).expect("an answer can be encoded");
         let mut hash = RunningHash(self.head.hash);
         hash.absorb(op, command, &answer);
         self.head.hash = hash.0;

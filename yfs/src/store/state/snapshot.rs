@@ -33,25 +33,25 @@ impl Snapshot {
         let mut bytes = Vec::new();
         if let Some(head) = self.head.take() {
             bytes.extend_from_slice(START);
-            bytes = encode(&head, bytes);
+            append(&mut bytes, &head);
         }
         let mut rest = self.image.range(self.next.clone(), keys::EXTENTS);
         while bytes.len() < budget_bytes {
             let Some(object) = rest.next() else { return SnapshotPart { bytes, is_last: true } };
-            bytes = encode(&object, bytes);
+            append(&mut bytes, &object);
             self.next = keys::after(&object.0.to_bytes());
         }
         SnapshotPart { bytes, is_last: false }
     }
 }
 
-fn encode(value: &impl serde::Serialize, bytes: Vec<u8>) -> Vec<u8> {
-    postcard::to_extend(value, bytes).expect("the state can be encoded")
+fn append(bytes: &mut Vec<u8>, value: &impl serde::Serialize) {
+    postcard::to_extend(value, bytes).expect("the state can be encoded");
 }
 
 /// Reads a snapshot.
 pub(super) fn read(snapshot: &[u8]) -> Result<(Head, Image), String> {
-    let malformed = |_: postcard::Error| "the snapshot is damaged; replace this member, or restore a backup";
+    let malformed = |_| "the snapshot is damaged; replace this member, or restore a backup";
     let Some(rest) = snapshot.strip_prefix(START) else {
         return Err("the snapshot is not from a yfs store, or was written by a newer version; check --data-dir, or \
                     upgrade yfs"

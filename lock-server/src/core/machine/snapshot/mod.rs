@@ -457,8 +457,7 @@ impl Object<LockName> for Lock {
 }
 
 fn put(bytes: &mut Vec<u8>, record: &impl Serialize) {
-    let start = std::mem::take(bytes);
-    *bytes = postcard::to_extend(record, start).expect("postcard fails only for sequences of unknown length");
+    postcard::to_extend(record, bytes).expect("postcard fails only for sequences of unknown length");
 }
 
 /// Decodes the next record, and advances `rest` behind it.

@@ -45,7 +45,7 @@ impl Dice {
 
 /// The same message with some changed bytes, if it is still a message.
 fn forge(message: &Message, dice: &mut Dice) -> Option<Message> {
-    let mut bytes = postcard::to_stdvec(message).expect("it was sent");
+    let mut bytes = postcard::to_vec(message).expect("it was sent");
     for _ in 0..1 + dice.below(3) {
         let at = dice.below(bytes.len());
         match dice.below(3) {

@@ -32,7 +32,7 @@ impl StateMachine for Journal {
     }
 
     fn snapshot(&self) -> Vec<u8> {
-        postcard::to_stdvec(&self.0).expect("bytes in memory")
+        postcard::to_vec(&self.0).expect("bytes in memory")
     }
 
     fn begin_snapshot(&mut self, budget_bytes: usize) -> SnapshotPart {

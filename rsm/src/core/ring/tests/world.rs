@@ -29,7 +29,7 @@ impl StateMachine for Tape {
     }
 
     fn snapshot(&self) -> Vec<u8> {
-        postcard::to_stdvec(&self.ops).expect("bytes in memory")
+        postcard::to_vec(&self.ops).expect("bytes in memory")
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {

@@ -97,7 +97,7 @@ impl LockService for Server {
         };
         self.control.notify_all();
         let lose = &self.control.lose_answers;
-        if lose.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok() {
+        if lose.try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok() {
             self.cut.notify_one();
             std::future::pending::<()>().await;
         }

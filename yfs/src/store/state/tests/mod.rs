@@ -42,7 +42,7 @@ impl Script {
 
     fn run(&mut self, command: &Command) -> Result<Done, Denial> {
         self.op += 1;
-        let command = postcard::to_stdvec(command).expect("encoded");
+        let command = postcard::to_vec(command).expect("encoded");
         postcard::from_bytes(&self.store.apply(self.op, &command)).expect("an answer")
     }
 
