@@ -31,10 +31,10 @@ func TestConcurrentCallsAreWrittenOnceAndThenTheWriterEnds(t *testing.T) {
 		c, member := piped(t)
 		seen := map[string]bool{}
 		for calls := 1; calls <= 30; calls++ {
-			for i := 0; i < calls; i++ {
+			for i := range calls {
 				go Send(c, Attach(uint64(100*calls+i), Uint128{}), func(bool, *Refusal) {})
 			}
-			for i := 0; i < calls; i++ {
+			for range calls {
 				frame, err := readFrame(member)
 				if err != nil || seen[string(frame)] {
 					t.Fatalf("missing or duplicate frame %x: %v", frame, err)
