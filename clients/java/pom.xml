@@ -51,7 +51,8 @@
     <plugins>
       <plugin>
         <artifactId>maven-enforcer-plugin</artifactId>
-        <version>3.8.0</version>
+        <!-- Later versions do not start on Maven 3.8, and then ask for 3.9 instead of the version below. -->
+        <version>3.7.0</version>
         <executions>
           <execution><goals><goal>enforce</goal></goals></execution>
         </executions>
