@@ -240,7 +240,7 @@ def test_an_async_client_reports_a_loss_in_its_loop(cluster, name):
 # A build of the whole workspace gives tokio its feature `signal`, which keeps a pair of
 # sockets. The package is built without it.
 MODULE = pathlib.Path(plumeria._native.__file__)
-TOKIO_SOCKETS = 2 if b"failed to create UnixStream" in MODULE.read_bytes() else 0
+TOKIO_SOCKETS = 2 if b"Bad read on self-pipe" in MODULE.read_bytes() else 0
 
 FIRST_USE = """
         import asyncio, socket
