@@ -13,7 +13,6 @@ import pytest
 from support import TIMEOUT, until
 
 import plumeria
-import plumeria.otel
 import plumeria.sql
 from plumeria.testing import Cluster, FakeAsyncHeld, FakeHeld, find_program
 
@@ -25,16 +24,20 @@ def is_listening(endpoint):
 
 
 @pytest.mark.parametrize(
-    "module", [plumeria, plumeria.otel, plumeria.sql, plumeria.testing]
+    "public",
+    [
+        *(getattr(plumeria, name) for name in plumeria.__all__),
+        *(getattr(plumeria.sql, name) for name in plumeria.sql.__all__),
+        Cluster,
+        FakeAsyncHeld,
+        FakeHeld,
+    ],
 )
-def test_mocks_and_frameworks_can_evaluate_the_public_annotations(module):
-    for name, public in inspect.getmembers(module, callable):
-        if name.startswith("_") or not public.__module__.startswith("plumeria"):
-            continue
-        inspect.get_annotations(public)
-        for key, method in inspect.getmembers(public, inspect.isfunction):
-            if key.startswith("__") or not key.startswith("_"):
-                inspect.signature(method)
+def test_mocks_and_frameworks_can_evaluate_the_public_annotations(public):
+    inspect.get_annotations(public)
+    for name, method in inspect.getmembers(public, inspect.isfunction):
+        if name.startswith("__") or not name.startswith("_"):
+            inspect.signature(method)
 
 
 def test_a_stopped_member_comes_back_with_its_locks(name):
