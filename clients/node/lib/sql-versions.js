@@ -12,7 +12,7 @@ const HIGHEST = {
   'postgres.js': '4',
   Knex: '3',
   Drizzle: '0.45',
-  Kysely: '0.28',
+  Kysely: '0.29',
   Prisma: '7',
   Sequelize: '6',
   TypeORM: '1',

@@ -2,6 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { AsyncLocalStorage } from 'node:async_hooks';
+import { createRequire } from 'node:module';
 import { after, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { drizzle } from 'drizzle-orm/node-postgres';
@@ -24,6 +25,11 @@ await pool.query('CREATE TABLE orders AS SELECT 42 AS id, 0 AS items');
 after(() => pool.end());
 
 const nothing = () => {};
+/**
+ * Opens a database in memory with the oldest supported better-sqlite3. The scenarios have the newest.
+ * @returns {import('better-sqlite3').Database}
+ */
+const openSqlite = () => new (createRequire(import.meta.url)('better-sqlite3-oldest'))();
 const items = async () => (await pool.query('SELECT items FROM orders')).rows[0].items;
 
 test('a block that uses the pool gets one warning for each lock', async (t) => {
@@ -224,7 +230,7 @@ test('a transaction never waits for an outage while it is open', async (t) => {
 });
 
 test('better-sqlite3 refuses an asynchronous callback', { skip: !process.argv.includes('sqlite') }, async (t) => {
-  const [lock, db] = [await locks.acquire(t.name), new (await import('better-sqlite3')).default()];
+  const [lock, db] = [await locks.acquire(t.name), openSqlite()];
   await createTable(db);
   await assert.rejects(fenced(db, lock, async () => {}), /synchronous/);
   await assert.rejects(fenced(db, lock, () => Promise.resolve()), /synchronous/);
@@ -258,7 +264,7 @@ test('only a declared transaction of Knex, pg or better-sqlite3 encloses a fence
     [trx, (sql) => trx.raw(sql).then(({ rows }) => rows), before],
     [client, (sql) => client.query(sql).then(({ rows }) => rows), before],
   ];
-  const file = process.argv.includes('sqlite') && new (await import('better-sqlite3')).default();
+  const file = process.argv.includes('sqlite') && openSqlite();
   if (file) {
     await createTable(file.exec('CREATE TABLE orders AS SELECT 0 AS items'));
     cases.push([file, (sql) => file.prepare(sql)[sql.startsWith('SELECT') ? 'all' : 'run'](), 0]);

@@ -10,7 +10,7 @@ import { GUIDE, TIMEOUT, example, examples, isFree, test } from './support.mjs';
 
 const JESTS = ['jest@29.7.0', 'jest@30.5.2'];
 const ESBUILD = 'esbuild@0.28.2';
-const TYPESCRIPT = ['typescript@5.9.3', '@types/node@20.19.43', '@types/jest@29.5.14', '@opentelemetry/api@1'];
+const TYPESCRIPT = ['typescript@7.1.2', '@types/node@26.6.13', '@types/jest@30.0.1', '@opentelemetry/api@1'];
 
 /**
  * Makes a project with these tools, this package and these files.
@@ -154,7 +154,7 @@ for (const [framework, server] of Object.entries({
         await (disconnects ? reader.cancel() : Promise.all([locks.close(), assert.rejects(reader.read())]));
       }
       process.exit();`;
-    await (await project(['express@5', 'hono@4', '@hono/node-server@1'], { 'main.mjs': text })).pass('node main.mjs');
+    await (await project(['express@5', 'hono@5', '@hono/node-server@2'], { 'main.mjs': text })).pass('node main.mjs');
   });
 }
 
@@ -178,7 +178,7 @@ test('the compiler knows the names of a set, and that every lock has confirm', a
     // @ts-expect-error
     await locks.requestAll(names, { timeout: 1 }, (set) => set.get('a').token);`;
   const { pass } = await project(TYPESCRIPT, { 'set.mts': text });
-  await pass('tsc --strict --noEmit --module nodenext --target es2022 set.mts');
+  await pass('tsc --strict --noEmit --module nodenext --types node,jest set.mts');
 });
 
 test('the compiler accepts the examples of the guide in strict mode', async () => {
@@ -189,16 +189,18 @@ test('the compiler accepts the examples of the guide in strict mode', async () =
     declare function doOneStep(token: number, options: { signal: AbortSignal }): Promise<void>;`;
   const files = examples(GUIDE).map((text, at) => (text.includes('require(') ? [`${at}.cjs`, text] : [`${at}.mts`, text]));
   const { pass } = await project(TYPESCRIPT, { ...Object.fromEntries(files), 'given.d.ts': given });
-  await pass('tsc --strict --noEmit --allowJs --checkJs --module nodenext --target es2022 *.cjs *ts');
+  await pass('tsc --strict --noEmit --allowJs --checkJs --module nodenext --types node,jest *.cjs *ts');
 });
 
 test("OpenTelemetry gets a wait in the caller's trace and in the metrics, also if its SDK starts later", async ({ name }) => {
   const text = `import assert from 'node:assert/strict';
+    import { AsyncLocalStorageContextManager } from '@opentelemetry/context-async-hooks';
     import * as sdk from '@opentelemetry/sdk-metrics';
-    import { InMemorySpanExporter, NodeTracerProvider, SimpleSpanProcessor } from '@opentelemetry/sdk-trace-node';
+    import { InMemorySpanExporter, SimpleSpanProcessor, TracerProvider } from '@opentelemetry/sdk-trace';
     ${example(GUIDE, 'otelListener')}
     const [spans, exporter] = [new InMemorySpanExporter(), new sdk.InMemoryMetricExporter(sdk.AggregationTemporality.CUMULATIVE)];
-    new NodeTracerProvider({ spanProcessors: [new SimpleSpanProcessor(spans)] }).register();
+    api.context.setGlobalContextManager(new AsyncLocalStorageContextManager().enable());
+    api.trace.setGlobalTracerProvider(new TracerProvider({ spanProcessors: [new SimpleSpanProcessor({ exporter: spans })] }));
     const reader = new sdk.PeriodicExportingMetricReader({ exporter });
     api.metrics.setGlobalMeterProvider(new sdk.MeterProvider({ readers: [reader] }));
     const lock = await locks.acquire('orders/${name}');
@@ -218,6 +220,6 @@ test("OpenTelemetry gets a wait in the caller's trace and in the metrics, also i
     const wait = await metric('wait.duration');
     assert.deepEqual(wait.dataPoints.map((point) => Object.values(point.attributes).join()), ['lock,orders/,timeout', 'lock,orders/,granted']);
     assert(wait.dataPoints[0].value.sum > 0.04 && wait.dataPoints[0].value.sum < 40);`;
-  const tools = ['@opentelemetry/api@1', '@opentelemetry/sdk-metrics@2', '@opentelemetry/sdk-trace-node@2'];
+  const tools = ['api@1', 'context-async-hooks@3', 'sdk-metrics@3', 'sdk-trace@3'].map((tool) => `@opentelemetry/${tool}`);
   await (await project(tools, { 'main.mjs': text })).pass('node main.mjs');
 });
