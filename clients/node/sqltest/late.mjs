@@ -244,15 +244,15 @@ if (adapter.startsWith('postgres_js')) {
     const db = (await import(adapter.endsWith('3') ? 'postgres-3' : 'postgres')).default(String(process.env.DATABASE_URL), { max: 1 });
     t.after(() => db.end());
     const lock = await locks.acquire(t.name);
-    /** @type {(value?: unknown) => void} */
-    let resume = nothing;
+    /** @type {PromiseWithResolvers<void>} */
+    const { promise: resumed, resolve: resume } = Promise.withResolvers();
     /** @type {Promise<void> | undefined} */
     let stale;
     await new Promise((isIdle) => {
       stale = assert.rejects(fenced(db, lock, (/** @type {any} */ tx) =>
         tx.savepoint(async (/** @type {any} */ inner) => {
           isIdle(await inner.unsafe(IDLE_TIMEOUT));
-          await new Promise((resolve) => (resume = resolve));
+          await resumed;
           await inner.unsafe(write('stale'));
         })));
     });

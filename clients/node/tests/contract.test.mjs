@@ -171,10 +171,10 @@ test('a request that a lost callback awaits out of sight fails instead of hangin
 test('an unrelated request never runs beside a lost callback', async ({ open, name }) => {
   const locks = await open({ lease: 2000, logger: { info() {}, warn() {} } });
   let isRunning = false;
-  let finish = () => {};
+  const { promise: finished, resolve: finish } = Promise.withResolvers();
   const stale = locks.request(name, async () => {
     isRunning = true;
-    await new Promise((resolve) => (finish = () => resolve(undefined)));
+    await finished;
     isRunning = false;
   });
   await until(() => isRunning);
@@ -183,7 +183,7 @@ test('an unrelated request never runs beside a lost callback', async ({ open, na
   try {
     await assert.rejects(locks.request(name, () => {}), LockTimeoutError);
   } finally {
-    finish();
+    finish(undefined);
     await assert.rejects(stale, LockLostError);
   }
   assert.equal(await patient, false);

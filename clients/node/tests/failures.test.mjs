@@ -177,14 +177,14 @@ test('a returned stream fails the call unless it has ended or is allowed', async
     yield 1;
   }
   /** @type {(() => AsyncIterable<unknown>)[]} */
-  const streams = [() => Readable.from(parts()), () => Object(ReadableStream).from(parts()), () => createReadStream(new URL(import.meta.url))];
+  const streams = [() => Readable.from(parts()), () => ReadableStream.from(parts()), () => createReadStream(new URL(import.meta.url))];
   for (const open of streams) {
     await assert.rejects(locks.request(name, open), UNFINISHED);
     await assert.rejects(locks.runOnce(name, { ...ONCE, retry: true }, open), UNFINISHED);
-    assert.equal((await Readable.from(await locks.request(name, { allow: ['unfinished-work'] }, open)).toArray()).length, 1);
+    assert.equal((await Array.fromAsync(await locks.request(name, { allow: ['unfinished-work'] }, open))).length, 1);
     await locks.request(name, async () => {
       const stream = open();
-      await Readable.from(stream).toArray();
+      await Array.fromAsync(stream);
       return stream;
     });
   }

@@ -42,26 +42,22 @@ process.env.LOCK_ENDPOINTS = cluster.endpoints.join(',');
  */
 export function test(title, body) {
   void nodeTest(title, { timeout: 3 * TIMEOUT }, async (t) => {
-    /** @type {(() => unknown)[]} */
-    const steps = [];
-    t.after(async () => {
-      for (const step of steps.reverse()) await step();
-    });
+    // Unlike `await using`, the hook also runs if the test exceeds its timeout.
+    const cleanup = new AsyncDisposableStack();
+    t.after(() => cleanup.disposeAsync());
+    /** @type {Context['defer']} */
+    const defer = (step) => cleanup.defer(async () => void (await step()));
     const name = `test/${randomUUID()}`;
     /** @type {Context['open']} */
-    const open = async (options) => {
-      const client = await connect({ connectTimeout: TIMEOUT, ...options });
-      steps.push(() => client.close());
-      return client;
-    };
+    const open = async (options) => cleanup.use(await connect({ connectTimeout: TIMEOUT, ...options }));
     /** @type {Context['program']} */
     const program = (text) => {
       const started = new Program(`import { connect } from 'plumeria';\nconst NAME = '${name}';\n${text}`);
-      steps.push(() => started.process.kill('SIGKILL'));
+      defer(() => started.process.kill('SIGKILL'));
       return started;
     };
     const [locks, other] = await Promise.all([open({ name: 'first' }), open({ name: 'second' })]);
-    await body({ name, locks, other, open, program, defer: (step) => steps.push(step) });
+    await body({ name, locks, other, open, program, defer });
   });
 }
 
@@ -90,8 +86,7 @@ export class Program {
 
   /** Checks that the program ends by itself with this status. Returns its last lines. */
   async finish(status = 0) {
-    const lines = [];
-    for await (const line of this.#lines) lines.push(line);
+    const lines = await Array.fromAsync(this.#lines);
     assert.deepEqual([(await this.#ended)[0], status ? '' : this.#errors], [status, '']);
     return lines;
   }
