@@ -16,11 +16,11 @@ from plumeria._sql_drivers import packages_of
 # By package: the library's name, the attribute with its version, and the minimum.
 # PyMySQL's `__version__` imitates that of mysqlclient.
 _OLDEST = {
-    "asyncpg": ("asyncpg", "__version__", "0.27"),
+    "asyncpg": ("asyncpg", "__version__", "0.30"),
     "django": ("Django", "__version__", "4.2"),
     "MySQLdb": ("mysqlclient", "version_info", "2.2"),
     "psycopg": ("psycopg", "__version__", "3.1.8"),
-    "psycopg2": ("psycopg2", "__version__", "2.9.5"),
+    "psycopg2": ("psycopg2", "__version__", "2.9.11"),
     "pymysql": ("PyMySQL", "VERSION", "0.10.1"),
     "sqlalchemy": ("SQLAlchemy", "__version__", "1.4.46"),
     "tortoise": ("Tortoise", "__version__", "0.25"),
@@ -35,14 +35,14 @@ _HIGHEST = {
         "asyncpg.protocol:Protocol._wait_for_cancellation",
     ),
     "django": (
-        "5.2",
+        "6.1",
         "django.db:connection.in_atomic_block",
         "django.db:connection.needs_rollback",
     ),
     "psycopg": ("3.3", "psycopg:AsyncConnection.wait"),
     "sqlalchemy": ("2.1", "sqlalchemy.orm.session:_sessions.valuerefs"),
     "tortoise": (
-        "1.1",
+        "1.2",
         "tortoise.backends.base.client:TransactionalDBClient._in_transaction",
         "tortoise.backends.base.client:TransactionalDBClient.acquire_connection",
         "tortoise.backends.base.client:TransactionalDBClient.savepoint",

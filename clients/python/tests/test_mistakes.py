@@ -67,7 +67,7 @@ def test_importing_fence_names_its_replacement():
     "package, attribute, old, supported",
     [
         ("django", "__version__", "4.1.13", "4.2"),
-        ("psycopg2", "__version__", "2.9.3 (dt dec pq3 ext lo64)", "2.9.10 (dt dec)"),
+        ("psycopg2", "__version__", "2.9.3 (dt dec pq3 ext lo64)", "2.9.11 (dt dec)"),
         ("pymysql", "VERSION", (0, 9, 3, None), (1, 0, 2, None)),
         ("tortoise", "__version__", "0.24.2", "0.25.0"),
     ],

@@ -58,7 +58,9 @@ def with_packages(kind: str) -> list[str]:
 
 
 def oldest(adapter: str) -> list[str]:
-    return [*with_packages("oldest"), *command(adapter)]
+    # This psycopg has no binary package for today's Python, and must not load the
+    # newest one.
+    return [*with_packages("oldest"), "PSYCOPG_IMPL=python", *command(adapter)]
 
 
 def observed(exporter: str) -> list[str]:
