@@ -4,6 +4,7 @@
 //! test. The cluster runs in the parent.
 #![allow(unsafe_code, reason = "there is no safe call for fork")]
 
+use std::assert_matches;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -100,7 +101,7 @@ fn l29_inherited_guards_are_invalid() {
         blocking::lost(&guard);
         assert_eq!(blocking::publish(&guard, "value"), Err(PublishError::NotHeld));
         guard.downgrade();
-        assert!(matches!(blocking::upgrade(guard), Err(UpgradeError::Ended(AcquireError::SessionLost))));
+        assert_matches!(blocking::upgrade(guard), Err(UpgradeError::Ended(AcquireError::SessionLost)));
         other.release();
     });
     assert!(guards.iter().all(|guard| guard.is_valid()));

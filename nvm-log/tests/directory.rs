@@ -1,5 +1,6 @@
 //! Stores in real directories: what survives, and which directories and stores are refused.
 
+use std::assert_matches;
 use std::fs;
 use std::path::Path;
 
@@ -52,7 +53,7 @@ fn opening_a_store_in_use_names_the_process() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = Store::format(dir.path(), &file(), identity()).expect("a new store");
     let error = Store::open(dir.path(), &file()).expect_err("it is refused");
-    assert!(matches!(error, Error::Locked { .. }), "{error}");
+    assert_matches!(error, Error::Locked { .. }, "{error}");
     assert!(error.to_string().ends_with("stop that process first"), "{error}");
     if let Error::Locked { pid: Some(pid), .. } = error {
         assert_eq!(pid, std::process::id());
@@ -66,11 +67,11 @@ fn formatting_a_directory_with_parts_of_a_store_is_refused() {
     let dir = tempfile::tempdir().expect("a directory");
     drop(Store::format(dir.path(), &file(), identity()).expect("a new store"));
     let before = fs::read(dir.path().join("store")).expect("it is there");
-    assert!(matches!(Store::format(dir.path(), &file(), identity()), Err(Error::Exists { .. })));
+    assert_matches!(Store::format(dir.path(), &file(), identity()), Err(Error::Exists { .. }));
     assert_eq!(fs::read(dir.path().join("store")).expect("it is there"), before);
     fs::remove_file(dir.path().join("store")).expect("it is there");
     fs::write(dir.path().join("snapshot-b"), b"state").expect("it can be written");
-    assert!(matches!(Store::format(dir.path(), &file(), identity()), Err(Error::Exists { .. })));
+    assert_matches!(Store::format(dir.path(), &file(), identity()), Err(Error::Exists { .. }));
 }
 
 #[test]
@@ -78,7 +79,7 @@ fn interrupted_formatting_leaves_no_store_and_can_be_repeated() {
     let dir = tempfile::tempdir().expect("a directory");
     fs::write(dir.path().join("store.new"), [0x55; 70_000]).expect("it can be written");
     fs::write(dir.path().join("snapshot-a"), b"").expect("it can be written");
-    assert!(matches!(Store::open(dir.path(), &file()), Err(Error::NotFound { .. })));
+    assert_matches!(Store::open(dir.path(), &file()), Err(Error::NotFound { .. }));
     drop(Store::format(dir.path(), &file(), identity()).expect("a new store"));
     assert_eq!(Store::open(dir.path(), &file()).expect("it opens").1.outcome, Outcome::Fresh);
 }
@@ -86,14 +87,14 @@ fn interrupted_formatting_leaves_no_store_and_can_be_repeated() {
 #[test]
 fn a_directory_without_a_valid_store_is_refused_with_a_reason() {
     let dir = tempfile::tempdir().expect("a directory");
-    assert!(matches!(Store::open(Path::new("/nowhere/at/all"), &file()), Err(Error::NotFound { .. })));
-    assert!(matches!(Store::open(dir.path(), &file()), Err(Error::NotFound { .. })));
+    assert_matches!(Store::open(Path::new("/nowhere/at/all"), &file()), Err(Error::NotFound { .. }));
+    assert_matches!(Store::open(dir.path(), &file()), Err(Error::NotFound { .. }));
     fs::write(dir.path().join("store"), b"not a store").expect("it can be written");
-    assert!(matches!(Store::open(dir.path(), &file()), Err(Error::Damaged { .. })));
+    assert_matches!(Store::open(dir.path(), &file()), Err(Error::Damaged { .. }));
     fs::write(dir.path().join("store"), vec![7; 1 << 20]).expect("it can be written");
-    assert!(matches!(Store::open(dir.path(), &file()), Err(Error::Damaged { .. })));
+    assert_matches!(Store::open(dir.path(), &file()), Err(Error::Damaged { .. }));
     let odd = Options { ring_bytes: 100_000, ..file() };
-    assert!(matches!(Store::format(dir.path(), &odd, identity()), Err(Error::RingSize { bytes: 100_000 })));
+    assert_matches!(Store::format(dir.path(), &odd, identity()), Err(Error::RingSize { bytes: 100_000 }));
 }
 
 #[test]
@@ -104,7 +105,7 @@ fn a_store_of_another_format_version_is_refused() {
     let mut bytes = fs::read(&path).expect("it is there");
     (bytes[8], bytes[0x1008]) = (9, 9);
     fs::write(&path, bytes).expect("it can be written");
-    assert!(matches!(Store::open(dir.path(), &file()), Err(Error::Version { found: 9, known: 3 })));
+    assert_matches!(Store::open(dir.path(), &file()), Err(Error::Version { found: 9, known: 3 }));
 }
 
 #[test]
@@ -139,7 +140,7 @@ fn a_lost_durable_control_record_is_damage_and_not_replaced_by_the_older_one() {
         match Store::open(dir.path(), &file()) {
             Ok((_, contents)) => assert_eq!(contents.control.as_deref(), Some(&b"promised 2"[..])),
             Err(error) => {
-                assert!(matches!(error, Error::Damaged { .. }), "{error}");
+                assert_matches!(error, Error::Damaged { .. }, "{error}");
                 lost += 1;
             }
         }
@@ -152,7 +153,7 @@ fn the_shm_back_end_needs_tmpfs_and_is_volatile() {
     let on_disk = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let shm = options(Backend::Shm);
     if let Err(error) = Store::format(on_disk.path(), &shm, identity()) {
-        assert!(matches!(error, Error::NotTmpfs { .. }), "{error}");
+        assert_matches!(error, Error::NotTmpfs { .. }, "{error}");
         let unmapped = Options { may_map: false, ..file() };
         let store = Store::format(on_disk.path(), &unmapped, identity()).expect("a new store");
         assert_eq!((store.backend().as_str(), store.is_mapped()), ("file, durable", false));
@@ -165,7 +166,7 @@ fn the_shm_back_end_needs_tmpfs_and_is_volatile() {
     }
     // Without a flush: the written frames survive the process nevertheless.
     drop(store);
-    assert!(matches!(Store::open(dir.path(), &file()), Err(Error::OtherBackend { .. })));
+    assert_matches!(Store::open(dir.path(), &file()), Err(Error::OtherBackend { .. }));
     let (store, contents) = Store::open(dir.path(), &shm).expect("it opens");
     assert!(contents.volatile);
     assert_eq!((contents.last_op, contents.frames.len(), contents.outcome), (100, 100, Outcome::Clean));
@@ -179,10 +180,10 @@ fn only_a_closed_store_can_be_removed() {
     let dir = tempfile::tempdir().expect("a directory");
     let options = options(Backend::File);
     let store = Store::format(dir.path(), &options, identity()).expect("formatted");
-    assert!(matches!(Store::remove(dir.path()), Err(Error::Locked { .. })));
+    assert_matches!(Store::remove(dir.path()), Err(Error::Locked { .. }));
     drop(store);
     Store::remove(dir.path()).expect("removed");
-    assert!(matches!(Store::open(dir.path(), &options), Err(Error::NotFound { .. })));
+    assert_matches!(Store::open(dir.path(), &options), Err(Error::NotFound { .. }));
     Store::remove(dir.path()).expect("nothing to remove");
     Store::format(dir.path(), &options, identity()).expect("formatted anew");
 }
@@ -201,5 +202,5 @@ fn a_volatile_store_from_an_earlier_boot_is_refused() {
         bytes[at + 12..at + 16].copy_from_slice(&sum.to_le_bytes());
     }
     fs::write(&path, bytes).expect("it can be written");
-    assert!(matches!(Store::open(dir.path(), &options(Backend::Shm)), Err(Error::OtherBoot)));
+    assert_matches!(Store::open(dir.path(), &options(Backend::Shm)), Err(Error::OtherBoot));
 }

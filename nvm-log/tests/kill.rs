@@ -3,6 +3,7 @@
 //!
 //! The test starts its own program as that process, so it has its own `main`.
 
+use std::assert_matches;
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -125,7 +126,7 @@ fn kill_over_and_over(dir: &Path, backend: Backend) {
 /// Checks that the store contains every op up to `acked`. Returns its last op.
 fn check(dir: &Path, backend: Backend, acked: u64) -> u64 {
     let (store, contents) = Store::open(dir, &options(backend)).expect("the store opens");
-    assert!(matches!(contents.outcome, Outcome::Clean | Outcome::Torn { .. }), "{:?}", contents.outcome);
+    assert_matches!(contents.outcome, Outcome::Clean | Outcome::Torn { .. }, "{:?}", contents.outcome);
     assert!(contents.last_op >= acked, "op {acked} was acknowledged, the log ends at {}", contents.last_op);
     let control = contents.control.expect("the writer set it");
     let control = u64::from_le_bytes(control.try_into().expect("eight bytes"));

@@ -4,6 +4,8 @@
 
 mod plan;
 
+use std::assert_matches;
+
 use paxos::{Ballot, Decree, Durable, Effects, MAX_ROUND, Message, Node, NodeId, ProposeError, Sender, Vote};
 use plan::{FORBIDDEN_TAG, Plan};
 
@@ -180,7 +182,7 @@ fn an_acceptor_refuses_a_value_that_breaks_the_rules() {
     let no_acceptors = first_decree().child(7).with_acceptors(&[]);
     for value in [first_decree().child(FORBIDDEN_TAG), wrong_parent, wrong_number, node_twice, no_acceptors] {
         assert!(acceptor.on_message(listed(2), accept(ballot(5, 2), &value)).is_none());
-        assert!(matches!(node(1, 3).propose(value), Err(ProposeError::InvalidValue(_))));
+        assert_matches!(node(1, 3).propose(value), Err(ProposeError::InvalidValue(_)));
     }
     assert_eq!(acceptor.durable().vote, None);
 }

@@ -294,6 +294,8 @@ fn hello_error(error: HelloError, role: Role, has_tls: bool) -> DialError {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use tokio::io::AsyncWriteExt;
 
     use super::*;
@@ -427,7 +429,7 @@ mod tests {
                     connection.write_all(&welcome.concat()).await.expect("written");
                 };
                 let error = tokio::join!(answering(&hosts, role), old_member).0.expect_err("too old");
-                assert!(matches!(error, DialError::Outdated { cluster: 7, member: 2, revision: it } if it == revision));
+                assert_matches!(error, DialError::Outdated { cluster: 7, member: 2, revision: it } if it == revision);
                 assert!(error.to_string().contains("upgrade the cluster to 0.1.9 first"), "{error}");
             }
         }

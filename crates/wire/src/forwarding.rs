@@ -93,6 +93,8 @@ pub async fn relay(client: Connection, member: Connection) {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use tokio::net::UnixStream;
 
     use super::*;
@@ -112,7 +114,7 @@ mod tests {
         }
         let (caller, mut listener) = pair();
         drop(caller);
-        assert!(matches!(listener.read_mark().await, Err(HelloError::Io(_))));
+        assert_matches!(listener.read_mark().await, Err(HelloError::Io(_)));
     }
 
     #[tokio::test]

@@ -218,6 +218,8 @@ fn check_start(start: &[u8]) -> Result<(), HelloError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn runtime() -> tokio::runtime::Runtime {
@@ -245,7 +247,7 @@ mod tests {
         for role in [2, 3] {
             let hello = [&MAGIC[..], &VERSION.to_le_bytes(), &[role], &[0; 16], &[7; 24]].concat();
             let read = runtime().block_on(Hello::read(&mut &hello[..]));
-            assert!(matches!(read, Err(HelloError::OutdatedClient)), "{read:?}");
+            assert_matches!(read, Err(HelloError::OutdatedClient));
         }
     }
 
@@ -253,10 +255,10 @@ mod tests {
     fn another_protocol_and_another_version_are_different_errors() {
         runtime().block_on(async {
             let mut http: &[u8] = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n0123456789012345678901234567890123456789";
-            assert!(matches!(Hello::read(&mut http).await, Err(HelloError::NotPlumeria)));
+            assert_matches!(Hello::read(&mut http).await, Err(HelloError::NotPlumeria));
             let mut old = MAGIC.to_vec();
             old.extend_from_slice(&[9; 43]);
-            assert!(matches!(Hello::read(&mut &old[..]).await, Err(HelloError::Version { theirs: 0x0909 })));
+            assert_matches!(Hello::read(&mut &old[..]).await, Err(HelloError::Version { theirs: 0x0909 }));
         });
     }
 }

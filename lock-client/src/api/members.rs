@@ -187,6 +187,8 @@ pub(super) async fn answer_of<R>(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use lock_protocol::{ViewMember, ViewSummary};
     use tokio::io::AsyncReadExt;
     use wire::{Listener, Welcome};
@@ -216,7 +218,7 @@ mod tests {
         let backup = MemberStatus { role: Role::Backup, ..primary.clone() };
         assert_eq!(check_not_awaited(3, &primary), Ok(()));
         assert_eq!(check_not_awaited(2, &paused), Ok(()));
-        assert!(matches!(check_not_awaited(3, &paused), Err(Refusal::Invalid(_))));
+        assert_matches!(check_not_awaited(3, &paused), Err(Refusal::Invalid(_)));
         assert_eq!(check_not_awaited(3, &starting), Err(Refusal::ViewChanging));
         assert_eq!(check_not_awaited(3, &backup), Err(Refusal::NotPrimary { hint: Some("m1:1".into()) }));
     }

@@ -129,6 +129,8 @@ impl Opening {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use lock_protocol::{ClientIdentity, SessionId};
 
     use super::*;
@@ -145,7 +147,7 @@ mod tests {
     fn l3_a_retried_open_has_the_same_nonce_and_a_lease_from_the_first_transmission() {
         let mut opening = opening();
         let first = opening.transmit(at(100), 2);
-        assert!(matches!(opening.on_answer(Err(Refusal::ViewChanging), at(200)), OpenStep::Again(_)));
+        assert_matches!(opening.on_answer(Err(Refusal::ViewChanging), at(200)), OpenStep::Again(_));
         assert_eq!(opening.transmit(at(600), 2), first);
         let opened = Opened { session: SessionId(7), lease_ms: 1000 };
         let OpenStep::Opened(session, nonce) = opening.on_answer(Ok(opened), at(700)) else { panic!() };
@@ -157,9 +159,9 @@ mod tests {
         let busy = || Err(Refusal::Busy("restored".to_owned()));
         let mut opening = opening();
         let first = opening.transmit(at(100), 2);
-        assert!(matches!(opening.on_answer(busy(), at(110)), OpenStep::Again(_)));
+        assert_matches!(opening.on_answer(busy(), at(110)), OpenStep::Again(_));
         assert_eq!(opening.transmit(at(350), 2), first, "a quarter of the lease has not passed");
-        assert!(matches!(opening.on_answer(busy(), at(352)), OpenStep::Again(_)));
+        assert_matches!(opening.on_answer(busy(), at(352)), OpenStep::Again(_));
         assert_eq!(opening.transmit(at(800), 2).nonce, 2);
         let opened = Opened { session: SessionId(7), lease_ms: 1000 };
         let OpenStep::Opened(session, nonce) = opening.on_answer(Ok(opened), at(900)) else { panic!() };
@@ -173,7 +175,7 @@ mod tests {
         assert_eq!(opening.transmit(at(1100), 2), first);
         assert_eq!(opening.transmit(at(1101), 3).nonce, 3);
         let opened = Opened { session: SessionId(7), lease_ms: 1000 };
-        assert!(matches!(opening.on_answer(Ok(opened), at(1102)), OpenStep::Opened(_, 3)));
+        assert_matches!(opening.on_answer(Ok(opened), at(1102)), OpenStep::Opened(_, 3));
     }
 
     #[test]
@@ -181,7 +183,7 @@ mod tests {
         let mut opening = opening();
         opening.transmit(at(100), 2);
         let opened = Opened { session: SessionId(7), lease_ms: 1000 };
-        assert!(matches!(opening.on_answer(Ok(opened), at(1000)), OpenStep::Anew { .. }));
+        assert_matches!(opening.on_answer(Ok(opened), at(1000)), OpenStep::Anew { .. });
         assert_eq!(opening.transmit(at(1100), 3).nonce, 3);
         let opened = Opened { session: SessionId(8), lease_ms: 1000 };
         let OpenStep::Opened(session, nonce) = opening.on_answer(Ok(opened), at(1200)) else { panic!() };

@@ -145,6 +145,8 @@ impl Watching {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use lock_protocol::{FencingToken, Holder, LockChange, Mode, SessionId, WatchPosition, WatchedHolder};
 
     use super::*;
@@ -198,10 +200,10 @@ mod tests {
         assert!(read.watch && read.after.is_none() && read.prefix == "a");
         watching.on_page(page(5, &[("a", 4)], false, true));
         assert_eq!(state(&mut watching), (5, "a=4".to_owned()));
-        assert!(matches!(watching.question(), WatchQuestion::Fetch(fetch) if fetch.position == START));
+        assert_matches!(watching.question(), WatchQuestion::Fetch(fetch) if fetch.position == START);
         watching.on_changes(changes(vec![granted(6, "ab")], 1));
         assert_eq!(watching.next_event(), Some(WatchEvent::Change(granted(6, "ab"))));
-        assert!(matches!(watching.question(), WatchQuestion::Fetch(fetch) if fetch.position.next == 1));
+        assert_matches!(watching.question(), WatchQuestion::Fetch(fetch) if fetch.position.next == 1);
     }
 
     #[test]
@@ -214,7 +216,7 @@ mod tests {
         let missed = vec![released(12, "b", 4), granted(15, "d"), granted(25, "bb")];
         watching.on_changes(changes(missed, 3));
         assert_eq!(watching.next_event(), None, "there may be more changes up to op 30");
-        assert!(matches!(watching.question(), WatchQuestion::Fetch(fetch) if fetch.wait_ms == 0));
+        assert_matches!(watching.question(), WatchQuestion::Fetch(fetch) if fetch.wait_ms == 0);
         watching.on_changes(changes(vec![released(28, "c", 5), granted(31, "f")], 5));
         assert_eq!(state(&mut watching), (30, "a=3 bb=25 d=15 e=6".to_owned()));
         assert_eq!(watching.next_event(), Some(WatchEvent::Change(granted(31, "f"))));
@@ -229,10 +231,8 @@ mod tests {
         assert!(read.watch && read.after == Some(name("a")));
         let later = WatchPosition { next: 9, ..START };
         watching.on_page(LocksPage { position: Some(later), ..page(20, &[("b", 4)], false, false) });
-        assert!(
-            matches!(watching.question(), WatchQuestion::Fetch(fetch) if fetch.position == START),
-            "the changes between the pages are needed"
-        );
+        assert_matches!(watching.question(), WatchQuestion::Fetch(fetch) if fetch.position == START,
+            "the changes between the pages are needed");
     }
 
     #[test]
@@ -242,7 +242,7 @@ mod tests {
         watching.next_event();
         watching.on_silence();
         watching.on_silence();
-        assert!(matches!(watching.question(), WatchQuestion::Fetch(fetch) if fetch.wait_ms == 0));
+        assert_matches!(watching.question(), WatchQuestion::Fetch(fetch) if fetch.wait_ms == 0);
         watching.on_changes(changes(vec![granted(6, "b")], 1));
         watching.on_silence();
         watching.on_changes(Changes::Lost);
@@ -273,7 +273,7 @@ mod tests {
         watching.next_event();
         watching.on_changes(Changes::Lost);
         assert_eq!(watching.next_event(), None);
-        assert!(matches!(watching.question(), WatchQuestion::Read(read) if read.watch));
+        assert_matches!(watching.question(), WatchQuestion::Read(read) if read.watch);
         watching.on_page(page(9, &[("b", 8)], false, true));
         assert_eq!(state(&mut watching), (9, "b=8".to_owned()));
     }

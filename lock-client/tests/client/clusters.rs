@@ -1,5 +1,6 @@
 //! A client stays with its cluster (C4).
 
+use std::assert_matches;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -85,6 +86,6 @@ async fn c4_a_member_without_a_cluster_opens_no_session() {
     let cluster = Cluster::start(1);
     cluster.control.cluster.store(0, SeqCst);
     let connected = LockClient::builder(cluster.addresses()).connect_timeout(SHORT).connect().await;
-    assert!(matches!(connected, Err(ConnectError::NoPrimary { .. })), "{connected:?}");
+    assert_matches!(connected, Err(ConnectError::NoPrimary { .. }));
     assert_eq!(cluster.control.grants(), 0);
 }

@@ -1,5 +1,6 @@
 //! Connecting over slow links, and the errors of a failed connection.
 
+use std::assert_matches;
 use std::io;
 use std::time::Duration;
 
@@ -82,5 +83,5 @@ async fn a_failed_connect_names_each_reason_once_and_a_check_finds_the_missing_c
     assert_eq!(check_connection(&servers[0], None).await, Err(ConnectionFault::CertificateMissing));
     let plain = Cluster::start(1);
     assert_eq!(check_connection(&plain.addresses()[0], None).await, Ok(()));
-    assert!(matches!(check_connection("no address", None).await, Err(ConnectionFault::Other(_))));
+    assert_matches!(check_connection("no address", None).await, Err(ConnectionFault::Other(_)));
 }

@@ -1,5 +1,6 @@
 //! What a client reports while no primary answers (C6, C9), and what a wait leaves behind (C7).
 
+use std::assert_matches;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -21,7 +22,7 @@ async fn connect(cluster: &Cluster) -> LockClient {
 /// Whether a timed wait for a lock, a set and a permit reports that the service is unavailable.
 async fn are_unavailable(client: &LockClient) -> [bool; 3] {
     let is_unavailable = |error: AcquireError| {
-        assert!(matches!(error, AcquireError::Timeout { .. }), "{error}");
+        assert_matches!(error, AcquireError::Timeout { .. }, "{error}");
         error.is_unavailable()
     };
     let semaphore = client.semaphore("s", 1).expect("a semaphore");

@@ -1,5 +1,6 @@
 //! The client on a small test cluster over loopback sockets.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -200,7 +201,7 @@ async fn a_failed_connect_reports_the_answer_of_each_server() {
     let builder = LockClient::builder(addresses.clone()).connect_timeout(Duration::from_millis(300));
     let error = soon("the error", builder.connect()).await.expect_err("it is refused");
     let text = error.to_string();
-    assert!(matches!(error, ConnectError::NoPrimary { tried, .. } if tried.len() == 3), "{text}");
+    assert_matches!(error, ConnectError::NoPrimary { tried, .. } if tried.len() == 3, "{text}");
     assert!(addresses.iter().all(|address| text.contains(address)), "{text}");
     assert!(text.contains("not the primary") && !text.contains('\n'), "{text}");
     let error = LockClient::builder(["nonsense"]).connect().await.expect_err("it is refused").to_string();
@@ -314,7 +315,7 @@ async fn a_client_reports_the_holders_of_locks_and_the_status_of_members() {
     let backup = soon("the status", client.member_status(&cluster.addresses()[1])).await.expect("an answer");
     assert_eq!(backup.id, 1);
     let error = client.member_status("127.0.0.1:1").await.expect_err("it is refused");
-    assert!(matches!(error, QueryError::Refused(_)), "{error}");
+    assert_matches!(error, QueryError::Refused(_), "{error}");
 }
 
 #[tokio::test]
@@ -484,8 +485,8 @@ async fn l18_a_fast_try_reports_a_conflicting_local_user_without_waiting() {
     drop(soon("the lock", client.acquire("m", Exclusive)).await.expect("the lock"));
     let _reader = client.acquire_cached("m", Shared).expect("it is cached");
     let lock = client.lock("m").expect("a name");
-    assert!(matches!(lock.try_acquire_fast(Shared).now_or_never(), Some(Ok(Some(_)))));
-    assert!(matches!(lock.try_acquire_fast(Exclusive).now_or_never(), Some(Ok(None))));
+    assert_matches!(lock.try_acquire_fast(Shared).now_or_never(), Some(Ok(Some(_))));
+    assert_matches!(lock.try_acquire_fast(Exclusive).now_or_never(), Some(Ok(None)));
     client.abandon();
     assert_eq!(lock.try_acquire_fast(Exclusive).await.expect_err("it is closed"), AcquireError::Closed);
 }

@@ -1,5 +1,6 @@
 //! The wait until a release has left the process (C2), and users that act while their clerk is busy or idle.
 
+use std::assert_matches;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc::{Sender, channel};
@@ -211,5 +212,5 @@ async fn c6_a_timeout_during_the_clerks_turn_finds_the_grant_of_that_turn() {
     let (_second, resume) = stop_in_a_turn(&cluster, &client, Some(guard)).await;
     let result = waiting.now_or_never();
     drop(resume);
-    assert!(matches!(result, Some(Ok(_))), "{result:?}");
+    assert_matches!(result, Some(Ok(_)));
 }

@@ -1,5 +1,6 @@
 //! Watches during an outage, and watches of one lock.
 
+use std::assert_matches;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ async fn a_watch_reports_silence_when_the_lease_ends_and_then_the_end_of_the_sil
     let client = LockClient::builder(cluster.addresses()).lease(Duration::from_secs(2)).connect().await;
     let client = client.expect("the cluster runs");
     let mut watch = client.watch("leader");
-    assert!(matches!(soon("the state", watch.next()).await, Ok(WatchEvent::State(_))));
+    assert_matches!(soon("the state", watch.next()).await, Ok(WatchEvent::State(_)));
     let guard = soon("the lock", client.acquire("l", Mode::Shared)).await.expect("the lock");
     // The server still answers the watch, like a primary that is cut off from the other members.
     cluster.control.freeze.store(true, Ordering::SeqCst);
@@ -43,5 +44,5 @@ async fn an_exact_watch_shows_no_lock_with_a_longer_name() {
         let Ok(WatchEvent::State(state)) = first else { panic!("{first:?}") };
         assert_eq!(state.locks.keys().map(|name| name.as_str()).collect::<Vec<_>>(), expected);
     }
-    assert!(matches!(client.watch_exact(""), Err(QueryError::Name(_))));
+    assert_matches!(client.watch_exact(""), Err(QueryError::Name(_)));
 }

@@ -1,5 +1,6 @@
 //! A bucket with versioning, and one whose requests fail.
 
+use std::assert_matches;
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +24,7 @@ pub(crate) fn a_bucket_with_versioning_is_refused_unless_the_program_accepts_it(
     let store = open_store(&server.endpoint());
     setup.run(async {
         let opened = Journal::open(setup.locks(), Arc::clone(&store), "shop").await;
-        assert!(matches!(opened, Err(Error::Versioned(_))), "{opened:?}");
+        assert_matches!(opened, Err(Error::Versioned(_)));
         let journal = Journal::open_versioned(setup.locks(), store, "shop").await.expect("it opens");
         begin(&journal, "a=1").await.expect("locked").commit().await.expect("committed");
         assert_eq!(read(&journal, "a").await.expect("read"), "a=1");

@@ -1,5 +1,6 @@
 //! Damaged files, and errors of a directory.
 
+use std::assert_matches;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -37,7 +38,7 @@ fn dead_log(setup: &mut Setup, commits: &[&str]) -> Vec<Path> {
 
 async fn assert_damaged(setup: &Setup, file: &Path) {
     let opened = Journal::open(setup.locks(), Arc::clone(&setup.store), &setup.name).await;
-    assert!(matches!(&opened, Err(Error::Damaged(path)) if path == file), "{opened:?}");
+    assert_matches!(&opened, Err(Error::Damaged(path)) if path == file);
 }
 
 pub(crate) fn a_damaged_entry_in_the_middle_of_a_log_is_reported(mut setup: Setup) {
@@ -93,7 +94,7 @@ pub(crate) fn an_object_whose_file_gives_an_error_is_not_absent(setup: Setup) {
     setup.run(async {
         let journal = setup.open().await;
         let value = journal.read("a").await;
-        assert!(matches!(value, Err(Error::Storage(_))), "{value:?}");
+        assert_matches!(value, Err(Error::Storage(_)));
         std::fs::remove_file(&file).and_then(|()| std::fs::write(&file, good)).expect("restored");
         assert_eq!(read(&journal, "a").await.expect("read"), "a=1");
     });
@@ -125,7 +126,7 @@ pub(crate) fn an_object_is_not_absent_in_a_storage_that_has_lost_the_journal(set
         let journal = setup.open().await;
         open_store(&setup.storage).delete(&format!("{}/format", setup.name).into()).await.expect("deleted");
         let value = journal.read("a").await;
-        assert!(matches!(value, Err(Error::Storage(_))), "{value:?}");
+        assert_matches!(value, Err(Error::Storage(_)));
     });
 }
 
@@ -151,12 +152,12 @@ pub(crate) fn an_empty_mount_point_gives_errors_until_the_share_is_back(setup: S
         begin(&writer, "b=1").await.expect("locked").commit().await.expect("committed");
         exchange(&setup.storage, &mount_point);
         let value = reader.read("a").await;
-        assert!(matches!(&value, Err(Error::Storage(error)) if error.to_string().contains("mounted,")), "{value:?}");
+        assert_matches!(&value, Err(Error::Storage(error)) if error.to_string().contains("mounted,"));
         assert!(writer.flush().await.is_err());
         let committed = begin(&writer, "b=2").await.expect("cached").commit().await;
-        assert!(matches!(committed, Err(Error::Uncertain(_))), "{committed:?}");
+        assert_matches!(committed, Err(Error::Uncertain(_)));
         let opened = Journal::open(setup.locks(), Arc::clone(&setup.store), &setup.name).await;
-        assert!(matches!(opened, Err(Error::Storage(_))), "{opened:?}");
+        assert_matches!(opened, Err(Error::Storage(_)));
         exchange(&setup.storage, &mount_point);
         assert_eq!(read(&reader, "a b").await.expect("read"), "a=1 b=1");
     });

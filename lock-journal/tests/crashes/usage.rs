@@ -1,5 +1,6 @@
 //! The journal without crashes: requests, cleanup, names and limits.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use lock_client::{ForceRelease, LockClient, SessionId};
@@ -36,10 +37,8 @@ pub(crate) fn a_cached_read_makes_no_request_and_a_cached_transaction_makes_one(
         assert_eq!((values.as_str(), store.take_requests()), ("a=1 shared=1 theirs=1 absent=", vec![]));
         commit(&journal, "a=2 b=").await;
         let requests = store.take_requests();
-        assert!(
-            matches!(requests.as_slice(), [put] if put.starts_with("put") && put.contains("/logs/")),
-            "{requests:?}"
-        );
+        assert_matches!(requests.as_slice(), [put] if put.starts_with("put") && put.contains("/logs/"),
+            "{requests:?}");
         signal(setup.servers.pid(1), Signal::CONT);
 
         commit(&other, "theirs=2 absent=2 shared=").await;
@@ -58,7 +57,7 @@ pub(crate) fn logs_and_old_versions_are_deleted(setup: Setup) {
     setup.run(journal.close()).expect("closed");
     let files = ["format", "objects/a/00000000000000000151", "objects/b/00000000000000000151"];
     assert_eq!(setup.list(""), files.map(|file| format!("{}/{file}", setup.name)));
-    assert!(matches!(setup.run(journal.read("a")), Err(Error::Ended)));
+    assert_matches!(setup.run(journal.read("a")), Err(Error::Ended));
     assert_eq!(setup.run(async { read(&setup.open().await, "a b").await }).expect("read"), "a=last b=");
 }
 
@@ -74,7 +73,7 @@ pub(crate) fn a_full_log_refuses_commits_until_the_objects_can_be_written(setup:
         for byte in 1..=5 {
             put(byte).await.expect("the log has less than 64 MiB");
         }
-        assert!(matches!(put(6).await, Err(Error::Storage(_))));
+        assert_matches!(put(6).await, Err(Error::Storage(_)));
         assert_eq!(journal.read("a").await.expect("read").expect("a value")[0], 5);
         store.disarm();
         put(7).await.expect("committed");
@@ -89,8 +88,8 @@ pub(crate) fn a_transaction_sees_its_changes_and_a_dropped_one_makes_none(setup:
         let mut transaction = begin(&journal, "a=2 b= a=3").await.expect("locked");
         assert_eq!(transaction.get("a").expect("locked"), Some("3".into()));
         assert_eq!(transaction.get("b").expect("locked"), None);
-        assert!(matches!(transaction.get("c"), Err(Error::NotLocked(name)) if name == "c"));
-        assert!(matches!(transaction.put("c", "1"), Err(Error::NotLocked(_))));
+        assert_matches!(transaction.get("c"), Err(Error::NotLocked(name)) if name == "c");
+        assert_matches!(transaction.put("c", "1"), Err(Error::NotLocked(_)));
         drop(transaction);
         assert_eq!(read(&journal, "b a b").await.expect("read"), "b=1 a=1 b=1");
 
@@ -126,13 +125,13 @@ pub(crate) fn any_name_works_and_limits_are_reported(setup: Setup) {
         assert_eq!(other.read_all(names).await.expect("read"), names.map(|name| Some(name.to_owned().into())));
         assert_eq!(other.read("empty").await.expect("read"), Some(Bytes::new()));
 
-        assert!(matches!(journal.read("").await, Err(Error::Name { bytes: 0, .. })));
-        assert!(matches!(journal.read(longest + "a").await, Err(Error::Name { bytes: 256, .. })));
-        assert!(matches!(journal.read("a".repeat(250)).await, Err(Error::Lock(_))));
-        assert!(matches!(journal.read("a\nb").await, Err(Error::Lock(_))));
+        assert_matches!(journal.read("").await, Err(Error::Name { bytes: 0, .. }));
+        assert_matches!(journal.read(longest + "a").await, Err(Error::Name { bytes: 256, .. }));
+        assert_matches!(journal.read("a".repeat(250)).await, Err(Error::Lock(_)));
+        assert_matches!(journal.read("a\nb").await, Err(Error::Lock(_)));
         let mut transaction = journal.transaction(["a"]).await.expect("locked");
         transaction.put("a", vec![0; TRANSACTION_MAX_BYTES]).expect("locked");
-        assert!(matches!(transaction.commit().await, Err(Error::TooLarge(_))));
+        assert_matches!(transaction.commit().await, Err(Error::TooLarge(_)));
         commit(&journal, "a=1").await;
     });
 }
@@ -149,7 +148,7 @@ pub(crate) fn a_storage_without_create_if_absent_is_refused(setup: Setup) {
             let mut store = BreakPoints::new(Arc::clone(&setup.store));
             store.conditions = conditions;
             let opened = Journal::open(setup.locks(), Arc::new(store), &setup.name).await;
-            assert!(matches!(opened, Err(Error::Unsupported(_))), "{conditions:?}: {opened:?}");
+            assert_matches!(opened, Err(Error::Unsupported(_)), "{conditions:?}: {opened:?}");
         }
 
         setup
@@ -158,7 +157,7 @@ pub(crate) fn a_storage_without_create_if_absent_is_refused(setup: Setup) {
             .await
             .expect("written");
         let opened = Journal::open(setup.locks(), Arc::clone(&setup.store), &setup.name).await;
-        assert!(matches!(opened, Err(Error::Damaged(_))), "{opened:?}");
+        assert_matches!(opened, Err(Error::Damaged(_)));
     });
 }
 

@@ -1,5 +1,6 @@
 //! Changes of the members while real processes serve.
 
+use std::assert_matches;
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
@@ -131,7 +132,7 @@ fn a_member_restarted_at_another_address_logs_one_line_that_names_members_replac
         }
         let log = cluster.logged(moved);
         let lines: Vec<&str> = log.lines().filter(|line| line.contains("members replace")).collect();
-        assert!(matches!(lines[..], [line] if line.contains(&format!("members replace {moved} {new}"))), "{lines:?}");
+        assert_matches!(lines[..], [line] if line.contains(&format!("members replace {moved} {new}")), "{lines:?}");
     });
 }
 

@@ -1,5 +1,6 @@
 //! What the metrics report after an operator's mistake, and after a restart.
 
+use std::assert_matches;
 use std::fs;
 use std::time::{Duration, SystemTime};
 
@@ -71,7 +72,7 @@ fn an_emptied_rules_file_and_half_a_certificate_raise_their_gauges_and_lock_no_c
             wait_for(ports[0], gauge, |value| value == 1.0).await;
         }
         let client = secured.connect(secured.issue(TEAM)).await;
-        assert!(matches!(client.acquire(client.open(1).await, 1, "team/a").await, Ok(Outcome::Granted { .. })));
+        assert_matches!(client.acquire(client.open(1).await, 1, "team/a").await, Ok(Outcome::Granted { .. }));
         files.iter().for_each(|(path, whole, _)| fs::write(path, whole).expect("written"));
         for (.., gauge) in &files {
             wait_for(ports[0], gauge, |value| value == 0.0).await;

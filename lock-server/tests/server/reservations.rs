@@ -1,5 +1,7 @@
 //! Reservations at a member with a rules file or the built-in rules.
 
+use std::assert_matches;
+
 use lock_protocol::reservation::{ReservationAnswer, ReservationCall, Take, TakeOver, Term};
 use lock_protocol::{AuxiliaryAnswer, AuxiliaryCall, Refusal};
 
@@ -36,8 +38,8 @@ fn a_reservation_needs_its_right_and_its_quota_and_belongs_to_its_identity() {
         };
         let id = first.reservation.id;
         wait_for(port, "plumeria_reservations", |count| count == 1.0).await;
-        assert!(matches!(ask("shop", take("a/2", TakeOver::Never)).await, Ok(ReservationAnswer::LimitReached(_))));
-        assert!(matches!(ask("gone", take("b", TakeOver::Never)).await, Ok(ReservationAnswer::LimitReached(_))));
+        assert_matches!(ask("shop", take("a/2", TakeOver::Never)).await, Ok(ReservationAnswer::LimitReached(_)));
+        assert_matches!(ask("gone", take("b", TakeOver::Never)).await, Ok(ReservationAnswer::LimitReached(_)));
         for (client, call) in [
             ("shop", take("b", TakeOver::Never)),
             ("shop", take("a/1", TakeOver::Now)),
@@ -45,11 +47,11 @@ fn a_reservation_needs_its_right_and_its_quota_and_belongs_to_its_identity() {
             ("mail", ReservationCall::Free { id }),
             ("boss", ReservationCall::Extend { id, term }),
         ] {
-            assert!(matches!(ask(client, call.clone()).await, Err(Refusal::Denied(_))), "{client}: {call:?}");
+            assert_matches!(ask(client, call.clone()).await, Err(Refusal::Denied(_)), "{client}: {call:?}");
         }
         assert!(ask("mail", ReservationCall::Borrow { session, holder: "ann".into() }).await.is_err());
-        assert!(matches!(ask("shop", ReservationCall::Extend { id, term }).await, Ok(ReservationAnswer::Reserved(_))));
-        assert!(matches!(ask("boss", take("a/1", TakeOver::Now)).await, Ok(ReservationAnswer::Reserved(_))));
+        assert_matches!(ask("shop", ReservationCall::Extend { id, term }).await, Ok(ReservationAnswer::Reserved(_)));
+        assert_matches!(ask("boss", take("a/1", TakeOver::Now)).await, Ok(ReservationAnswer::Reserved(_)));
         assert_eq!(ask("shop", ReservationCall::Extend { id, term }).await, Ok(ReservationAnswer::Gone));
     });
 }

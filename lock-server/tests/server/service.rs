@@ -1,6 +1,7 @@
 //! Locks, leases and notices on real members that crash, with clients that speak the protocol
 //! directly.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -56,7 +57,7 @@ fn a_lock_taken_by_force_passes_on_when_its_holder_confirms() {
         let name = lock_protocol::LockName::new("orders/1").expect("a name");
         let force = ForceRelease { name: name.clone(), token: first, now: false };
         let ended = waiter.service.force_release(context(), force).await.expect("an answer").expect("no refusal");
-        assert!(matches!(ended[..], [ForcedGrant { session, withheld_ms: Some(_) }] if session == holder.session));
+        assert_matches!(ended[..], [ForcedGrant { session, withheld_ms: Some(_) }] if session == holder.session);
         let told = Notice::Forced { name, token: first };
         holder.heard.wait_for(|notice| (*notice == told).then_some(())).await;
         let renewed = holder.keep_alive().await.expect("renewed");
@@ -185,7 +186,7 @@ fn a_new_primary_repeats_the_revokes_of_the_old_one() {
         holder.hears_revoke("orders/1", grant).await;
         // The answer to a keep-alive contains it, too, in case the notice is lost.
         let renewed = holder.keep_alive().await.expect("alive");
-        assert!(matches!(&renewed.notices[..], [Notice::Revoke { token, .. }] if *token == grant), "{renewed:?}");
+        assert_matches!(&renewed.notices[..], [Notice::Revoke { token, .. }] if *token == grant, "{renewed:?}");
         assert!(!renewed.more);
     });
 }
@@ -282,10 +283,10 @@ fn a_member_serves_one_backup_at_a_time() {
         let service = dial(&cluster.endpoints[0]).await.expect("it listens");
         let ask = async |request| call(service.backup(context(), request)).await.expect("an answer");
         let Ok(BackupAnswer::Begun(header)) = ask(BackupRequest::Begin).await else { panic!("no backup") };
-        assert!(matches!(ask(BackupRequest::Begin).await, Err(Refusal::Busy(_))));
+        assert_matches!(ask(BackupRequest::Begin).await, Err(Refusal::Busy(_)));
         let part = ask(BackupRequest::Part { op: header.op, offset: 0 }).await;
-        assert!(matches!(part, Ok(BackupAnswer::Part(_))));
-        assert!(matches!(ask(BackupRequest::Begin).await, Ok(BackupAnswer::Begun(_))), "the first one is complete");
+        assert_matches!(part, Ok(BackupAnswer::Part(_)));
+        assert_matches!(ask(BackupRequest::Begin).await, Ok(BackupAnswer::Begun(_)), "the first one is complete");
     });
 }
 
@@ -300,7 +301,7 @@ fn a_client_that_leaves_during_a_backup_does_not_block_the_next_one() {
         };
         let (first, begun) = begin().await;
         begun.expect("no other backup");
-        assert!(matches!(begin().await.1, Err(Refusal::Busy(_))));
+        assert_matches!(begin().await.1, Err(Refusal::Busy(_)));
         drop(first);
         let left = Instant::now();
         while begin().await.1.is_err() {

@@ -1,6 +1,8 @@
 //! With TLS, a session can be used only by the client that opened it. Real members, certificates
 //! and sockets.
 
+use std::assert_matches;
+
 use lock_protocol::{FencingToken, Outcome, Refusal, SessionEnd, SessionId};
 
 use crate::cluster::secured::{Client, Secured};
@@ -9,7 +11,7 @@ use crate::cluster::{Cluster, call, context, run};
 impl Client {
     /// Tries each request that uses or ends a session, and checks that all are denied.
     async fn is_denied(&self, session: SessionId) {
-        let denied = |answer: Result<(), Refusal>| assert!(matches!(answer, Err(Refusal::Denied(_))), "{answer:?}");
+        let denied = |answer: Result<(), Refusal>| assert_matches!(answer, Err(Refusal::Denied(_)));
         denied(self.acquire(session, 99, "stolen").await.map(drop));
         denied(self.keep_alive(session).await);
         denied(call(self.service.close(context(), session)).await.expect("an answer"));

@@ -1,5 +1,6 @@
 //! Several sessions on one connection, and the limit on connections.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lock_protocol::{
@@ -52,7 +53,7 @@ fn l30_a_connection_gets_the_notices_of_the_sessions_whose_nonces_it_knows() {
             }
         }
         let too_many = attach(&service, vec![guessed; SESSIONS_IN_CALL_MAX + 1]).await;
-        assert!(matches!(too_many, Err(Refusal::Invalid(_))), "{too_many:?}");
+        assert_matches!(too_many, Err(Refusal::Invalid(_)));
     });
 }
 
@@ -83,7 +84,7 @@ fn a_primary_that_hands_over_refuses_the_calls_that_wait_for_notices() {
             }
         };
         let (fetched, ()) = tokio::join!(client.service.fetch_notices(context()), promote);
-        assert!(matches!(fetched, Ok(Err(Refusal::NotPrimary { .. } | Refusal::ViewChanging))), "{fetched:?}");
+        assert_matches!(fetched, Ok(Err(Refusal::NotPrimary { .. } | Refusal::ViewChanging)));
     });
 }
 
@@ -131,7 +132,7 @@ fn a_primary_at_its_limit_refuses_new_clients_and_takes_back_those_that_have_a_s
         let (first, second) = (Client::open(&cluster, LONG).await, Client::open(&cluster, LONG).await);
         let third = dial(&cluster.endpoints[0]).await.expect("operators can connect");
         let refused = open(&third, 3).await;
-        assert!(matches!(&refused, Err(Refusal::Invalid(text)) if text.contains("limit of 2 ")), "{refused:?}");
+        assert_matches!(&refused, Err(Refusal::Invalid(text)) if text.contains("limit of 2 "));
         let waits_for = cluster.status(1).await.expect("it runs").waits_for;
         assert!(waits_for.is_some_and(|text| text.contains("max-connections")));
         assert!(open(&first.service, 4).await.is_ok(), "a further session on a connection");

@@ -1,5 +1,6 @@
 //! The spare connections that clients keep to every member.
 
+use std::assert_matches;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -40,12 +41,12 @@ async fn assert_only_the_wanted_member_answers(tls: Option<&Tls>, port: &Endpoin
     while !dial_wanting(tls, port, &[]).await.is_ok_and(|(_, member)| member != 3) {}
 
     let declined = dial_wanting(tls, port, &[1, 2]).await.expect_err("member 3 is not wanted");
-    assert!(matches!(declined, DialError::Refused(_)), "{declined}");
+    assert_matches!(declined, DialError::Refused(_), "{declined}");
     let (spare, member) = dial_wanting(tls, port, &[2, 3]).await.expect("member 3 is wanted");
     assert_eq!(member, 3);
 
     let refusal = call(spare.attach(context(), Vec::new())).await.expect("an answer");
-    assert!(matches!(refusal, Err(Refusal::NotPrimary { hint: None } | Refusal::ViewChanging)), "{refusal:?}");
+    assert_matches!(refusal, Err(Refusal::NotPrimary { hint: None } | Refusal::ViewChanging));
     let status = call(spare.status(context())).await.expect("a refusal leaves the connection open");
     assert!(status.view.expect("a view").members.iter().all(|member| member.address.is_empty()));
     wait_for(metrics, "plumeria_connections{peer=\"forwarded\"}", |count| count == 0.0).await;

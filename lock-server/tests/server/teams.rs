@@ -1,5 +1,7 @@
 //! Several teams share a cluster: identities, quotas, removed rules and the bounds on watches.
 
+use std::assert_matches;
+
 use futures::future::join_all;
 use futures::{StreamExt, stream};
 use lock_protocol::{
@@ -134,7 +136,7 @@ fn a_lower_quota_also_limits_a_client_without_rights() {
         let other = secured.client("other").await;
         other.open(1).await;
         other.open(2).await;
-        assert!(matches!(other.refused_open().await, Refusal::Denied(_)));
+        assert_matches!(other.refused_open().await, Refusal::Denied(_));
     });
 }
 
@@ -149,8 +151,8 @@ fn a_client_that_no_rule_names_gets_few_sessions_and_cannot_use_that_of_another_
         }
         let reason = "no access rule allows the client 'spiffe://example.org/shop' to open a session";
         assert_eq!(other.refused_open().await, Refusal::Denied(reason.into()));
-        assert!(matches!(other.keep_alive(session).await, Err(Refusal::Denied(_))));
-        assert!(matches!(other.service.usage(context(), None).await, Ok(Err(Refusal::Denied(_)))));
+        assert_matches!(other.keep_alive(session).await, Err(Refusal::Denied(_)));
+        assert_matches!(other.service.usage(context(), None).await, Ok(Err(Refusal::Denied(_))));
     });
 }
 
@@ -168,7 +170,7 @@ fn after_its_rule_is_removed_a_waiter_leaves_the_queue_and_a_holder_can_release(
         };
         change(&RULES.replace("mail", "other"));
         until_async("the reload", async || secured.cluster.logged(1).contains("reloaded the access rules")).await;
-        assert!(matches!(mail.acquire(waiter, 1, "a/1").await, Ok(Outcome::Denied { .. })));
+        assert_matches!(mail.acquire(waiter, 1, "a/1").await, Ok(Outcome::Denied { .. }));
         assert_eq!(mail.acquire(holder, 1, "a/1").await, Ok(Outcome::Granted { token: held, others_waiting: false }));
         let release = Command::Release { name: name("a/1"), token: held, requeue: Some(Mode::Exclusive) };
         assert_eq!(mail.ask(holder, 2, release).await, Ok(Outcome::Released { requeued: None }));
@@ -223,7 +225,7 @@ fn many_short_watches_block_no_other_client_and_end_with_their_connection() {
         until_async("the watches end", async || operator.used("watched_prefixes").await == 2).await;
         token(&operator.acquire(operator.open(1).await, 1, "a/7").await.expect("an outcome"));
         let changes = operator.service.fetch_changes(context(), fetch).await.expect("an answer");
-        assert!(matches!(&changes, Ok(Changes::Next { events, .. }) if events.len() == 1), "{changes:?}");
+        assert_matches!(&changes, Ok(Changes::Next { events, .. }) if events.len() == 1);
 
         let refusal = Refusal::Invalid("a prefix must be at most 255 bytes long, not 3000000".into());
         assert_eq!(operator.watch(&"x".repeat(3_000_000)).await, Err(refusal));

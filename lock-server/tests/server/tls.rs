@@ -1,5 +1,6 @@
 //! What a member reports about certificates.
 
+use std::assert_matches;
 use std::process::Command;
 
 use lock_server::certificates::Authority;
@@ -22,7 +23,7 @@ fn a_member_counts_and_logs_each_client_that_rejects_its_certificate() {
             let dialled =
                 wire::dial(Some((&outdated, Expected::AnyMember)), &secured.cluster.endpoints[0], &hello, DEADLINE)
                     .await;
-            assert!(matches!(dialled, Err(wire::DialError::Tls(_))), "{dialled:?}");
+            assert_matches!(dialled, Err(wire::DialError::Tls(_)));
         }
         wait_for(ports[0], r#"plumeria_connections_refused_total{reason="tls"}"#, |count| count == 5.0).await;
         until("a line in the log", || secured.cluster.logged(1).contains("rejected our certificate")).await;

@@ -1,5 +1,7 @@
 //! Transfers and claims at a member with access rules.
 
+use std::assert_matches;
+
 use lock_protocol::{
     AuxiliaryAnswer, AuxiliaryCall, Command, Outcome, Query, QueryAnswer, Refusal, Request, RequestNumber, SessionId,
     Submission, Ticket, TicketSecret, TicketUse,
@@ -55,7 +57,7 @@ fn a_parked_lock_survives_a_restart_without_its_secret_on_disk_and_the_rules_app
         let (mut secured, port) = start(RULES);
         let mut sender = User::open(&secured, "shop", 1).await;
         assert_eq!(sender.park(&secured, "a/1", 600_000).await, Ok(PARKED));
-        assert!(matches!(sender.park(&secured, "a/2", 600_000).await, Ok(Outcome::LimitReached { .. })));
+        assert_matches!(sender.park(&secured, "a/2", 600_000).await, Ok(Outcome::LimitReached { .. }));
         secured.cluster.kill(1);
         assert_eq!(damage(&secured.cluster.data_dir(1), &SECRET.0), 0);
         secured.cluster.spawn(1);
@@ -71,13 +73,13 @@ fn a_parked_lock_survives_a_restart_without_its_secret_on_disk_and_the_rules_app
         assert_eq!((&*lock.holders[0].client, lock.holders[0].token), ("parked for 10m by ", page.entries[0].token));
         for call in [list("a/0", None), list("a/", Some(name("a/1")))] {
             let answer = secured.auxiliary(&worker.client, call).await;
-            assert!(matches!(answer, Ok(AuxiliaryAnswer::Parked(page)) if page.entries.is_empty()));
+            assert_matches!(answer, Ok(AuxiliaryAnswer::Parked(page)) if page.entries.is_empty());
         }
-        assert!(matches!(secured.auxiliary(&mail.client, list("a/", None)).await, Err(Refusal::Denied(_))));
-        assert!(matches!(mail.ask(&secured, acquire("a/1"), CLAIM).await, Ok(Outcome::Denied { .. })));
+        assert_matches!(secured.auxiliary(&mail.client, list("a/", None)).await, Err(Refusal::Denied(_)));
+        assert_matches!(mail.ask(&secured, acquire("a/1"), CLAIM).await, Ok(Outcome::Denied { .. }));
         let token = token(&worker.ask(&secured, acquire("a/1"), CLAIM).await.expect("an outcome"));
         let release = Command::Release { name: name("a/1"), token, requeue: None };
-        assert!(matches!(worker.ask(&secured, release, CLAIM).await, Err(Refusal::Invalid(_))));
+        assert_matches!(worker.ask(&secured, release, CLAIM).await, Err(Refusal::Invalid(_)));
     });
 }
 
@@ -126,9 +128,9 @@ fn an_acquire_of_a_ticket_is_denied_and_the_ticket_stays_valid_and_out_of_the_lo
                       your library's claim call";
         let denied = Outcome::Denied { reason: reason.into() };
         assert_eq!(user.client.acquire(user.session, 3, &ticket).await, Ok(denied));
-        assert!(matches!(user.client.acquire(user.session, 4, "plt1_other").await, Ok(Outcome::Granted { .. })));
+        assert_matches!(user.client.acquire(user.session, 4, "plt1_other").await, Ok(Outcome::Granted { .. }));
         user.number = 4;
-        assert!(matches!(user.ask(&secured, acquire("a/1"), CLAIM).await, Ok(Outcome::Granted { .. })));
+        assert_matches!(user.ask(&secured, acquire("a/1"), CLAIM).await, Ok(Outcome::Granted { .. }));
         secured.cluster.kill(1);
         assert_eq!(damage(&secured.cluster.data_dir(1), ticket.as_bytes()), 0);
         assert!(damage(&secured.cluster.data_dir(1), b"plt1_other") > 0, "the search finds other names");

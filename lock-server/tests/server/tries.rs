@@ -1,5 +1,6 @@
 //! The primary's answer to whether a lock is in use (L45).
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lock_protocol::reservation::{ReservationCall, Take, Term};
@@ -97,6 +98,6 @@ fn l45_a_reserved_lock_is_in_use_except_for_a_borrower_and_a_client_without_the_
 
         let own = LockSet::new([(name("mail/a"), Mode::Shared)]).expect("one lock");
         let answer = call(mail.service.is_in_use(context(), session, own)).await.expect("an answer");
-        assert!(matches!(answer, Err(Refusal::Denied(_))), "it has asked for another client's session: {answer:?}");
+        assert_matches!(answer, Err(Refusal::Denied(_)), "it has asked for another client's session: {answer:?}");
     });
 }

@@ -89,6 +89,8 @@ pub(crate) fn is_this_host(host: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const LOCAL: Headers<'_> = Headers { host: Some("localhost:7180"), origin: None, authorization: None };
@@ -103,7 +105,7 @@ mod tests {
             assert_eq!(check(false, Headers { host: Some(host), ..LOCAL }, false), Ok(()), "{host}");
         }
         for host in [None, Some("evil.example:7180"), Some("10.0.0.1"), Some("127.0.0.1.evil.example"), Some("")] {
-            assert!(matches!(check(false, Headers { host, ..LOCAL }, false), Err(Refused::Foreign(_))), "{host:?}");
+            assert_matches!(check(false, Headers { host, ..LOCAL }, false), Err(Refused::Foreign(_)), "{host:?}");
         }
         for (origin, is_allowed) in [
             ("http://localhost:7180", true),

@@ -28,12 +28,14 @@ fn write(command: &Command, dir: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
     fn every_command_that_the_help_shows_has_a_man_page() {
         let dir = tempfile::tempdir().expect("a directory");
-        assert!(matches!(pages(dir.path()), Ok(exit::OK)));
+        assert_matches!(pages(dir.path()), Ok(exit::OK));
         for command in Arguments::command().get_subcommands().filter(|command| !command.is_hide_set()) {
             let page = dir.path().join(format!("lockctl-{}.1", command.get_name()));
             let text = std::fs::read_to_string(&page).expect("its page is there");

@@ -1,5 +1,7 @@
 //! `lockctl` with a real lock server, for what the test cluster in memory does not implement.
 
+use std::assert_matches;
+
 use lock_client::{LockChange, LockClient, Mode, WatchEvent, blocking};
 use serde_json::Value;
 
@@ -124,7 +126,7 @@ fn the_benchmark_releases_the_names_that_it_uses_once() {
     let server = Server::start();
     let client = server.connect();
     let mut watch = client.watch("bench/");
-    assert!(matches!(watch.next(), Some(Ok(WatchEvent::State(_)))));
+    assert_matches!(watch.next(), Some(Ok(WatchEvent::State(_))));
     let arguments = ["bench", "--duration", "40ms", "--clients", "1", "--in-flight", "1", "--tasks", "1"];
     assert_eq!(output(&server.endpoint, &arguments).0, 0);
 

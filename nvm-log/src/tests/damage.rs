@@ -1,6 +1,8 @@
 //! Damaged copies of a whole store. An opening must return the exact contents, refuse the store, or
 //! name the missing ops.
 
+use std::assert_matches;
+
 use super::options;
 use super::oracle::{Oracle, Verdict, Verdicts};
 use super::run::{Run, Step, Tearing, text};
@@ -111,9 +113,9 @@ fn a_store_opens_with_one_readable_copy_of_each_control_slot_but_not_without() {
     };
     let promised = opened(&[]).expect("it is whole");
     for [first, second] in NARROW.controls {
-        assert!(matches!(opened(&[first, second]), Err(Error::Io { .. })));
+        assert_matches!(opened(&[first, second]), Err(Error::Io { .. }));
     }
-    assert!(matches!(opened(&NARROW.superblocks), Err(Error::Io { .. })));
+    assert_matches!(opened(&NARROW.superblocks), Err(Error::Io { .. }));
     for copy in 0..2 {
         let unreadable = [
             NARROW.controls[0][copy],

@@ -1,5 +1,6 @@
 //! The outcome of an opening for each kind of incomplete tail, and the calls that a store refuses.
 
+use std::assert_matches;
 use std::io::ErrorKind;
 
 use super::run::{Run, SALT, Step, Tearing};
@@ -22,7 +23,7 @@ fn a_damaged_durable_frame_is_reported_at_every_opening_until_it_is_repaired() {
     let (mut store, again) = Store::open_on(disk.media(), &options()).expect("it opens");
     assert_eq!((again.outcome, &again.frames), (found.outcome, &found.frames));
     let frame = Frame { view: 1, first_op: 3, count: 2, previous: (1, 2), ..Frame::default() };
-    assert!(matches!(store.append(&frame), Err(Error::Unrepaired { first_op: 3, last_op: 5 })));
+    assert_matches!(store.append(&frame), Err(Error::Unrepaired { first_op: 3, last_op: 5 }));
     store.repair(&[frame, found.frames[1].clone()]).expect("it fits");
     let (_, settled) = Store::open_on(disk.media(), &options()).expect("it opens");
     assert_eq!((settled.outcome, settled.last_op), (Outcome::Clean, 5));
@@ -57,7 +58,7 @@ fn an_incomplete_unflushed_tail_is_torn() {
         let mut image = image.clone();
         image[0][at] ^= 1;
         let (_, found) = Store::open_on(SimDisk::new(64, image).media(), &options()).expect("it opens");
-        assert!(matches!(found.outcome, Outcome::Torn { .. } | Outcome::Clean), "{:?}", found.outcome);
+        assert_matches!(found.outcome, Outcome::Torn { .. } | Outcome::Clean, "{:?}", found.outcome);
         assert_eq!(found.last_op, 1);
     }
 }
@@ -76,14 +77,14 @@ fn after_a_failed_flush_every_call_is_refused() {
     let frame = Frame { view: 1, first_op: 1, count: 1, ..Frame::default() };
     store.append(&frame).expect("the medium is sound");
     disk.fail_after_flushes(0);
-    assert!(matches!(store.flush(), Err(Error::Io { .. })));
+    assert_matches!(store.flush(), Err(Error::Io { .. }));
     disk.fail_after_flushes(usize::MAX);
-    assert!(matches!(store.flush(), Err(Error::Poisoned)));
-    assert!(matches!(store.append(&frame), Err(Error::Poisoned)));
-    assert!(matches!(store.set_control(b"x"), Err(Error::Poisoned)));
-    assert!(matches!(store.write_snapshot(SnapshotMeta::default(), b"x"), Err(Error::Poisoned)));
-    assert!(matches!(store.truncate_after(0), Err(Error::Poisoned)));
-    assert!(matches!(store.release_prefix(0), Err(Error::Poisoned)));
+    assert_matches!(store.flush(), Err(Error::Poisoned));
+    assert_matches!(store.append(&frame), Err(Error::Poisoned));
+    assert_matches!(store.set_control(b"x"), Err(Error::Poisoned));
+    assert_matches!(store.write_snapshot(SnapshotMeta::default(), b"x"), Err(Error::Poisoned));
+    assert_matches!(store.truncate_after(0), Err(Error::Poisoned));
+    assert_matches!(store.release_prefix(0), Err(Error::Poisoned));
 }
 
 #[test]
@@ -98,10 +99,10 @@ fn a_full_log_can_still_be_truncated_and_released() {
             Err(error) => break error,
         }
     };
-    assert!(matches!(full, Error::Full { .. }), "{full}");
+    assert_matches!(full, Error::Full { .. }, "{full}");
     store.truncate_after(op - 2).expect("the medium is sound");
     let meta = SnapshotMeta { view: 1, op: op - 2, tag: 0 };
-    assert!(matches!(store.release_prefix(1), Err(Error::OutOfRange { .. })), "no snapshot holds op 1");
+    assert_matches!(store.release_prefix(1), Err(Error::OutOfRange { .. }), "no snapshot holds op 1");
     store.write_snapshot(meta, b"state").expect("the medium is sound");
     store.release_prefix(meta.op).expect("the medium is sound");
     let before = store.free_bytes();
@@ -145,11 +146,11 @@ fn a_frame_with_a_gap_or_above_the_size_limit_is_refused() {
         Frame { count: 0, ..good.clone() },
         Frame { previous: (0, 7), ..good.clone() },
     ] {
-        assert!(matches!(store.append(&bad), Err(Error::NotContiguous { .. })));
+        assert_matches!(store.append(&bad), Err(Error::NotContiguous { .. }));
     }
     let large = Frame { body: vec![0; store.body_max_bytes() as usize + 1], ..good.clone() };
-    assert!(matches!(store.append(&large), Err(Error::TooLarge { .. })));
-    assert!(matches!(store.set_control(&[0; 16385]), Err(Error::TooLarge { .. })));
+    assert_matches!(store.append(&large), Err(Error::TooLarge { .. }));
+    assert_matches!(store.set_control(&[0; 16385]), Err(Error::TooLarge { .. }));
     store.append(&Frame { body: vec![0; store.body_max_bytes() as usize], ..good }).expect("the medium is sound");
 }
 
@@ -170,7 +171,7 @@ fn a_snapshot_without_room_is_forgotten_and_frees_its_space() {
     loop {
         disk.fail_after(operations, ErrorKind::StorageFull, 100);
         let parts = (0..3).try_for_each(|part| store.append_snapshot(&[part; 9000]));
-        assert!(matches!(parts, Err(Error::NoSnapshot)), "nothing is left to go on with");
+        assert_matches!(parts, Err(Error::NoSnapshot), "nothing is left to go on with");
         store.begin_snapshot(meta(3)).expect("it needs no room");
         let parts = (0..3).try_for_each(|part| store.append_snapshot(&[part; 9000]));
         match parts.and_then(|()| store.finish_snapshot()) {

@@ -1,6 +1,7 @@
 //! Repair of a damaged log: whole frames are returned, missing ops are named, and a crash during
 //! the repair leaves the damaged log or the repaired one.
 
+use std::assert_matches;
 use std::ops::RangeInclusive;
 
 use super::choices::Choices;
@@ -174,7 +175,7 @@ fn two_gaps_are_reported_as_two_ranges() {
     assert_eq!(found.frames, [frames[0].clone(), frames[2].clone(), frames[4].clone()]);
     let stranger = Frame { view: 9, ..frames[1].clone() };
     let refused = store.repair(&[Frame { previous: (9, 2), ..stranger }]);
-    assert!(matches!(refused, Err(Error::NotContiguous { .. })), "{refused:?}");
+    assert_matches!(refused, Err(Error::NotContiguous { .. }));
     store.set_control(b"a promise can be made meanwhile").expect("within bounds");
     store.flush().expect("the medium is sound");
     store.repair(&frames[1..]).expect("it fits");

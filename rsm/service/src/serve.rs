@@ -263,6 +263,7 @@ async fn log_election_timeout(handle: &Handle) -> ! {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::io;
 
     use super::*;
@@ -276,7 +277,7 @@ mod tests {
         let mut faults = [io::ErrorKind::AddrNotAvailable, io::ErrorKind::InvalidInput].into_iter();
         let start = async || Err::<(), _>(fault(faults.next().expect("the last fault is permanent")));
         let error = repeat(&ServiceManager::from_environment(), async || None, start).await.expect_err("permanent");
-        assert!(matches!(&error, ServeError::Listen { error, .. } if error.kind() == io::ErrorKind::InvalidInput));
+        assert_matches!(&error, ServeError::Listen { error, .. } if error.kind() == io::ErrorKind::InvalidInput);
         assert_eq!(faults.next(), None);
     }
 }

@@ -1,5 +1,6 @@
 //! Damaged stores: a member repairs its store from the others, or starts as a new incarnation.
 
+use std::assert_matches;
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -220,7 +221,7 @@ fn survives_in_the_log(words: usize, damage: impl FnOnce(&File, u64)) -> (Identi
             let store = stage.store(id);
             damage(&store, ring_end(&store));
             let outcome = stage.opened(id).outcome;
-            assert!(matches!(outcome, Outcome::Corrupt { .. }), "nothing to repair: {outcome:?}");
+            assert_matches!(outcome, Outcome::Corrupt { .. }, "nothing to repair: {outcome:?}");
         };
         stage.survives(words, spoil_log).await
     })
@@ -269,7 +270,7 @@ fn members_with_different_damage_repair_each_other() {
         for (id, eighth) in [(1, 2), (2, 4), (3, 6)] {
             let store = stage.store(id);
             spoil(&store, RING + (ring_end(&store) - RING) / 8 * eighth);
-            assert!(matches!(stage.opened(id).outcome, Outcome::Corrupt { .. }));
+            assert_matches!(stage.opened(id).outcome, Outcome::Corrupt { .. });
         }
         stage.cluster.start_all().await;
         stage.add(31, 31).await;

@@ -1,5 +1,7 @@
 //! Changes of the members, and a witness: in one process, over loopback and with real stores.
 
+use std::assert_matches;
+
 use crate::cluster::{Cluster, Words, free_endpoints, run, status};
 use rsm::{Change, ChangeError, Handle, Kind, MemberId, SlotState};
 
@@ -109,6 +111,6 @@ fn an_invalid_address_is_refused() {
         let primary = cluster.primary().await;
         let change = Change::Add { member: MemberId(2), address: "nowhere".into(), kind: Kind::Replica };
         let refused = cluster.handle(primary).change(change).await;
-        assert!(matches!(&refused, Err(ChangeError::Refused(line)) if line.contains("'nowhere'")), "{refused:?}");
+        assert_matches!(&refused, Err(ChangeError::Refused(line)) if line.contains("'nowhere'"));
     });
 }

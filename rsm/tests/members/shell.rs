@@ -1,5 +1,6 @@
 //! Members in one process, over loopback and with real stores.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -111,7 +112,7 @@ fn a_backup_refuses_commands() {
         let backup = cluster.primary().await % 3 + 1;
         status(cluster.handle(backup), |status| status.serving).await;
         let refused = cluster.handle(backup).submit(b"word".to_vec(), false).await;
-        assert!(matches!(refused, Err(Rejection::NotPrimary { hint: Some(_) })), "{refused:?}");
+        assert_matches!(refused, Err(Rejection::NotPrimary { hint: Some(_) }));
     });
 }
 
@@ -132,9 +133,9 @@ fn hung_members_stop_the_service_and_lose_nothing() {
         for id in &others {
             cluster.restart(*id).await;
         }
-        assert!(matches!(cluster.remember("two").await, 2));
+        assert_matches!(cluster.remember("two").await, 2);
         cluster.agree(2).await;
-        assert!(matches!(unsettled.await, Ok(_) | Err(Rejection::Unknown)));
+        assert_matches!(unsettled.await, Ok(_) | Err(Rejection::Unknown));
     });
 }
 

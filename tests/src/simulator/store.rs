@@ -624,6 +624,8 @@ fn same_promises(one: &Control, other: &Control) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use rsm::{Incarnation, MemberId, Payload, SnapshotImage};
 
     use super::*;
@@ -710,7 +712,7 @@ mod tests {
                 disk.damage(which, 0..old.len(), |bytes| bytes.copy_from_slice(&old));
             }
         });
-        assert!(matches!(store.reopen(0, &mut dice), Err(Unusable::Wrong(_))));
+        assert_matches!(store.reopen(0, &mut dice), Err(Unusable::Wrong(_)));
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Tests the checker of locks with valid and invalid histories.
 
+use std::assert_matches;
+
 use lock_client::Mode;
 use plumeria_tests::linearizability::locks::{
     Action, Answer, CertainViolation, History, Operation, View, Violation, check, check_certain, check_order,
@@ -303,10 +305,7 @@ fn locks_are_checked_separately_and_the_invalid_one_is_named() {
     assert_eq!(check(&both, View::Users), Ok(()));
     both.add("a", operation);
     let verdict = check(&both, View::Users);
-    assert!(
-        matches!(&verdict, Err(Violation::Certain(CertainViolation::HeldTwice { lock, .. })) if lock == "a"),
-        "{verdict:?}"
-    );
+    assert_matches!(&verdict, Err(Violation::Certain(CertainViolation::HeldTwice { lock, .. })) if lock == "a");
     let text = check_order(&both, View::Users).expect_err("wrong").to_string();
     assert!(text.contains("lock \"a\"") && text.contains("2..3 session 2 Acquire"), "{text}");
 }

@@ -1,6 +1,8 @@
 //! Random histories of registers: short ones that are also judged by brute force, and long ones
 //! that are valid by construction.
 
+use std::assert_matches;
+
 use plumeria_tests::linearizability::{Action, Answer, History, Operation, Violation, check};
 use rand_pcg::Pcg64Mcg;
 use rand_pcg::rand_core::{Rng, SeedableRng};
@@ -161,6 +163,6 @@ fn long_valid_histories_are_accepted_and_refused_after_one_read_is_changed() {
         operations[changed].1 =
             Operation { action: Action::Get, called, returned: Some((returned, Answer::Holds(stale))) };
         let verdict = check(&collect(&operations));
-        assert!(matches!(verdict, Err(Violation::NotLinearizable { .. })), "seed {seed}: {verdict:?}");
+        assert_matches!(verdict, Err(Violation::NotLinearizable { .. }), "seed {seed}: {verdict:?}");
     }
 }

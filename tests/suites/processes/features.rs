@@ -1,5 +1,6 @@
 //! Features of locks, each on three real server processes.
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -128,7 +129,7 @@ fn a_waiting_set_holds_nothing_and_leaves_every_queue_when_it_is_dropped() {
         let held = first.acquire("a", Mode::Exclusive).await.expect("free");
         let set = [("a", Mode::Exclusive), ("b", Mode::Exclusive)];
         let waited = second.acquire_all_timeout(set, Duration::from_millis(500)).await;
-        assert!(matches!(waited, Err(AcquireError::Timeout { .. })), "{waited:?}");
+        assert_matches!(waited, Err(AcquireError::Timeout { .. }));
         let other = first.acquire("b", Mode::Exclusive).await.expect("the lock is free");
         let entry = first.inspect("b").await.expect("an answer");
         assert!(entry.waiters.is_empty(), "{entry:?}");

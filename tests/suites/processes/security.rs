@@ -3,6 +3,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "certificates live in real time; the bans are for the simulator")]
 
+use std::assert_matches;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -280,7 +281,7 @@ fn access_rules_apply_to_semaphores_and_marks_as_to_locks() {
         assert_eq!(acquire("billing/a").await.expect_err("after the first permit"), denied);
         let permit = acquire("index/a").await.expect("allowed");
         let period = Period::new(0, 1).expect("a period");
-        assert!(matches!(indexer.run_once("index/a", period, Retry::Never).await, Ok(Once::Run(_))));
+        assert_matches!(indexer.run_once("index/a", period, Retry::Never).await, Ok(Once::Run(_)));
         let run = indexer.run_once("billing/a", period, Retry::Never).await;
         assert_eq!(run.expect_err("no rule allows it"), AcquireError::Denied(reason.into()).into());
         assert_eq!(indexer.marks("index/").await.expect("allowed").len(), 1);
@@ -327,17 +328,17 @@ fn a_request_that_no_access_rule_allows_is_refused_with_the_reason() {
         assert!(refused.contains("'billing/b'") && allowed.is_ok());
 
         assert_eq!(indexer.locks("index/").await.expect("allowed").len(), 2);
-        assert!(matches!(indexer.locks("").await, Err(QueryError::Denied(_))));
+        assert_matches!(indexer.locks("").await, Err(QueryError::Denied(_)));
         assert_eq!(operator.locks("").await.expect("allowed").len(), 2, "nothing denied is in the table");
         let force = ForceRelease { name: guard.name().clone(), token: guard.token(), now: true };
-        assert!(matches!(indexer.force_release(force.clone()).await, Err(QueryError::Denied(_))));
+        assert_matches!(indexer.force_release(force.clone()).await, Err(QueryError::Denied(_)));
         assert!(guard.is_valid());
         assert_eq!(operator.force_release(force).await.expect("allowed").len(), 1);
 
         let endpoint = secured.cluster.endpoint(1);
         for change in [MemberChange::Promote { member: 9 }, MemberChange::Remove { member: 9 }] {
             let ask = async |name| change_members(&endpoint, Some(&secured.tls(&client(name))), change.clone()).await;
-            assert!(matches!(ask("indexer-7").await.expect("an answer"), Err(Refusal::Denied(_))));
+            assert_matches!(ask("indexer-7").await.expect("an answer"), Err(Refusal::Denied(_)));
             let allowed = ask("operator").await.expect("an answer").expect_err("there is no member 9");
             assert!(!matches!(allowed, Refusal::Denied(_)), "{allowed}");
         }

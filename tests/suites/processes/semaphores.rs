@@ -2,6 +2,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "periods are in real time; the bans are for the simulator")]
 
+use std::assert_matches;
 use std::path::Path;
 use std::pin::pin;
 use std::time::{Duration, SystemTime};
@@ -94,7 +95,7 @@ fn l23_a_forced_permit_counts_until_its_holder_drops_it_and_a_watch_reports_each
     on_a_cluster(async |cluster| {
         let (holder, operator) = (connect(cluster, "holder").await, connect(cluster, "operator").await);
         let mut watch = operator.watch_semaphores("enc");
-        assert!(matches!(watch.next().await, Ok(SemaphoreEvent::State { semaphores, .. }) if semaphores.is_empty()));
+        assert_matches!(watch.next().await, Ok(SemaphoreEvent::State { semaphores, .. }) if semaphores.is_empty());
         let permit = holder.semaphore("encode", 1).expect("a semaphore").acquire().await.expect("free");
         let next = queued(&operator, 1, 1, 1).await;
         let force = ForceRelease { name: permit.name().clone(), token: permit.token(), now: false };
@@ -148,7 +149,7 @@ fn the_permits_of_a_large_semaphore_are_listed_in_pages_and_end_with_an_expired_
         let listed = operator.semaphores("").await.expect("an answer");
         assert!(listed[0].holders.iter().map(|permit| permit.slot).eq((0..2_500).map(Some)));
         let state = watch.next().await.expect("an event");
-        assert!(matches!(state, SemaphoreEvent::State { semaphores, .. } if semaphores[0].used() == 2_500));
+        assert_matches!(state, SemaphoreEvent::State { semaphores, .. } if semaphores[0].used() == 2_500);
         holder.abandon();
         assert!(permits.iter().all(|permit| permit.as_ref().is_ok_and(|permit| !permit.is_valid())));
         let all = operator.semaphore("pool", 2_500).and_then(|pool| pool.with_weight(2_500)).expect("a size");
@@ -168,7 +169,7 @@ fn l35_a_period_has_one_run_also_after_a_restart_of_all_members_without_sessions
         let Ok(Once::Run(run)) = one.run_once("report", hour, Retry::Never).await else { panic!("a new period") };
         let other = connect(cluster, "other").await;
         let active = other.run_once("report", hour, Retry::Never).await;
-        assert!(matches!(&active, Ok(Once::Active(Some(holder))) if holder.client == "one"), "{active:?}");
+        assert_matches!(&active, Ok(Once::Active(Some(holder))) if holder.client == "one");
         drop(run);
         for client in [one, other] {
             client.close().await.expect("closed");
@@ -181,14 +182,14 @@ fn l35_a_period_has_one_run_also_after_a_restart_of_all_members_without_sessions
         let late = connect(cluster, "late").await;
         for period in [hour, before] {
             let done = late.run_once("report", period, Retry::Never).await;
-            assert!(matches!(&done, Ok(Once::Done(mark)) if mark.client == "one" && mark.period == hour), "{done:?}");
+            assert_matches!(&done, Ok(Once::Done(mark)) if mark.client == "one" && mark.period == hour);
         }
         let ahead = late.run_once("report", hour_at(now + 2 * HOUR), Retry::Never).await;
-        assert!(matches!(&ahead, Err(OnceError::Query(QueryError::Refused(why))) if why.contains("check both clocks")));
+        assert_matches!(&ahead, Err(OnceError::Query(QueryError::Refused(why))) if why.contains("check both clocks"));
         let marks = late.marks("").await.expect("an answer");
         assert_eq!(late.delete_mark("rep").await, Ok(None));
         assert_eq!(late.delete_mark("report").await.expect("an answer").as_slice(), marks);
-        assert!(matches!(late.run_once("report", hour, Retry::Never).await, Ok(Once::Run(_))));
+        assert_matches!(late.run_once("report", hour, Retry::Never).await, Ok(Once::Run(_)));
     });
 }
 
@@ -220,14 +221,14 @@ fn a_blocking_client_takes_permits_and_runs_a_job_again_until_it_has_succeeded()
         let builder = blocking::LockClient::builder(cluster.endpoints()).lease(LEASE);
         let (client, hour) = (builder.connect_blocking().expect("a session"), hour_at(SystemTime::now()));
         let once = || client.run_once("report", hour, Retry::AfterFailure).expect("an answer");
-        assert!(matches!(once(), Once::Run(_)));
+        assert_matches!(once(), Once::Run(_));
         let Once::Run(run) = once() else { panic!("the first run has failed") };
         run.succeeded_blocking().expect("marked");
         drop(run);
-        assert!(matches!(once(), Once::Done(_)));
+        assert_matches!(once(), Once::Done(_));
 
         let encode = client.semaphore("encode", 1).expect("a semaphore");
-        assert!(matches!(encode.with_weight(2), Err(PermitError::Size(_))));
+        assert_matches!(encode.with_weight(2), Err(PermitError::Size(_)));
         let permit = encode.acquire().expect("free");
         assert!(encode.try_acquire().expect("an answer").is_none());
         permit.release_blocking().expect("confirmed");
@@ -253,7 +254,7 @@ fn the_wait_graph_shows_a_deadlock_through_a_lock_and_a_semaphore() {
             chain.iter().map(|step| format!("{} {}", step.queue.resource, step.queue.holders[0].client)).collect();
         assert_eq!(steps, ["lock 'index' one", "semaphore 'encode' other", "lock 'index' one"]);
         let cycles = one.deadlocks("").await.expect("an answer");
-        assert!(matches!(&cycles[..], [cycle] if cycle.links.len() == 2), "{cycles:?}");
+        assert_matches!(&cycles[..], [cycle] if cycle.links.len() == 2, "{cycles:?}");
 
         let sessions = one.sessions().await.expect("an answer");
         let counts: Vec<_> = sessions.iter().map(|entry| (entry.locks, entry.permits, entry.waits)).collect();

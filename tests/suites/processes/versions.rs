@@ -2,6 +2,7 @@
 //!
 //! A relay in front of each member reports a chosen revision to the other members.
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -114,7 +115,7 @@ fn l36_a_new_cluster_grants_its_first_permit_and_job_after_a_restart_without_its
         let client = versions.connect().await?;
         drop(client.semaphore("encode", 2).expect("a semaphore").acquire().await.expect("a permit"));
         let once = client.run_once("report", this_hour(), Retry::Never).await;
-        assert!(matches!(once, Ok(Once::Run(_))), "{once:?}");
+        assert_matches!(once, Ok(Once::Run(_)));
         Ok(())
     });
 }

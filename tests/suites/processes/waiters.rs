@@ -1,5 +1,6 @@
 //! Very many waiters: they cost nothing while they are idle, and they delay no release.
 
+use std::assert_matches;
 use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
@@ -67,7 +68,7 @@ async fn idle_waiters(clients: u64, count: u64) -> Checked<()> {
     }
     // A client has the answers to its acquires when it has that to a later request.
     for client in &all {
-        assert!(matches!(slots(client).try_acquire().await, Ok(None)));
+        assert_matches!(slots(client).try_acquire().await, Ok(None));
     }
 
     // On a busy machine, the view can change at any time. So each member may have been the primary, or may become it.
@@ -95,7 +96,7 @@ async fn idle_waiters(clients: u64, count: u64) -> Checked<()> {
     assert!(idle < count / 10, "{idle} requests");
 
     drop(permit);
-    assert!(matches!(waiters.join_next().await, Some(Ok(true))));
+    assert_matches!(waiters.join_next().await, Some(Ok(true)));
     holder.abandon();
     drop(guards);
     Ok(())

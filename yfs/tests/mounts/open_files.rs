@@ -1,5 +1,6 @@
 //! Locks, listings and inodes belong to the open file that uses them.
 
+use std::assert_matches;
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -95,7 +96,7 @@ fn two_mounts_can_create_and_remove_the_same_name_at_the_same_time() {
             for _ in 0..short_or_long(40, 500) {
                 fs::write(mount.join("file"), "text").expect("created or opened");
                 let removed = fs::remove_file(mount.join("file")).map_err(|error| error.raw_os_error());
-                assert!(matches!(removed, Ok(()) | Err(Some(libc::ENOENT))), "{removed:?}");
+                assert_matches!(removed, Ok(()) | Err(Some(libc::ENOENT)));
             }
         });
     });

@@ -2,6 +2,7 @@
 //!
 //! `YFS_TEST_OLDER_MOUNT=FILE` runs the rival of the last test with an older version of `yfs`.
 
+use std::assert_matches;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -283,6 +284,6 @@ fn a_mount_of_any_version_and_a_new_one_do_not_both_change_a_database() {
         let _holder = database.open(&new);
         let file = File::open(rival.dir.join(database.coordination_file)).expect("opened");
         let locked = fcntl_lock(&file, FlockOperation::NonBlockingLockShared);
-        assert!(matches!(locked, Err(Errno::BUSY | Errno::AGAIN)), "{database:?}: {locked:?}");
+        assert_matches!(locked, Err(Errno::BUSY | Errno::AGAIN), "{database:?}: {locked:?}");
     }
 }

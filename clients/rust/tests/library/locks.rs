@@ -1,5 +1,6 @@
 //! Locks, sets, permits, jobs, values and hooks while the cluster is healthy.
 
+use std::assert_matches;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock, mpsc};
 use std::time::{Duration, SystemTime};
@@ -157,15 +158,15 @@ async fn a_failed_job_runs_again_only_with_retry_and_a_skip_names_the_run() {
     for job in [&once, &retried] {
         let failed = first.run_once(job, async |_| {
             let skip = second.run_once(job, async |_| Ok::<_, Failure>(())).await?;
-            assert!(matches!(&skip, Outcome::Active(Some(holder)) if holder.client == "first"), "{skip:?}");
+            assert_matches!(&skip, Outcome::Active(Some(holder)) if holder.client == "first");
             Err::<(), Failure>("no disk".into())
         });
         assert_eq!(failed.await.expect_err("its own error").to_string(), "no disk");
     }
     let run = |job| blocking::Client::from(first.clone()).run_once(job, |_| Ok::<_, Error>(7)).expect("an answer");
-    assert!(matches!(run(&once), Outcome::Done(mark) if mark.client == "first"));
+    assert_matches!(run(&once), Outcome::Done(mark) if mark.client == "first");
     assert_eq!(run(&retried), Outcome::Ran(7));
-    assert!(matches!(run(&retried), Outcome::Done(_)));
+    assert_matches!(run(&retried), Outcome::Done(_));
 
     blocking::Client::from(first.clone())
         .run_once(&job("blocking"), |_| Err::<(), Failure>("no disk".into()))

@@ -1,5 +1,6 @@
 //! Passing a lock to another client.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -102,5 +103,5 @@ async fn a_member_of_a_recovery_group_cannot_transfer() {
     let builder = LockClient::builder(cluster.endpoints()).recovery_group("group", async |_| Ok(()));
     let client = builder.connect().await.expect("a session");
     let guard = client.acquire("a", Mode::Exclusive).await.expect("the lock");
-    assert!(matches!(guard.check_transfer(HOUR), Err(TransferError::Invalid(why)) if why.contains("recovery group")));
+    assert_matches!(guard.check_transfer(HOUR), Err(TransferError::Invalid(why)) if why.contains("recovery group"));
 }

@@ -281,6 +281,7 @@ impl fmt::Debug for Line {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::future::poll_fn;
 
     use lock_protocol::{FencingToken, LockName};
@@ -309,9 +310,9 @@ mod tests {
 
         let answers = [LockServiceResponse::Submit(Ok(Vec::new())), LockServiceResponse::Attach(Ok(Vec::new()))];
         let answer_all = async {
-            assert!(matches!(server.next().await, Some(Ok(ClientMessage::Request(_)))));
-            assert!(matches!(server.next().await, Some(Ok(ClientMessage::Cancel { request_id: 0, .. }))));
-            assert!(matches!(server.next().await, Some(Ok(ClientMessage::Request(_)))));
+            assert_matches!(server.next().await, Some(Ok(ClientMessage::Request(_))));
+            assert_matches!(server.next().await, Some(Ok(ClientMessage::Cancel { request_id: 0, .. })));
+            assert_matches!(server.next().await, Some(Ok(ClientMessage::Request(_))));
             for (request_id, answer) in (0..).zip(answers) {
                 server.send(Response { request_id, message: Ok(Extended::Base(answer)) }).await.expect("written");
             }

@@ -1,5 +1,6 @@
 //! What a primary has to do in time: ticks, revokes, and notices of grants.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lock_protocol::{Command, NOTICES_MAX, Notice, Outcome, Refusal, Renewed, SessionId};
@@ -158,7 +159,7 @@ fn a_holder_without_a_callback_connection_gets_revokes_with_its_keep_alives() {
     let stamp = primary.keep_alive(holder);
     primary.run_until(ms(200));
     let Some(Ok(renewed)) = primary.answer_to(stamp) else { panic!("no answer") };
-    assert!(matches!(&renewed.notices[..], [Notice::Revoke { token, .. }] if *token == held));
+    assert_matches!(&renewed.notices[..], [Notice::Revoke { token, .. }] if *token == held);
     assert_eq!(primary.heard(holder), []);
     primary.connected.insert(holder);
     primary.revoker.on_event(primary.now, RevokerEvent::Connected(holder));

@@ -1,5 +1,7 @@
 //! Recovery of a dead session by a live session of its group (L25).
 
+use std::assert_matches;
+
 use lock_protocol::{
     ClientIdentity, Command, DeadSession, FencingToken, GroupName, LockName, Notice, Open, OpenWith, Outcome, Query,
     QueryAnswer, RECOVERIES_MAX, RecoveryAnswer, RecoveryGroup, RecoveryReport, RecoveryStep, RecoveryToken,
@@ -87,11 +89,11 @@ fn l25_the_locks_of_a_dead_session_pass_on_after_a_live_session_has_recovered_it
     assert_eq!(primary.machine.retained_counts(), RetainedCounts { recovery: 1, ..RetainedCounts::default() });
     let right = primary.recovery_of(first, dead).expect("the lowest is told");
     let told = primary.heard(first);
-    assert!(matches!(&told[..], [Notice::Recover(told), ..] if told.session == dead && told.token == right));
+    assert_matches!(&told[..], [Notice::Recover(told), ..] if told.session == dead && told.token == right);
     let stamp = primary.keep_alive(first);
     primary.run_until(primary.now + ms(200));
     let Some(Ok(renewed)) = primary.answer_to(stamp) else { panic!("no answer") };
-    assert!(matches!(&renewed.notices[..], [Notice::Recover(told)] if told.session == dead));
+    assert_matches!(&renewed.notices[..], [Notice::Recover(told)] if told.session == dead);
     assert_eq!(primary.holders("a"), [dead]);
     assert_eq!(primary.report(first, dead, right, Recovered), ACCEPTED);
     assert_eq!(primary.holders("a"), [waiter], "in the same op");
@@ -216,16 +218,16 @@ fn at_the_session_limit_only_a_client_that_can_recover_dead_sessions_is_admitted
         primary.apply(&Op::OpenWith(OpenWith { open, options: SessionOptions { lock_delay_ms: 0, recovery } }))
     };
     let group = |name| Some(RecoveryGroup { name: GroupName::new(name).expect("a name"), required: true });
-    assert!(matches!(open(&mut primary, 4, None), Reply::Busy(_)));
-    assert!(matches!(open(&mut primary, 5, group("volume-8")), Reply::Busy(_)), "this group has no dead session");
+    assert_matches!(open(&mut primary, 4, None), Reply::Busy(_));
+    assert_matches!(open(&mut primary, 5, group("volume-8")), Reply::Busy(_), "this group has no dead session");
     let Reply::Opened(first) = open(&mut primary, 6, group("volume-7")) else { panic!("it is waited for") };
-    assert!(matches!(open(&mut primary, 7, group("volume-7")), Reply::Busy(_)), "there is one who can do it");
+    assert_matches!(open(&mut primary, 7, group("volume-7")), Reply::Busy(_), "there is one who can do it");
     for doomed in [1, 3, 5].map(SessionId) {
         let right = primary.recovery_of(first.session, doomed).expect("it is told");
         assert_eq!(primary.report(first.session, doomed, right, Recovered), ACCEPTED);
     }
     assert_eq!(primary.machine.session_count(), 1);
-    assert!(matches!(open(&mut primary, 8, None), Reply::Opened(_)));
+    assert_matches!(open(&mut primary, 8, None), Reply::Opened(_));
 }
 
 #[test]
@@ -238,7 +240,7 @@ fn l25_a_recovery_continues_after_a_failover() {
     let stamp = primary.keep_alive(first);
     primary.run_until(primary.now + ms(200));
     let Some(Ok(renewed)) = primary.answer_to(stamp) else { panic!("no answer") };
-    assert!(matches!(&renewed.notices[..], [Notice::Recover(told)] if told.token == right));
+    assert_matches!(&renewed.notices[..], [Notice::Recover(told)] if told.token == right);
     assert_eq!(primary.report(first, dead, right, Progress), ACCEPTED);
     primary.fail_over();
     assert_eq!(primary.report(first, dead, right, Recovered), ACCEPTED);
@@ -251,7 +253,7 @@ fn l10_a_plain_close_is_refused_if_the_session_requires_a_recovery() {
     let [session, waiter] = [primary.open_in_group(1, 2_000), primary.open(2, 3_600_000)];
     let held = token(&primary.acquire(session, "a", X));
     primary.acquire(waiter, "a", X);
-    assert!(matches!(primary.apply(&Op::Close { session }), Reply::Refused(_)));
+    assert_matches!(primary.apply(&Op::Close { session }), Reply::Refused(_));
     assert_eq!((primary.holders("a"), primary.machine.lives(session)), (vec![session], true));
     assert_eq!(primary.apply(&Op::End { session, end: SessionEnd::Flushed }), Reply::Closed);
     assert_eq!((primary.holders("a"), primary.retained()), (vec![waiter], vec![]));
@@ -267,7 +269,7 @@ fn l10_a_plain_close_is_refused_if_the_session_requires_a_recovery() {
 fn l23_force_frees_a_lock_that_waits_for_a_recovery_only_if_the_operator_skips_the_recovery() {
     let (mut primary, [dead, waiter, first, _], held) = dead_and_wanted();
     let force = lock_protocol::ForceRelease { name: name("a"), token: held, now: true };
-    assert!(matches!(primary.apply(&Op::ForceRelease(force)), Reply::Refused(_)));
+    assert_matches!(primary.apply(&Op::ForceRelease(force)), Reply::Refused(_));
     assert_eq!(primary.holders("a"), [dead]);
     let right = primary.recovery_of(first, dead).expect("it is told");
     let free = |token| Op::ForceKept { name: name("a"), token };

@@ -1,5 +1,7 @@
 //! A widely held lock: each of its holders has to be told that another session waits.
 
+use std::assert_matches;
+
 use lock_protocol::{FencingToken, Notice, SessionId};
 
 use super::{Primary, S, X, ms, name};
@@ -21,7 +23,7 @@ fn each_holder_of_a_widely_held_lock_is_asked_at_once_and_again_until_it_release
     primary.acquire(writer, "config", X);
     let asked = |primary: &Primary| {
         let revokes = primary.calls.iter().map(|call| {
-            assert!(matches!(&call.notices[..], [Notice::Revoke { target: None, .. }]));
+            assert_matches!(&call.notices[..], [Notice::Revoke { target: None, .. }]);
             call.session
         });
         revokes.collect::<Vec<_>>()

@@ -273,6 +273,8 @@ fn member_is_full() -> Refusal {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::error_spec::assert_listed;
 
@@ -355,7 +357,7 @@ mod tests {
         let places = &mut Places::default();
         read(places, 1, 0..1000);
         (0..128).for_each(|number| call(places, 1, None, number, 0).expect("it has its place"));
-        assert!(matches!(call(places, 1, Some(1000), 1000, 5), Err(Refusal::Invalid(_))));
+        assert_matches!(call(places, 1, Some(1000), 1000, 5), Err(Refusal::Invalid(_)));
     }
 
     #[test]
@@ -365,7 +367,7 @@ mod tests {
             let places = &mut Places::default();
             (0..connections).for_each(|id| read(places, id as u64, id * step..id * step + 10_000));
             assert!(places.resources().iter().any(|(_, used, limit)| used == limit));
-            assert!(matches!(call(places, 99, None, 99_999, 0), Err(Refusal::Busy(_))));
+            assert_matches!(call(places, 99, None, 99_999, 0), Err(Refusal::Busy(_)));
             assert_eq!(call(places, 99, None, 99_999, 2), Ok(()));
         }
     }

@@ -1,5 +1,6 @@
 //! Requests that arrive late, and losses that their holder has not heard of.
 
+use std::assert_matches;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -92,7 +93,7 @@ fn l45_a_try_of_a_lock_in_use_names_its_holder_and_does_not_join_the_queue() {
     // On a busy machine, the holder's answer can take longer than the try waits for it.
     until("a try that changes nothing", || {
         let mut watch = client.watch("a");
-        assert!(matches!(watch.next(), Some(Ok(WatchEvent::State(_)))));
+        assert_matches!(watch.next(), Some(Ok(WatchEvent::State(_))));
         let (status, answer) = service.of(&trier, "POST", LOCK);
         assert_eq!((status, &answer["holders"][0]["client"]), (409, &json!("holder")), "{answer}");
         attempt += 1;

@@ -1,5 +1,6 @@
 //! An HTTP session behaves like any other session, whatever service it uses.
 
+use std::assert_matches;
 use std::io::Read;
 
 use lock_client::{LockChange, WatchEvent};
@@ -85,13 +86,11 @@ fn watchers_see_the_lock_of_a_dead_caller_as_lost() {
     let server = Server::start();
     let (service, client) = (Service::start(&server.endpoint), server.connect());
     let mut watch = client.watch("x");
-    assert!(matches!(watch.next(), Some(Ok(WatchEvent::State(_)))));
+    assert_matches!(watch.next(), Some(Ok(WatchEvent::State(_))));
     service.acquire(&service.open("dead", 1000), "x");
     let changes = [(); 2].map(|()| watch.next().and_then(Result::ok).expect("an event"));
-    assert!(
-        matches!(&changes[1], WatchEvent::Change(it) if matches!(it.change, LockChange::Lost { .. })),
-        "{changes:?}"
-    );
+    assert_matches!(&changes[1], WatchEvent::Change(it) if matches!(it.change, LockChange::Lost { .. }),
+        "{changes:?}");
 }
 
 #[test]

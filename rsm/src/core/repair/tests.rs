@@ -1,5 +1,7 @@
 //! Scripted repairs of damaged logs.
 
+use std::assert_matches;
+
 use super::*;
 use crate::{ClusterId, Incarnation, Kind, Payload, Slot, SlotState};
 
@@ -155,16 +157,16 @@ fn two_damaged_logs_repair_each_other() {
     let again = told(&mut one, 2, answer).expect("it continues");
     assert_eq!(again, Message::FetchLost { after: at(1, 4), upto: Some(at(1, 5)) });
     let answer = told(&mut two, 1, again).expect("an answer");
-    assert!(matches!(&answer, Message::Kept { entries, serves: false, .. } if entries.is_empty()), "{answer:?}");
+    assert_matches!(&answer, Message::Kept { entries, serves: false, .. } if entries.is_empty());
     assert_eq!((told(&mut one, 2, answer), one.take_verdict()), (None, None));
     // A third member has it.
     told(&mut one, 3, kept(at(1, 5), at(1, 4), &nine[4..5], false));
-    assert!(matches!(one.take_verdict(), Some(Verdict::Whole(_))));
+    assert_matches!(one.take_verdict(), Some(Verdict::Whole(_)));
     let question = Message::FetchLost { after: at(1, 4), upto: Some(at(1, 7)) };
     asked(&mut two, 0);
     let answer = told(&mut one, 2, question).expect("an answer");
     told(&mut two, 1, answer);
-    assert!(matches!(two.take_verdict(), Some(Verdict::Whole(_))));
+    assert_matches!(two.take_verdict(), Some(Verdict::Whole(_)));
     assert_eq!((one.into_stored_state().entries, two.into_stored_state().entries), (nine.clone(), nine));
 }
 
@@ -184,7 +186,7 @@ fn several_members_fill_one_gap() {
         let Some((to, after, _)) = asked(&mut repair, turn * RETRANSMIT) else { break };
         told(&mut repair, to.0, answer(to, after)); // the next request is lost
     }
-    assert!(matches!(repair.take_verdict(), Some(Verdict::Whole(_))), "{:?}", repair.status().waits_for);
+    assert_matches!(repair.take_verdict(), Some(Verdict::Whole(_)), "{:?}", repair.status().waits_for);
     assert_eq!(repair.into_stored_state().entries, nine);
 }
 
@@ -263,7 +265,7 @@ fn a_store_is_not_given_up_because_of_silence() {
             told(&mut repair, to.0, answer);
             repair.take_verdict()
         });
-        assert!(matches!(verdict, Some(Verdict::Whole(_))), "{silence} unanswered requests: {verdict:?}");
+        assert_matches!(verdict, Some(Verdict::Whole(_)), "{silence} unanswered requests: {verdict:?}");
     }
 }
 
@@ -291,7 +293,7 @@ fn an_answer_that_ends_after_the_first_gap_fills_it() {
     told(&mut repair, 2, kept(at(1, 8), at(1, 2), &nine[2..6], false));
     assert_eq!(repair.gap(), Some((at(1, 7), at(1, 8))));
     told(&mut repair, 2, kept(at(1, 8), at(1, 7), &nine[7..8], false));
-    assert!(matches!(repair.take_verdict(), Some(Verdict::Whole(_))));
+    assert_matches!(repair.take_verdict(), Some(Verdict::Whole(_)));
     assert_eq!(repair.into_stored_state().entries, nine);
 }
 
@@ -303,7 +305,7 @@ fn a_log_without_its_beginning_continues_from_the_snapshot() {
     let mut repair = repair(broken);
     assert_eq!(asked(&mut repair, 0), Some((MemberId(2), at(1, 4), Some(at(1, 6)))));
     told(&mut repair, 2, kept(at(1, 6), at(1, 4), &nine[4..6], false));
-    assert!(matches!(repair.take_verdict(), Some(Verdict::Whole(entries)) if entries.len() == 5));
+    assert_matches!(repair.take_verdict(), Some(Verdict::Whole(entries)) if entries.len() == 5);
 }
 
 #[test]
@@ -357,7 +359,7 @@ fn assert_repaired(
     for most in [1, 2, 9] {
         let mut repair = repair(damaged.clone());
         let verdict = converse(&mut repair, |to, after, upto| answer(to, after, upto, most));
-        assert!(matches!(verdict, Some(Verdict::Whole(_))), "{most} at a time: {:?}", repair.status().waits_for);
+        assert_matches!(verdict, Some(Verdict::Whole(_)), "{most} at a time: {:?}", repair.status().waits_for);
         assert_eq!(repair.into_stored_state().entries, expected);
     }
 }
@@ -407,7 +409,7 @@ fn duplicate_answers_count_once() {
             told(&mut repair, to.0, answer.clone());
         }
         match repair.take_verdict() {
-            Some(verdict) => return assert!(matches!(verdict, Verdict::Whole(_)), "turn {turn}: {verdict:?}"),
+            Some(verdict) => return assert_matches!(verdict, Verdict::Whole(_), "turn {turn}: {verdict:?}"),
             None => continue,
         }
     }
@@ -456,7 +458,7 @@ fn slow_answers_are_used() {
             }
         }
         if let Some(verdict) = repair.take_verdict() {
-            assert!(matches!(verdict, Verdict::Whole(_)), "a primary serves, but the others have all that is lost");
+            assert_matches!(verdict, Verdict::Whole(_), "a primary serves, but the others have all that is lost");
             return assert_eq!(repair.into_stored_state().entries, nine);
         }
     }

@@ -1,5 +1,6 @@
 //! Links and incoming connections over loopback, also with peers that break the protocol.
 
+use std::assert_matches;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -354,7 +355,7 @@ fn an_unknown_member_is_refused_with_a_reason() {
                 incoming.serve(connection, &hello).await
             };
             let (dialled, served) = tokio::join!(wire::dial(None, &endpoint, &hello, DEADLINE), serving);
-            assert!(matches!(served, Err(PeerError::Refused(reason)) if reason.contains(words)));
+            assert_matches!(served, Err(PeerError::Refused(reason)) if reason.contains(words));
             assert!(dialled.expect_err("refused").to_string().contains(words));
         }
     });

@@ -1,6 +1,7 @@
 //! The replica thread, one round at a time. The test plays the log writer.
 
 use std::any::Any;
+use std::assert_matches;
 
 use super::super::inbox::{AtOnce, Visit};
 use super::super::shared_replica::SharedReplica;
@@ -158,7 +159,7 @@ fn a_promise_is_sent_when_its_record_is_durable() {
     bench.thread.inbox.message(ClusterId(0), identity(1), Message::Found { view: view() });
     bench.rounds(3);
     let records = bench.groups.try_recv().expect("records");
-    assert!(matches!(&records[..], [Record::Control(Control { founding: Some(_), .. })]), "{records:?}");
+    assert_matches!(&records[..], [Record::Control(Control { founding: Some(_), .. })], "{records:?}");
     assert!(!bench.found_stored_was_sent());
     bench.thread.inbox.set_told(WriterEvent::Durable(1));
     bench.rounds(1);

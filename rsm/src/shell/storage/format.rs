@@ -224,6 +224,8 @@ fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -232,7 +234,7 @@ mod tests {
         assert_eq!(with_revision(6, &plain), plain, "version 0.1.3 must read it");
         assert_eq!(with_revision(7, &plain), [5, 7, 0, 0, 0, 1, 0, 0]);
         assert_eq!(control_of(&with_revision(7, &plain)), Ok(Control::default()));
-        assert!(matches!(control_of(&with_revision(wire::REVISION + 1, &plain)), Err(FormatError::Version { .. })));
+        assert_matches!(control_of(&with_revision(wire::REVISION + 1, &plain)), Err(FormatError::Version { .. }));
     }
     use crate::{ClusterId, Incarnation, Kind, MemberId, Slot, SlotState, View};
 
@@ -326,7 +328,7 @@ mod tests {
             "the control record has format 9, but this binary reads format 1; run the Plumeria version that wrote it"
         );
         for blob in [&[][..], &[1], &[1, 0], &[1, 0, 0, 0], &[1, 7, 7]] {
-            assert!(matches!(control_of(blob), Err(FormatError::Malformed { .. })), "{blob:?}");
+            assert_matches!(control_of(blob), Err(FormatError::Malformed { .. }), "{blob:?}");
         }
     }
 
@@ -336,7 +338,7 @@ mod tests {
         assert_eq!(life_blob(Incarnation(5), &control()), golden);
         assert_eq!(life_of(&golden), Ok((Incarnation(5), control())));
         for blob in [&[][..], &[2], &golden[..17], &golden[..20], &[golden.as_slice(), &[0]].concat()] {
-            assert!(matches!(life_of(blob), Err(FormatError::Malformed { .. })), "{blob:?}");
+            assert_matches!(life_of(blob), Err(FormatError::Malformed { .. }), "{blob:?}");
         }
     }
 
@@ -349,7 +351,7 @@ mod tests {
             assert_eq!(mirrored_life_blob(Incarnation(5), mirror, &control()), golden);
             assert_eq!(mirrored_life_of(&golden), Ok((Incarnation(5), mirror, control())));
             for blob in [&golden[..17], &golden[..19], &[golden.as_slice(), &[0]].concat()] {
-                assert!(matches!(mirrored_life_of(blob), Err(FormatError::Malformed { .. })), "{blob:?}");
+                assert_matches!(mirrored_life_of(blob), Err(FormatError::Malformed { .. }), "{blob:?}");
             }
         }
     }
@@ -359,20 +361,20 @@ mod tests {
         let golden = [4, 2, 1, 0, 0, 0, 0, 0, 0];
         assert_eq!(memory_blob(MemoryId(0x102)), golden);
         assert_eq!(memory_of(&golden), Ok(MemoryId(0x102)));
-        assert!(matches!(memory_of(&golden[..8]), Err(FormatError::Malformed { .. })));
+        assert_matches!(memory_of(&golden[..8]), Err(FormatError::Malformed { .. }));
     }
 
     #[test]
     fn a_store_of_one_durability_mode_is_refused_in_another() {
         let mirrored = mirrored_life_blob(Incarnation(5), None, &control());
         for blob in [&life_blob(Incarnation(5), &control()), &mirrored] {
-            assert!(matches!(control_of(blob), Err(FormatError::Mode { .. })));
+            assert_matches!(control_of(blob), Err(FormatError::Mode { .. }));
         }
         for blob in [&control_blob(&control()), &mirrored] {
-            assert!(matches!(life_of(blob), Err(FormatError::Mode { .. })));
+            assert_matches!(life_of(blob), Err(FormatError::Mode { .. }));
         }
         for blob in [&control_blob(&control()), &life_blob(Incarnation(5), &control())] {
-            assert!(matches!(mirrored_life_of(blob), Err(FormatError::Mode { .. })));
+            assert_matches!(mirrored_life_of(blob), Err(FormatError::Mode { .. }));
         }
     }
 }

@@ -248,6 +248,7 @@ impl<S: RecordStore> RecordWriter<S> {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use std::assert_matches;
     use std::sync::Arc;
 
     use super::*;
@@ -435,7 +436,7 @@ pub(crate) mod tests {
     fn after_a_failed_flush_nothing_is_reported_durable() {
         let mut writer = RecordWriter::new(Journal::failing_at("flush"));
         let result = writer.carry_out(&[append(1)], |told| panic!("{told:?} was reported"));
-        assert!(matches!(result, Err(nvm_log::Error::Poisoned)));
+        assert_matches!(result, Err(nvm_log::Error::Poisoned));
     }
 
     #[test]

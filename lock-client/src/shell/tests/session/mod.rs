@@ -11,6 +11,7 @@ mod slow;
 mod spares;
 pub(crate) mod waits;
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use futures::future::{BoxFuture, FutureExt};
@@ -838,6 +839,6 @@ fn a_lock_set_fails_at_once_if_the_server_refuses_one_of_its_later_locks() {
         script.acquire_both();
         let (batch, _) = script.submitted().remove(0);
         script.answer(batch, Outcome::LimitReached { limit: "waiters".to_owned() });
-        assert!(matches!(script.errors.get(&'b'), Some(AcquireError::Limit(_))), "the first lock is still in use");
+        assert_matches!(script.errors.get(&'b'), Some(AcquireError::Limit(_)), "the first lock is still in use");
     });
 }

@@ -146,6 +146,8 @@ impl Drop for Seat {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::error_spec::assert_listed;
 
@@ -168,7 +170,7 @@ mod tests {
         assert_listed("other", new.take_for_open(10));
         shared.take_for(9);
         assert_eq!(new.take_for_open(10), Ok(()));
-        assert!(matches!(seats.seat().take_for_open(10), Err(Refusal::Busy(_))), "the last seat is kept");
+        assert_matches!(seats.seat().take_for_open(10), Err(Refusal::Busy(_)), "the last seat is kept");
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! The ends of sessions, the stop of the service, and changes of held locks.
 
+use std::assert_matches;
+
 use lock_client::PermitSize;
 
 use super::*;
@@ -15,7 +17,7 @@ fn only_open_sessions_count_against_the_limit_and_ended_ones_leave_nothing_behin
             script.sessions.close(script.now, key, PLAIN).expect("it lives");
         }
     }
-    assert!(matches!(script.sessions.open(script.now, SessionKey(2 * max), new(0)), Err(Refusal::Limit(_))));
+    assert_matches!(script.sessions.open(script.now, SessionKey(2 * max), new(0)), Err(Refusal::Limit(_)));
     script.pass(LEASE);
     let Sessions { sessions, by_request_id, timers, ended, ended_until, .. } = &script.sessions;
     assert_eq!([sessions.len(), by_request_id.len(), timers.len(), ended.len(), ended_until.len()], [0; 5]);
@@ -61,7 +63,7 @@ fn a_new_permit_does_not_end_the_promise_of_the_lost_one_that_it_replaces() {
         let Ok(Asked::Waits(id)) = script.sessions.ask(script.now, key, PLAIN, &wanted, None) else { panic!("new") };
         script.cluster();
         let asked = script.sessions.ask(script.now, key, PLAIN, &wanted, Some(id));
-        assert!(matches!(asked, Ok(Asked::Held(held)) if held[0].token == token));
+        assert_matches!(asked, Ok(Asked::Held(held)) if held[0].token == token);
         script.pass(LEASE / 4);
     }
     assert_eq!(script.held.len(), 2);
@@ -77,9 +79,9 @@ fn a_change_that_a_later_one_has_overtaken_does_nothing() {
     let token = script.try_take(key, numbered(2)).expect("it is free").token;
     let mut change = |number, lock| script.sessions.change(script.now, key, numbered(number), &name(lock));
     assert_eq!(change(1, "a"), Ok(Changeable::Overtaken));
-    assert!(matches!(change(4, "a"), Ok(Changeable::Held(_))));
+    assert_matches!(change(4, "a"), Ok(Changeable::Held(_)));
     assert_eq!(change(3, "a"), Ok(Changeable::Overtaken));
-    assert!(matches!(change(5, "b"), Err(Refusal::Conflict(_))));
+    assert_matches!(change(5, "b"), Err(Refusal::Conflict(_)));
     script.lose(token);
     assert_eq!(script.sessions.change(script.now, key, numbered(6), &name("a")), Ok(Changeable::Lost));
 }

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::cell::Cell;
 use std::rc::Rc;
 
@@ -286,7 +287,7 @@ fn a_session_that_holds_one_lock_of_a_set_must_release_it_first() {
     };
     assert!(reason.contains("a different value"), "{reason}");
     let other = script.open(2);
-    assert!(matches!(script.ask(other, &["a"], None), Ok(Asked::Waits(_))));
+    assert_matches!(script.ask(other, &["a"], None), Ok(Asked::Waits(_)));
     let Err(Refusal::Conflict(reason)) = script.ask(other, &["a", "b"], None) else { panic!("it would block") };
     assert!(reason.contains("waiting for 'a'"), "{reason}");
 }
@@ -331,7 +332,7 @@ fn the_number_of_locks_of_a_session_is_limited() {
     for number in 0..LOCKS_MAX {
         script.take(key, &number.to_string());
     }
-    assert!(matches!(script.ask(key, &["one more"], None), Err(Refusal::Limit(_))));
+    assert_matches!(script.ask(key, &["one more"], None), Err(Refusal::Limit(_)));
     script.lose(1);
     script.sessions.release(script.now, key, PLAIN, &[name("0")]).expect("it lives");
     script.take(key, "one more");

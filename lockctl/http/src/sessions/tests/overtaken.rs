@@ -1,5 +1,7 @@
 //! Acquires that a later release has overtaken.
 
+use std::assert_matches;
+
 use super::*;
 
 #[test]
@@ -35,7 +37,7 @@ fn an_acquire_that_arrives_after_a_later_release_takes_nothing() {
     script.release(key, numbered(2));
     assert_eq!(script.try_take(key, numbered(1)), None);
     assert!(script.held.is_empty());
-    assert!(matches!(script.sessions.ask(script.now, key, numbered(1), &wanted(&["b"]), None), Ok(Asked::Waits(_))));
+    assert_matches!(script.sessions.ask(script.now, key, numbered(1), &wanted(&["b"]), None), Ok(Asked::Waits(_)));
     assert!(script.try_take(key, numbered(3)).is_some());
 }
 

@@ -1,5 +1,7 @@
 //! S12: adding, removing and replacing members.
 
+use std::assert_matches;
+
 use super::script::Script;
 use crate::mutant::Mutant;
 use crate::{Change, ChangeError, Identity, Incarnation, Input, Kind, MemberId, Message, SlotState};
@@ -383,7 +385,7 @@ fn s12_a_change_during_a_fail_over_is_refused() {
     let mut script = Script::serving(3, None);
     script.kill(1);
     let backup = script.change(2, add(4));
-    assert!(matches!(script.changes[&backup], Err(ChangeError::NotPrimary { .. })));
+    assert_matches!(script.changes[&backup], Err(ChangeError::NotPrimary { .. }));
     script.lose(|_, _, message| matches!(message, Message::Ack { .. }));
     script.run_until("there is a new primary", |script| script.members[&2].status().is_primary);
     let tag = script.change(2, add(4));

@@ -1,5 +1,7 @@
 //! S13: witnesses.
 
+use std::assert_matches;
+
 use super::script::Script;
 use crate::mutant::Mutant;
 use crate::{Change, ChangeError, Incarnation, Input, Kind, MemberId, Message, SlotState};
@@ -245,16 +247,10 @@ fn s13_the_number_of_voters_changes_only_if_enough_replicas_hold_the_barrier() {
 fn s13_changes_keep_the_witnesses_a_minority() {
     let mut script = two_and_a_witness(None);
     let refused = script.make(Change::Remove { member: MemberId(2) });
-    assert!(
-        matches!(&refused, Err(ChangeError::Refused(reason)) if reason.contains("would be witnesses")),
-        "{refused:?}"
-    );
+    assert_matches!(&refused, Err(ChangeError::Refused(reason)) if reason.contains("would be witnesses"));
     let second = Change::Add { member: MemberId(4), address: "m4".into(), kind: Witness };
     let refused = script.make(second);
-    assert!(
-        matches!(&refused, Err(ChangeError::Refused(reason)) if reason.contains("would be witnesses")),
-        "{refused:?}"
-    );
+    assert_matches!(&refused, Err(ChangeError::Refused(reason)) if reason.contains("would be witnesses"));
     script.grow(4, Replica);
     script.grow(5, Witness);
     let view = script.view(script.primary().expect("a member serves"));

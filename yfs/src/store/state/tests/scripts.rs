@@ -1,5 +1,6 @@
 //! Tests of single rules and situations.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
@@ -32,7 +33,7 @@ fn y1_a_record_with_an_invalid_change_changes_nothing() {
     let (mut script, mount) = with_file();
     let unlocked = Change::Entry(Ino::ROOT, name("a"), Some(entry(FILE)));
     let refused = script.commit(mount, 2, vec![record(&[(FILE, 5)], vec![write(FILE, b"x"), unlocked])]);
-    assert!(matches!(refused, Err(Denial::Invalid(_))), "{refused:?}");
+    assert_matches!(refused, Err(Denial::Invalid(_)));
     assert_eq!(script.data(FILE), b"");
 }
 

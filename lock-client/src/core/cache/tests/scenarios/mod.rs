@@ -1,5 +1,7 @@
 //! Tests of one lock that list events one by one.
 
+use std::assert_matches;
+
 use lock_protocol::{Outcome, Requeued};
 
 use super::*;
@@ -398,7 +400,7 @@ fn the_waiter_learns_that_its_acquire_is_denied_and_no_request_follows() {
     script.wait('a', Exclusive);
     let (number, _) = script.sent_one();
     script.outcome(number, denied);
-    assert!(matches!(&script.effects[..], [Effect::Refuse { refusal: AcquireRefusal::Denied(_), .. }]));
+    assert_matches!(&script.effects[..], [Effect::Refuse { refusal: AcquireRefusal::Denied(_), .. }]);
     assert!(script.sent_texts().is_empty() && script.lock.is_unknown());
 }
 

@@ -1,5 +1,7 @@
 //! Downgrades and upgrades.
 
+use std::assert_matches;
+
 use super::*;
 
 fn grant(token: u64, mode: Mode) -> GuardKey {
@@ -223,7 +225,7 @@ fn l23_the_end_of_a_grant_by_force_is_confirmed_once_if_the_answer_not_held_come
 fn a_close_ends_an_upgrade_that_waits() {
     let (mut script, _, number) = Script::upgrading(5);
     script.step(|lock, step| lock.close(1, true, step));
-    assert!(matches!(script.effects.as_slice(), [Effect::End { waiter: 'u' }]), "{:?}", script.effects);
+    assert_matches!(script.effects.as_slice(), [Effect::End { waiter: 'u' }], "{:?}", script.effects);
     script.outcome(number, upgraded(9));
     assert!(script.sent().is_empty());
 }

@@ -1,5 +1,7 @@
 //! A lock as part of a lock set.
 
+use std::assert_matches;
+
 use lock_protocol::{Command, LockSet, Outcome};
 
 use super::{
@@ -76,7 +78,7 @@ fn a_cached_lock_is_released_before_a_set_is_first_in_its_queue() {
 #[test]
 fn a_set_that_lost_its_place_dissolves_and_the_next_one_follows() {
     let mut client = answered(Outcome::Gone);
-    assert!(matches!(client.effects.as_slice(), [Effect::Dissolve { waiter: 'a' }]), "{:?}", client.effects);
+    assert_matches!(client.effects.as_slice(), [Effect::Dissolve { waiter: 'a' }], "{:?}", client.effects);
     assert_eq!(client.sent_one().1, "acquire shared");
 }
 
@@ -117,6 +119,6 @@ fn a_granted_set_is_used_once_before_a_revoke_takes_it() {
 #[test]
 fn a_limit_that_refuses_a_set_refuses_no_other_waiter() {
     let mut client = answered(Outcome::LimitReached { limit: "x".into() });
-    assert!(matches!(client.effects.as_slice(), [Effect::Refuse { waiter: 'a', .. }]), "{:?}", client.effects);
+    assert_matches!(client.effects.as_slice(), [Effect::Refuse { waiter: 'a', .. }], "{:?}", client.effects);
     assert_eq!(client.sent_one().1, "acquire shared");
 }

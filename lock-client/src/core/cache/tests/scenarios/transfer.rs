@@ -1,5 +1,7 @@
 //! Transfers and claims.
 
+use std::assert_matches;
+
 use lock_protocol::{TicketSecret, TicketUse};
 
 use super::*;
@@ -64,7 +66,7 @@ fn a_refused_transfer_releases_the_lock_and_refuses_no_waiter() {
         client.outcome(requests[0].number.0, refusal.clone());
         assert_eq!(client.sent_texts(), ["release 5 requeue exclusive"]);
         assert!(client.effects.is_empty());
-        assert!(matches!(give_up(&mut client), Some(Transfer::Answered(outcome)) if outcome == refusal));
+        assert_matches!(give_up(&mut client), Some(Transfer::Answered(outcome)) if outcome == refusal);
     }
 }
 
@@ -183,7 +185,7 @@ fn a_claim_dissolves_a_set_that_waits_at_the_server() {
     client.lock.asked(SetId(0), RequestNumber(70));
     client.outcome(70, Outcome::Queued);
     claim(&mut client, 'c', 1);
-    assert!(matches!(client.effects.pop(), Some(Effect::Dissolve { waiter: 's' })));
+    assert_matches!(client.effects.pop(), Some(Effect::Dissolve { waiter: 's' }));
     answer(&mut client, "cancel 70", Outcome::Gone);
     assert_eq!(client.sent_texts(), ["claim"]);
 }

@@ -1,5 +1,7 @@
 //! Exclusive locks that stay held for a lock delay after the death of their holder.
 
+use std::assert_matches;
+
 use lock_protocol::{ForceRelease, OpenWith, RetainedLocks, SessionEnd, SessionOptions};
 
 use super::*;
@@ -159,7 +161,7 @@ fn a_forced_lock_does_not_wait_for_the_lock_delay_when_its_holder_dies() {
         }
         script.acquire(waiter, "forced", X);
         let force = |now| Op::ForceRelease(ForceRelease { name: name("forced"), token: forced, now });
-        assert!(matches!(script.apply(&force(false)), Reply::Forced(ended) if ended.len() == 1));
+        assert_matches!(script.apply(&force(false)), Reply::Forced(ended) if ended.len() == 1);
         assert_eq!(script.holders("forced"), [holder], "blocked while the holder may rely on it");
         script.machine.take_effects();
         match is_abandoned {

@@ -1,5 +1,7 @@
 //! Queues, requeues, upgrades, downgrades and revokes.
 
+use std::assert_matches;
+
 use lock_protocol::{Command, FencingToken, Notice, Outcome, Requeued};
 
 use super::{S, Script, X, granted, name, token};
@@ -12,7 +14,7 @@ fn a_second_acquire_by_a_holder_or_waiter_is_refused() {
     let held = token(&script.acquire(first, "a", X));
     assert_eq!(script.acquire(first, "a", S), Outcome::AlreadyHeld { token: held, mode: X });
     assert_eq!(script.acquire(second, "a", S), Outcome::Queued);
-    assert!(matches!(script.acquire(second, "a", S), Outcome::LimitReached { .. }));
+    assert_matches!(script.acquire(second, "a", S), Outcome::LimitReached { .. });
     assert_eq!(script.waiters("a"), [second]);
 }
 
@@ -155,7 +157,7 @@ fn an_upgrade_is_refused_until_a_dead_holder_is_swept() {
     let upgrade = Command::Upgrade { name: name("a"), token: held };
     assert_eq!(script.next(reader, upgrade.clone()), Outcome::NotUpgraded, "not swept yet");
     script.apply(&Op::Sweep);
-    assert!(matches!(script.next(reader, upgrade), Outcome::Upgraded { .. }));
+    assert_matches!(script.next(reader, upgrade), Outcome::Upgraded { .. });
 }
 
 #[test]
@@ -192,9 +194,7 @@ fn the_answer_to_a_keep_alive_has_the_sessions_revokes_and_says_if_there_are_mor
     script.acquire(wanting, "d", X);
     let (notices, more) = script.machine.revokes_of(holder, 2);
     assert!(more);
-    assert!(
-        matches!(&notices[..], [Notice::Revoke { .. }, Notice::Revoke { name, target: None, .. }] if *name == self::name("b"))
-    );
+    assert_matches!(&notices[..], [Notice::Revoke { .. }, Notice::Revoke { name, target: None, .. }] if *name == self::name("b"));
     let (notices, more) = script.machine.revokes_of(holder, 3);
     assert_eq!((notices.len(), more), (3, false));
     assert_eq!(script.machine.revokes_of(wanting, 3), (vec![], false));

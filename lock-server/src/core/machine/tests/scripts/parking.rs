@@ -1,5 +1,6 @@
 //! Transfers and claims.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lock_protocol::{
@@ -109,7 +110,7 @@ fn a_transfer_can_requeue_its_session_and_parks_the_lock_even_if_that_requeue_wa
         let op = Op::Transfer { session, floor: FLOOR, request, digest: DIGEST, within_ms: 1, quota: None };
         assert_eq!(script.outcome_of(&op), Outcome::Released { requeued });
         script.restart_from_snapshot();
-        assert!(matches!(script.claim(session), Outcome::Granted { others_waiting: false, .. }));
+        assert_matches!(script.claim(session), Outcome::Granted { others_waiting: false, .. });
     }
 }
 
@@ -195,11 +196,11 @@ fn shared_locks_recovery_groups_and_times_out_of_range_are_denied_without_an_eff
     let member = SessionId(script.op);
     for (session, mode, within_ms) in [(sender, S, 1), (member, X, 1), (sender, X, 0), (sender, X, 3_600_001)] {
         let token = token(&script.acquire(session, "a", mode));
-        assert!(matches!(script.transfer(session, token, within_ms, None), Outcome::Denied { .. }));
+        assert_matches!(script.transfer(session, token, within_ms, None), Outcome::Denied { .. });
         assert_eq!(script.release(session, "a", token, None), Outcome::Released { requeued: None });
     }
     let parking = script.park(sender);
-    assert!(matches!(script.claim(member), Outcome::Denied { .. }));
+    assert_matches!(script.claim(member), Outcome::Denied { .. });
     assert_eq!(script.holders("a"), [parking]);
 }
 
@@ -208,19 +209,19 @@ fn l37_a_parked_lock_takes_eight_entries_of_its_sender_and_keeps_no_worker_out()
     let mut script = Script::with(Limits { sessions: 3, ..Limits::default() });
     let sender = script.open_as("shop", 60_000);
     let held = token(&script.acquire(sender, "a", X));
-    assert!(matches!(script.transfer(sender, held, 1000, Some(7)), Outcome::LimitReached { .. }));
+    assert_matches!(script.transfer(sender, held, 1000, Some(7)), Outcome::LimitReached { .. });
     assert_eq!(script.transfer(sender, held, 1000, Some(8)), PARKED);
     script.restart_from_snapshot();
     assert_eq!(script.machine.lock_entries_of("shop"), 8);
     let [worker, other] = ["shop", "mail"].map(|owner| script.open_as(owner, 60_000));
-    assert!(matches!(script.claim_with(other, DIGEST, Some(0)), Outcome::LimitReached { .. }));
+    assert_matches!(script.claim_with(other, DIGEST, Some(0)), Outcome::LimitReached { .. });
     assert!(token(&script.claim_with(worker, DIGEST, Some(8))) > held);
     assert_eq!(script.machine.lock_entries_of("shop"), 1);
 
     let mut full = Script::with(Limits { entries: 7, ..Limits::default() });
     let sender = full.open(1, 60_000);
     let held = token(&full.acquire(sender, "a", X));
-    assert!(matches!(full.transfer(sender, held, 1000, None), Outcome::LimitReached { .. }));
+    assert_matches!(full.transfer(sender, held, 1000, None), Outcome::LimitReached { .. });
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Semaphores and marks. The model covers their ordinary rules.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lock_protocol::{ForceRelease, Listed, Listing, Marked, Period, PermitSize, SetMark};
@@ -83,7 +84,7 @@ fn l35_a_mark_survives_a_restore_and_is_removed_a_day_of_service_time_after_its_
     script.op = 1_000;
     script.restart_from_snapshot();
     script.tick(1_000, &[]);
-    assert!(matches!(script.mark(3), Reply::Marked(Marked::Taken(_))));
+    assert_matches!(script.mark(3), Reply::Marked(Marked::Taken(_)));
     assert_eq!(script.machine.semaphore_counts().0, 0, "permits end with their sessions");
     for _ in 0..24 * 1_800 {
         script.tick(2_000, &[]);
@@ -109,7 +110,7 @@ fn one_op_ends_a_limited_number_of_permits_of_a_closed_session() {
     script.restart_from_snapshot();
     assert_eq!(script.apply(&Op::Sweep), Reply::Swept { more: false });
     let again = script.number(next, script.next - 1, acquire(u32::MAX, u32::MAX));
-    assert!(matches!(again, Outcome::PermitGranted { slot: 0, .. }), "{again:?}");
+    assert_matches!(again, Outcome::PermitGranted { slot: 0, .. });
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Queries for pages of locks.
 
+use std::assert_matches;
+
 use lock_protocol::{ClientIdentity, Command, Open, Query, QueryAnswer, SessionId};
 
 use super::{S, Script, X, name};
@@ -51,5 +53,5 @@ fn a_page_with_very_many_waiters_is_smaller_than_a_frame() {
     let query = Query::Locks { prefix: String::new(), after: None, limit: u32::MAX };
     let bytes = Reply::Answer(script.machine.on_read(&query)).encode();
     assert!(bytes.len() < 4 << 20, "{} bytes", bytes.len());
-    assert!(matches!(script.machine.on_read(&query), QueryAnswer::Locks { entries, more: true } if entries.len() == 1));
+    assert_matches!(script.machine.on_read(&query), QueryAnswer::Locks { entries, more: true } if entries.len() == 1);
 }

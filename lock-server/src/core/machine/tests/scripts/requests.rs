@@ -1,5 +1,7 @@
 //! Requests that are repeated, late, cancelled, or beyond a limit.
 
+use std::assert_matches;
+
 use lock_protocol::{Command, LockSet, Outcome, Request, RequestNumber};
 use rsm::StateMachine;
 
@@ -143,9 +145,9 @@ fn a_number_below_the_floor_or_beyond_the_window_is_not_executed() {
         let request = Request { number: RequestNumber(number), command };
         script.apply(&Op::Request { session, floor: RequestNumber(floor), request })
     };
-    assert!(matches!(ask(8, 1), Reply::Outcome(Outcome::Granted { .. })));
-    assert!(matches!(ask(9, 1), Reply::Outcome(Outcome::LimitReached { .. })));
-    assert!(matches!(ask(9, 5), Reply::Outcome(Outcome::Granted { .. })), "it was refused, not executed");
+    assert_matches!(ask(8, 1), Reply::Outcome(Outcome::Granted { .. }));
+    assert_matches!(ask(9, 1), Reply::Outcome(Outcome::LimitReached { .. }));
+    assert_matches!(ask(9, 5), Reply::Outcome(Outcome::Granted { .. }), "it was refused, not executed");
     assert_eq!(ask(4, 1), Reply::Outcome(Outcome::BelowFloor), "a late floor does not lower it");
     assert_eq!(script.machine.lock_count(), 2);
     script.apply(&Op::Tick { elapsed_us: 0, keep_alives: vec![(session, RequestNumber(9))] });
@@ -163,12 +165,12 @@ fn a_session_at_its_limits_is_refused_while_others_are_served() {
     for text in ["a", "b", "c"] {
         token(&script.acquire(first, text, X));
     }
-    assert!(matches!(script.acquire(first, "d", X), Outcome::LimitReached { .. }));
+    assert_matches!(script.acquire(first, "d", X), Outcome::LimitReached { .. });
     assert_eq!(script.acquire(second, "a", X), Outcome::Queued);
-    assert!(matches!(script.acquire(second, "b", X), Outcome::LimitReached { .. }));
+    assert_matches!(script.acquire(second, "b", X), Outcome::LimitReached { .. });
     token(&script.acquire(second, "d", X));
     script.restart_from_snapshot();
-    assert!(matches!(script.acquire(first, "e", X), Outcome::LimitReached { .. }), "limits are in the snapshot");
+    assert_matches!(script.acquire(first, "e", X), Outcome::LimitReached { .. }, "limits are in the snapshot");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Reservations. Each call also checks that the state survives a snapshot with the same entries.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lock_protocol::reservation::ReservationAnswer::{Found, Gone, InUse, LimitReached};
@@ -87,7 +88,7 @@ fn l41_a_repetition_only_lengthens_the_term_and_a_late_call_does_not_touch_the_n
     }
     assert_eq!(script.try_take(&take("bob", MINUTE)), RESERVED);
     assert_eq!(script.call_as("mail", None, ReservationCall::Take(take("ann", MINUTE).into())), Ok(RESERVED));
-    assert!(matches!(script.call_as("mail", None, ReservationCall::Free { id: first.id }), Err(Refusal::Denied(_))));
+    assert_matches!(script.call_as("mail", None, ReservationCall::Free { id: first.id }), Err(Refusal::Denied(_)));
     assert_eq!(script.holders_after(5500), [first.id], "the first tick can add 500 ms from before the take");
     assert_eq!(script.holders_after(50), []);
 
@@ -106,7 +107,7 @@ fn l41_a_grant_becomes_a_reservation_and_a_repetition_that_still_waits_does_not_
         let [first, second] = [(); 2].map(|()| {
             let session = script.session_of("shop", 60_000);
             let waiting = Take { session: Some(session), ..wanted.clone() };
-            assert!(matches!(script.try_take(&waiting), InUse { .. }));
+            assert_matches!(script.try_take(&waiting), InUse { .. });
             match wanted.permit {
                 Some(size) => script.next(session, Command::AcquirePermit { name: name("a"), size, wait: true }),
                 None => script.acquire(session, "a", X),
@@ -180,7 +181,7 @@ fn l43_only_the_holder_borrows_and_the_lock_returns_with_a_new_token() {
     assert_eq!(script.acquire(second, "a", X), Outcome::Queued);
     let Reserved { reservation, promise_ms, .. } = script.reserve(&promised("ann", MINUTE));
     assert_eq!((reservation.token, reservation.borrower, promise_ms), (None, Some(first), None));
-    assert!(matches!(script.next(first, Command::Downgrade { name: name("a"), token: lent }), Outcome::Denied { .. }));
+    assert_matches!(script.next(first, Command::Downgrade { name: name("a"), token: lent }), Outcome::Denied { .. });
     script.release(first, "a", lent, None);
     script.apply(&Op::Evict { session: second, now: true });
     assert_eq!(granted(&script.machine.take_effects()), [(second, true)]);
@@ -209,7 +210,7 @@ fn l44_a_restore_keeps_reservations_with_new_tokens_and_waits_for_their_promises
     script.pass(60_000 - 50, &[]);
     let other = ReservationCall::Take(Take::new(vec![name("b")], "ann", MINUTE).into());
     for call in [other, ReservationCall::Extend { id: old[0].id, term: MINUTE }] {
-        assert!(matches!(script.call_as("shop", None, call), Err(Refusal::Busy(_))));
+        assert_matches!(script.call_as("shop", None, call), Err(Refusal::Busy(_)));
     }
     assert_eq!(script.holders_after(60_000), [old[0].id]);
     assert_eq!(script.try_take(&permit("cid")), InUse { is_reserved: false });

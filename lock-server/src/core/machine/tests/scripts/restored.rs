@@ -1,5 +1,6 @@
 //! A cluster that is restored from a backup.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lock_protocol::{LEASE_MAX, LOCK_DELAY_MAX};
@@ -30,7 +31,7 @@ fn a_restored_cluster_opens_sessions_after_the_longest_lease_and_grants_greater_
     assert_eq!(script.machine.shortest_lease(), Some(LEASE_MAX), "service time advances without sessions");
     assert_eq!(script.number(old, 9, Command::Acquire { name: name("a"), mode: X }), Outcome::SessionGone);
     for elapsed_ms in [1_000; 5] {
-        assert!(matches!(script.try_open(2, 60_000), Reply::Busy(_)));
+        assert_matches!(script.try_open(2, 60_000), Reply::Busy(_));
         assert_eq!(script.tick(elapsed_ms, &[old]), [old], "the old session has ended");
     }
     assert_eq!(script.machine.shortest_lease(), None);
@@ -59,7 +60,7 @@ fn the_wait_continues_after_a_restart_and_is_not_in_snapshots_after_its_end() {
     script.tick(1_500, &[]);
     script.restart_from_snapshot();
     assert_eq!(script.machine.waits_after_restore(), Some(Duration::from_millis(500)));
-    assert!(matches!(script.try_open(2, 60_000), Reply::Busy(_)));
+    assert_matches!(script.try_open(2, 60_000), Reply::Busy(_));
     script.tick(500, &[]);
     assert!(script.machine.snapshot().starts_with(b"PLUMLK"), "like those of other clusters");
     script.restart_from_snapshot();

@@ -1,5 +1,6 @@
 //! The outcomes of runs, and the budget of marks.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lock_protocol::{
@@ -87,10 +88,10 @@ fn l35_a_failed_attempt_can_be_retried_and_does_not_reopen_an_earlier_period() {
         assert_eq!((script.begin(run, None), script.end_run(run, outcome)), (Marked::Yours, true));
     }
     assert_eq!(script.outcome(), Some(FAILED));
-    assert!(matches!(script.begin(&late, None), Marked::Taken(mark) if mark.period == earlier.mark.period));
+    assert_matches!(script.begin(&late, None), Marked::Taken(mark) if mark.period == earlier.mark.period);
     assert_eq!([&second, &first].map(|run| script.begin(run, None)), [Marked::Yours, Marked::NotHeld]);
     assert!(script.end_run(&second, RunOutcome::Succeeded));
-    assert!(matches!(script.begin(&third, None), Marked::Taken(_)));
+    assert_matches!(script.begin(&third, None), Marked::Taken(_));
 }
 
 #[test]

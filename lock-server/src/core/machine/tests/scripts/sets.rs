@@ -1,5 +1,7 @@
 //! Lock sets.
 
+use std::assert_matches;
+
 use lock_protocol::{Command, FencingToken, LockSet, Mode, Outcome, RequestNumber, SessionId};
 use rsm::StateMachine;
 
@@ -204,7 +206,7 @@ fn a_set_beyond_a_limit_is_refused_and_changes_nothing() {
     let session = script.open(1, 60_000);
     let held = token(&script.acquire(session, "a", X));
     let refused = acquire_all(&mut script, session, 102, &[("a", X), ("b", X), ("c", X)]);
-    assert!(matches!(refused, Outcome::LimitReached { .. }));
+    assert_matches!(refused, Outcome::LimitReached { .. });
     assert_eq!(script.holders("a"), [session]);
     assert_eq!(script.release(session, "a", held, None), Outcome::Released { requeued: None });
 }

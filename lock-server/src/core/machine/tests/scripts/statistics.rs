@@ -1,5 +1,7 @@
 //! Statistics of the executed ops.
 
+use std::assert_matches;
+
 use lock_protocol::{Command, LockValue, Outcome, Publish};
 
 use super::{S, Script, X, name, token};
@@ -34,7 +36,7 @@ fn a_second_shared_grant_and_an_upgrade_count_as_granted_at_once() {
     let others = token(&script.acquire(second, "a", S));
     script.release(second, "a", others, None);
     let upgrade = Command::Upgrade { name: name("a"), token: mine };
-    assert!(matches!(script.next(first, upgrade), Outcome::Upgraded { .. }));
+    assert_matches!(script.next(first, upgrade), Outcome::Upgraded { .. });
     let statistics = script.machine.statistics();
     assert_eq!((statistics.granted_at_once, statistics.holds.count(), statistics.waits.count()), (3, 2, 0));
 }

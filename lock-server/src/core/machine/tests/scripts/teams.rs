@@ -1,5 +1,7 @@
 //! Quotas, evictions, and leases of different lengths.
 
+use std::assert_matches;
+
 use lock_protocol::{
     Evicted, ForceRelease, GroupName, LockSet, OpenWith, PermitSize, RecoveryGroup, SessionEnd, SessionOptions,
 };
@@ -27,7 +29,7 @@ impl Script {
     }
 
     pub(super) fn open_as(&mut self, owner: &str, lease_ms: u64) -> SessionId {
-        assert!(matches!(self.try_open_as(u128::from(self.op) + 100, owner, lease_ms, 0), Reply::Opened(_)));
+        assert_matches!(self.try_open_as(u128::from(self.op) + 100, owner, lease_ms, 0), Reply::Opened(_));
         SessionId(self.op)
     }
 
@@ -135,7 +137,7 @@ fn l38_a_session_gets_nothing_between_the_ops_of_its_eviction() {
         }
         (0..SWEEP_MAX_STEPS).for_each(|_| drop(script.next(session, permit())));
         let evict = Op::Evict { session, now: false };
-        assert!(matches!(script.apply(&evict), Reply::Evicted { more: true, .. }));
+        assert_matches!(script.apply(&evict), Reply::Evicted { more: true, .. });
         script.apply(&Op::Close { session: holder });
         script.restart_from_snapshot();
         script.apply(&evict);

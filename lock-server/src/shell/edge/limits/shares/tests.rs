@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use futures::FutureExt;
 
 use super::*;
@@ -56,7 +58,7 @@ fn a_connection_with_too_many_waiting_ops_is_refused_as_busy() {
     let call = || Box::pin(connections[0].room(Lane::Acquire, &batch));
     let mut waiting: Vec<_> = (0..32_768 / 256).map(|_| call()).collect();
     assert!(waiting.iter_mut().all(|call| call.now_or_never().is_none()));
-    assert!(matches!(call().now_or_never(), Some(Err(Refusal::Busy(_)))));
+    assert_matches!(call().now_or_never(), Some(Err(Refusal::Busy(_))));
 }
 
 #[test]
@@ -66,7 +68,7 @@ fn a_call_of_any_size_gets_in_and_a_later_call_does_not_overtake_it() {
     let mut waiting = Box::pin(connections[0].room(Lane::Acquire, &large));
     assert!(waiting.as_mut().now_or_never().is_none() && fill(&connections, Lane::Acquire).is_empty());
     drop(first);
-    assert!(matches!(waiting.now_or_never(), Some(Ok(_))));
+    assert_matches!(waiting.now_or_never(), Some(Ok(_)));
 }
 
 #[test]
