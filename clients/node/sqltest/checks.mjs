@@ -78,7 +78,7 @@ test('an error names the highest supported version of a library whose internals 
     // A client of Prisma 8 has none of the methods of version 7.
     ['Prisma up to version 7', { orm: {}, sql: {}, transaction, connect: nothing }],
     ['Prisma up to version 7', { $queryRawUnsafe: nothing, $connect: nothing }],
-    ['Kysely up to version 0.28', { selectFrom: nothing }],
+    ['Kysely up to version 0.29', { selectFrom: nothing }],
     ['TypeORM up to version 1', { createQueryRunner: nothing, options: { type: 'postgres' }, transaction }],
     ['Sequelize up to version 6', {
       getQueryInterface: nothing, getDialect: () => 'postgres', Sequelize: {},
