@@ -88,7 +88,7 @@ impl Server {
 #[test]
 fn a_member_serves() {
     if let Ok(arguments) = std::env::var(ARGUMENTS) {
-        lock_server::command_line(["lock-server"].into_iter().chain(arguments.lines()).map(Into::into));
+        let _status = lock_server::command_line(["lock-server"].into_iter().chain(arguments.lines()).map(Into::into));
         return;
     }
     let server = Server::start();

@@ -190,7 +190,7 @@ impl<'a, M: Medium> Scanner<'a, M> {
     fn next_header_candidate(&mut self, mut position: u64, end: u64) -> Result<Option<u64>, Error> {
         let accepts_any_position = mutant::is(Mutant::NoLap);
         while position < end {
-            for line in self.window.lines(position, end)?.chunks_exact(LINE as usize) {
+            for line in self.window.lines(position, end)?.as_chunks::<{ LINE as usize }>().0 {
                 if u64_at(line, 24) == position || accepts_any_position {
                     return Ok(Some(position));
                 }

@@ -1,6 +1,8 @@
 //! Simulated crashes at every event of a workload, with every part of the unflushed data, compared
 //! with a model. The tests also inject bugs, one at a time, and check that each is caught.
 
+#![expect(clippy::single_range_in_vec_init, reason = "an outcome lists the damaged ranges")]
+
 mod choices;
 mod damage;
 mod damaged_pages;

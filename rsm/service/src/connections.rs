@@ -153,7 +153,7 @@ async fn accept<C: Clients>(listener: &Listener, port: Port, edge: &Arc<Edge<C>>
     };
     let accepts_at_once = if edge.tls.is_some() { TLS_ACCEPTS_AT_ONCE } else { ACCEPTS_AT_ONCE };
 
-    for number in 1_u64.. {
+    for number in 1..=u64::MAX {
         let connection = match listener.accept().await {
             Ok(connection) => connection,
             Err(error) => {

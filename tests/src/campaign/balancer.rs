@@ -17,7 +17,7 @@ pub(super) async fn start(ports: &[String]) -> std::io::Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let (address, ports) = (listener.local_addr()?.to_string(), Arc::<[String]>::from(ports));
     tokio::spawn(async move {
-        for turn in 0.. {
+        for turn in 0..=usize::MAX {
             let Ok((client, _)) = listener.accept().await else { continue };
             tokio::spawn(pass(client, Arc::clone(&ports), turn));
         }

@@ -17,7 +17,7 @@ const CHECKPOINT_INTERVALS: u64 = 5;
 
 /// Writes checkpoints, and ends readers that have gone.
 pub(super) async fn tend(handle: Handle, readers: Arc<Readers>) {
-    for round in 1_u64.. {
+    for round in 1..=u64::MAX {
         sleep(INTERVAL).await;
         readers.expire();
         let is_due = round.is_multiple_of(CHECKPOINT_INTERVALS);

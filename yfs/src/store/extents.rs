@@ -211,7 +211,8 @@ pub(crate) fn read_blocks(dir: &Path, extent: ExtentId) -> Blocks {
 
 /// The blocks of a whole extent.
 pub(crate) fn split(data: &Bytes) -> Blocks {
-    (0..).zip(data.chunks_exact(BLOCK_BYTES).map(|block| data.slice_ref(block))).collect()
+    let (blocks, _) = data.as_chunks::<BLOCK_BYTES>();
+    (0..).zip(blocks.iter().map(|block| data.slice_ref(block))).collect()
 }
 
 /// The end of the file of an extent, which shows whose data the file has.

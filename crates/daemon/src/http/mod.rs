@@ -63,7 +63,7 @@ where
 {
     let (answer, mut connections) = (Arc::new(answer), JoinSet::new());
     let idle = IdleConnections::default();
-    for number in 0.. {
+    for number in 0..=u64::MAX {
         let connection = match listener.accept().await {
             Ok(connection) => connection.with_stall_limit(limits.unread_max),
             Err(error) => {

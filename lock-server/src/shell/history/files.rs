@@ -98,9 +98,9 @@ pub(super) fn append(dir: &Path, history_bytes: u64, path: &Path, lines: &[u8]) 
     let mut file = OpenOptions::new().read(true).append(true).create(true).open(path)?;
     // A crash or a full disk can leave a part of a line, which must not damage the first new one. An empty file leaves
     // `last` unchanged.
-    let mut last = [b'\n'];
+    let mut last = *b"\n";
     file.read_at(&mut last, file.metadata()?.len().saturating_sub(1))?;
-    if last != [b'\n'] {
+    if last != *b"\n" {
         file.write_all(b"\n")?;
     }
     file.write_all(lines)

@@ -25,8 +25,8 @@ fn v3() -> Vec<u8> {
 
 fn bytes(hexadecimal: &str) -> Vec<u8> {
     let digits: Vec<u8> = hexadecimal.bytes().filter(u8::is_ascii_hexdigit).collect();
-    let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).expect("digits"), 16).expect("digits");
-    digits.chunks_exact(2).map(byte).collect()
+    let byte = |pair: &[u8; 2]| u8::from_str_radix(std::str::from_utf8(pair).expect("digits"), 16).expect("digits");
+    digits.as_chunks().0.iter().map(byte).collect()
 }
 
 fn format_of(script: &Script) -> u8 {
