@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import builds
-from clients import UNAVAILABLE, Holdings, Load
+from clients import Holdings, Load
 from launcher import until
 from members import ALL, Cluster, Version
 
@@ -67,7 +67,7 @@ class Upgrade:
         shutil.rmtree(self.cluster.data(member))
         names = [f"{number:0255}" for number in range(64)]
         for _ in range(SETS_TO_FILL_LOG):
-            self.cluster.ask("run", *names, "--", "true", version=self.old)
+            self.cluster.ask("run", "--all", *names, "--", "true", version=self.old)
         self.cluster.start([member], version)
         log = self.cluster.log(member)
         until(lambda: re.search("installed_op=[1-9]", log.read_text()), f"a snapshot on member {member}")
@@ -115,23 +115,12 @@ def test_an_upgrade_and_rollbacks_keep_all_holdings(old: Version, new: Version, 
         upgrade.roll_back()
 
 
-def test_a_cluster_below_level_10_rises_with_its_first_upgraded_primary(old: Version, new: Version) -> None:
+def test_a_cluster_with_counter_tokens_keeps_them(old: Version, new: Version) -> None:
     with under_load(old, new, old, fixture="0.1.0-locks") as upgrade:
-        cluster, holdings = upgrade.cluster, upgrade.holdings
+        holdings = upgrade.holdings
         assert "early/lock" in holdings.unattended
-        upgrade.promote(3)
-        upgrade.restart(1, new)
-        refusal = cluster.lockctl("reserve", "early", "--as=ann", "--forever", version=old)
-        assert refusal.returncode == UNAVAILABLE and "upgrade" in refusal.stderr, refusal
-
-        say("  the previous version executes the new level's ops as a backup, and then as the primary")
-        upgrade.promote(1)
-        holdings.reserve(old, "reserved/first")
-        upgrade.promote(3)
-        holdings.reserve(new, "reserved/second")
-
-        upgrade.restart(2, new)
-        upgrade.restart(3, new)
+        for member in ALL:
+            upgrade.restart(member, new)
         holdings.use_features(new, "new")
         upgrade.roll_back()
         holdings.hold(new, "last")
