@@ -36,8 +36,8 @@ impl Sequence {
         }
         run("lockctl init locks/bootstrap-code").await?;
         if self.stage == Stage::Earlier {
-            // The operator's machine is upgraded first, with the step that the changelog asks for.
-            run(&format!("ln -sfn current programs\n{setup} {ADDRESS_FLAG}")).await?;
+            // The operator's machine is upgraded first.
+            run("ln -sfn current programs").await?;
         }
         self.start_holders(HOLDERS).await?;
         self.keepers.connect(&tls()?).await
@@ -73,10 +73,7 @@ impl Sequence {
         self.members[index] = new;
         self.install(new, &self.commands("members", "members replace", new)?).await?;
         self.renew_operator().await?;
-        // A primary before 0.1.9 would declare the new store lost.
-        if self.stage != Stage::Earlier {
-            run(&format!("lockctl --connect-timeout 1m members replace {} {}", new.id, new.endpoint())).await?;
-        }
+        run(&format!("lockctl --connect-timeout 1m members replace {} {}", new.id, new.endpoint())).await?;
         Ok(old)
     }
 
