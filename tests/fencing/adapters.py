@@ -140,7 +140,7 @@ class Pair:
             return bool(self.store.run("SELECT 1 FROM pg_locks WHERE NOT granted"))
         if self.store.dialect == "mysql":
             return "LOCK WAIT" in self.store.run("SHOW ENGINE INNODB STATUS")[0][2]
-        with contextlib.closing(sqlite3.connect(self.store.address, 0)) as db:
+        with contextlib.closing(sqlite3.connect(self.store.address, timeout=0)) as db:
             try:
                 db.execute("BEGIN IMMEDIATE")
             except sqlite3.OperationalError:

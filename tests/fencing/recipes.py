@@ -38,7 +38,10 @@ RECIPES = {
     "mysql": MYSQL,
     "mariadb": MYSQL,
     "sqlite": POSTGRESQL.changed('url = os.environ["DATABASE_URL"]', "import sqlite3")
-    .changed("psycopg.connect(url, autocommit=True)", 'sqlite3.connect("bank.db", 60)')
+    .changed(
+        "psycopg.connect(url, autocommit=True)",
+        'sqlite3.connect("bank.db", timeout=60)',
+    )
     .changed("%s", "?"),
     "valkey": Recipe(
         block("Redis and Valkey"), {"start": '"GET"]', "write": '"SET", balance'}

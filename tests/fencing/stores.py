@@ -72,7 +72,7 @@ class Sqlite(Sql):
     def open(self, autocommit):
         level = None if autocommit else "DEFERRED"
         return sqlite3.connect(
-            self.address, 60, isolation_level=level, check_same_thread=False
+            self.address, timeout=60, isolation_level=level, check_same_thread=False
         )
 
 
