@@ -65,7 +65,7 @@ class Adapter:
 
     def connect(self) -> Any:
         if self.name == "sqlite3":
-            return import_module("sqlite3").connect(PARTS.path, 60)
+            return import_module("sqlite3").connect(PARTS.path, timeout=60)
         if self.name == "psycopg2":
             return import_module("psycopg2").connect(URL)
         if self.name == "psycopg":
