@@ -137,8 +137,7 @@ TABLE: dict[Callable[[Pair], None], set[str]] = {
 def matrix() -> list[Target]:
     if wants_all():
         return targets() + oldest_targets()
-    # Only a run with all adapters compiles the native module of better-sqlite3.
-    return [target for target in each_adapter() if target.adapter != "better_sqlite3"]
+    return each_adapter()
 
 
 # The first test of a language also builds its driver.

@@ -62,16 +62,16 @@ def build() -> Path:
     npm, tests = find("npm"), copy_library() / "sqltest"
     run = functools.partial(subprocess.run, cwd=tests, check=True)
     run([npm, "install", "--ignore-scripts", "--no-audit", "--no-fund"])
-    sqlite = tests / "node_modules/better-sqlite3/build/Release/better_sqlite3.node"
+    sqlite = tests / "node_modules/better-sqlite3-oldest/build/Release/better_sqlite3.node"
     if wants_all() and not sqlite.exists():
-        # The package has no binary. This compiles one with the headers of this Node.
+        # That version has no binary. This compiles one with the headers of this Node.
         variables = {
             "npm_config_build_from_source": "true",
             "npm_config_nodedir": str(Path(find("node")).resolve().parents[1]),
             "CFLAGS": "-O0",
             "CXXFLAGS": "-O0",
         }
-        run([npm, "rebuild", "better-sqlite3"], env=os.environ | variables)
+        run([npm, "rebuild", "better-sqlite3-oldest"], env=os.environ | variables)
     return tests
 
 
