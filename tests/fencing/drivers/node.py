@@ -62,7 +62,9 @@ def build() -> Path:
     npm, tests = find("npm"), copy_library() / "sqltest"
     run = functools.partial(subprocess.run, cwd=tests, check=True)
     run([npm, "install", "--ignore-scripts", "--no-audit", "--no-fund"])
-    sqlite = tests / "node_modules/better-sqlite3-oldest/build/Release/better_sqlite3.node"
+    sqlite = (
+        tests / "node_modules/better-sqlite3-oldest/build/Release/better_sqlite3.node"
+    )
     if wants_all() and not sqlite.exists():
         # That version has no binary. This compiles one with the headers of this Node.
         variables = {
