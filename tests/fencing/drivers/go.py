@@ -19,8 +19,7 @@ ADAPTERS: dict[str, tuple[str, ...]] = {
     "gorm": ALL,
     "sqlx": ALL,
 }
-# pgxfence needs the newest pgx.
-OLDEST = ("gorm", "sqlx")
+OLDEST = ("pgx", "pgxpool", "gorm", "sqlx")
 EXPORTERS = ("prometheus", "otlp")
 
 
