@@ -18,7 +18,9 @@ def test_the_fence_for_jdbc_holds_in_postgresql_and_mariadb():
         with servers.postgresql() as url, servers.mysql("mariadbd") as mariadb:
             urls = [
                 f"jdbc:postgresql://{url.partition('@')[2]}?user=test",
-                "jdbc:mariadb://{host}:{port}/{database}?user={user}&sslMode=DISABLED".format(**mariadb),
+                "jdbc:mariadb://{host}:{port}/{database}?user={user}&sslMode=DISABLED".format(
+                    **mariadb
+                ),
             ]
             command = ["flock", "pom.xml", "mvn", "-B", "test"]
             command.append("-Dtest=FenceTest,FakesTest,LateStatementsTest")
