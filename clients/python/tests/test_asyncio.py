@@ -169,7 +169,7 @@ def test_a_follower_sees_the_value_after_a_cancelled_wait(name):
     async def test(client):
         watch = client.watch(name)
         assert (await anext(watch)).kind == "state"
-        with pytest.raises(asyncio.TimeoutError):
+        with pytest.raises(TimeoutError):
             await asyncio.wait_for(anext(watch), 0.05)
         async with client.lock(name) as held:
             await held.publish("here")

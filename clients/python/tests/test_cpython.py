@@ -18,8 +18,9 @@ try:
 except ImportError:
     lock_tests = None
 
-# These use private methods, which only threading.Condition and os.fork call.
+# Only threading.Condition and os.fork call the private methods.
 EXCLUDED = {
+    "test_repr_count": "the count in the repr",
     "test_at_fork_reinit": "the private method _at_fork_reinit",
     "test_release_save_unacquired": "the private method _release_save",
     "test_recursion_count": "the private method _recursion_count",

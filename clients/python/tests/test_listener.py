@@ -115,7 +115,7 @@ def test_a_hook_for_spans_can_neither_fail_a_call_nor_hide_its_error(name, caplo
 def test_a_cancelled_wait_is_reported(name, other):
     async def main():
         async with plumeria.AsyncClient(listener=listener) as client:
-            with pytest.raises(asyncio.TimeoutError):
+            with pytest.raises(TimeoutError):
                 await asyncio.wait_for(client.lock(name).acquire(), 0.05)
 
     def listener(event):
