@@ -85,7 +85,7 @@ where
 }
 
 /// Appends a frame with this message. [`messages`] reads such frames. This allocates nothing if
-/// `frames` has room.
+/// `frames` has room. Do not `split` that buffer, because `BytesMut` would then append byte by byte.
 ///
 /// # Errors
 /// The message is too large for a frame. Nothing is appended.
