@@ -222,3 +222,9 @@ test('a listener that takes locks does not freeze the close', async ({ program }
     console.log('closed');`;
   assert.deepEqual(await program(text).finish(), ['closed']);
 });
+
+test('an older runtime is rejected when the library is imported', async () => {
+  const older = new Program(`delete WeakMap.prototype.getOrInsertComputed;
+    await import('plumeria').catch((error) => console.log(error.message));`);
+  assert.match(String(await older.finish()), /too old\. Upgrade to Node 26/);
+});
