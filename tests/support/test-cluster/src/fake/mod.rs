@@ -57,7 +57,7 @@ pub struct Control {
     pub is_first_version: AtomicBool,
     /// The members welcome as version 0.1.9 did.
     pub is_previous_version: AtomicBool,
-    /// Number of received questions whether a lock is in use.
+    /// Number of received questions whether a lock is in use, from sessions that do not hold it.
     pub questions: AtomicUsize,
     /// Id that the members give in their welcome. Each cluster starts with another one.
     pub cluster: AtomicU64,

@@ -251,8 +251,13 @@ impl LockService for Server {
     }
 
     /// The fake asks no holder, so a try ends with its timer.
-    async fn is_in_use(self, _: Context, _: SessionId, _: lock_protocol::LockSet) -> Result<bool, Refusal> {
-        self.control.questions.fetch_add(1, Ordering::SeqCst);
+    async fn is_in_use(self, _: Context, session: SessionId, set: lock_protocol::LockSet) -> Result<bool, Refusal> {
+        // A try also asks if its own grant arrives just before it checks for users. That depends on the scheduler.
+        let table = self.control.table.lock();
+        let mut holders = table.locks.get(set.first()).into_iter().flat_map(|entry| &entry.holders);
+        if !holders.any(|((holder, ..), _)| *holder == session) {
+            self.control.questions.fetch_add(1, Ordering::SeqCst);
+        }
         Ok(false)
     }
 
