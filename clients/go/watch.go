@@ -292,6 +292,9 @@ func (w *Watch) read(ctx context.Context, s *session) (watchAnswer, error) {
 		}
 		if answer.op = page.Op; answer.position == nil {
 			answer.position = s.positionAt(page.Position)
+		} else if page.Position.Watch != answer.position.Watch {
+			// A deposed primary can still answer for the first page's watch, but lacks the changes of its successor.
+			return watchAnswer{}, nil
 		}
 		for _, lock := range page.Locks {
 			if after = lock.Name; w.covers(lock.Name) {

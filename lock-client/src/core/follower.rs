@@ -121,6 +121,13 @@ impl<W: Watched> Follower<W> {
     /// Takes in the answer to [`Question::Read`]: a page of the state at `op`. `more` says whether pages follow.
     pub(crate) fn on_page(&mut self, op: u64, entries: Vec<W::Entry>, more: bool, position: Option<WatchPosition>) {
         let Some(unreported @ Unreported { op: None, .. }) = &mut self.unreported else { return };
+        // Only the watch that served the last page is sure to have all changes up to it. A deposed primary can still
+        // answer for the watch of an earlier page, but lacks the changes of its successor.
+        if let (Some(first), Some(this)) = (self.position, position)
+            && first.watch != this.watch
+        {
+            return self.read_again();
+        }
         // The position of the first page stays, because that page lacks all changes after it.
         self.position = self.position.or(position);
 

@@ -236,6 +236,17 @@ mod tests {
     }
 
     #[test]
+    fn l26_a_page_from_another_primary_restarts_the_read() {
+        let mut watching = Watching::new("");
+        watching.on_page(page(10, &[("a", 3)], true, true));
+        let elsewhere = WatchPosition { watch: 8, next: 0 };
+        watching.on_page(LocksPage { position: Some(elsewhere), ..page(20, &[("b", 4)], false, false) });
+        assert_matches!(watching.question(), WatchQuestion::Read(read) if read.after.is_none());
+        watching.on_page(LocksPage { position: Some(elsewhere), ..page(21, &[("b", 4)], false, false) });
+        assert_eq!(state(&mut watching), (21, "b=4".to_owned()));
+    }
+
+    #[test]
     fn silence_is_reported_once_and_ends_after_the_missed_changes_or_the_new_state() {
         let mut watching = Watching::new("");
         watching.on_page(page(5, &[("a", 4)], false, true));
