@@ -32,6 +32,16 @@ fn expect_whole_with(seed: u64, options: Options) -> Outcome {
 }
 
 #[test]
+fn l26_a_watcher_that_returns_to_a_deposed_primary_gets_a_correct_state() {
+    expect_whole(586_256_034_029);
+}
+
+#[test]
+fn l45_a_set_that_knows_only_a_part_of_its_grant_may_say_that_it_is_in_use() {
+    expect_whole(586_256_034_048);
+}
+
+#[test]
 fn each_op_has_a_workload() {
     let options = Options { workload: Some(Workload::Locks), ..Options::default() };
     let mut counters = Counters::default();

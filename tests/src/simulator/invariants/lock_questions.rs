@@ -26,13 +26,16 @@ impl World {
         let guards = it.users.iter().flat_map(User::guards);
         let rivals = guards.filter(|(of, key)| **of == name && !key.mode.is_compatible_with(mode));
         let keys: Vec<_> = rivals.map(|(_, key)| key).collect();
+        // A set can learn of its grant one lock at a time, and its user gets the guards only after the last one.
+        let may_have_part_of_set = it.users.iter().any(User::waits_for_set);
         let Some(opened) = it.opened_mut() else { return Ok(()) };
         let session: &mut SimulatedClient = &mut opened.session;
 
         let is_used = keys.into_iter().any(|key| !session.valid_for(&name, key, clocks).is_zero());
         let question = Question { number, session: session.id(), name, mode };
         let says_yes = session.answer(clocks, std::slice::from_ref(&question)) == [number];
-        if says_yes != is_used {
+        let is_right = if says_yes { is_used || may_have_part_of_set } else { !is_used };
+        if !is_right {
             let detail = format!("client {client} answers {says_yes} to {question:?}");
             return Err(Violation::new("a lock is in use exactly under a valid guard", detail));
         }

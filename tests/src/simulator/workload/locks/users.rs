@@ -89,6 +89,10 @@ impl User {
     pub(crate) fn waits(&self) -> bool {
         matches!(self.state, UserState::Waits(_))
     }
+
+    pub(crate) fn waits_for_set(&self) -> bool {
+        self.wants_set && self.waits()
+    }
 }
 
 /// How far a user is with its locks.
