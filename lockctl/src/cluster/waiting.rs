@@ -25,6 +25,8 @@ use crate::output::{columns, say};
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Time that the cluster has after the limit to put a request into the queue.
 const QUEUE_MAX: Duration = Duration::from_secs(5);
+/// Most locks of one request whose holders are named, which keeps the report on one line.
+const NAMED_MAX: usize = 3;
 
 /// The report about one wait. At a terminal, it is one line that is rewritten. Elsewhere, it is
 /// written once.
@@ -146,9 +148,11 @@ impl<'a> Waiting<'a> {
         format!("{kind} {}", list(self.names))
     }
 
-    /// Asks the primary about one name after the other, until it finds one that another client blocks.
+    /// Asks the primary about one name after the other. It does not stop at the first that another client blocks,
+    /// because that client may only cache the lock, and be about to release it.
     async fn inspect(&self, client: &LockClient) -> Result<Queued, QueryError> {
-        let mut all = Queued::default();
+        let mut is_queued = false;
+        let mut blockers = Vec::new();
         for name in self.names {
             let (own, operator) = (client.session(), client.operator());
             // Reservations only improve the description of a holder, so an error is ignored.
@@ -168,14 +172,16 @@ impl<'a> Waiting<'a> {
                 },
                 Err(error) => return Err(error),
             };
-            all.is_queued |= queued.is_queued;
+            is_queued |= queued.is_queued;
             if let Some(who) = queued.blocked_by {
                 let name = quoted(name.as_str());
-                all.blocked_by = Some(if self.names.len() == 1 { who } else { format!("{name}: {who}") });
+                blockers.push(if self.names.len() == 1 { who } else { format!("{name}: {who}") });
+            }
+            if blockers.len() == NAMED_MAX {
                 break;
             }
         }
-        Ok(all)
+        Ok(Queued { is_queued, blocked_by: (!blockers.is_empty()).then(|| blockers.join("; ")) })
     }
 
     /// Reports that the request waits for a primary. `cause` can be empty.

@@ -85,6 +85,17 @@ fn a_try_for_several_locks_fails_if_one_is_in_use_and_succeeds_if_one_is_only_ca
 }
 
 #[test]
+fn a_try_for_several_locks_names_the_holder_of_each_one_that_is_in_use() {
+    let server = Server::start();
+    let client = server.connect();
+    let _used = ["a", "c"].map(|name| client.acquire(name, Mode::Exclusive).expect("it is free"));
+    let (exit, _, stderr) = output(&server.endpoint, &["run", "--try", "--all", "a", "b", "c", "--", "true"]);
+    assert_eq!(exit, 75, "{stderr}");
+    let is_named = ["a", "b", "c"].map(|name| stderr.contains(&format!("'{name}': held by ")));
+    assert_eq!(is_named, [true, false, true], "{stderr}");
+}
+
+#[test]
 fn without_variables_the_holder_has_the_name_from_the_user_database() {
     let id = std::process::Command::new("id").arg("-un").output().expect("it runs");
     let user = String::from_utf8_lossy(&id.stdout).trim().to_owned();
