@@ -18,6 +18,7 @@ use tokio_rustls::TlsStream;
 use webpki::{EndEntityCert, KeyUsage};
 
 use crate::descriptors::high_copy;
+use crate::hello::Offer;
 use crate::read_share::{ReadShare, SharedReader};
 use crate::tls::{Tls, is_valid_for, list, names, uris};
 use crate::{HELLO_TIMEOUT, HandshakeQueue, Hello, HelloError, Welcome, balancer, handshake};
@@ -29,7 +30,7 @@ const KEEPALIVE: Duration = Duration::from_secs(10);
 const KEEPALIVE_PROBES: u32 = 3;
 /// Time after which a host counts as dead if it does not acknowledge data. The kernel sends no
 /// probes then, and would retransmit for a quarter of an hour.
-pub const UNACKNOWLEDGED_MAX: Duration = KEEPALIVE.saturating_mul(1 + KEEPALIVE_PROBES);
+const UNACKNOWLEDGED_MAX: Duration = KEEPALIVE.saturating_mul(1 + KEEPALIVE_PROBES);
 
 /// One open stream.
 #[derive(Debug)]
@@ -39,8 +40,8 @@ pub struct Connection {
     certificate: Option<CertificateDer<'static>>,
     stall_limit: Option<StallLimit>,
     reader: Option<SharedReader>,
-    /// Revision of the listener. 0 on the listening side.
-    revision: u32,
+    /// What the welcome says. The revision is 0 on the listening side.
+    offer: Offer,
     is_forwarded: bool,
     /// Whether another process forwards the connection.
     pub(crate) has_mark: bool,
@@ -109,7 +110,7 @@ impl Connection {
             certificate,
             stall_limit: None,
             reader: None,
-            revision: 0,
+            offer: Offer::default(),
             is_forwarded: false,
             has_mark: false,
         }
@@ -129,13 +130,23 @@ impl Connection {
         matches!(self.stream, Stream::Tls(_))
     }
 
-    pub(crate) fn set_revision(&mut self, revision: u32) {
-        self.revision = revision;
+    pub(crate) fn set_offer(&mut self, offer: Offer) {
+        self.offer = offer;
     }
 
     /// Returns the [`REVISION`](crate::REVISION) of the listener, on the side that dialled.
     pub fn revision(&self) -> u32 {
-        self.revision
+        self.offer.revision
+    }
+
+    /// Makes the welcome tell a client of a forwarding port that it may keep spare connections.
+    pub fn allow_spares(&mut self) {
+        self.offer.allows_spares = true;
+    }
+
+    /// Returns whether the listener has called [`Connection::allow_spares`].
+    pub fn allows_spares(&self) -> bool {
+        self.offer.allows_spares
     }
 
     /// Makes a write fail with [`io::ErrorKind::TimedOut`] if the other side reads nothing for
@@ -286,7 +297,8 @@ impl Connection {
     /// # Errors
     /// The connection is broken.
     pub async fn welcome(&mut self, welcome: &Welcome) -> io::Result<()> {
-        welcome.write(self).await
+        let allows_spares = self.allows_spares();
+        welcome.write(self, allows_spares).await
     }
 
     /// Returns the address of the other end, for logs.

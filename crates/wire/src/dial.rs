@@ -9,6 +9,7 @@ use tokio::net::{TcpStream, UnixStream};
 
 use crate::balancer::{NO_ROOM, NO_TERMINATION, PASS_THROUGH};
 use crate::connection::Socket;
+use crate::hello::Offer;
 use crate::look_up::{self, LookUps, Turn};
 use crate::tls::{Expected, Tls};
 use crate::{Connection, Endpoint, Hello, HelloError, REVISION_MIN, Role, Welcome, handshake, readable};
@@ -223,11 +224,11 @@ async fn exchange(mut connection: Connection, hello: Hello) -> Result<Dialled, D
         Welcome::read(&mut connection).await
     };
     match frames.await.map_err(|error| hello_error(error, hello.role, has_tls))? {
-        (Welcome::Accepted { cluster, member }, revision) if revision < REVISION_MIN => {
+        (Welcome::Accepted { cluster, member }, Offer { revision, .. }) if revision < REVISION_MIN => {
             Err(DialError::Outdated { cluster, member, revision })
         }
-        (Welcome::Accepted { cluster, member }, revision) => {
-            connection.set_revision(revision);
+        (Welcome::Accepted { cluster, member }, offer) => {
+            connection.set_offer(offer);
             Ok((connection, cluster, member))
         }
         (Welcome::Refused(reason), _) => Err(DialError::Refused(reason)),

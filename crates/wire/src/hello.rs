@@ -8,7 +8,7 @@
 //! ```
 //! All numbers are little endian. Magic and version come first and are checked before the rest. A
 //! welcome that accepts has the listener's revision (u32) in place of a reason. If that is
-//! missing, the revision is 0.
+//! missing, the revision is 0. The byte 1 can follow the revision, see [`Offer::allows_spares`].
 
 use std::io;
 use std::time::Duration;
@@ -90,6 +90,14 @@ pub enum Welcome {
     Refused(String),
 }
 
+/// What a welcome that accepts says in place of a reason.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Offer {
+    pub(crate) revision: u32,
+    /// Whether the client may keep spare connections although it has come through a forwarding port.
+    pub(crate) allows_spares: bool,
+}
+
 /// Why a first frame could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum HelloError {
@@ -149,10 +157,13 @@ impl Hello {
 }
 
 impl Welcome {
-    pub(crate) async fn write<W: AsyncWrite + Unpin>(&self, to: &mut W) -> io::Result<()> {
-        let revision = REVISION.to_le_bytes();
+    pub(crate) async fn write<W: AsyncWrite + Unpin>(&self, to: &mut W, allows_spares: bool) -> io::Result<()> {
+        let mut offer = REVISION.to_le_bytes().to_vec();
+        if allows_spares {
+            offer.push(1);
+        }
         let (code, cluster, member, mut reason) = match self {
-            Welcome::Accepted { cluster, member } => (0u8, *cluster, *member, &revision[..]),
+            Welcome::Accepted { cluster, member } => (0u8, *cluster, *member, &offer[..]),
             Welcome::Refused(reason) => (1, 0, 0, reason.as_bytes()),
         };
         reason = &reason[..reason.len().min(REASON_MAX_BYTES)];
@@ -168,8 +179,8 @@ impl Welcome {
         to.flush().await
     }
 
-    /// Returns the welcome and the listener's revision.
-    pub(crate) async fn read<R: AsyncRead + Unpin>(from: &mut R) -> Result<(Self, u32), HelloError> {
+    /// Returns the welcome, and the listener's offer if it accepts.
+    pub(crate) async fn read<R: AsyncRead + Unpin>(from: &mut R) -> Result<(Self, Offer), HelloError> {
         let frame: [u8; WELCOME_BYTES] = read_frame(from).await?;
         let mut fields = &frame[START_BYTES..];
         let (code, cluster, member) = (fields.get_u8(), fields.get_u128_le(), fields.get_u64_le());
@@ -182,9 +193,10 @@ impl Welcome {
         match code {
             0 => {
                 let revision = reason.first_chunk().map_or(0, |revision| u32::from_le_bytes(*revision));
-                Ok((Welcome::Accepted { cluster, member }, revision))
+                let allows_spares = reason.get(size_of_val(&revision)) == Some(&1);
+                Ok((Welcome::Accepted { cluster, member }, Offer { revision, allows_spares }))
             }
-            1 => Ok((Welcome::Refused(String::from_utf8_lossy(&reason).into_owned()), 0)),
+            1 => Ok((Welcome::Refused(String::from_utf8_lossy(&reason).into_owned()), Offer::default())),
             _ => Err(HelloError::Malformed),
         }
     }
@@ -234,10 +246,14 @@ mod tests {
             hello.write(&mut a).await.expect("written");
             assert_eq!(Hello::read(&mut b).await.expect("read"), hello);
             for welcome in [Welcome::Accepted { cluster: 9, member: 3 }, Welcome::Refused("wrong cluster".into())] {
-                welcome.write(&mut b).await.expect("written");
-                let (read, revision) = Welcome::read(&mut a).await.expect("read");
-                let is_accepted = matches!(read, Welcome::Accepted { .. });
-                assert_eq!((read, revision), (welcome, if is_accepted { REVISION } else { 0 }));
+                for allows_spares in [false, true] {
+                    welcome.write(&mut b, allows_spares).await.expect("written");
+                    let offer = match welcome {
+                        Welcome::Accepted { .. } => Offer { revision: REVISION, allows_spares },
+                        Welcome::Refused(_) => Offer::default(),
+                    };
+                    assert_eq!(Welcome::read(&mut a).await.expect("read"), (welcome.clone(), offer));
+                }
             }
         });
     }

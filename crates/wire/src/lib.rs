@@ -60,7 +60,7 @@ mod wanted;
 
 pub use client_settings::ClientSettings;
 pub use codec::{MAX_FRAME_BYTES, Postcard, Transport, add_frame, innermost, messages, transport, transport_after};
-pub use connection::{Connection, UNACKNOWLEDGED_MAX};
+pub use connection::Connection;
 pub use dial::{DialError, dial, dial_patiently};
 pub use endpoint::{Endpoint, EndpointError};
 pub use handshake::ENDED as HANDSHAKE_ENDED;
@@ -71,4 +71,4 @@ pub use read_share::ReadShare;
 pub use readable::readable;
 pub use tls::{Expected, Tls, TlsError, TlsFiles, any_member_name, member_name, read_identity};
 pub use tls::{Pem, TlsSource, check_issued, crypto_provider};
-pub use wanted::{WANTED_REVISION, Wanted};
+pub use wanted::Wanted;

@@ -18,8 +18,6 @@ use tokio::time::timeout;
 use crate::connection::Socket;
 use crate::{Connection, HELLO_TIMEOUT, Hello, HelloError, Role, handshake};
 
-/// First [`REVISION`](crate::REVISION) whose members look at the set. Earlier ones treat the dial like any other.
-pub const WANTED_REVISION: u32 = 11;
 /// Start of the application protocol's name. The set follows in 16 hexadecimal digits.
 const PROTOCOL_PREFIX: &str = "plumeria-wants-";
 /// A longer first message counts as one without a set. A ClientHello with post-quantum keys has about 2 KiB.

@@ -15,8 +15,8 @@ pub struct Peer {
     pub endpoint: Endpoint,
     /// The member id in the welcome.
     pub member: u64,
-    /// The wire revision in the welcome.
-    pub revision: u32,
+    /// Whether the welcome allows spare connections at the forwarding port.
+    pub allows_spares: bool,
 }
 
 /// A member of the last view.
@@ -111,9 +111,9 @@ impl Addresses {
         self.reported().any(|reported| reported == endpoint)
     }
 
-    /// Whether the address may lead to another member each time, like that of a load balancer.
-    pub(crate) fn may_be_shared(&self, endpoint: &Endpoint) -> bool {
-        self.configured == std::slice::from_ref(endpoint) && !self.is_reported(endpoint)
+    /// Whether this connection has come through a forwarding port.
+    pub(crate) fn is_forwarded(&self, peer: &Peer) -> bool {
+        self.member(peer.member).is_some_and(|member| member.address.is_none())
     }
 
     /// Whether the client knows an address that is not one of this member's.
@@ -122,7 +122,7 @@ impl Addresses {
         self.configured.iter().chain(self.reported()).any(|other| *other != peer.endpoint && Some(other) != own)
     }
 
-    fn reported(&self) -> impl Iterator<Item = &Endpoint> {
+    pub(crate) fn reported(&self) -> impl Iterator<Item = &Endpoint> {
         self.members.iter().filter_map(|member| member.address.as_ref())
     }
 }

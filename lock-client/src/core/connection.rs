@@ -98,7 +98,8 @@ pub(crate) struct Connection {
     renewals: VecDeque<u64>,
     /// Time after which the answer to such a message is due. A slow answer also raises it for those under way.
     pub(crate) renewal_due: Duration,
-    /// Whether to ask the server for the members.
+    /// Whether to ask the server for the members. Each new connection does, because a reconnect can mean that they are
+    /// being replaced.
     pub(crate) needs_view: bool,
     /// Boot time of the question for the members that the server has not answered, and of its due answer, ns.
     members_ns: Option<(u64, u64)>,
@@ -138,7 +139,7 @@ impl Connection {
             unsent: VecDeque::new(),
             renewals: VecDeque::new(),
             renewal_due: SILENCE_MAX,
-            needs_view: origin == Origin::Open,
+            needs_view: true,
             members_ns: None,
             alert: BTreeSet::new(),
             probe_interval: None,
@@ -356,11 +357,15 @@ impl Connection {
 
     /// Boot time since which the client has waited for an answer and received nothing, ns.
     fn awaited_since_ns(&self) -> Option<u64> {
+        Some(self.oldest_call_ns()?.max(self.heard_ns))
+    }
+
+    /// Boot time at which the oldest unanswered call was sent, ns.
+    pub(crate) fn oldest_call_ns(&self) -> Option<u64> {
         let attach_ns = self.attaching.as_ref().map(|attaching| attaching.sent_ns);
         let status_ns = self.members_ns.map(|(sent_ns, _)| sent_ns);
         let others = [attach_ns, self.renewals.front().copied(), status_ns].into_iter().flatten();
-        let oldest_ns = self.calls.values().copied().chain(others).min()?;
-        Some(oldest_ns.max(self.heard_ns))
+        self.calls.values().copied().chain(others).min()
     }
 
     /// Boot time from which the connection is late if no answer arrives, ns.

@@ -6,9 +6,10 @@
 use std::time::Duration;
 
 use lock_protocol::tick_interval;
+use wire::route::DIAL_TIMEOUT_MAX;
 
 use crate::core::connection::Origin;
-use crate::core::session::{DEFAULT_LEASE, Session};
+use crate::core::session::{DEFAULT_LEASE, SILENCE_MAX, Session};
 use crate::mutant::{self, Mutant};
 
 /// The spread is at most the shortest lease divided by this number.
@@ -25,13 +26,8 @@ pub(crate) const UPKEEP_INTERVAL: Duration = Duration::from_secs(30);
 const FILL_PAUSE_MAX: Duration = Duration::from_secs(3600);
 /// Dials for each missing member in the first attempt, if the addresses may lead to any member.
 const BLIND_DIALS_MAX: usize = 8;
-/// Bounds of the time for which a search waits for an answer on a spare connection.
-const PATIENCE_MIN: Duration = Duration::from_secs(1);
-const PATIENCE_MAX: Duration = Duration::from_secs(6);
-/// Rejections after which it no longer counts on one. The pauses between them add up to about 20 s and 16 spreads.
-pub(crate) const REJECTIONS_MAX: u32 = 32;
-/// Time in which the bytes of a call on a spare connection must be acknowledged. TCP sends them three times.
-pub(crate) const PATH_TIMEOUT: Duration = Duration::from_secs(1);
+/// While the lease is valid, a search dials a possible load balancer at least this often in one lease.
+const REDIALS_IN_LEASE: u32 = 15;
 /// Longest wait for a welcome, unless half of the lease is shorter. A firewall may have dropped the connection.
 const WELCOME_MAX: Duration = Duration::from_secs(10);
 /// Time for an answer that may come late. A quiet cluster needs less to replace a silent primary.
@@ -107,10 +103,16 @@ impl Pace {
         pause / 2 + (pause / 2 + self.spread()).mul_f64(self.lot)
     }
 
-    /// Time for which a search waits for an answer on a spare connection. With less, clients dial a new primary that is
-    /// only short of CPU time. With more, too little of the lease is left to replace a connection that a proxy has lost.
+    /// Time for which a connection can postpone dials while a lease is at risk. With less, clients dial a new primary
+    /// that is only short of CPU time. With more, too little of the lease is left to replace a lost connection.
     pub(crate) fn patience(&self) -> Duration {
-        (self.lease * 2 / 5).clamp(PATIENCE_MIN, PATIENCE_MAX) + self.spread()
+        (self.lease / 5).min(SILENCE_MAX) + self.spread()
+    }
+
+    /// Time between two dials of a possible load balancer. It can choose a member that hangs several times in a row, so
+    /// many dials must fit into the rest of the lease, even if the spread is long.
+    pub(crate) fn redial_interval(&self) -> Duration {
+        (self.lease / REDIALS_IN_LEASE).min(DIAL_TIMEOUT_MAX)
     }
 
     /// Time for which a dial that has connected continues while the client tries other members.
@@ -221,6 +223,7 @@ mod tests {
                 }
                 ("welcome", [_]) => pace.welcome_timeout(),
                 ("patience", [_]) => pace.patience(),
+                ("redial", [_]) => pace.redial_interval(),
                 ("upkeep", [0, _]) => pace.first_upkeep(Origin::Open),
                 ("upkeep", [1, _]) => pace.first_upkeep(Origin::Reconnect),
                 ("refill", &[failures, _]) => fill_pause(failures as u32),

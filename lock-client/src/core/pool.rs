@@ -31,6 +31,7 @@ pub enum PoolEffect {
         /// The address.
         endpoint: Endpoint,
         /// The members that may answer. If it is empty, the client needs the connection now, and any member may.
+        /// Otherwise the dial must fail while the process is short of file descriptors.
         wanted: Vec<u64>,
         /// Timeout of the TCP connect.
         timeout: Duration,
@@ -41,6 +42,8 @@ pub enum PoolEffect {
     Close(SocketId),
     /// Ask for the member's status.
     AskStatus(SocketId),
+    /// End this spare connection if the process is short of file descriptors.
+    OfferDescriptor(SocketId),
     /// Log how a server has failed the search.
     Report(Tried),
 }
@@ -52,8 +55,8 @@ pub enum PoolEvent {
     Welcomed {
         /// Id of the member.
         member: u64,
-        /// Its wire revision.
-        revision: u32,
+        /// See [`Peer::allows_spares`].
+        allows_spares: bool,
     },
     /// The dial has failed.
     DialFailed {
@@ -109,10 +112,8 @@ pub(crate) enum Call {
 /// What the current search knows about a spare connection.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
-    /// When the last greeting was sent.
-    pub(crate) greeted_ns: Option<u64>,
-    /// Whether a dial of this search has reached its member.
-    pub(crate) is_dialled: bool,
+    /// When this search has opened it. `None` if it is older.
+    pub(crate) opened_ns: Option<u64>,
     pub(crate) rejections: u32,
     pub(crate) next_greeting_ns: u64,
 }
@@ -167,11 +168,17 @@ impl Pool {
     }
 
     /// Ends a dial that has succeeded. Pass its connection to [`Pool::add`] or [`Pool::close`].
-    pub(crate) fn on_welcome(&mut self, now_ns: u64, socket: SocketId, member: u64, revision: u32) -> Option<Peer> {
+    pub(crate) fn on_welcome(
+        &mut self,
+        now_ns: u64,
+        socket: SocketId,
+        member: u64,
+        allows_spares: bool,
+    ) -> Option<Peer> {
         let Dial { endpoint, began_ns, timeout, .. } = self.take_dial(socket)?;
         // A late welcome measures the member's queue, not the network.
         self.addresses.last_dial = Duration::from_nanos(now_ns.saturating_sub(began_ns)).min(timeout);
-        Some(Peer { endpoint, member, revision })
+        Some(Peer { endpoint, member, allows_spares })
     }
 
     /// Makes a connection the spare one for its member.
@@ -185,15 +192,22 @@ impl Pool {
         self.spares.iter_mut().find(|spare| spare.socket == socket)
     }
 
+    /// The address of a dial or a spare connection.
+    pub(crate) fn endpoint_of(&self, socket: SocketId) -> Option<&Endpoint> {
+        let dial = self.dials.iter().find(|dial| dial.socket == socket);
+        let spare = self.spares.iter().find(|spare| spare.socket == socket);
+        dial.map(|dial| &dial.endpoint).or(spare.map(|spare| &spare.peer.endpoint))
+    }
+
     pub(crate) fn spare_to(&self, member: u64) -> Option<&Spare> {
         self.spares.iter().find(|spare| spare.peer.member == member)
     }
 
-    /// Sends a status call on a connection that has no unanswered call. It counts as sent at `since_ns`.
-    pub(crate) fn ask_status(&mut self, since_ns: u64, socket: SocketId, purpose: Call) {
+    /// Sends a status call on a connection that has no unanswered call.
+    pub(crate) fn ask_status(&mut self, now_ns: u64, socket: SocketId, purpose: Call) {
         let Some(spare) = self.spare(socket) else { return };
         debug_assert!(spare.call.is_none(), "a spare connection has one call at a time");
-        spare.call = Some((purpose, since_ns));
+        spare.call = Some((purpose, now_ns));
         self.effects.push(PoolEffect::AskStatus(socket));
     }
 

@@ -219,6 +219,12 @@ impl Session {
         (if is_waiting { self.lease_ns.min(nanoseconds(DEFAULT_LEASE)) } else { self.lease_ns }) / 5
     }
 
+    /// Boot time at which a keep-alive is due after the last answered one, on whichever connection, ns.
+    pub(crate) fn renewal_due_ns(&self) -> u64 {
+        let began_ns = self.deadline_ns.saturating_sub(self.lease_ns - self.margin_ns);
+        began_ns.saturating_add(self.renewal_interval_ns(false))
+    }
+
     /// Boot time at which the next keep-alive is due with this interval, ns. While a keep-alive is
     /// unanswered, the interval is a fifth of the lease, so a slow primary gets no more than a fast one (L32).
     pub(crate) fn next_keep_alive_ns(&self, interval_ns: u64) -> u64 {

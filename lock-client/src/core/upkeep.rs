@@ -3,16 +3,23 @@
 //! The upkeep works only while the current connection is prompt. At regular times it calls `status` on every
 //! connection, which also keeps load balancers and firewalls from dropping them. With the primary's answer it plans the
 //! dials for the missing members.
+//!
+//! **A spare connection never takes what a dial or the application needs.** There are none behind a load balancer unless
+//! the members allow them, and none while the process is short of file descriptors.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
-use wire::{Endpoint, WANTED_REVISION};
+use wire::Endpoint;
 
-use crate::core::addresses::Peer;
+use crate::core::addresses::{Member, Peer};
 use crate::core::clock::after;
 use crate::core::connection::Connection;
 use crate::core::pace::{UPKEEP_INTERVAL, blind_dials, fill_pause};
-use crate::core::pool::{Call, Pool, PoolEvent, SocketId};
+use crate::core::pool::{Call, Pool, PoolEffect, PoolEvent, SocketId};
+
+/// Shortest time between two checks whether the process is short of file descriptors.
+const OFFER_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state of the upkeep. All times in this file are boot times, ns.
 #[derive(Debug, Default)]
@@ -20,6 +27,8 @@ pub(crate) struct Upkeep {
     /// When the last upkeep of the current connection began.
     last_ns: Option<u64>,
     awaits_view: bool,
+    /// From when the descriptors of the spare connections are offered again. It needs no timer of its own.
+    offer_ns: u64,
     /// The addresses that are still to be dialled.
     plan: VecDeque<Endpoint>,
     view: u64,
@@ -32,6 +41,7 @@ impl Upkeep {
     /// The sessions have moved to another connection.
     pub(crate) fn restart(&mut self) {
         (self.last_ns, self.awaits_view) = (None, false);
+        self.offer_ns = 0;
         self.drop_plan();
     }
 
@@ -49,6 +59,14 @@ impl Upkeep {
 
     /// Does what is due. `connection` leads to `current`.
     pub(crate) fn act(&mut self, pool: &mut Pool, now_ns: u64, current: &Peer, connection: &mut Connection) {
+        if !may_keep_spares(pool, current) {
+            pool.close_spares(|_| true);
+            pool.cancel_dials(|_| true);
+        } else if now_ns >= self.offer_ns {
+            self.offer_ns = after(now_ns, OFFER_INTERVAL);
+            pool.effects.extend(pool.spares.iter().map(|spare| PoolEffect::OfferDescriptor(spare.socket)));
+        }
+
         if now_ns >= self.next_ns(pool, connection) {
             (self.last_ns, self.awaits_view, connection.needs_view) = (Some(now_ns), true, true);
             check_spares(pool, now_ns);
@@ -78,9 +96,8 @@ impl Upkeep {
     fn make_plan(&mut self, pool: &Pool, current: &Peer) {
         let addresses = &pool.addresses;
         self.plan.extend(missing(pool, current).filter_map(|id| addresses.of(id)).cloned());
-        // This client does not use the members' own addresses, so any of its addresses may lead to a missing member.
-        // Other members decline such a dial before the handshake.
-        if !addresses.is_direct(current) && current.revision >= WANTED_REVISION {
+        // Any of the client's addresses may lead to a missing member. The others decline the dial before the handshake.
+        if addresses.is_forwarded(current) && current.allows_spares {
             let count = blind_dials(self.failures) * missing(pool, current).count();
             self.plan.extend(addresses.configured.iter().cycle().skip(self.failures as usize).take(count).cloned());
         }
@@ -103,7 +120,7 @@ impl Upkeep {
 /// Takes in an event outside a search. All failures are alike: the next upkeep finds the member missing.
 pub(crate) fn on_event(pool: &mut Pool, now_ns: u64, current: &Peer, socket: SocketId, event: &PoolEvent) {
     match *event {
-        PoolEvent::Welcomed { member, revision } => match pool.on_welcome(now_ns, socket, member, revision) {
+        PoolEvent::Welcomed { member, allows_spares } => match pool.on_welcome(now_ns, socket, member, allows_spares) {
             Some(peer) if member != current.member => pool.add(socket, peer),
             _ => pool.close(socket),
         },
@@ -111,6 +128,10 @@ pub(crate) fn on_event(pool: &mut Pool, now_ns: u64, current: &Peer, socket: Soc
         PoolEvent::Status { .. } => drop(pool.on_answer(socket)),
         PoolEvent::Ended(_) => drop(pool.take(socket)),
     }
+}
+
+fn may_keep_spares(pool: &Pool, current: &Peer) -> bool {
+    current.allows_spares || !pool.addresses.is_forwarded(current)
 }
 
 /// Calls `status` on each spare connection, and gives up those that have not answered since the last time.
@@ -124,6 +145,12 @@ fn check_spares(pool: &mut Pool, now_ns: u64) {
 
 /// The members that can become the primary and have no connection.
 fn missing(pool: &Pool, current: &Peer) -> impl Iterator<Item = u64> {
-    let candidates = pool.addresses.members.iter().filter(|member| member.can_be_primary).map(|member| member.id);
-    candidates.filter(|id| *id != current.member && pool.spare_to(*id).is_none())
+    let candidates = pool.addresses.members.iter().filter(|member| member.can_be_primary);
+    candidates.filter(|member| member.id != current.member && !has_spare(pool, member)).map(|member| member.id)
+}
+
+/// A connection to another address than the member's does not count, because it may lead to a host that was replaced.
+fn has_spare(pool: &Pool, member: &Member) -> bool {
+    let Some(spare) = pool.spare_to(member.id) else { return false };
+    member.address.as_ref().is_none_or(|address| spare.endpoints.contains(address))
 }

@@ -91,6 +91,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
     let backup_file = BackupFile::new(table.backup_file.clone());
     let (forward_listen, preferred) = (table.forward_listen.clone(), table.preferred_primaries());
     let forwards = forward_listen.is_some();
+    let allows_forwarded_spares = table.allows_forwarded_spares();
     let watches = Arc::new(Watches::default());
     let application = LockApplication::new(
         table,
@@ -192,6 +193,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
             refusal_log: Arc::default(),
             preferred,
             forwards,
+            allows_forwarded_spares,
             handle,
         })
     };

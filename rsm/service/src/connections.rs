@@ -74,6 +74,12 @@ pub trait Clients: Send + Sync + 'static {
     /// for a tarpc service.
     fn serve(self: &Arc<Self>, connection: Connection) -> impl Future<Output = ()> + Send;
 
+    /// Whether clients may keep spare connections at the forwarding port. Only the operator knows whether the load
+    /// balancer in front of it has room for them.
+    fn allows_forwarded_spares(&self) -> bool {
+        false
+    }
+
     /// Closes up to this number of connections that their clients keep only for a failover, because the member is
     /// getting full. Returns how many it has closed.
     fn close_spares(&self, _most: usize) -> usize {
@@ -207,7 +213,7 @@ async fn serve<C: Clients>(
         Ok(wanted) => wanted,
         Err(error) => return edge.on_no_first_message(&peer, &error),
     };
-    if let Some(reason) = edge.reason_to_decline(wanted) {
+    if let Some(reason) = edge.reason_to_decline(wanted, port) {
         return Box::pin(connection.decline(edge.tls.is_some(), &reason)).await;
     }
     edge.make_room(SPARES_KEPT_FROM_STRANGERS_SIXTEENTHS).await;
@@ -323,8 +329,11 @@ impl<C: Clients> Edge<C> {
     }
 
     /// Why this member does not take a spare connection, which is one that asks for particular members.
-    fn reason_to_decline(&self, wanted: Option<Wanted>) -> Option<String> {
+    fn reason_to_decline(&self, wanted: Option<Wanted>, port: Port) -> Option<String> {
         let (wanted, member) = (wanted?, self.handle.member());
+        if port == Port::Forwarding && !self.clients.allows_forwarded_spares() {
+            return Some(format!("member {member} takes spare connections at this port only with forward-spares"));
+        }
         if !wanted.contains(member.0) {
             return Some(format!("member {member} is not one of the requested members"));
         }
@@ -513,6 +522,9 @@ impl<C: Clients> Edge<C> {
         }
         if let Err((reason, line)) = self.check(&connection, hello) {
             return self.refuse(&mut connection, peer, reason, line).await;
+        }
+        if connection.is_forwarded() && self.clients.allows_forwarded_spares() {
+            connection.allow_spares();
         }
         let welcome = Welcome::Accepted { cluster: self.cluster(), member: self.handle.member().0 };
         if connection.welcome(&welcome).await.is_ok() {

@@ -21,7 +21,7 @@ use crate::core::clock::{Clocks, after};
 use crate::core::connection::{Connection, Health, Origin};
 use crate::core::exchange::Departure;
 use crate::core::pool::{PoolEvent, SocketId};
-use crate::core::search::Search;
+use crate::core::search::{Left, Search};
 use crate::core::session_events::Stage;
 use crate::core::shared_session::{LockTable, SharedSession};
 use crate::core::upkeep;
@@ -54,7 +54,7 @@ impl<L: SharedSession> Clerk<L> {
                 let upkeep_ns = self.upkeep.next_ns(&self.pool, connection);
                 [Some(upkeep_ns), connection.late_ns(&self.pool.pace), connection.silent_ns()]
             }
-            Some(search) if search.is_left_live => [search.next_ns, None, connection.silent_ns()],
+            Some(search) if search.state == Left::Late => [search.next_ns, None, connection.silent_ns()],
             Some(search) => [search.next_ns, None, None],
         };
         times_ns.into_iter().flatten().min()
@@ -82,7 +82,7 @@ impl<L: SharedSession> Clerk<L> {
             return self.end_search();
         }
         let mut search = self.take_search(now_ns);
-        search.is_left_live = health == Health::Late;
+        search.state = if health == Health::Late { Left::Late } else { Left::Silent };
         self.search = Some(search);
         if health == Health::Silent {
             self.report_disconnected("the member is not responding");
@@ -92,7 +92,19 @@ impl<L: SharedSession> Clerk<L> {
     /// The running search, or a new one.
     fn take_search(&mut self, now_ns: u64) -> Search {
         self.upkeep.drop_plan();
-        self.search.take().unwrap_or_else(|| Search::begin(&mut self.pool, now_ns, Some(self.peer.clone())))
+        if let Some(search) = self.search.take() {
+            return search;
+        }
+        let mut search = Search::begin(&mut self.pool, now_ns, Some(self.peer.clone()));
+        // The trouble has begun before the client noticed it, perhaps even on an earlier connection.
+        let mut trouble_ns = self.connection.as_ref().and_then(Connection::oldest_call_ns).unwrap_or(now_ns);
+        if let Some(shortest) = self.sessions.shortest() {
+            let session = shortest.session();
+            trouble_ns = trouble_ns.min(session.renewal_due_ns());
+            search.lease_end_ns = session.deadline_ns();
+        }
+        search.backstop_ns = after(trouble_ns, self.pool.pace.patience());
+        search
     }
 
     /// The current connection is prompt. Dials of other members go on, because they yield spare connections.
@@ -128,13 +140,14 @@ impl<L: SharedSession> Clerk<L> {
 
     /// Leaves the current connection, and searches for the primary.
     pub(super) fn depart(&mut self, now_ns: u64, departure: Departure) {
-        if self.connection.is_some() {
-            self.report_disconnected(departure.reason());
+        if self.connection.is_none() {
+            return;
         }
-        let Some(socket) = self.leave() else { return };
+        self.report_disconnected(departure.reason());
         let is_sudden = self.search.is_none();
         let mut search = self.take_search(now_ns);
-        search.is_left_live = false;
+        search.state = Left::Gone;
+        let socket = self.leave().expect("there is a connection");
         match departure {
             // The member may serve again, or name its successor.
             Departure::Rejected(rejection) => {

@@ -3,12 +3,13 @@
 //! It sends a *greeting*, a call that succeeds only at the primary, on all spare connections at once, and repeats it
 //! after each rejection. A backup holds an attach back during an election, so the answer comes when its winner serves.
 //!
-//! **The search dials only if no open connection will do (L32)**, because a failover leaves no time for a handshake
-//! with every client. [`next_address`] chooses the address, and this file the time:
+//! **A connection can postpone a dial only until a time that is fixed in advance (L32).** A failover leaves little time
+//! for a handshake with every client, but any connection may have been dropped, or lead to a host that was replaced.
+//! [`next_address`] chooses the address, and this file the time:
 //!
-//! - Each dial, each welcome, and the first greetings have a *step* of one dial timeout, in which no further dial
-//!   begins. A step ends early if its dial fails, or if a member names another primary. Earlier dials continue.
-//! - A *round* dials each address at most once, and ends with a pause.
+//! - Each dial, each welcome, and the first greetings have a *step*, in which no further dial begins. A step ends early
+//!   if its dial fails, or if a member names another primary. Earlier dials continue.
+//! - A *round* dials each address at most once. If its last step ends early, a growing pause replaces the rest of it.
 
 mod next_address;
 
@@ -59,19 +60,35 @@ impl From<Refusal> for Rejection {
 pub(crate) struct Search {
     /// The current or last connection, if the client has had one.
     left: Option<Peer>,
-    /// Whether that connection is only late, and so still counts as a way to its member.
-    pub(crate) is_left_live: bool,
+    pub(crate) state: Left,
+    /// The *backstop*, at which the connections that are older than the search cease to postpone dials.
+    pub(crate) backstop_ns: u64,
+    /// The end of the shortest lease, or 0 without a session.
+    pub(crate) lease_end_ns: u64,
     lead: Option<Lead>,
     /// The addresses of this round's dials.
     dialled: Vec<Endpoint>,
     rounds: u32,
     /// Number of dials that have timed out.
     silences: usize,
+    /// When the next round may begin, if the last dial was the last of this one.
+    next_round_ns: u64,
     /// No dial begins before this time.
     pause_end_ns: u64,
     step: Option<Step>,
     /// When [`Search::act`] has something to do if nothing happens before.
     pub(crate) next_ns: Option<u64>,
+}
+
+/// What has become of the connection that the sessions have used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Left {
+    /// It still counts as a way to its member.
+    Late,
+    /// It is open, so its member may hang.
+    Silent,
+    /// It has failed or rejected a call, or there was none.
+    Gone,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -89,11 +106,14 @@ impl Search {
         let step = if pool.spares.is_empty() { None } else { Some(Step { began_ns: now_ns, socket: None }) };
         Search {
             left,
-            is_left_live: false,
+            state: Left::Gone,
+            backstop_ns: after(now_ns, pool.pace.patience()),
+            lease_end_ns: 0,
             lead: None,
             dialled: Vec::new(),
             rounds: 0,
             silences: 0,
+            next_round_ns: 0,
             pause_end_ns: 0,
             step,
             next_ns: Some(now_ns),
@@ -117,6 +137,7 @@ impl Search {
     pub(crate) fn hurry(&mut self, pool: &mut Pool, latest_ns: u64) {
         self.next_ns = self.next_ns.map(|next_ns| next_ns.min(latest_ns));
         self.pause_end_ns = self.pause_end_ns.min(latest_ns);
+        self.next_round_ns = self.next_round_ns.min(latest_ns);
         for spare in &mut pool.spares {
             spare.progress.next_greeting_ns = spare.progress.next_greeting_ns.min(latest_ns);
         }
@@ -128,67 +149,56 @@ impl Search {
         let (mut greetings, mut times_ns) = (Vec::new(), Vec::new());
         // A second connection to a member that is only slow would take the sessions' notices away.
         let slow_member = self.live_left().map(|left| left.member);
-        let resume_ns = self.greetings_resume_ns(pool);
         for spare in pool.spares.iter_mut().filter(|spare| Some(spare.peer.member) != slow_member) {
-            let due_ns = spare.progress.next_greeting_ns.max(resume_ns);
-            if spare.call.is_none() && now_ns >= due_ns {
-                (spare.call, spare.progress.greeted_ns) = (Some((Call::Greeting, now_ns)), Some(now_ns));
+            if spare.call.is_none() && now_ns >= spare.progress.next_greeting_ns {
+                spare.call = Some((Call::Greeting, now_ns));
                 greetings.push(spare.socket);
             }
-            times_ns.push(match spare.call {
-                Some((_, sent_ns)) => after(sent_ns, pool.pace.patience()),
-                None => due_ns,
-            });
+            times_ns.push(spare.progress.next_greeting_ns);
         }
 
         self.end_step_if_over(pool, now_ns);
-        if self.step.is_none() && now_ns >= self.pause_end_ns {
+        if self.step.is_none() {
             self.dial_next(pool, now_ns);
         }
-        times_ns.push(self.pause_end_ns);
-        times_ns.extend(self.step.map(|step| after(step.began_ns, self.dial_timeout(pool))));
+
+        times_ns.extend([self.pause_end_ns, self.backstop_ns]);
+        times_ns.extend(self.step.map(|step| self.step_end_ns(pool, step)));
+        times_ns.extend(pool.spares.iter().map(|spare| self.trusted_until_ns(pool, spare)));
         self.next_ns = times_ns.into_iter().filter(|time_ns| *time_ns > now_ns).min();
         greetings
     }
 
-    /// No greeting is sent before this time, because the member that is said to be the new primary is still working on
-    /// its own. It needs the other members for each commit, and they would spend their CPU time on rejections.
-    fn greetings_resume_ns(&self, pool: &Pool) -> u64 {
-        let (Some(left), Some(Lead { member: Some(named), .. })) = (&self.left, &self.lead) else { return 0 };
-        // The old primary may hang, and the others name it until they notice.
-        if *named == left.member {
-            return 0;
-        }
-        let call = pool.spares.iter().find(|spare| spare.peer.member == *named).and_then(|spare| spare.call);
-        call.map_or(0, |(_, sent_ns)| after(sent_ns, pool.pace.patience() / 2))
-    }
-
     pub(crate) fn dial_timeout(&self, pool: &Pool) -> Duration {
-        let timeout = pool.dial_timeout(self.silences);
-        if self.has_lost_forwarder() { timeout / 2 } else { timeout }
+        pool.dial_timeout(self.silences)
     }
 
-    /// Whether the others still follow the primary that was left, but give no address for it. Then a member that
-    /// forwards has probably failed, and a load balancer can choose that member several times in a row.
-    fn has_lost_forwarder(&self) -> bool {
-        let (Some(left), Some(lead)) = (&self.left, &self.lead) else { return false };
-        lead.member == Some(left.member) && lead.endpoint.is_none()
+    fn step_end_ns(&self, pool: &Pool, Step { began_ns, socket }: Step) -> u64 {
+        let timeout = self.dial_timeout(pool);
+        let Some(socket) = socket else { return after(began_ns, timeout).min(self.backstop_ns) };
+        // The step is over once its dial is cancelled or its connection is closed.
+        let Some(endpoint) = pool.endpoint_of(socket) else { return began_ns };
+        if !self.may_be_balancer(pool, endpoint) || began_ns >= self.lease_end_ns {
+            return after(began_ns, timeout);
+        }
+        // While the current connection is open, a member may hang, and a load balancer can choose it again.
+        let interval = pool.pace.redial_interval().max(2 * pool.addresses.last_dial);
+        after(began_ns, if self.state == Left::Gone { interval } else { interval / 2 })
     }
 
     fn end_step_if_over(&mut self, pool: &mut Pool, now_ns: u64) {
-        let Some(Step { began_ns, socket }) = self.step else { return };
-        let dial = pool.dials.iter().find(|dial| Some(dial.socket) == socket);
-        let can_succeed = dial.is_some() || pool.live_spares(now_ns).next().is_some();
-        let timeout = self.dial_timeout(pool);
-        if can_succeed && now_ns < after(began_ns, timeout) {
+        let Some(step) = self.step else { return };
+        let can_succeed = step.socket.is_some() || !pool.spares.is_empty();
+        if can_succeed && now_ns < self.step_end_ns(pool, step) {
             return;
         }
         self.step = None;
 
-        let mute = pool.spares.iter().find(|spare| Some(spare.socket) == socket && spare.progress.rejections == 0);
-        let late = dial.map(|dial| &dial.endpoint).or(mute.map(|spare| &spare.peer.endpoint));
-        if let Some(endpoint) = late.cloned() {
-            pool.effects.push(PoolEffect::Report(Tried::new(endpoint, DialError::Timeout(timeout).to_string())));
+        let Some(socket) = step.socket else { return };
+        let has_answered = pool.spare(socket).is_some_and(|spare| spare.progress.rejections > 0);
+        if !has_answered && let Some(endpoint) = pool.endpoint_of(socket).cloned() {
+            let waited = Duration::from_nanos(self.step_end_ns(pool, step) - step.began_ns);
+            pool.effects.push(PoolEffect::Report(Tried::new(endpoint, DialError::Timeout(waited).to_string())));
         }
     }
 
@@ -198,36 +208,37 @@ impl Search {
         if self.has_way_to_lead(pool, now_ns) {
             return;
         }
-        let Some(endpoint) = self.next_address(pool, now_ns) else { return self.end_round(pool, now_ns) };
-
-        // The oldest dial keeps its place in the queue of a member that is only slow.
-        let second = pool.dials_of(&endpoint).nth(1).map(|dial| dial.socket);
-        pool.cancel_dials(|dial| Some(dial.socket) == second);
-        self.dialled.push(endpoint.clone());
-        let socket = pool.dial(now_ns, endpoint, Vec::new(), self.dial_timeout(pool));
-        self.step = Some(Step { began_ns: now_ns, socket: Some(socket) });
-    }
-
-    fn end_round(&mut self, pool: &Pool, now_ns: u64) {
-        if !self.dialled.is_empty() {
+        if !self.dialled.is_empty() && self.next_address(pool, now_ns).is_none() {
             self.dialled.clear();
             self.rounds += 1;
-            self.pause_end_ns = after(now_ns, pool.pace.retry_pause(self.rounds));
+            self.delay_dials(self.next_round_ns);
         }
+        if now_ns < self.pause_end_ns {
+            return;
+        }
+        let Some(endpoint) = self.next_address(pool, now_ns) else { return };
+
+        make_room(pool, &endpoint);
+        self.dialled.push(endpoint.clone());
+        let socket = pool.dial(now_ns, endpoint, Vec::new(), self.dial_timeout(pool));
+        let step = Step { began_ns: now_ns, socket: Some(socket) };
+        self.step = Some(step);
+        self.next_round_ns = after(now_ns, pool.pace.retry_pause(self.rounds + 1)).min(self.step_end_ns(pool, step));
     }
 
     pub(crate) fn on_event(&mut self, pool: &mut Pool, now_ns: u64, socket: SocketId, event: PoolEvent) {
         match event {
-            PoolEvent::Welcomed { member, revision } => {
-                if let Some(peer) = pool.on_welcome(now_ns, socket, member, revision) {
+            PoolEvent::Welcomed { member, allows_spares } => {
+                if let Some(peer) = pool.on_welcome(now_ns, socket, member, allows_spares) {
                     self.on_welcome(pool, now_ns, socket, peer);
                 }
             }
             PoolEvent::DialFailed { answer, cause, is_timeout } => {
-                self.step.take_if(|step| step.socket == Some(socket));
                 self.silences += usize::from(is_timeout);
                 // A member may decline a spare connection, and still accept the sessions.
                 if let Some(dial) = pool.take_dial(socket).filter(|dial| !dial.is_selective) {
+                    // A load balancer may be full of dials that wait for a hung member.
+                    pool.cancel_dials(|other| other.endpoint == dial.endpoint);
                     pool.effects.push(PoolEffect::Report(Tried { endpoint: dial.endpoint, answer, cause }));
                 }
             }
@@ -246,33 +257,41 @@ impl Search {
     }
 
     fn on_welcome(&mut self, pool: &mut Pool, now_ns: u64, socket: SocketId, peer: Peer) {
-        // The greeting gets a step of its own, and further dials of this address are of no use for now.
-        self.step = Some(Step { began_ns: now_ns, socket: Some(socket) });
+        // Further dials of this address are of no use for now.
         pool.cancel_dials(|dial| dial.endpoint == peer.endpoint);
 
-        // Two aliases of one slow primary must not replace each other forever.
-        let live = pool.live_spares(now_ns).find(|spare| spare.peer.member == peer.member).map(|spare| spare.socket);
-        let endpoint = peer.endpoint.clone();
-        match live {
-            Some(_) => pool.close(socket),
-            None => pool.add(socket, peer),
+        let mut greeted = socket;
+        if let Some(earlier) = self.better_connection(pool, now_ns, &peer) {
+            pool.close(socket);
+            greeted = earlier;
+            let endpoints = &mut pool.spare(earlier).expect("it was found").endpoints;
+            if !endpoints.contains(&peer.endpoint) {
+                endpoints.push(peer.endpoint);
+            }
+        } else {
+            pool.add(socket, peer);
+            pool.spare(socket).expect("it was added").progress.opened_ns = Some(now_ns);
         }
-        let spare = pool.spare(live.unwrap_or(socket)).expect("it was found or added");
-        spare.progress.is_dialled = true;
-        if !spare.endpoints.contains(&endpoint) {
-            spare.endpoints.push(endpoint);
-        }
+        // The greeting gets a step of its own.
+        self.step = Some(Step { began_ns: now_ns, socket: Some(greeted) });
+    }
+
+    /// The connection to the same member that a new one does not replace. A slow primary must get time for a greeting,
+    /// however many addresses lead to it. But a host that was replaced has the same id, so the member's own address wins.
+    fn better_connection(&self, pool: &Pool, now_ns: u64, new: &Peer) -> Option<SocketId> {
+        let earlier = pool.spare_to(new.member)?;
+        let awaits_first_answer = earlier.progress.opened_ns.is_some() && earlier.progress.rejections == 0;
+        let is_trusted = now_ns < self.trusted_until_ns(pool, earlier);
+        (awaits_first_answer && is_trusted && !self.is_own_address(pool, &new.endpoint)).then_some(earlier.socket)
     }
 
     /// A member has rejected the greeting, or the last call of the connection that the client has left.
     pub(crate) fn on_rejection(&mut self, pool: &mut Pool, now_ns: u64, source: SocketId, rejection: Rejection) {
         let Some(spare) = pool.spare(source) else { return };
         let Peer { endpoint, member, .. } = spare.peer.clone();
-        let greeted_ns = spare.progress.greeted_ns.unwrap_or(now_ns);
         pool.effects.push(PoolEffect::Report(Tried::new(endpoint, rejection.answer)));
         let lead = match rejection.primary {
-            // The greeting and this question share one patience.
-            Named::Hidden => return pool.ask_status(greeted_ns, source, Call::Inquiry),
+            Named::Hidden => return pool.ask_status(now_ns, source, Call::Inquiry),
             Named::Nobody => None,
             Named::Itself => Some(Lead { member: Some(member), endpoint: None, source }),
             Named::Address(address) => Some(Lead { member: None, endpoint: Some(address), source }),
@@ -299,6 +318,18 @@ impl Search {
     }
 
     fn live_left(&self) -> Option<&Peer> {
-        if self.is_left_live { self.left.as_ref() } else { None }
+        if self.state == Left::Late { self.left.as_ref() } else { None }
     }
+}
+
+/// Frees the load balancer's slots, the ports and the descriptors that a dial of this address may need.
+fn make_room(pool: &mut Pool, endpoint: &Endpoint) {
+    // The oldest dial keeps its place in the queue of a member that is only slow.
+    let second = pool.dials_of(endpoint).nth(1).map(|dial| dial.socket);
+    pool.cancel_dials(|dial| Some(dial.socket) == second);
+
+    // After a rejection, a new connection is as good as the old one, so both are kept only where there is room.
+    pool.close_spares(|it| it.peer.endpoint == *endpoint && it.progress.rejections > 0 && !it.peer.allows_spares);
+    let rejected = pool.spares.iter().filter(|spare| spare.progress.rejections > 0);
+    pool.effects.extend(rejected.map(|spare| PoolEffect::OfferDescriptor(spare.socket)));
 }

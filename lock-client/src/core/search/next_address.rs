@@ -3,8 +3,8 @@
 use wire::Endpoint;
 
 use super::Search;
+use crate::core::addresses::Peer;
 use crate::core::clock::after;
-use crate::core::pace::REJECTIONS_MAX;
 use crate::core::pool::{Pool, Progress, SocketId, Spare};
 
 /// The member that the latest rejection has named as the primary.
@@ -14,18 +14,6 @@ pub(super) struct Lead {
     pub(super) endpoint: Option<Endpoint>,
     /// The connection of that rejection.
     pub(super) source: SocketId,
-}
-
-impl Pool {
-    /// The connections on which the search still counts. One that does not answer may have been dropped behind a proxy.
-    /// One that keeps rejecting may lead to an isolated member, and its address to another host by now.
-    pub(super) fn live_spares(&self, now_ns: u64) -> impl Iterator<Item = &Spare> {
-        let patience = self.pace.patience();
-        self.spares.iter().filter(move |spare| {
-            let has_expired = spare.call.is_some_and(|(_, sent_ns)| now_ns >= after(sent_ns, patience));
-            !has_expired && spare.progress.rejections < REJECTIONS_MAX
-        })
-    }
 }
 
 impl Search {
@@ -44,18 +32,68 @@ impl Search {
         Lead { member: Some(listed.id), endpoint, ..lead }
     }
 
-    /// Whether a live connection or a dial leads to the member that is said to be the primary.
+    /// Whether the cluster has named this address.
+    pub(super) fn is_own_address(&self, pool: &Pool, endpoint: &Endpoint) -> bool {
+        let is_named = self.lead.as_ref().is_some_and(|lead| lead.endpoint.as_ref() == Some(endpoint));
+        is_named || pool.addresses.is_reported(endpoint)
+    }
+
+    /// Whether the address may lead to another member each time. A client that has seen the members' addresses does not
+    /// use the forwarding port, so its other addresses are only aliases.
+    pub(super) fn may_be_balancer(&self, pool: &Pool, endpoint: &Endpoint) -> bool {
+        pool.addresses.reported().next().is_none() && !self.is_own_address(pool, endpoint)
+    }
+
+    /// The fixed time after which neither this connection nor a primary that it has named postpones a dial.
+    pub(super) fn trusted_until_ns(&self, pool: &Pool, spare: &Spare) -> u64 {
+        match spare.progress.opened_ns {
+            None => self.backstop_ns,
+            Some(opened_ns) if opened_ns < self.lease_end_ns => after(opened_ns, pool.pace.patience()),
+            // No lease is at risk, so an overloaded primary gets more time.
+            Some(opened_ns) => after(opened_ns, pool.pace.welcome_timeout() + pool.pace.spread()),
+        }
+    }
+
+    /// The spare connections that postpone dials. The others still get greetings.
+    fn postponing_spares<'a>(&self, pool: &'a Pool, now_ns: u64) -> impl Iterator<Item = &'a Spare> {
+        let trusted = pool.spares.iter().filter(move |spare| now_ns < self.trusted_until_ns(pool, spare));
+        trusted.filter(|spare| !self.may_be_balancer(pool, &spare.peer.endpoint) || self.is_worth_waiting_for(spare))
+    }
+
+    /// Whether a connection through a possible load balancer is better than the next dial, which may reach any member.
+    fn is_worth_waiting_for(&self, spare: &Spare) -> bool {
+        let presumed_primaries =
+            [self.lead.as_ref().and_then(|lead| lead.member), self.live_left().map(|left| left.member)];
+        if presumed_primaries.contains(&Some(spare.peer.member)) {
+            return true;
+        }
+        // A member that is cut off holds each greeting for seconds, so a lease allows only one such wait.
+        let Progress { opened_ns, rejections, .. } = spare.progress;
+        rejections == 0 && opened_ns.is_none_or(|opened_ns| opened_ns >= self.lease_end_ns)
+    }
+
+    fn postponing_left(&self, now_ns: u64) -> Option<&Peer> {
+        if now_ns < self.backstop_ns { self.live_left() } else { None }
+    }
+
+    /// Whether a dial, or a connection that postpones dials, leads to the member that is said to be the primary.
     pub(super) fn has_way_to_lead(&self, pool: &Pool, now_ns: u64) -> bool {
         let Some(lead) = &self.lead else { return false };
-        let mut peers = self.live_left().into_iter().chain(pool.live_spares(now_ns).map(|spare| &spare.peer));
+        let source = pool.spares.iter().find(|spare| spare.socket == lead.source);
+        if source.is_some_and(|source| now_ns >= self.trusted_until_ns(pool, source)) {
+            return false;
+        }
+        let left = self.postponing_left(now_ns);
+        let mut peers = left.into_iter().chain(self.postponing_spares(pool, now_ns).map(|spare| &spare.peer));
         if peers.any(|peer| Some(peer.member) == lead.member) {
             return true;
         }
 
         let Some(endpoint) = &lead.endpoint else { return false };
-        let is_current = self.live_left().is_some_and(|left| left.endpoint == *endpoint);
+        let is_current = left.is_some_and(|left| left.endpoint == *endpoint);
         // A member that names its own address means another host.
-        let is_spare = pool.live_spares(now_ns).any(|it| it.socket != lead.source && it.endpoints.contains(endpoint));
+        let mut spares = self.postponing_spares(pool, now_ns);
+        let is_spare = spares.any(|spare| spare.socket != lead.source && spare.endpoints.contains(endpoint));
         is_current || is_spare || pool.dials_of(endpoint).next().is_some()
     }
 
@@ -70,36 +108,20 @@ impl Search {
         candidates.find(|endpoint| !self.dialled.contains(endpoint) && !self.is_covered(pool, now_ns, endpoint))
     }
 
-    /// Whether a dial of this address would add nothing to the connections and dials that exist.
+    /// Whether a dial or a connection postpones the next dial of this address.
     fn is_covered(&self, pool: &Pool, now_ns: u64, endpoint: &Endpoint) -> bool {
-        // A load balancer may have led the running dial to a member that hangs.
-        if pool.dials_of(endpoint).next().is_some() {
-            return !pool.addresses.may_be_shared(endpoint);
-        }
-        // Only a forwarded connection reaches a primary without an address.
-        if self.lead.as_ref().is_some_and(|lead| lead.endpoint.is_none()) {
-            return false;
-        }
-        if self.live_left().is_some_and(|left| left.endpoint == *endpoint) {
+        // Only a load balancer can do better than a running dial, or than a connection that is merely late.
+        let is_late = self.live_left().is_some_and(|left| left.endpoint == *endpoint);
+        if (is_late || pool.dials_of(endpoint).next().is_some()) && !self.may_be_balancer(pool, endpoint) {
             return true;
         }
+        // Only a forwarded connection reaches a primary without an address.
+        let hidden = self.lead.as_ref().filter(|lead| lead.endpoint.is_none()).and_then(|lead| lead.member);
+        let may_serve = |peer: &Peer| hidden.is_none_or(|hidden| hidden == peer.member);
 
-        // After a rejection, the same address may still lead to a member that the client lacks. So may a load balancer
-        // that has chosen a backup before the search, because that backup may hang.
-        let is_shared = pool.addresses.may_be_shared(endpoint);
-        let may_succeed = |it: &Progress| it.rejections == 0 && (it.is_dialled || !is_shared);
-        let offers_no_other = pool.addresses.is_reported(endpoint) || self.reaches_all_successors(pool, now_ns);
-        let mut spares = pool.live_spares(now_ns).filter(|spare| spare.endpoints.contains(endpoint));
-        spares.any(|spare| may_succeed(&spare.progress) || offers_no_other)
-    }
-
-    /// Whether each member that can replace the one that was left has a live connection.
-    fn reaches_all_successors(&self, pool: &Pool, now_ns: u64) -> bool {
-        let Some(left) = &self.left else { return false };
-        let members = pool.addresses.members.iter();
-        let mut successors = members.filter(|member| member.can_be_primary && member.id != left.member).peekable();
-        successors.peek().is_some()
-            && successors.all(|member| pool.live_spares(now_ns).any(|spare| spare.peer.member == member.id))
+        let is_current = self.postponing_left(now_ns).is_some_and(|left| left.endpoint == *endpoint && may_serve(left));
+        let mut spares = self.postponing_spares(pool, now_ns);
+        is_current || spares.any(|spare| spare.endpoints.contains(endpoint) && may_serve(&spare.peer))
     }
 }
 
@@ -108,10 +130,10 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::core::addresses::{Addresses, Member, Peer};
-    use crate::core::pool::Call;
+    use crate::core::addresses::{Addresses, Member};
+    use crate::core::search::Left;
 
-    /// A call that was sent at time 0 has expired by now.
+    /// A connection that was opened at time 0 has expired by now.
     const NOW_NS: u64 = 60_000_000_000;
 
     fn address(word: &str) -> Option<Endpoint> {
@@ -123,7 +145,7 @@ mod tests {
     }
 
     fn peer(id: &str, word: &str) -> Peer {
-        Peer { endpoint: address(word).expect("an address"), member: id.parse().expect("an id"), revision: 11 }
+        Peer { endpoint: address(word).expect("an address"), member: id.parse().expect("an id"), allows_spares: false }
     }
 
     #[test]
@@ -139,6 +161,7 @@ mod tests {
         let head = rows.next().expect("a name");
         let mut pool = Pool::new(Addresses::new(addresses(&head[1..])).expect("an address"));
         let mut search = Search::begin(&mut pool, NOW_NS, None);
+        search.lease_end_ns = u64::MAX;
         for row in rows {
             let socket = pool.new_socket();
             match row[..] {
@@ -149,19 +172,21 @@ mod tests {
                     can_be_primary: yes == "1",
                 }),
                 ["left", id, word, state] => {
-                    (search.left, search.is_left_live) = (Some(peer(id, word)), state == "late")
+                    search.left = Some(peer(id, word));
+                    search.state = if state == "late" { Left::Late } else { Left::Gone };
                 }
-                ["spare", id, word, state] => {
+                ["unleased"] => search.lease_end_ns = 0,
+                ["backstop"] => search.backstop_ns = 0,
+                ["spare", id, word, age, has_rejected] => {
                     pool.add(socket, peer(id, word));
                     let spare = pool.spare(socket).expect("it was added");
-                    spare.progress.is_dialled = state != "kept";
-                    match state {
-                        "waiting" | "kept" => spare.call = Some((Call::Greeting, NOW_NS)),
-                        "expired" => spare.call = Some((Call::Greeting, 0)),
-                        "rejected" => spare.progress.rejections = 1,
-                        "exhausted" => spare.progress.rejections = 32,
+                    spare.progress.rejections = u32::from(has_rejected == "1");
+                    spare.progress.opened_ns = match age {
+                        "old" => None,
+                        "new" => Some(NOW_NS),
+                        "expired" => Some(0),
                         _ => panic!("{}: {row:?}", head[0]),
-                    }
+                    };
                 }
                 ["running", word] => {
                     pool.dial(NOW_NS, address(word).expect("an address"), Vec::new(), Duration::ZERO);
@@ -178,7 +203,6 @@ mod tests {
                     }
                     assert_eq!(std::mem::take(&mut search.dialled), addresses(expected), "{}", head[0]);
                 }
-                ["greets", yes] => assert_eq!(search.greetings_resume_ns(&pool) <= NOW_NS, yes == "1", "{}", head[0]),
                 _ => panic!("{}: {row:?}", head[0]),
             }
         }

@@ -123,7 +123,7 @@ impl<T: 'static> Finder<T> {
                         answers.send_replace(list(self.failures.latest()));
                     }
                 }
-                PoolEffect::AskStatus(_) | PoolEffect::Close(_) => {}
+                PoolEffect::AskStatus(_) | PoolEffect::OfferDescriptor(_) | PoolEffect::Close(_) => {}
             }
             self.sockets.carry_out(effect);
         }

@@ -187,13 +187,6 @@ impl Line {
         Line(Arc::new(Mutex::new(open)))
     }
 
-    /// See [`wire::Connection::limit_unacknowledged`].
-    pub(super) fn limit_unacknowledged(&self, limit: Duration) {
-        if let Some(Err(error)) = self.with_open(|open| open.transport.get_ref().limit_unacknowledged(limit)) {
-            tracing::debug!(%error, "cannot set the TCP user timeout, so the system default applies");
-        }
-    }
-
     /// Closes the socket. All calls fail.
     pub(super) fn close(&self) {
         let open = unpoisoned(self.0.lock()).take();

@@ -3,6 +3,7 @@
 
 pub(crate) mod calls;
 pub(crate) mod cluster;
+mod descriptors;
 pub(crate) mod dial;
 pub(crate) mod finder;
 pub(crate) mod line;

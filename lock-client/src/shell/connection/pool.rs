@@ -7,9 +7,10 @@ use std::task::{Context, Poll};
 use futures::future::{BoxFuture, FutureExt};
 use wire::{DialError, Endpoint};
 
-use crate::core::pace::PATH_TIMEOUT;
+use crate::core::addresses::Peer;
 use crate::core::pool::{PoolEffect, PoolEvent, SocketId};
 use crate::shell::connection::cluster::Cluster;
+use crate::shell::connection::descriptors;
 use crate::shell::connection::dial::{Connected, broke, context};
 use crate::shell::connection::line::Service;
 
@@ -41,7 +42,12 @@ impl<T: 'static> Sockets<T> {
         match effect {
             PoolEffect::Dial { socket, endpoint, wanted, timeout, limit } => {
                 let (cluster, to) = (Arc::clone(&self.cluster), endpoint.clone());
-                let dial = async move { cluster.dial(&to, wanted, timeout, limit).await };
+                let dial = async move {
+                    if !wanted.is_empty() && !descriptors::take() {
+                        return Err(DialError::Refused(descriptors::SHORT.to_owned()));
+                    }
+                    cluster.dial(&to, wanted, timeout, limit).await
+                };
                 self.dials.insert(socket, (endpoint, dial.boxed()));
             }
             PoolEffect::Close(socket) => {
@@ -53,6 +59,11 @@ impl<T: 'static> Sockets<T> {
                 let primary = if status.serving { status.view.map(|view| view.primary) } else { None };
                 Ok(Happened::Event(PoolEvent::Status { primary }))
             }),
+            PoolEffect::OfferDescriptor(socket) => {
+                if descriptors::give_back() {
+                    self.call(socket, async |_| Err(descriptors::SHORT.to_owned()));
+                }
+            }
             PoolEffect::Report(tried) => {
                 tracing::debug!(endpoint = %tried.endpoint, answer = %tried.answer, "looking for the primary");
             }
@@ -67,14 +78,11 @@ impl<T: 'static> Sockets<T> {
         self.call(socket, |service| greeting(service).map(|answer| answer.map(Happened::Answer)));
     }
 
-    /// A firewall may have dropped an idle connection. TCP can tell that from a slow member, whose kernel still
-    /// acknowledges the bytes, so the connection fails if they go unacknowledged for the path timeout.
     fn call<Fut>(&mut self, socket: SocketId, call: impl FnOnce(Service) -> Fut)
     where
         Fut: Future<Output = Result<Happened<T>, String>> + Send + 'static,
     {
         if let Some(open) = self.open.get_mut(&socket) {
-            open.connected.line.limit_unacknowledged(PATH_TIMEOUT);
             open.call = Some(call(open.connected.server.service.clone()).boxed());
         }
     }
@@ -122,9 +130,9 @@ impl<T: 'static> Sockets<T> {
         self.dials.remove(&socket);
         match dialled {
             Ok(connected) => {
-                let event = PoolEvent::Welcomed { member: connected.peer.member, revision: connected.peer.revision };
+                let Peer { member, allows_spares, .. } = connected.peer;
                 self.add(socket, connected);
-                event
+                PoolEvent::Welcomed { member, allows_spares }
             }
             Err(error) => PoolEvent::DialFailed {
                 answer: error.to_string(),
@@ -143,7 +151,6 @@ impl<T> Open<T> {
         };
         let result = std::task::ready!(call.poll_unpin(context));
         self.call = None;
-        self.connected.line.limit_unacknowledged(wire::UNACKNOWLEDGED_MAX);
         Poll::Ready(result)
     }
 }

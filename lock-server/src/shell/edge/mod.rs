@@ -93,6 +93,8 @@ pub(crate) struct Edge {
     pub(crate) preferred: PreferredPrimaries,
     /// Whether this member has the setting `forward-listen`.
     pub(crate) forwards: bool,
+    /// The setting `forward-spares`.
+    pub(crate) allows_forwarded_spares: bool,
 }
 
 /// What the calls of one connection share.
@@ -214,6 +216,10 @@ impl Clients for Edge {
         if Abortable::new(calls, closed_as_spare).await.is_err() {
             tracing::debug!("a spare connection was closed");
         }
+    }
+
+    fn allows_forwarded_spares(&self) -> bool {
+        self.allows_forwarded_spares
     }
 
     fn close_spares(&self, most: usize) -> usize {

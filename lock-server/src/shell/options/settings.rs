@@ -82,7 +82,10 @@ pub(crate) fn describe(settings: &MemberSettings, admission: &Admission) -> Stri
         settings.describe(),
         table.describe_bootstrap(admission.bootstrap)
     );
-    text.extend(table.forward_listen.iter().map(|address| format!("forwards    {address}, to the primary\n")));
+    if let Some(address) = &table.forward_listen {
+        let spares = if table.allows_forwarded_spares() { ", with spare connections" } else { "" };
+        text += &format!("forwards    {address}, to the primary{spares}\n");
+    }
     let preferred = table.preferred_primaries();
     if !preferred.ids().is_empty() {
         text += &format!("primary     preferably one of {preferred}\n");

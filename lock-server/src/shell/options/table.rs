@@ -69,6 +69,11 @@ rsm_service::settings! {
         /// or tunnel in front of it [default: none] [env: LOCK_SERVER_FORWARD_LISTEN].
         #[arg(long, value_name = "ADDR")]
         forward_listen: Endpoint,
+        /// Let each client of the forward-listen port keep a spare connection to every replica, which makes failovers
+        /// faster. Set it on all members, and only if your load balancer has room for those connections
+        /// [default: false] [env: LOCK_SERVER_FORWARD_SPARES].
+        #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "true|false")]
+        forward_spares: bool,
         /// Ids of the members preferred as primary, such as 1,2. Any other member acts as primary only until one of
         /// these is in sync. Must be the same on all members [default: none]
         /// [env: LOCK_SERVER_PREFERRED_PRIMARIES].
@@ -96,6 +101,10 @@ pub(crate) enum Tokens {
 impl LockSettings {
     pub(crate) fn preferred_primaries(&self) -> PreferredPrimaries {
         self.preferred_primaries.clone().unwrap_or_default()
+    }
+
+    pub(crate) fn allows_forwarded_spares(&self) -> bool {
+        self.forward_spares == Some(true)
     }
 
     pub(crate) fn metrics_names(&self) -> usize {

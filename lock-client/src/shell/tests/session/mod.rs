@@ -110,7 +110,7 @@ impl Script {
         let opened = Opened { session: SESSION, lease_ms };
         let session = Session::opened(opened, now).expect("a lease that the protocol allows");
         let addresses = Addresses::new(ports.iter().copied().map(endpoint).collect()).expect("there are some");
-        let current = Peer { endpoint: endpoint(ports[0]), member: 1, revision: wire::REVISION };
+        let current = Peer { endpoint: endpoint(ports[0]), member: 1, allows_spares: true };
         let client = SimulatedClient::new(now, (session, 1), current.clone(), addresses, limits, flushes, None);
         let mut script = Script {
             client,
@@ -235,8 +235,8 @@ impl Script {
         let endpoint = self.dials.remove(&socket).expect("the dial is running");
         let event = match member {
             Some(member) => {
-                self.spares.insert(socket, Peer { endpoint, member, revision: wire::REVISION });
-                PoolEvent::Welcomed { member, revision: wire::REVISION }
+                self.spares.insert(socket, Peer { endpoint, member, allows_spares: true });
+                PoolEvent::Welcomed { member, allows_spares: true }
             }
             None => PoolEvent::DialFailed { answer: "refused".into(), cause: crate::Cause::Other, is_timeout: false },
         };

@@ -194,6 +194,7 @@ pub(crate) fn l32_a_client_that_loses_a_primary_with_many_clients_waits_before_i
         let stamp = script.stamps()[0];
         let answer = Ok(Renewed { stamp, notices: Vec::new(), more: false });
         script.event(renewed(answer, Load { spread_ms: 60_000, is_crowded: false }));
+        script.event(ClerkEvent::Members(Some(view(1, 1, [1, 2, 3]))));
         script.client.set_lot(0.5);
         script.disconnect();
         script.run(999);

@@ -36,6 +36,7 @@ fn a_client_keeps_its_lock_and_its_server_when_each_answer_takes_a_third_of_the_
 #[test]
 fn an_acquire_succeeds_when_each_commit_takes_longer_than_the_silence_timeout() {
     script(|mut script| {
+        script.event(ClerkEvent::Members(Some(view(1, 1, [1, 2, 3]))));
         script.acquire(Exclusive, 'a');
         script.run_slow(30_000, 5_500, 100);
         assert!(script.has('a') && script.is_valid('a'));
@@ -46,6 +47,7 @@ fn an_acquire_succeeds_when_each_commit_takes_longer_than_the_silence_timeout() 
 #[test]
 fn after_a_slow_dial_the_next_one_has_twice_its_time() {
     script(|mut script| {
+        script.event(ClerkEvent::Members(Some(view(1, 1, [1, 2, 3]))));
         script.disconnect();
         script.run(800);
         script.connect();

@@ -130,11 +130,11 @@ fn l32_a_primary_that_steps_down_keeps_its_connection_and_can_get_the_sessions_b
 }
 
 #[test]
-fn l32_a_named_primary_gets_a_second_connection_only_when_the_first_is_no_longer_live() {
+fn l32_a_named_primary_gets_a_second_connection_only_at_the_backstop() {
     with_spares(|mut script, _| {
         script.disconnect();
         script.answer_greeting(2, Err(not_primary("h:3")));
-        script.run(8_999);
+        script.run(5_999);
         assert_eq!(script.dialled, []);
         script.run(2);
         assert_eq!((script.dialling(), script.spares()), (vec![endpoint(3)], vec![2, 3]));
@@ -145,13 +145,12 @@ fn l32_a_named_primary_gets_a_second_connection_only_when_the_first_is_no_longer
 }
 
 #[test]
-fn l32_a_member_that_keeps_rejecting_is_dialled_again_only_after_32_rejections() {
+fn l32_a_member_that_keeps_rejecting_is_dialled_again_after_the_backstop() {
     with_spares(|mut script, _| {
         script.disconnect();
-        let mut rounds = 0;
+        let began_ns = script.now.boot_ns;
         while !script.dialled.contains(&endpoint(2)) {
             if script.is_greeting() {
-                rounds += 1;
                 script.answer_greeting(2, Err(Refusal::ViewChanging));
                 script.answer_greeting(3, Err(Refusal::ViewChanging));
             } else if script.dialling().is_empty() {
@@ -160,7 +159,8 @@ fn l32_a_member_that_keeps_rejecting_is_dialled_again_only_after_32_rejections()
                 script.fail_dial();
             }
         }
-        assert!((32..=33).contains(&rounds), "{rounds} rejections");
+        let waited_ms = (script.now.boot_ns - began_ns) / MS;
+        assert!((6_000..7_000).contains(&waited_ms), "{waited_ms} ms");
     });
 }
 

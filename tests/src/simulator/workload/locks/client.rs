@@ -268,7 +268,7 @@ impl World {
         let State::Opening(opener) = std::mem::replace(&mut it.state, State::Down) else { return };
         let Opener { endpoint, line, .. } = *opener;
         let index = line.and_then(|line| self.locks.lines.get(line)).expect("the session has a connection").member;
-        let peer = Peer { endpoint, member: index as u64 + 1, revision: wire::REVISION };
+        let peer = Peer { endpoint, member: index as u64 + 1, allows_spares: false };
         let id = session.id();
         let clocks = it.clock.read(now);
         let mut session = SimulatedClient::new(clocks, (session, nonce), peer, addresses, limits, flushes, group);

@@ -48,7 +48,7 @@ impl World {
                 let line = opened.pool.open[&socket];
                 self.send_on(line, true, Packet::AskStatus);
             }
-            PoolEffect::Report(_) => {}
+            PoolEffect::OfferDescriptor(_) | PoolEffect::Report(_) => {}
         }
     }
 
@@ -82,7 +82,7 @@ impl World {
             (Some(socket), _, Packet::Welcome) => {
                 dials.remove(&socket);
                 open.insert(socket, id);
-                ClerkEvent::Pool(socket, PoolEvent::Welcomed { member: index as u64 + 1, revision: wire::REVISION })
+                ClerkEvent::Pool(socket, PoolEvent::Welcomed { member: index as u64 + 1, allows_spares: false })
             }
             (Some(_), _, Packet::End) => return self.fail_dial(client, id, false),
             (_, Some(socket), Packet::End) => {
