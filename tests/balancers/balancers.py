@@ -3,24 +3,49 @@
 import re
 import shutil
 import socket
+from collections.abc import Sequence
 from pathlib import Path
 
 from deployment import MEMBERS, Deployment
+from launcher import until
 
 CHECKOUT = Path(__file__).resolve().parents[2]
 PAGE = CHECKOUT / "docs/operate/addresses.md"
 METHODS = ["roundrobin", "leastconn", "source"]
 PORTS = {name: port for port, name in enumerate([*METHODS, "nginx", "service"], 7201)}
+# More connections than any test needs.
+AMPLE_SLOTS = 4000
 
 
 def start(deployment: Deployment, name: str) -> None:
     if name == "nginx":
-        start_nginx(deployment)
+        start_nginx(deployment, name, sample("nginx", "listen 7121", f"listen {PORTS[name]}"), AMPLE_SLOTS)
     elif name == "service":
         start_haproxy(deployment, name, service(deployment))
     else:
         config = sample("text", "bind :7121", f"bind :{PORTS[name]}")
         start_haproxy(deployment, name, config.replace("balance roundrobin", f"balance {name}", 1))
+
+
+def start_sized(deployment: Deployment, program: str, port: int, hosts: Sequence[int], slots: int) -> None:
+    """Starts "haproxy" or "nginx" in front of these hosts, with room for `slots` connections of clients."""
+    name = f"{program}-{port}"
+    if program == "nginx":
+        start_nginx(deployment, name, with_hosts(sample("nginx", "listen 7121", f"listen {port}"), hosts), slots)
+    else:
+        config = re.sub(r"maxconn \d+", f"maxconn {slots}", sample("text", "bind :7121", f"bind :{port}"))
+        start_haproxy(deployment, name, with_hosts(config, hosts))
+    until(lambda: deployment.run("ss", "-Htln", f"sport = :{port}"), f"{name} listens")
+
+
+def with_hosts(config: str, hosts: Sequence[int]) -> str:
+    """Replaces each list of servers with one that has a line like the first for each host."""
+
+    def lines(servers: re.Match[str]) -> str:
+        first = servers[0].splitlines(keepends=True)[0]
+        return "".join(re.sub(r"(member-|10\.0\.0\.)1", rf"\g<1>{host}", first) for host in hosts)
+
+    return re.sub(r"( +server .*:7121.*\n)+", lines, config)
 
 
 def sample(language: str, old: str, new: str) -> str:
@@ -37,12 +62,13 @@ def start_haproxy(deployment: Deployment, name: str, config: str) -> None:
     deployment.start(name, "haproxy", "-db", "-f", f"{name}.cfg")
 
 
-def start_nginx(deployment: Deployment) -> None:
+def start_nginx(deployment: Deployment, name: str, config: str, slots: int) -> None:
     module = Path(shutil.which("nginx") or "").resolve().parents[1] / "lib/nginx/modules/ngx_stream_module.so"
     head = f"load_module {module};\n" if module.exists() else ""
-    head += "daemon off; master_process off; pid nginx.pid; events { worker_connections 8000; }\n"
-    (deployment.directory / "nginx.conf").write_text(head + sample("nginx", "listen 7121", f"listen {PORTS['nginx']}"))
-    deployment.start("nginx", "nginx", "-e", "stderr", "-p", str(deployment.directory), "-c", "nginx.conf")
+    # Each client's connection takes two, and the listening socket takes one.
+    head += f"daemon off; master_process off; pid {name}.pid; events {{ worker_connections {2 * slots + 1}; }}\n"
+    (deployment.directory / f"{name}.conf").write_text(head + config)
+    deployment.start(name, "nginx", "-e", "stderr", "-p", str(deployment.directory), "-c", f"{name}.conf")
 
 
 def service(deployment: Deployment) -> str:

@@ -1,6 +1,7 @@
 """Three members with TLS at the manual's addresses, each in a network namespace.
 
-This process and the balancers reach all members. The namespace of the clients reaches only the balancers.
+This process and the balancers reach all members. The namespace of the clients reaches only the balancers, unless a
+test opens a route. Host N has the address 10.0.0.N, and runs member N until that member is replaced.
 """
 
 import contextlib
@@ -18,16 +19,20 @@ import pytest
 from launcher import TIMEOUT, spawn
 
 MEMBERS = (1, 2, 3)
+HOSTS = (1, 2, 3, 4, 5, 6)
 FRONT = "10.1.0.1"
+# No interface has this hardware address, so packets to it vanish without an error.
+NOWHERE = "02:00:00:00:00:02"
 AS_CLIENT = ["ip", "netns", "exec", "clients"]
 VARIABLES = {"PATH": os.environ["PATH"], "LOCK_CONFIG": "/dev/null"}
 NETWORK = f"""
     mount -t tmpfs none /run; ip link set lo up; echo 0 > /proc/sys/net/ipv4/ip_forward
     ip link add name switch address 02:00:00:00:00:01 up type bridge; ip address add 10.0.0.254/24 dev switch
-    for id in 1 2 3; do
+    for id in {" ".join(map(str, HOSTS))}; do
         ip netns add member-$id; ip link add name port-$id master switch up type veth peer name eth0 netns member-$id
         ip -n member-$id address add 10.0.0.$id/24 dev eth0
         ip -n member-$id link set eth0 up; ip -n member-$id link set lo up
+        ip -n member-$id route add 10.1.0.0/24 via 10.0.0.254
     done
     ip netns add clients; ip link add name front up type veth peer name eth0 netns clients
     ip address add {FRONT}/24 dev front; ip -n clients link set eth0 up
@@ -36,8 +41,11 @@ NETWORK = f"""
 
 
 class Deployment:
-    def __init__(self, directory: Path, stack: contextlib.ExitStack, file_limit: int | None) -> None:
+    def __init__(self, directory: Path, stack: contextlib.ExitStack, file_limit: int | None, has_spares: bool) -> None:
         self.directory, self.stack, self.file_limit = directory, stack, file_limit
+        # Whether the members have `forward-spares`.
+        self.has_spares = has_spares
+        self.hosts = {member: member for member in MEMBERS}
         self.servers: dict[str, subprocess.Popen[bytes]] = {}
         cluster = ",".join(f"{member}=10.0.0.{member}:7101" for member in MEMBERS)
         self.run("lock-server", "setup", "locks", f"--cluster={cluster}", f"--address={FRONT}:7121", "--client=me")
@@ -65,10 +73,26 @@ class Deployment:
 
     def start_member(self, member: int) -> subprocess.Popen[bytes]:
         own = self.directory / f"locks/member-{member}"
-        (own / "own.toml").write_text((own / "plumeria.toml").read_text().replace("/etc/plumeria", str(own)))
-        flags = [f"--config={own}/own.toml", f"--data-dir={own}/data", "--allow-volatile", "--log-mib=16"]
+        name = f"member-{self.hosts[member]}"
+        config = (own / "plumeria.toml").read_text().replace("/etc/plumeria", str(own))
+        for other, host in self.hosts.items():
+            config = config.replace(f"10.0.0.{other}:", f"10.0.0.{host}:")
+        (own / f"{name}.toml").write_text(config)
+        flags = [f"--config={own}/{name}.toml", f"--data-dir={own}/{name}", "--allow-volatile", "--log-mib=16"]
+        # Earlier versions ignore the variable, but would reject the flag.
+        spares = ["env", "LOCK_SERVER_FORWARD_SPARES=true"] if self.has_spares else []
         limit = ["prlimit", f"--nofile={self.file_limit}"] if self.file_limit else []
-        return self.start(own.name, "ip", "netns", "exec", own.name, *limit, "lock-server", *flags)
+        return self.start(name, "ip", "netns", "exec", name, *spares, *limit, "lock-server", *flags)
+
+    def replace(self, member: int) -> None:
+        """Moves a member to an unused host, and waits until it is in sync. It does not stop the old process."""
+        old, new = self.hosts[member], max(self.hosts.values()) + 1
+        self.operate("members", "replace", str(member), f"10.0.0.{new}:7101")
+        self.hosts[member] = new
+        operator = self.directory / "locks/operator/lockctl.toml"
+        operator.write_text(operator.read_text().replace(f"10.0.0.{old}:", f"10.0.0.{new}:"))
+        self.members[member] = self.start_member(member)
+        self.primary()
 
     def operate(self, *words: str) -> str:
         return self.run("lockctl", "--config=locks/operator/lockctl.toml", *words)
@@ -77,17 +101,22 @@ class Deployment:
         """Waits until all members are in sync."""
         return int(json.loads(self.operate("members", "wait", "--json"))["primary"])
 
-    def set_cut(self, member: int, is_cut: bool) -> None:
-        """Packets between this member and the others go to a hardware address that does not exist."""
-        for other in set(MEMBERS) - {member}:
-            for sender, receiver in [(member, other), (other, member)]:
-                entry = [f"10.0.0.{receiver}", "dev", "eth0", "lladdr", "02:00:00:00:00:02"]
+    def set_cut(self, host: int, is_cut: bool) -> None:
+        """Drops the packets between this host and those of the other members."""
+        for other in set(HOSTS) - {host}:
+            for sender, receiver in [(host, other), (other, host)]:
+                entry = [f"10.0.0.{receiver}", "dev", "eth0", "lladdr", NOWHERE]
                 self.run("ip", "-n", f"member-{sender}", "neighbour", "replace" if is_cut else "delete", *entry)
 
     def variables(self, port: int) -> dict[str, str]:
         """The environment of a client of the balancer at this port."""
         line = (self.directory / "locks/me/credentials").read_text()
         return VARIABLES | {"LOCK_CREDENTIALS": line, "LOCK_ENDPOINTS": f"{FRONT}:{port}"}
+
+    def client_connections(self, port: int | None = None) -> int:
+        """The number of open connections from the namespace of the clients, to this port or to any."""
+        selection = [f"dport = :{port}"] if port else []
+        return len(self.run(*AS_CLIENT, "ss", "-Htn", "state", "established", *selection).splitlines())
 
     def client(self, name: str, variables: dict[str, str], *command: str) -> subprocess.Popen[str]:
         with (self.directory / f"{name}.log").open("w") as log:
@@ -115,10 +144,10 @@ def ask(client: subprocess.Popen[str], line: str = "", seconds: float = TIMEOUT)
 
 
 @contextlib.contextmanager
-def deploy(file_limit: int | None = None) -> Iterator[Deployment]:
+def deploy(file_limit: int | None = None, has_spares: bool = False) -> Iterator[Deployment]:
     """The members wait for `lockctl init`. Their data is in memory, so a busy disk cannot end a lease."""
     with tempfile.TemporaryDirectory(dir="/run") as directory, contextlib.ExitStack() as stack:
-        deployment = Deployment(Path(directory), stack, file_limit)
+        deployment = Deployment(Path(directory), stack, file_limit, has_spares)
         try:
             yield deployment
         except BaseException:

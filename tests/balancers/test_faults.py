@@ -1,6 +1,7 @@
 """No holder behind a load balancer loses its lock when a member hangs, dies or is cut off from the other members.
 
-All tests share one cluster, and each fault hits all balancers at once. The holders have TLS and the default lease.
+The tests share one cluster with `forward-spares` and one without, and each fault hits all balancers at once. The
+holders have TLS and the default lease.
 """
 
 import argparse
@@ -9,21 +10,22 @@ import signal
 import subprocess
 import time
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
 import balancers
 from balancers import METHODS, PORTS
 from deployment import AS_CLIENT, FRONT, Deployment, ask, deploy, need_programs
+from holders import GO_HOLDERS
 from launcher import TIMEOUT, until
 
 FAULTS = [f"{role}-{kind}" for role in ("primary", "backup") for kind in ("hangs", "dies", "cut")]
 # It outlasts the lease, so a holder that has its lock afterwards has renewed during the fault.
 FAULT_S = 18
-# The clients have their spare connections when none has dialled for this long.
+# The clients have all their connections when none has dialled for this long.
 QUIET_S = 5
-# A failover may need this many dials per holder, because a few do not find every member behind a random balancer.
+# With spare connections, a failover may need this many dials per holder, because a few do not find every
+# member behind a random balancer.
 FAILOVER_DIALS = 0.2
 # These keep choosing the member that has just declined a client, so the client may not get its spare connections.
 STICKY = {"source", "leastconn"}
@@ -59,9 +61,7 @@ class Holders:
 
     def __init__(self, deployment: Deployment, name: str, port: int, options: argparse.Namespace) -> None:
         self.deployment, self.name, self.variables = deployment, name, deployment.variables(port)
-        self.holders = deployment.client(
-            name, self.variables, f"{deployment.directory}/holders", name, str(options.holders)
-        )
+        self.holders = deployment.client(name, self.variables, str(GO_HOLDERS), name, str(options.holders))
         assert ask(self.holders).startswith("0 "), f"{name} has failed before the fault: {deployment.log(name)[:2000]}"
         self.runs = [self.run(str(number)) for number in range(options.runs)]
         assert all(map(ask, self.runs)), "a run has failed before the fault"
@@ -82,7 +82,7 @@ class Holders:
         return lost, sum(run.returncode != 0 for run in self.runs), new.returncode
 
 
-def wait_for_spares(groups: dict[str, Holders]) -> None:
+def wait_until_settled(groups: dict[str, Holders]) -> None:
     def is_quiet() -> bool:
         before = [group.dials() for group in groups.values()]
         time.sleep(QUIET_S)
@@ -91,12 +91,10 @@ def wait_for_spares(groups: dict[str, Holders]) -> None:
     until(is_quiet, "the clients stop dialling")
 
 
-@pytest.fixture(scope="module")
-def deployment(pytestconfig: pytest.Config) -> Iterator[Deployment]:
+@pytest.fixture(scope="module", params=["default", "spares"])
+def deployment(request: pytest.FixtureRequest) -> Iterator[Deployment]:
     need_programs("nginx", "helm", "go")
-    with deploy() as deployment:
-        build = ["go", "build", "-o", f"{deployment.directory}/holders", str(Path(__file__).with_name("holders.go"))]
-        subprocess.run(build, cwd=pytestconfig.option.go_client, check=True)
+    with deploy(has_spares=request.param == "spares") as deployment:
         for name in PORTS:
             balancers.start(deployment, name)
         deployment.operate(through_haproxy_without_a_ready_member(deployment), "init", "locks/bootstrap-code")
@@ -110,7 +108,8 @@ def test_no_holder_loses_its_lock(deployment: Deployment, fault: str, pytestconf
     checked = set(options.balancers) - {"nginx"}
     until(lambda: all(set(balancers.states(deployment, it)) == {"UP"} for it in checked), "all members are in use")
     groups = {name: Holders(deployment, f"{fault}-{name}", PORTS[name], options) for name in options.balancers}
-    wait_for_spares(groups)
+    wait_until_settled(groups)
+    connections = {name: deployment.client_connections(PORTS[name]) for name in groups}
     early_dials = {name: group.dials() for name, group in groups.items()}
     (role, kind), primary = fault.split("-"), deployment.primary()
     with failed(deployment, primary if role == "primary" else primary % 3 + 1, kind):
@@ -121,7 +120,9 @@ def test_no_holder_loses_its_lock(deployment: Deployment, fault: str, pytestconf
         lost = f"{in_go} of {options.holders} in Go, {in_lockctl} of {options.runs} in lockctl"
         print(f"{fault:14} {name:11} lost {lost}; {dials[name]} dials; a new run exits with {status}", flush=True)
     assert not any(map(any, results.values()))
-    if role == "primary":
+    if not deployment.has_spares:
+        assert set(connections.values()) == {options.holders + options.runs}, "each client has one connection"
+    elif role == "primary":
         assert all(dials[name] <= FAILOVER_DIALS * options.holders for name in dials.keys() - STICKY), dials
 
 
@@ -146,7 +147,7 @@ def through_haproxy_without_a_ready_member(deployment: Deployment) -> str:
     return f"--endpoints={FRONT}:{PORTS[METHODS[-1]]}"
 
 
-# This test is the last, because it leaves two members dead.
+# This test is the last of its cluster, because it leaves two members dead.
 def test_the_status_through_a_balancer_names_a_lost_majority(deployment: Deployment) -> None:
     deployment.primary()
     for member in (1, 2):

@@ -1,0 +1,115 @@
+"""Processes that hold locks with the default lease: one for each library, and jobs under `lockctl run`."""
+
+import os
+import resource
+import shutil
+import subprocess
+from pathlib import Path
+
+import builds
+from deployment import Deployment, ask
+
+# The program holders.go, which has many clients.
+GO_HOLDERS = builds.PROGRAMS / "holders"
+# These libraries have one client each, in their driver of the conformance suite.
+DRIVEN = [language for language in builds.LANGUAGES if language != "go"]
+GO_CLIENTS = 12
+# Two for each client, and what the process needs for itself.
+GO_FILE_LIMIT = 2 * GO_CLIENTS + 6
+# A process with one client has room for this many connections, which is just what it takes to reach every member.
+CONNECTIONS_IN_LIMIT = 3
+LEASE_MS = 15000
+# Java starts slowly on a busy machine.
+CONNECT_TIMEOUT = "connect_timeout_ms=60000"
+
+
+def build(checkout: Path) -> None:
+    """Builds the holders from the libraries of this checkout, and the native modules of this run."""
+    variables = os.environ | {"LOCK_BIN": str(builds.PROGRAMS)}
+    subprocess.run([checkout / "tests/scripts/build-drivers", builds.DRIVERS], env=variables, check=True)
+    if shutil.which("go"):
+        source = Path(__file__).with_name("holders.go")
+        subprocess.run(["go", "build", "-o", GO_HOLDERS, source], cwd=checkout / "clients/go", check=True)
+    if (java := builds.DRIVERS / "java").exists():
+        # Applications have their classes in an archive. From a directory, each class would need a free descriptor.
+        classes = f"{java}-files"
+        archive = shutil.make_archive(classes, "zip", classes)
+        # Java names a file in /tmp after its process ID, which is not unique among the namespaces of the workers.
+        java.write_text(java.read_text().replace(f"-cp {classes}", f"-XX:-UsePerfData -cp {archive}"))
+
+
+class Holders:
+    def __init__(self, deployment: Deployment, endpoints: str, jobs: int, has_few_files: bool) -> None:
+        self.deployment = deployment
+        self.variables = deployment.variables(0) | {"LOCK_ENDPOINTS": endpoints}
+        # The processes with one client, by their library. They start one by one, so they renew at different times.
+        self.single: dict[str, list[subprocess.Popen[str]]] = {library: [] for library in [*DRIVEN, "lockctl"]}
+        # Go's clients start last, or their spare connections could leave no room for the other holders.
+        for number, library in enumerate([*reversed(DRIVEN), *["lockctl"] * jobs]):
+            process = self.start(library, f"{library}-{number}")
+            if has_few_files:
+                limit_files(process.pid)
+            self.single[library].append(process)
+        limit = ["prlimit", f"--nofile={GO_FILE_LIMIT}"] if has_few_files else []
+        self.go = deployment.client("go", self.variables, *limit, str(GO_HOLDERS), "go", str(GO_CLIENTS))
+        assert ask(self.go).startswith("0 "), f"Go has failed before the fault: {deployment.log('go')}"
+
+    @staticmethod
+    def count(jobs: int) -> int:
+        return len(DRIVEN) + GO_CLIENTS + jobs
+
+    def start(self, library: str, lock: str) -> subprocess.Popen[str]:
+        if library == "lockctl":
+            process = self.deployment.client(lock, self.variables, "lockctl", "run", lock, "--", "cat")
+        else:
+            driver = str(builds.DRIVERS / library)
+            process = self.deployment.client(lock, self.variables, driver, "-", lock, str(LEASE_MS), CONNECT_TIMEOUT)
+            assert " granted " in (answer := ask(process, f"acquire 1 {lock} exclusive -1")), f"{lock}: {answer}"
+        assert holds(library, process), f"{lock} has failed before the fault: {self.deployment.log(lock)}"
+        return process
+
+    def losses(self) -> dict[str, tuple[int, int]]:
+        """For each library, the number of lost locks or stopped jobs, and the number of its holders."""
+        losses = {
+            library: (sum(not holds(library, it) for it in processes), len(processes))
+            for library, processes in self.single.items()
+        }
+        answer = ask(self.go).split()
+        return {"go": (int(answer[0]) if answer else GO_CLIENTS, GO_CLIENTS)} | losses
+
+    def without_free_descriptor(self) -> list[str]:
+        """The libraries whose application could not open a file now."""
+        processes = {"go": [self.go]} | self.single
+        return [library for library, own in processes.items() if any(is_out_of_files(it.pid) for it in own)]
+
+    def can_start_job(self, endpoints: str) -> bool:
+        command = ["lockctl", "run", "--connect-timeout=10s", "new", "--", "echo", "started"]
+        job = self.deployment.client("new", self.variables | {"LOCK_ENDPOINTS": endpoints}, *command)
+        return ask(job) == "started\n"
+
+    def print_logs(self) -> None:
+        for log in sorted(self.deployment.directory.glob("*.log")):
+            if log.stem not in self.deployment.servers:
+                print(f"-- {log.stem}\n{log.read_text()[-1000:]}")
+
+
+def holds(library: str, process: subprocess.Popen[str]) -> bool:
+    if library == "lockctl":
+        return ask(process) == "\n"
+    answer = ask(process, "valid 1")
+    return answer.startswith("1 valid ") and int(answer.split()[2]) > 0
+
+
+def descriptors(pid: int) -> list[int]:
+    return [int(it) for it in os.listdir(f"/proc/{pid}/fd")]
+
+
+def limit_files(pid: int) -> None:
+    """The process has one connection so far, because it has only just acquired its lock."""
+    limit = len(descriptors(pid)) - 1 + CONNECTIONS_IN_LIMIT
+    resource.prlimit(pid, resource.RLIMIT_NOFILE, (limit, limit))
+
+
+def is_out_of_files(pid: int) -> bool:
+    limit, _ = resource.prlimit(pid, resource.RLIMIT_NOFILE)
+    return sum(number < limit for number in descriptors(pid)) == limit
