@@ -1,0 +1,51 @@
+"""Changes to the network of a deployment, which last until the deployment ends."""
+
+from deployment import FRONT, MEMBERS, NOWHERE, Deployment
+
+PORT_RANGE = "/proc/sys/net/ipv4/ip_local_port_range"
+OLD_PORTS = (32768, 45999)
+NEW_PORTS = (46000, 60999)
+
+
+def let_clients_reach_members(deployment: Deployment) -> None:
+    change(
+        deployment,
+        f"echo 1 > /proc/sys/net/ipv4/ip_forward; ip -n clients route add 10.0.0.0/24 via {FRONT}",
+        undo="echo 0 > /proc/sys/net/ipv4/ip_forward; ip -n clients route delete 10.0.0.0/24",
+    )
+
+
+class Firewall:
+    """A firewall between the balancers and the members. It must exist before their connections do.
+
+    It tells the connections that it has forgotten from newer ones by the range of their source ports.
+    """
+
+    def __init__(self, deployment: Deployment) -> None:
+        self.deployment = deployment
+        self.use_ports(OLD_PORTS)
+
+    def forget_connections(self) -> None:
+        """Silently drops all packets of the open connections, in both directions."""
+        self.use_ports(NEW_PORTS)
+        old = "-".join(map(str, OLD_PORTS))
+        self.drop("ip", "switch", f"sport {old} dport 7121")
+        for member in MEMBERS:
+            self.drop(f"ip -n member-{member}", "eth0", f"to 10.0.0.254 sport 7121 dport {old}")
+
+    def use_ports(self, ports: tuple[int, int]) -> None:
+        self.deployment.run("sh", "-ec", f"echo {ports[0]} {ports[1]} > {PORT_RANGE}")
+
+    def drop(self, ip: str, device: str, packets: str) -> None:
+        # A route of the type `blackhole` would report an error to the sender.
+        script = f"""
+            {ip} neighbour replace 10.0.0.253 dev {device} lladdr {NOWHERE}
+            {ip} route replace default via 10.0.0.253 table 100
+            {ip} rule add ipproto tcp {packets} table 100
+        """
+        change(self.deployment, script, undo=f"{ip} rule delete table 100")
+
+
+def change(deployment: Deployment, script: str, undo: str) -> None:
+    deployment.run("sh", "-ec", script)
+    deployment.stack.callback(deployment.run, "sh", "-ec", undo)
