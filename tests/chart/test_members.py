@@ -38,6 +38,14 @@ class Members(TestCase):
         self.team.roll(objects)
         self.assertGreater(self.token(env), before)
 
+    def test_each_member_leads_to_the_primary_after_the_single_address_is_enabled(self):
+        objects, notes = install(SMALL)
+        env = self.team.follow(notes)
+        self.team.create(objects, notes)
+        self.team.roll(render({**SMALL, "oneAddress": {"enabled": True}}))
+        for pod in self.team.pods(objects):
+            self.token(env | {"LOCK_ENDPOINTS": f"{self.team.address(pod)}:7121"})
+
     def lose_volumes(self, *pods):
         for pod in pods:
             self.team.stop(pod)

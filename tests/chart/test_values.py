@@ -127,6 +127,14 @@ class Values(TestCase):
         self.assertEqual(variables(members)["LOCK_SERVER_MAX_CONNECTIONS"], "1000000")
         self.assertNotIn("affinity", pod_spec(render({"spreadBy": ""})["StatefulSet/plumeria"]))
 
+    def test_the_single_address_allows_spare_connections_through_a_variable(self):
+        plain, forwarding = (valid({"oneAddress": {"enabled": it}})["StatefulSet/plumeria"] for it in (False, True))
+        added = {"LOCK_SERVER_FORWARD_LISTEN": "[::]:7121", "LOCK_SERVER_FORWARD_SPARES": "true"}
+        self.assertEqual(variables(plain).keys() & added.keys(), set())
+        self.assertEqual(variables(forwarding), variables(plain) | added)
+        # An earlier image would reject an unknown flag.
+        self.assertEqual(container(forwarding)["command"], container(plain)["command"])
+
     def test_all_pods_take_the_ca_from_a_secret_of_the_user(self):
         objects = valid({"tls": {"certManager": CERT_MANAGER}, "web": {"enabled": True}})
         for name in ("StatefulSet/plumeria", "Deployment/plumeria-web"):

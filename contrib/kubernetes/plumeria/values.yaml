@@ -138,11 +138,12 @@ access:
 
 oneAddress:
   # oneAddress.enabled adds the Service NAME-clients. Its port 7121 is all that a client must reach.
+  # It also turns on the members' forward-spares, so each client keeps a connection to every replica.
   enabled: false
   # oneAddress.type is ClusterIP, NodePort or LoadBalancer.
   type: "ClusterIP"
   # oneAddress.annotations are for that Service, for example to get an internal load balancer. The load balancer
-  # must allow one connection per client and replica, and an idle time of 2 minutes.
+  # must be sized for forward-spares (see docs/operate/addresses.md), and allow an idle time of 2 minutes.
   annotations: {}
 
 web:
