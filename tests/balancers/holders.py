@@ -39,26 +39,29 @@ def build(checkout: Path) -> None:
 
 
 class Holders:
-    def __init__(self, deployment: Deployment, endpoints: str, jobs: int, has_few_files: bool) -> None:
-        self.deployment = deployment
+    def __init__(self, deployment: Deployment, endpoints: str, has_few_files: bool) -> None:
+        self.deployment, self.has_few_files = deployment, has_few_files
         self.variables = deployment.variables(0) | {"LOCK_ENDPOINTS": endpoints}
-        # The processes with one client, by their library. They start one by one, so they renew at different times.
+        # The processes with one client, by their library.
         self.single: dict[str, list[subprocess.Popen[str]]] = {library: [] for library in [*DRIVEN, "lockctl"]}
-        # Go's clients start last, or their spare connections could leave no room for the other holders.
-        for number, library in enumerate([*reversed(DRIVEN), *["lockctl"] * jobs]):
-            process = self.start(library, f"{library}-{number}")
-            if has_few_files:
-                limit_files(process.pid)
-            self.single[library].append(process)
-        limit = ["prlimit", f"--nofile={GO_FILE_LIMIT}"] if has_few_files else []
-        self.go = deployment.client("go", self.variables, *limit, str(GO_HOLDERS), "go", str(GO_CLIENTS))
-        assert ask(self.go).startswith("0 "), f"Go has failed before the fault: {deployment.log('go')}"
 
     @staticmethod
     def count(jobs: int) -> int:
         return len(DRIVEN) + GO_CLIENTS + jobs
 
-    def start(self, library: str, lock: str) -> subprocess.Popen[str]:
+    def start_jobs(self, count: int) -> None:
+        for number in range(count):
+            self.start("lockctl", f"job-{number}")
+
+    def start_libraries(self) -> None:
+        for library in DRIVEN:
+            self.start(library, library)
+        # Go's clients start last, or their spare connections could leave no room for the other holders.
+        limit = ["prlimit", f"--nofile={GO_FILE_LIMIT}"] if self.has_few_files else []
+        self.go = self.deployment.client("go", self.variables, *limit, str(GO_HOLDERS), "go", str(GO_CLIENTS))
+        assert ask(self.go).startswith("0 "), f"Go has failed before the fault: {self.deployment.log('go')}"
+
+    def start(self, library: str, lock: str) -> None:
         if library == "lockctl":
             process = self.deployment.client(lock, self.variables, "lockctl", "run", lock, "--", "cat")
         else:
@@ -66,7 +69,9 @@ class Holders:
             process = self.deployment.client(lock, self.variables, driver, "-", lock, str(LEASE_MS), CONNECT_TIMEOUT)
             assert " granted " in (answer := ask(process, f"acquire 1 {lock} exclusive -1")), f"{lock}: {answer}"
         assert holds(library, process), f"{lock} has failed before the fault: {self.deployment.log(lock)}"
-        return process
+        if self.has_few_files:
+            limit_files(process.pid)
+        self.single[library].append(process)
 
     def losses(self) -> dict[str, tuple[int, int]]:
         """For each library, the number of lost locks or stopped jobs, and the number of its holders."""

@@ -1,4 +1,7 @@
-"""Changes to the network of a deployment, which last until the deployment ends."""
+"""Changes to the network of a deployment, all of which are undone when the deployment ends."""
+
+import contextlib
+from collections.abc import Iterator
 
 from deployment import FRONT, MEMBERS, NOWHERE, Deployment
 
@@ -13,6 +16,18 @@ def let_clients_reach_members(deployment: Deployment) -> None:
         f"echo 1 > /proc/sys/net/ipv4/ip_forward; ip -n clients route add 10.0.0.0/24 via {FRONT}",
         undo="echo 0 > /proc/sys/net/ipv4/ip_forward; ip -n clients route delete 10.0.0.0/24",
     )
+
+
+@contextlib.contextmanager
+def only_through(deployment: Deployment, member: int | None) -> Iterator[None]:
+    """Makes the balancers choose this member, if there is one. It also interrupts connections to the others."""
+    others = set(MEMBERS) - {member} if member else set()
+    rules = [f"to 10.0.0.{other} ipproto tcp dport 7121 unreachable".split() for other in others]
+    with contextlib.ExitStack() as stack:
+        for rule in rules:
+            deployment.run("ip", "rule", "add", *rule)
+            stack.callback(deployment.run, "ip", "rule", "delete", *rule)
+        yield
 
 
 class Firewall:

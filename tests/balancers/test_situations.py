@@ -38,6 +38,7 @@ class Situation:
     def start(
         self,
         jobs: int = JOBS,
+        jobs_through: int | None = None,
         addresses: int = 1,
         hosts: tuple[int, ...] = MEMBERS,
         slots: int = balancers.AMPLE_SLOTS,
@@ -50,7 +51,10 @@ class Situation:
             self.ports = list(range(7201, 7201 + addresses))
         for port in self.ports:
             balancers.start_sized(self.deployment, self.program, port, hosts, slots)
-        self.holders = Holders(self.deployment, self.endpoints(), jobs, has_few_files)
+        self.holders = Holders(self.deployment, self.endpoints(), has_few_files)
+        with routes.only_through(self.deployment, jobs_through):
+            self.holders.start_jobs(jobs)
+        self.holders.start_libraries()
         time.sleep(SETTLE_S)
         self.connections = self.deployment.client_connections() / Holders.count(jobs)
         if any(lost for lost, _ in self.holders.losses().values()):
@@ -154,6 +158,8 @@ def test_all_members_are_replaced(deployment: Deployment, situation: Situation) 
 
 @pytest.mark.parametrize("route", DEFAULT + WITH_SPARES)
 def test_backup_hangs_behind_two_addresses(deployment: Deployment, situation: Situation) -> None:
-    situation.start(addresses=2, jobs=30)
-    situation.hang(after(deployment.primary()))
+    backup = after(deployment.primary())
+    # A job is at risk only if this backup forwards it, and the balancer then picks the same backup for its next dial.
+    situation.start(addresses=2, jobs=10, jobs_through=backup)
+    situation.hang(backup)
     situation.check()
