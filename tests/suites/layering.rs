@@ -24,6 +24,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("test-cluster", &["lock-protocol", "wire"]),
+    ("connection-test", &["lock-client", "lock-protocol", "test-size", "wire"]),
     ("test-bucket", &["test-cluster"]),
     ("bug-switch", &[]),
     ("wire", &[]),

@@ -1,0 +1,52 @@
+//! Which member a proxy chooses for a connection.
+//!
+//! Luck must not decide the comparison of two clients. So each client gets the members in shuffled rounds, and the same
+//! ones in both runs. It can reach a failed member twice in a row, but not three times.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use test_size::Random;
+
+use crate::cluster::{Cluster, HostId};
+use crate::network::ClientId;
+use crate::scenario::{Balancer, Failure, Route, Scenario};
+
+/// Time until the health checks of the manual's HAProxy configuration remove a member.
+const CHECKS_FAIL: Duration = Duration::from_secs(3);
+
+/// The members that are left in each client's round.
+#[derive(Debug, Default)]
+pub(crate) struct Rounds(BTreeMap<ClientId, (Random, Vec<u64>)>);
+
+impl Rounds {
+    pub(crate) fn choose(&mut self, scenario: &Scenario, cluster: &Cluster, client: ClientId, now: Duration) -> HostId {
+        let kind = match scenario.route {
+            Route::Balancers { kind, .. } => kind,
+            Route::Tunnel { member } => return cluster.host_of(member),
+            route => unreachable!("{route:?} has no proxy"),
+        };
+        let is_skipped = |host: HostId| {
+            let host = &cluster.hosts[host];
+            let refuses = host.failure == Some(Failure::Kill);
+            match kind {
+                Balancer::Haproxy => refuses || host.unready_since.is_some_and(|since| now >= since + CHECKS_FAIL),
+                Balancer::Nginx => refuses,
+                Balancer::Service => false,
+            }
+        };
+        let has_choice = cluster.view.hosts.iter().any(|host| !is_skipped(*host));
+
+        let first_round = || (Random(scenario.luck ^ (client as u64) << 32), Vec::new());
+        let (random, round) = self.0.entry(client).or_insert_with(first_round);
+        loop {
+            if round.is_empty() {
+                round.extend(1..=scenario.members);
+            }
+            let host = cluster.host_of(round.swap_remove(random.index(round.len())));
+            if !has_choice || !is_skipped(host) {
+                return host;
+            }
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! The standard to which a client is held.
+
+use std::time::Duration;
+
+use lock_protocol::lease_margin;
+
+use crate::network::Record;
+use crate::run::{Kind, run};
+use crate::scenario::Scenario;
+
+/// Time between SIGKILL and the end of the lease in `lockctl run`.
+const KILL_MARGIN: Duration = Duration::from_millis(250);
+/// A new client that gets in within this time beside naive holders must get in within twice this time.
+const ENTRY: Duration = Duration::from_secs(3);
+/// Number of runs with naive clients that must all do better before a seed fails.
+const DRAWS: u64 = 100;
+/// Dials with which a client looks for one member behind a load balancer, in all its attempts.
+const BLIND_DIALS: u32 = 16;
+
+/// Age of the lease at which `lockctl run` sends SIGTERM, with its default grace period.
+fn deadline(lease: Duration) -> Duration {
+    lease - lease_margin(lease) - lease / 5 - KILL_MARGIN
+}
+
+/// Whether naive holders get through the scenario, so that it can show anything.
+pub(crate) fn is_survivable(scenario: &Scenario) -> bool {
+    keep_their_locks(scenario, &run(scenario, Kind::Naive, false))
+}
+
+/// They must have a tenth of the lease left, because any client that pauses between its attempts can miss a cluster
+/// that returns just before the deadline.
+fn keep_their_locks(scenario: &Scenario, naive: &[Record]) -> bool {
+    let longest = deadline(scenario.lease) - scenario.lease / 10;
+    naive[..scenario.holders].iter().all(|holder| holder.opened.is_some() && holder.longest_age <= longest)
+}
+
+/// Returns an error if the real clients have fared worse than naive ones do with any luck. When faults follow each
+/// other within seconds, chance decides whether a client's new connection leads to the next member that fails.
+pub(crate) fn judge(scenario: &Scenario, real: &[Record]) -> Result<(), String> {
+    let against = |draw: u64| {
+        let redrawn = Scenario { luck: scenario.luck.wrapping_add(draw), ..scenario.clone() };
+        compare(scenario, &run(&redrawn, Kind::Naive, false), real)
+    };
+    let verdict = against(0);
+    if verdict.is_err() && (1..DRAWS).all(|draw| against(draw).is_err()) { verdict } else { Ok(()) }
+}
+
+fn compare(scenario: &Scenario, naive: &[Record], real: &[Record]) -> Result<(), String> {
+    let holders = 0..scenario.holders;
+    if !keep_their_locks(scenario, naive) {
+        return Ok(());
+    }
+    for holder in holders.clone() {
+        let (own, other) = (real[holder].longest_age, naive[holder].longest_age);
+        if real[holder].opened.is_none() {
+            return Err(format!("holder {holder} has not got in"));
+        }
+        if own > deadline(scenario.lease) {
+            let began = real[holder].oldest_lease_began;
+            return Err(format!(
+                "holder {holder} had no renewal for {own:.2?} from {began:.2?}, a naive one for {other:.2?}"
+            ));
+        }
+    }
+
+    for (client, &start) in (scenario.holders..).zip(&scenario.newcomers) {
+        let enters_within = |records: &[Record], time| records[client].opened.is_some_and(|it| it <= start + time);
+        if enters_within(naive, ENTRY) && !enters_within(real, 2 * ENTRY) {
+            return Err(format!("a new client has not got in at {start:.2?}"));
+        }
+    }
+
+    check_dials(scenario, &naive[holders.clone()], &real[holders])
+}
+
+/// Each step of the scenario may cost a holder one more dial for each member, or a plan for its spare connections.
+fn check_dials(scenario: &Scenario, naive: &[Record], real: &[Record]) -> Result<(), String> {
+    let sum = |records: &[Record], count: fn(&Record) -> u32| records.iter().map(count).sum::<u32>();
+    let rounds = (scenario.holders * scenario.members as usize * (1 + scenario.steps.len())) as u32;
+
+    let (own, other) = (sum(real, |it| it.dials), sum(naive, |it| it.dials));
+    if own > 3 * other + rounds {
+        return Err(format!("the holders dialled {own} times, and naive ones {other}"));
+    }
+    let may_keep_spares = scenario.allows_spares || !scenario.route.has_proxy();
+    let dials_per_spare = if may_keep_spares { BLIND_DIALS } else { 0 };
+    let spare_dials = sum(real, |it| it.spare_dials);
+    if spare_dials > dials_per_spare * rounds {
+        return Err(format!("the holders dialled {spare_dials} times for spare connections"));
+    }
+    Ok(())
+}
