@@ -20,7 +20,9 @@ OWN_PORTS, METRICS_PORTS, FORWARDING_PORTS = PORT, PORT + 10, PORT + FORWARDING_
 
 
 @contextmanager
-def three_members(stage: Stage, program: str = "lock-server") -> Iterator[Members]:
+def three_members(
+    stage: Stage, program: str = "lock-server", allows_spares: bool = True
+) -> Iterator[Members]:
     members = Members(stage.directory, [OWN_PORTS + member for member in (1, 2, 3)])
     try:
         for member in members.addresses:
@@ -28,6 +30,7 @@ def three_members(stage: Stage, program: str = "lock-server") -> Iterator[Member
                 "--log-mib=4",
                 f"--metrics-listen={members.host}:{METRICS_PORTS + member}",
                 f"--forward-listen={members.host}:{FORWARDING_PORTS + member}",
+                f"--forward-spares={str(allows_spares).lower()}",
             ]
             members.launch(member, program, environment(), *flags)
         for member in members.addresses:

@@ -27,11 +27,11 @@ async fn dial_wanting(
     Ok((LockServiceClient::new(Default::default(), wire::transport(connection)).spawn(), member as usize))
 }
 
-/// Gives each member a forwarding port, and returns those.
+/// Gives each member a forwarding port that allows spare connections, and returns those.
 fn add_forwarding(cluster: &mut Cluster) -> Vec<Endpoint> {
     let addresses: Vec<_> = free_ports(cluster.extra.len()).iter().map(|port| format!("127.0.0.1:{port}")).collect();
     for (extra, address) in cluster.extra.iter_mut().zip(&addresses) {
-        extra.push(format!("--forward-listen={address}"));
+        extra.extend([format!("--forward-listen={address}"), "--forward-spares".to_owned()]);
     }
     addresses.iter().map(|address| address.parse().expect("an address")).collect()
 }
@@ -72,6 +72,26 @@ fn with_tls_a_wanted_member_answers_itself_and_another_one_declines() {
         let ports = add_forwarding(&mut cluster);
         let secured = Secured::start(cluster);
         assert_only_the_wanted_member_answers(Some(&secured.issue("indexer-7")), &ports[2], metrics[2]).await;
+    });
+}
+
+#[test]
+fn spare_connections_at_the_forwarding_port_need_the_setting_and_the_welcome_announces_it() {
+    run(async {
+        for allows_spares in [false, true] {
+            let (mut cluster, _) = watched(1);
+            let ports = add_forwarding(&mut cluster);
+            cluster.extra[0].retain(|flag| allows_spares || flag != "--forward-spares");
+            cluster.spawn(1);
+            let connection = loop {
+                if let Ok((connection, ..)) = wire::dial(None, &ports[0], &Hello::wanting(0, []), DEADLINE).await {
+                    break connection;
+                }
+            };
+            assert_eq!(connection.allows_spares(), allows_spares);
+            assert_eq!(dial_wanting(None, &ports[0], &[1]).await.is_ok(), allows_spares);
+            dial_wanting(None, &cluster.endpoints[0], &[1]).await.expect("the member's own port needs no setting");
+        }
     });
 }
 
