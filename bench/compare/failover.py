@@ -111,7 +111,7 @@ def parse_options() -> Options:
     add("--libraries", help="go,rust,java by default, and go in the cases crowd*")
     add("--rounds", type=int, default=5)
     add("--clients", type=int, help="in each library; the default depends on the case")
-    add("--quota", type=float, default=0.8, help="of a member, in percent of a core")
+    add("--quota", type=float, default=2, help="of a member, in percent of a core")
     add("--down", type=float, default=600, help="seconds of 'down' and 'tunnel'")
     add("--parallel", type=int, default=40, help="most runs at a time, except crowd*")
     options = parser.parse_args(namespace=Options())

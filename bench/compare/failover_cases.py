@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
@@ -70,7 +70,9 @@ class Run:
     def __init__(self, stack: ExitStack, plan: Plan) -> None:
         self.stack, self.plan, self.case = stack, plan, CASES[plan.case]
         become_router()
-        self.cluster = RoutedCluster(plan.programs, self.case.has_tls)
+        self.cluster = RoutedCluster(
+            plan.programs, self.case.has_tls, self.case.allows_spares
+        )
         stack.enter_context(self.cluster)
         endpoints = self.case.route(stack, self.cluster)
         variables = self.cluster.variables("worker") | {"LOCK_ENDPOINTS": endpoints}
@@ -217,6 +219,8 @@ class Case:
     # Holders in each library.
     clients: int = 6
     has_tls: bool = True
+    # Whether the members have the setting forward-spares.
+    allows_spares: bool = False
     # Runs before the clients arrive.
     impair: Callable[[Run], None] | None = None
     # Runs just before a fault. Its dials do not count as the fault's.
@@ -237,6 +241,7 @@ CASES = {
         {"": kill_under_quota}, routes.haproxy, clients=QUOTA_CLIENTS, has_quota=True
     ),
     "hang-nginx": Case({"": hang}, routes.nginx, clients=84),
+    "hang-haproxy": Case({"": hang}, routes.haproxy, clients=84),
     "dropped-kill": Case({"": kill}, prepare=drop_idle_connections),
     "dropped-hang": Case({"": hang}, prepare=drop_idle_connections),
     "stuck": Case({"": stick}, routes.haproxy, clients=12),
@@ -247,7 +252,18 @@ CASES = {
     "kill": Case({"": kill}),
     "hang": Case({"": hang}),
     "crowd": Case({"kill": kill, "hang": hang}, clients=15_000, is_heavy=True),
+    "crowd-haproxy-spares": Case(
+        {"kill": kill, "hang": hang},
+        partial(routes.haproxy, processes=8),
+        clients=15_000,
+        allows_spares=True,
+        is_heavy=True,
+    ),
     "crowd-plain": Case(
         {"kill": kill, "hang": hang}, clients=15_000, has_tls=False, is_heavy=True
     ),
+}
+CASES |= {
+    f"{name}-spares": replace(CASES[name], allows_spares=True)
+    for name in ("quota-haproxy", "hang-nginx", "hang-haproxy")
 }

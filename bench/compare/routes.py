@@ -13,13 +13,17 @@ from network import FRONT, PRIVATE, Host, shell
 
 PAGE = Path(__file__).parents[2] / "docs/operate/addresses.md"
 FORWARDING_PORT = 7121
+# Connections through one process of a load balancer. Each takes two descriptors, and
+# a process may have only 20,000 on small systems.
+SLOTS = 9_900
 
 
 class RoutedCluster(Plumeria):
     """Its data is in memory, so that parallel runs do not wait for one disk."""
 
-    def __init__(self, programs: Path, secure: bool) -> None:
+    def __init__(self, programs: Path, secure: bool, allows_spares: bool) -> None:
         super().__init__(PRIVATE, programs, secure)
+        self.allows_spares = allows_spares
         rules = "[[rule]]\nclient = '*'\nmay = ['acquire', 'list']"
         (self.dir / "rules.toml").write_text(rules)
         self.host = Host("members", "10.0.0")
@@ -30,6 +34,8 @@ class RoutedCluster(Plumeria):
         flags += [f"--metrics-listen=10.0.0.{member + 1}:7111", "--allow-volatile"]
         # Dozens of clusters run at a time.
         flags.append("--log-mib=16")
+        if self.allows_spares:
+            flags.append("--forward-spares")
         if not self.secure:
             flags.append("--insecure-listen-anywhere")
         return self.host.command(*super().command(member), *flags)
@@ -40,9 +46,12 @@ def direct(stack: ExitStack, cluster: RoutedCluster) -> str:
     return ",".join(cluster.for_clients(fails=False))
 
 
-def haproxy(stack: ExitStack, cluster: RoutedCluster) -> str:
-    (PRIVATE / "haproxy.cfg").write_text(from_manual("text"))
-    start(stack, ["haproxy", "-db", "-f", PRIVATE / "haproxy.cfg"])
+def haproxy(stack: ExitStack, cluster: RoutedCluster, processes: int = 1) -> str:
+    """The processes share one port."""
+    config = re.sub(r"maxconn \d+", f"maxconn {SLOTS}", from_manual("text"))
+    (PRIVATE / "haproxy.cfg").write_text(config)
+    for _ in range(processes):
+        start(stack, ["haproxy", "-db", "-f", PRIVATE / "haproxy.cfg"])
     return wait_for_port(FRONT, FORWARDING_PORT)
 
 
@@ -51,7 +60,7 @@ def nginx(stack: ExitStack, cluster: RoutedCluster) -> str:
     module = prefix / "lib/nginx/modules/ngx_stream_module.so"
     head = f"load_module {module};\n" if module.exists() else ""
     head += "daemon off; master_process off; pid nginx.pid;\n"
-    head += "events { worker_connections 16000; }\n"
+    head += f"events {{ worker_connections {2 * SLOTS}; }}\n"
     (PRIVATE / "nginx.conf").write_text(head + from_manual("nginx"))
     start(stack, ["nginx", "-e", "stderr", "-p", PRIVATE, "-c", "nginx.conf"])
     return wait_for_port(FRONT, FORWARDING_PORT)
