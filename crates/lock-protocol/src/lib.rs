@@ -115,7 +115,8 @@
 //!   (`lock-client/src/core/clerk/mod.rs`)
 //! - **L32, spread.** A client that loses its primary waits for a random part of the time that this primary
 //!   has announced, and adds that time to its timeouts. A late answer causes no further renewal and closes no
-//!   connection. (`lock-client/src/core/clerk/mod.rs`, `lock-client/src/core/pace.rs`)
+//!   connection, but no connection postpones a dial beyond a fixed time. (`lock-client/src/core/clerk/mod.rs`,
+//!   `lock-client/src/core/pace.rs`, `lock-client/src/core/search/mod.rs`)
 //! - **L33, permit.** A semaphore grants only its first waiter, and only if the weights of all
 //!   holders then stay within that request's limit. (`lock-server/src/core/machine/semaphores.rs`)
 //! - **L34, end of a permit.** The client releases a permit only when its user has dropped it, and
