@@ -1,7 +1,7 @@
 //! Which member a proxy chooses for a connection.
 //!
-//! Luck must not decide the comparison of two clients. So each client gets the members in shuffled rounds, and the same
-//! ones in both runs. It can reach a failed member twice in a row, but not three times.
+//! Luck must not decide the comparison of two clients. So each load balancer gives each client the members in
+//! shuffled rounds, and the same ones in both runs. It can choose a failed member twice in a row, but not three times.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,12 +15,18 @@ use crate::scenario::{Balancer, Failure, Route, Scenario};
 /// Time until the health checks of the manual's HAProxy configuration remove a member.
 const CHECKS_FAIL: Duration = Duration::from_secs(3);
 
-/// The members that are left in each client's round.
+/// The members that are left in each client's round at each load balancer.
 #[derive(Debug, Default)]
-pub(crate) struct Rounds(BTreeMap<ClientId, (Random, Vec<u64>)>);
+pub(crate) struct Rounds(BTreeMap<(ClientId, u16), (Random, Vec<u64>)>);
 
 impl Rounds {
-    pub(crate) fn choose(&mut self, scenario: &Scenario, cluster: &Cluster, client: ClientId, now: Duration) -> HostId {
+    pub(crate) fn choose(
+        &mut self,
+        scenario: &Scenario,
+        cluster: &Cluster,
+        (client, proxy): (ClientId, u16),
+        now: Duration,
+    ) -> HostId {
         let kind = match scenario.route {
             Route::Balancers { kind, .. } => kind,
             Route::Tunnel { member } => return cluster.host_of(member),
@@ -37,8 +43,8 @@ impl Rounds {
         };
         let has_choice = cluster.view.hosts.iter().any(|host| !is_skipped(*host));
 
-        let first_round = || (Random(scenario.luck ^ (client as u64) << 32), Vec::new());
-        let (random, round) = self.0.entry(client).or_insert_with(first_round);
+        let first_round = || (Random(scenario.luck ^ (client as u64) << 32 ^ u64::from(proxy) << 48), Vec::new());
+        let (random, round) = self.0.entry((client, proxy)).or_insert_with(first_round);
         loop {
             if round.is_empty() {
                 round.extend(1..=scenario.members);

@@ -278,7 +278,8 @@ impl<'a> Network<'a> {
     fn pass_proxy(&mut self, line: &mut Line) -> Result<(), Ended> {
         let taken = self.lines.values().filter(|other| other.address == line.address && other.stage > Stage::Queued);
         if taken.count() < self.scenario.limit(Resource::Slots) {
-            let host = self.rounds.choose(self.scenario, &self.cluster, line.client, self.now);
+            let Address::Proxy(proxy) = line.address else { unreachable!("only a proxy has a queue") };
+            let host = self.rounds.choose(self.scenario, &self.cluster, (line.client, proxy), self.now);
             return self.reach(line, host);
         }
         match self.scenario.route {
