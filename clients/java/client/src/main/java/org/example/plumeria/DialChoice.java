@@ -10,19 +10,34 @@ import org.example.plumeria.wire.Endpoint;
 import org.jspecify.annotations.Nullable;
 
 /**
- * Chooses the addresses that a {@link Search} dials. It dials only if no open connection will do, because a failover
- * leaves no time for a handshake with every client (L32). spec/search.txt has the cases on which all clients agree.
+ * Chooses the addresses that a {@link Search} dials. spec/search.txt has the cases on which all clients agree.
+ *
+ * <p>A connection can postpone a dial only until a time that is fixed in advance (L32). A failover leaves little time for
+ * a handshake with every client, but any connection may have been dropped, or lead to a host that was replaced. All
+ * times are monotonic.
  */
 final class DialChoice {
-    /** A search no longer counts on a connection after this many rejections. They take 20 s and 16 spreads. */
-    static final int REJECTIONS_MAX = 32;
+    /** What has become of the connection that the session has used. */
+    enum LeftState {
+        /** It still counts as a way to its member. */
+        LATE,
+        /** It is open, so its member may hang. */
+        SILENT,
+        /** It has failed or rejected a call, or there was none. */
+        GONE
+    }
 
-    /** The session's current or last connection, or null for a new session. */
-    final @Nullable Connection left;
     /** The addresses that were dialled in this round. */
     final List<Endpoint> tried = new ArrayList<>();
-    /** Whether {@link #left} is only late, and so still counts as a way to its member. */
-    boolean isLeftLive;
+
+    LeftState leftState = LeftState.GONE;
+    /** The time at which the connections that are older than the search cease to postpone dials. */
+    long backstop = Long.MIN_VALUE;
+    /** The end of the lease, or {@code Long.MIN_VALUE} without a session. */
+    long leaseEnd = Long.MIN_VALUE;
+
+    /** The session's current or last connection, or null for a new session. */
+    private final @Nullable Connection left;
 
     private final Clerk clerk;
     private final Route route;
@@ -52,7 +67,7 @@ final class DialChoice {
 
     /** A member that has gone cannot correct its lead. */
     void forgetLeadOfClosedSource() {
-        if (leadSource != null && !leadSource.connection.isOpen()) {
+        if (leadSource != null && !pool.spares.contains(leadSource)) {
             lead = Lead.NONE;
             leadSource = null;
         }
@@ -71,26 +86,82 @@ final class DialChoice {
         return named;
     }
 
+    /** Whether the cluster has named this address. */
+    boolean isOwnAddress(Endpoint endpoint) {
+        return endpoint.equals(lead.endpoint()) || route.isReported(endpoint);
+    }
+
     /**
-     * Whether the search still counts on a connection. One that does not answer may have been dropped by a firewall, and
-     * the address of one that keeps rejecting may lead to another host by now.
+     * Whether the address may lead to another member each time. A client that has seen the members' addresses does not
+     * use the forwarding port, so its other addresses are only aliases.
      */
-    boolean isLive(Spare spare) {
-        boolean isOverdue = spare.asked <= clerk.now - clerk.pace.patience();
-        return !isOverdue && spare.rejections < REJECTIONS_MAX;
+    boolean mayBeBalancer(Endpoint endpoint) {
+        return !route.hasReportedAddresses() && !isOwnAddress(endpoint);
     }
 
-    List<Spare> liveSpares() {
-        return pool.spares.stream().filter(this::isLive).toList();
+    /** Whether the session's connection is only late, and leads to this member. */
+    boolean isLateMember(long member) {
+        return leftState == LeftState.LATE && left != null && left.member() == member;
     }
 
-    /** Whether a live connection or a dial leads to the member that is said to be the primary. */
-    boolean hasWayToLead() {
-        Endpoint endpoint = lead.endpoint();
-        if (isLeftLive && left != null && (left.member() == lead.member() || left.endpoint.equals(endpoint))) {
+    private boolean isLateAddress(Endpoint endpoint) {
+        return leftState == LeftState.LATE && left != null && left.endpoint.equals(endpoint);
+    }
+
+    /** The fixed time after which neither this connection nor a primary that it has named postpones a dial. */
+    long trustedUntil(Spare spare) {
+        if (spare.opened.isEmpty()) {
+            return backstop;
+        }
+        long opened = spare.opened.getAsLong();
+        if (wasOpenedUnderLease(spare)) {
+            return opened + clerk.pace.patience();
+        }
+        return opened + clerk.pace.patienceWithoutLease(left != null);
+    }
+
+    boolean isTrusted(Spare spare) {
+        return clerk.now < trustedUntil(spare);
+    }
+
+    /** Whether this search has opened the connection while the lease was valid. */
+    private boolean wasOpenedUnderLease(Spare spare) {
+        return spare.opened.isPresent() && spare.opened.getAsLong() < leaseEnd;
+    }
+
+    /** The spare connections that postpone dials. The others still get greetings. */
+    private List<Spare> postponingSpares() {
+        return pool.spares.stream()
+                .filter(this::isTrusted)
+                .filter(spare -> !mayBeBalancer(spare.connection.endpoint) || isWorthWaitingFor(spare))
+                .toList();
+    }
+
+    /** Whether a connection through a possible load balancer is better than the next dial, which may reach any member. */
+    private boolean isWorthWaitingFor(Spare spare) {
+        if (spare.member() == lead.member() || isLateMember(spare.member())) {
             return true;
         }
-        for (Spare spare : liveSpares()) {
+        // A member that is cut off holds each greeting for seconds, so a lease allows only one such wait.
+        return !spare.hasRejected() && !wasOpenedUnderLease(spare);
+    }
+
+    /** The session's connection, if it postpones dials. */
+    private @Nullable Connection postponingLeft() {
+        return leftState == LeftState.LATE && clerk.now < backstop ? left : null;
+    }
+
+    /** Whether a dial, or a connection that postpones dials, leads to the member that is said to be the primary. */
+    boolean hasWayToLead() {
+        if (lead.equals(Lead.NONE) || (leadSource != null && !isTrusted(leadSource))) {
+            return false;
+        }
+        Endpoint endpoint = lead.endpoint();
+        Connection late = postponingLeft();
+        if (late != null && (late.member() == lead.member() || late.endpoint.equals(endpoint))) {
+            return true;
+        }
+        for (Spare spare : postponingSpares()) {
             // A member that names its own address means another host.
             if (spare.member() == lead.member() || (spare != leadSource && spare.endpoints.contains(endpoint))) {
                 return true;
@@ -98,29 +169,6 @@ final class DialChoice {
         }
         // The lookup of a name can outlast the lease, and another address may lead to the same member.
         return endpoint != null && pool.dialsOf(endpoint).stream().anyMatch(dial -> !dial.isResolving);
-    }
-
-    /**
-     * Returns the time before which no greeting is made, because the member that is said to be the new primary is still
-     * working on its own. It needs the other members for each commit, and they would spend their CPU time on rejections.
-     */
-    long greetingsResume() {
-        // The old primary may hang, and the others name it until they notice.
-        if (left == null || lead.member() == left.member()) {
-            return Long.MIN_VALUE;
-        }
-        return pool.of(lead.member())
-                .filter(spare -> !spare.isIdle())
-                .map(spare -> spare.asked + clerk.pace.patience() / 2)
-                .orElse(Long.MIN_VALUE);
-    }
-
-    /**
-     * Whether the others still follow the primary that was left, but give no address for it. Then a member that forwards
-     * has probably failed, and a load balancer can choose that member several times in a row.
-     */
-    boolean hasLostForwarder() {
-        return left != null && lead.member() == left.member() && lead.endpoint() == null;
     }
 
     /** Returns the address to dial, unless none is left in this round. */
@@ -134,35 +182,24 @@ final class DialChoice {
                 .findFirst();
     }
 
-    /** Whether a dial of this address would add nothing to the connections and dials that exist. */
+    /** Whether a dial or a connection postpones the next dial of this address. */
     private boolean isCovered(Endpoint endpoint) {
-        // A load balancer may have led the running dial to a member that hangs.
-        if (!pool.dialsOf(endpoint).isEmpty()) {
-            return !route.mayBeShared(endpoint);
-        }
-        // Only a forwarded connection reaches a primary without an address.
-        if (lead.member() != 0 && lead.endpoint() == null) {
-            return false;
-        }
-        if (isLeftLive && left != null && left.endpoint.equals(endpoint)) {
+        // Only a load balancer can do better than a running dial, or than a connection that is merely late.
+        boolean isBeingDialled = !pool.dialsOf(endpoint).isEmpty();
+        if ((isBeingDialled || isLateAddress(endpoint)) && !mayBeBalancer(endpoint)) {
             return true;
         }
-        for (Spare spare : liveSpares()) {
-            // A load balancer may have chosen a backup before the search, and that backup may hang.
-            boolean maySucceed = spare.rejections == 0 && (spare.isDialled || !route.mayBeShared(endpoint));
-            if (spare.endpoints.contains(endpoint)
-                    && (maySucceed || route.isMember(endpoint) || reachesAllSuccessors())) {
-                return true;
-            }
+        Connection late = postponingLeft();
+        if (late != null && late.endpoint.equals(endpoint) && mayServe(late.member())) {
+            return true;
         }
-        return false;
+        return postponingSpares().stream()
+                .anyMatch(spare -> spare.endpoints.contains(endpoint) && mayServe(spare.member()));
     }
 
-    /** Whether each member that can replace the one that was left has a live connection. */
-    private boolean reachesAllSuccessors() {
-        List<Long> successors = left == null ? List.of() : route.successorsOf(left.member());
-        return !successors.isEmpty()
-                && successors.stream()
-                        .allMatch(id -> pool.of(id).filter(this::isLive).isPresent());
+    /** If the primary has no address, only a forwarded connection reaches it, and one to another member is no help. */
+    private boolean mayServe(long member) {
+        boolean isLeadHidden = lead.member() != 0 && lead.endpoint() == null;
+        return !isLeadHidden || member == lead.member();
     }
 }

@@ -28,7 +28,7 @@ final class Greeting {
         try {
             return new Accepted(session == null ? opener.open(connection) : attach(connection, session));
         } catch (Refusal refusal) {
-            return new Rejected(refusal, leadOf(connection, refusal));
+            return rejection(connection, refusal);
         }
     }
 
@@ -39,13 +39,12 @@ final class Greeting {
         return session;
     }
 
-    private static Lead leadOf(Connection connection, Refusal refusal) throws IOException {
-        Lead named = Lead.of(connection, refusal);
-        if (refusal.kind != Refusal.Kind.NOT_PRIMARY || !named.equals(Lead.NONE)) {
-            return named;
+    /** Asks the member for the primary if its refusal hides that. Call it outside a step. */
+    static Rejected rejection(Connection connection, Refusal refusal) throws IOException {
+        if (!Lead.isHiddenBy(refusal)) {
+            return new Rejected(refusal, Lead.of(connection, refusal));
         }
-        // A member behind a load balancer gives no hint, but its status has the primary's id.
         Status status = connection.ask(Call.status());
-        return status.isServing() ? new Lead(status.primary(), null) : Lead.NONE;
+        return new Rejected(refusal, status.isServing() ? new Lead(status.primary(), null) : Lead.NONE);
     }
 }

@@ -3,7 +3,7 @@ package org.example.plumeria;
 import java.io.IOException;
 import java.lang.System.Logger.Level;
 import java.security.SecureRandom;
-import java.util.Optional;
+import org.example.plumeria.DialChoice.LeftState;
 import org.example.plumeria.Lateness.Health;
 import org.example.plumeria.wire.Connection;
 import org.example.plumeria.wire.Endpoint;
@@ -85,6 +85,8 @@ final class Keeper {
     void onTick() {
         if (clerk.now >= due) {
             advance();
+        } else if (search == null) {
+            upkeep.offerDescriptorsIfDue();
         }
     }
 
@@ -118,7 +120,7 @@ final class Keeper {
         link.lateness.hasOthers = !pool.spares.isEmpty() || route.hasOtherAddress(link.connection);
         Health health = link.lateness.health;
         if (health != Health.PROMPT) {
-            beginSearch(link).choice.isLeftLive = health == Health.LATE;
+            beginSearch(link).choice.leftState = health == Health.LATE ? LeftState.LATE : LeftState.SILENT;
         } else if (search != null) {
             onRecovered(link);
         }
@@ -129,7 +131,7 @@ final class Keeper {
 
     private Search beginSearch(Link link) {
         if (search == null) {
-            search = new Search(clerk, link.connection);
+            search = new Search(clerk, link);
             upkeep.dropPlan();
         }
         return search;
@@ -156,15 +158,14 @@ final class Keeper {
         }
         boolean isSudden = search == null;
         Search running = beginSearch(link);
-        running.choice.isLeftLive = false;
-        Optional<Spare> former = keepAsSpare(link);
-        if (former.isPresent() && why instanceof Refusal refusal) {
-            running.onRejected(former.get(), Lead.of(link.connection, refusal), why);
+        running.choice.leftState = LeftState.GONE;
+        if (why instanceof Refusal refusal && link.connection.isOpen()) {
+            keepAfterRejection(running, link, refusal);
         }
         onDisconnected(link.connection.endpoint, why);
         // All clients of the member notice its end at once. A client whose link was late has waited already.
         if (isSudden) {
-            running.pauseEnd = clerk.now + (long) (link.lateness.lot * clerk.pace.spread);
+            running.delayDials(clerk.now + (long) (link.lateness.lot * clerk.pace.spread));
         }
         delayAfterFailures(running);
         wake();
@@ -177,12 +178,27 @@ final class Keeper {
         }
     }
 
-    /** Keeps the connection of a link that has ended, because its member may serve again. */
-    private Optional<Spare> keepAsSpare(Link link) {
+    /** The member that has rejected a call may serve again, or name its successor. */
+    private void keepAfterRejection(Search running, Link link, Refusal refusal) {
         Connection connection = link.connection;
-        if (!connection.isOpen()) {
-            return Optional.empty();
+        if (!Lead.isHiddenBy(refusal)) {
+            running.onRejected(keepAsSpare(link), Lead.of(connection, refusal), refusal);
+            return;
         }
+        Spare spare = pool.add(connection);
+        byte[] cancels = link.cancelFrames();
+        pool.call(
+                spare,
+                () -> {
+                    connection.write(cancels);
+                    return Greeting.rejection(connection, refusal);
+                },
+                answer -> onAnswer(spare, answer));
+    }
+
+    /** Keeps the open connection of a link that has ended, because its member may serve again. */
+    private Spare keepAsSpare(Link link) {
+        Connection connection = link.connection;
         Spare spare = pool.add(connection);
         byte[] cancels = link.cancelFrames();
         pool.call(
@@ -192,7 +208,7 @@ final class Keeper {
                     return true;
                 },
                 written -> {});
-        return Optional.of(spare);
+        return spare;
     }
 
     void onWelcome(Dial dial, Connection connection) {
@@ -223,7 +239,7 @@ final class Keeper {
 
     void onSpareFailed(Spare spare, IOException failure) {
         if (search != null) {
-            search.onRejected(spare, Lead.NONE, failure);
+            search.onFailure(spare.connection.endpoint, failure);
         } else {
             upkeep.onSpareFailed();
         }
@@ -261,7 +277,9 @@ final class Keeper {
         if (previous != null) {
             onDisconnected(previous.connection.endpoint, Route.silence());
             previous.detach();
-            keepAsSpare(previous);
+            if (previous.connection.isOpen()) {
+                keepAsSpare(previous);
+            }
             pool.closeMember(connection.member());
         }
         boolean isNew = clerk.session == null;

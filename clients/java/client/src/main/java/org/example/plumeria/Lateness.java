@@ -29,8 +29,11 @@ final class Lateness {
     Health health = Health.PROMPT;
     /** Number of the view in which the member was the primary, or 0. */
     long view;
-    /** Whether the client waits for a status, to learn the view and its members. */
-    boolean needsView;
+    /**
+     * Whether the client waits for a status, to learn the view and its members. Each new link does, because a reconnect
+     * can mean that they are being replaced.
+     */
+    boolean needsView = true;
     /** Whether the client has a way to another member. Otherwise a probe is of no use. */
     boolean hasOthers;
 
@@ -46,7 +49,6 @@ final class Lateness {
         this.clerk = clerk;
         this.link = link;
         quietUntil = isReconnect ? clerk.now + clerk.pace.quietTime() : 0;
-        needsView = !isReconnect;
     }
 
     void askForView() {
@@ -67,9 +69,14 @@ final class Lateness {
         return probes ? Math.min(next, probe) : next;
     }
 
+    /** When the oldest unanswered call was sent, or {@code Long.MAX_VALUE}. */
+    long oldestCall() {
+        return Math.min(link.oldestCall(), statusSent);
+    }
+
     /** Since when the client has waited for an answer and received nothing, or {@code Long.MAX_VALUE}. */
     private long awaitedSince() {
-        long sent = Math.min(link.oldestCall(), statusSent);
+        long sent = oldestCall();
         return sent == Long.MAX_VALUE ? sent : Math.max(sent, Clerk.mono() - link.connection.quietTime());
     }
 

@@ -9,6 +9,11 @@ import org.jspecify.annotations.Nullable;
 record Lead(long member, @Nullable Endpoint endpoint) {
     static final Lead NONE = new Lead(0, null);
 
+    /** A member behind a load balancer gives no hint, but its status has the primary's id. */
+    static boolean isHiddenBy(Refusal refusal) {
+        return refusal.kind == Refusal.Kind.NOT_PRIMARY && Endpoint.parseOrNull(refusal.text) == null;
+    }
+
     static Lead of(Connection source, Refusal refusal) {
         return switch (refusal.kind) {
             case BUSY -> new Lead(source.member(), null);

@@ -19,6 +19,11 @@ record Lease(long length, long startMono, long startWall, long slept) {
         return startMono + length - margin();
     }
 
+    /** The monotonic time at which the next renewal is due, on whichever connection. */
+    long renewalDue() {
+        return startMono + length / 5 - slept;
+    }
+
     /** Time until the end of the lease. It is negative after the end. */
     long left(long mono, long wall) {
         return deadline() - mono - Math.max(lead(mono, wall), slept);

@@ -16,10 +16,10 @@ final class Pace {
     private static final long FILL_PAUSE_MAX = 3600 * Clerk.SECOND;
     /** Dials for each missing member in the first attempt, if the addresses may lead to any member. */
     private static final int BLIND_DIALS_MAX = 8;
-    /** Bounds of the time for which a search waits for a call on a spare connection. */
-    private static final long PATIENCE_MIN = Clerk.SECOND;
-
-    private static final long PATIENCE_MAX = 6 * Clerk.SECOND;
+    /** While the lease is valid, a search dials a possible load balancer at least this often in one lease. */
+    private static final int REDIALS_IN_LEASE = 15;
+    /** Without a session, a connection postpones dials for half of the default lease, whichever one the client wants. */
+    private static final long PATIENCE_WITHOUT_SESSION = 7500 * Clerk.MS;
     /** Longest wait for a welcome, unless half of the lease is shorter. A firewall may have dropped the connection. */
     private static final long WELCOME_MAX = 10 * Clerk.SECOND;
     /** Time for an answer that may come late. A quiet cluster needs less to replace a silent primary. */
@@ -157,9 +157,25 @@ final class Pace {
         return Math.min(lease / 2, WELCOME_MAX);
     }
 
-    /** Longest wait of a search for a call on a spare connection. With less, clients dial a primary that is only slow. */
+    /**
+     * Time for which a connection can postpone dials while a lease is at risk. With less, clients dial a new primary that
+     * is only short of CPU time. With more, too little of the lease is left to replace a lost connection.
+     */
     long patience() {
-        return Math.clamp(lease / 5 * 2, PATIENCE_MIN, PATIENCE_MAX) + spread;
+        return Math.min(lease / 5, Clerk.ANSWER_WAIT) + spread;
+    }
+
+    /** The same if no lease is at risk, so that an overloaded primary gets more time. */
+    long patienceWithoutLease(boolean hasSession) {
+        return (hasSession ? welcomeTimeout() : PATIENCE_WITHOUT_SESSION) + spread;
+    }
+
+    /**
+     * Time between two dials of a possible load balancer. It can choose a member that hangs several times in a row, so
+     * many dials must fit into the rest of the lease, even if the spread is long.
+     */
+    long redialInterval() {
+        return Math.max(Math.min(lease / REDIALS_IN_LEASE, Clerk.SECOND), 2 * lastDial);
     }
 
     /** Age of a link at which the client opens its spare connections. A short job has ended by then. */

@@ -33,6 +33,9 @@ final class Pool {
     /** The running dials, the oldest first. */
     final List<Dial> dials = new ArrayList<>();
 
+    /** Only tests replace it. */
+    Descriptors descriptors = Descriptors.OF_PROCESS;
+
     private final Clerk clerk;
 
     Pool(Clerk clerk) {
@@ -121,6 +124,15 @@ final class Pool {
         for (Spare spare : spares.stream().filter(isUnwanted).toList()) {
             spares.remove(spare);
             spare.connection.close(Route.unused());
+        }
+    }
+
+    /** Closes as many of these connections as the process has descriptors too many. */
+    void offerDescriptors(Predicate<Spare> isOffered) {
+        for (Spare spare : List.copyOf(spares)) {
+            if (isOffered.test(spare) && descriptors.giveBack()) {
+                closeMember(spare.member());
+            }
         }
     }
 

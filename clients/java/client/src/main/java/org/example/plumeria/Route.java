@@ -105,8 +105,14 @@ final class Route {
                 .toList();
     }
 
-    boolean usesReportedAddress(Connection connection) {
+    private boolean usesReportedAddress(Connection connection) {
         return addressOf(connection.member()).equals(Optional.of(connection.endpoint));
+    }
+
+    /** Whether this connection has come through a forwarding port, where the members hide their addresses. */
+    boolean isForwarded(Connection connection) {
+        Member member = members.get(connection.member());
+        return member != null && member.endpoint() == null;
     }
 
     /** Whether the client knows an address that is not one of this connection's member. */
@@ -115,13 +121,12 @@ final class Route {
         return endpoints().stream().anyMatch(other -> !other.equals(own) && !other.equals(connection.endpoint));
     }
 
-    /** The only configured address may lead to another member each time, like that of a load balancer. */
-    boolean mayBeShared(Endpoint endpoint) {
-        return configured.equals(List.of(endpoint)) && !isMember(endpoint);
+    boolean hasReportedAddresses() {
+        return reported().findAny().isPresent();
     }
 
     /** Whether a primary has named this address. */
-    boolean isMember(Endpoint endpoint) {
+    boolean isReported(Endpoint endpoint) {
         return reported().anyMatch(endpoint::equals);
     }
 

@@ -3,28 +3,40 @@ package org.example.plumeria;
 import java.io.IOException;
 import java.lang.System.Logger.Level;
 import java.net.SocketTimeoutException;
+import java.util.ArrayList;
 import java.util.Collections;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.OptionalLong;
 import java.util.UUID;
 import java.util.concurrent.ThreadLocalRandom;
+import org.example.plumeria.DialChoice.LeftState;
 import org.example.plumeria.wire.Connection;
 import org.example.plumeria.wire.Endpoint;
 import org.example.plumeria.wire.MemberSet;
 import org.jspecify.annotations.Nullable;
 
 /**
- * One search for the primary. It makes its {@link Greeting} on all spare connections at once, and dials only what
- * {@link DialChoice} asks for. Its times are monotonic.
+ * One search for the primary. It makes its {@link Greeting} on all spare connections at once, and repeats it after each
+ * rejection. {@link DialChoice} chooses the addresses to dial, and this class the times, which are monotonic:
+ *
+ * <ul>
+ *   <li>Each dial, each welcome, and the first greetings have a <em>dial step</em>, in which no further dial begins. It
+ *       ends early if its dial fails, or if a member names another primary. Earlier dials continue.
+ *   <li>A <em>round</em> dials each address at most once. If its last step ends early, a growing pause replaces the rest
+ *       of that step.
+ * </ul>
  */
 final class Search {
+    /** It waits for a dial or for a new connection. The first step has neither, and waits for all spare connections. */
+    private record DialStep(
+            long began, @Nullable Dial dial, @Nullable Spare spare) {}
+
     final DialChoice choice;
     /** No greeting and no dial begins before this time. */
     long begins;
-    /** No dial begins before this time. */
-    long pauseEnd;
 
     private final Clerk clerk;
     private final Route route;
@@ -36,92 +48,138 @@ final class Search {
     private int rounds;
     /** Number of dials that have timed out. */
     private int silences;
-    /** Until this time, the next dial waits for {@link #awaitedDial}, or else for the answers to the greetings. */
-    private long waitEnd;
+    /** When the next round may begin, if the last dial was the last of this one. */
+    private long nextRound;
+    /** No dial begins before this time. */
+    private long pauseEnd;
 
-    private @Nullable Dial awaitedDial;
+    private @Nullable DialStep step;
 
-    /** Takes the session's current or last connection, or null for a new session. */
-    Search(Clerk clerk, @Nullable Connection left) {
+    /** Takes the session's current or last link, or null for a new session. */
+    Search(Clerk clerk, @Nullable Link left) {
         this.clerk = clerk;
         route = clerk.keeper.route;
         pool = clerk.keeper.pool;
-        choice = new DialChoice(clerk, left);
+        choice = new DialChoice(clerk, left == null ? null : left.connection);
         greeting = new Greeting(clerk);
+        if (left != null) {
+            Lease lease = clerk.openSession().lease;
+            choice.leaseEnd = clerk.now + lease.left(clerk.now, clerk.wall);
+            // The trouble has begun before the client noticed it, perhaps even on an earlier connection.
+            long trouble = Math.min(clerk.now, Math.min(left.lateness.oldestCall(), lease.renewalDue()));
+            choice.backstop = trouble + clerk.pace.patience();
+        }
         pool.spares.forEach(Spare::onSearchBegun);
         if (!pool.spares.isEmpty()) {
-            awaitAnswers();
+            step = new DialStep(clerk.now, null, null);
         }
+    }
+
+    /** Begins no dial before this time. */
+    void delayDials(long until) {
+        pauseEnd = Math.max(pauseEnd, until);
     }
 
     /** Does what is due, and returns when to call it again unless something happens. */
     long advance() {
-        return clerk.now < begins ? begins : Math.min(greetSpares(), dialNext());
+        if (clerk.now < begins) {
+            return begins;
+        }
+        greetSpares();
+        if (step != null && clerk.now >= endOf(step)) {
+            step = null;
+        }
+        if (step == null) {
+            dialNext();
+        }
+        return nextDue();
     }
 
-    /** Returns the time of the next greeting, or at which a connection ceases to be live. */
-    private long greetSpares() {
-        long due = Long.MAX_VALUE;
-        long resume = choice.greetingsResume();
+    private long nextDue() {
+        List<Long> times = new ArrayList<>(List.of(pauseEnd, choice.backstop));
+        if (step != null) {
+            times.add(endOf(step));
+        }
+        for (Spare spare : pool.spares) {
+            times.add(spare.nextGreeting);
+            times.add(choice.trustedUntil(spare));
+        }
+        return times.stream()
+                .filter(time -> time > clerk.now)
+                .min(Long::compare)
+                .orElse(Long.MAX_VALUE);
+    }
+
+    private void greetSpares() {
         for (Spare spare : pool.spares) {
             // A second connection to a member that is only slow would take the session's notices away.
-            if (choice.isLeftLive && choice.left != null && spare.member() == choice.left.member()) {
+            if (choice.isLateMember(spare.member())) {
                 continue;
             }
-            long nextGreeting = Math.max(spare.nextGreeting, resume);
-            if (clerk.now < nextGreeting) {
-                due = Math.min(due, nextGreeting);
-            } else if (spare.isIdle()) {
+            if (spare.isIdle() && clerk.now >= spare.nextGreeting) {
                 pool.call(spare, () -> greeting.make(spare.connection), answer -> clerk.keeper.onAnswer(spare, answer));
             }
-            if (!spare.isIdle() && choice.isLive(spare)) {
-                due = Math.min(due, spare.asked + clerk.pace.patience());
-            }
         }
-        return due;
     }
 
-    private long dialNext() {
-        if (awaitedDial == null && choice.liveSpares().isEmpty()) {
-            endWait();
+    /** A step is over once its dial has ended, or no connection for which it waits is left. */
+    private long endOf(DialStep current) {
+        long began = current.began;
+        if (current.dial != null) {
+            return pool.dials.contains(current.dial) ? endOfStepAt(current.dial.endpoint, began) : began;
         }
-        long notBefore = Math.max(pauseEnd, waitEnd);
-        if (clerk.now < notBefore) {
-            return notBefore;
+        if (current.spare != null) {
+            return pool.spares.contains(current.spare) ? endOfStepAt(current.spare.connection.endpoint, began) : began;
         }
+        return pool.spares.isEmpty() ? began : Math.min(began + dialTimeout(), choice.backstop);
+    }
+
+    private long endOfStepAt(Endpoint endpoint, long began) {
+        if (!choice.mayBeBalancer(endpoint) || began >= choice.leaseEnd) {
+            return began + dialTimeout();
+        }
+        // While the session's connection is open, a member may hang, and a load balancer can choose it again.
+        long interval = clerk.pace.redialInterval();
+        return began + (choice.leftState == LeftState.GONE ? interval : interval / 2);
+    }
+
+    private void dialNext() {
         noteUnfinished();
         choice.forgetLeadOfClosedSource();
         if (choice.hasWayToLead()) {
-            return Long.MAX_VALUE;
+            return;
         }
-        Optional<Endpoint> next = choice.next();
-        if (next.isPresent()) {
-            dial(next.get());
-            return waitEnd;
-        } else if (choice.tried.isEmpty()) {
-            return Long.MAX_VALUE;
+        if (!choice.tried.isEmpty() && choice.next().isEmpty()) {
+            if (choice.leftState != LeftState.LATE) {
+                clerk.keeper.warnOfOutage();
+                if (moveIfReplaced()) {
+                    return;
+                }
+            }
+            endRound();
         }
-        endRound();
-        return pauseEnd;
+        if (clerk.now >= pauseEnd) {
+            choice.next().ifPresent(this::dial);
+        }
     }
 
     private void dial(Endpoint endpoint) {
+        makeRoom(endpoint);
+        choice.tried.add(endpoint);
+        step = new DialStep(clerk.now, pool.dial(endpoint, MemberSet.ANY, dialTimeout()), null);
+        nextRound = Math.min(clerk.now + pause(rounds + 1), endOf(step));
+    }
+
+    /** Frees the load balancer's slots, the ports and the descriptors that a dial of this address may need. */
+    private void makeRoom(Endpoint endpoint) {
         // The oldest dial keeps its place in the queue of a member that is only slow.
         List<Dial> running = pool.dialsOf(endpoint);
         pool.cancelDials(dial -> running.indexOf(dial) > 0);
-        choice.tried.add(endpoint);
-        awaitedDial = pool.dial(endpoint, MemberSet.ANY, dialTimeout());
-        waitEnd = clerk.now + dialTimeout();
-    }
 
-    private void awaitAnswers() {
-        awaitedDial = null;
-        waitEnd = clerk.now + dialTimeout();
-    }
-
-    private void endWait() {
-        awaitedDial = null;
-        waitEnd = 0;
+        // After a rejection, a new connection is as good as the old one, so both are kept only where there is room.
+        pool.close(spare ->
+                spare.connection.endpoint.equals(endpoint) && spare.hasRejected() && !spare.connection.allowsSpares());
+        pool.offerDescriptors(Spare::hasRejected);
     }
 
     /** Takes every welcome, also that of another cluster. */
@@ -130,42 +188,56 @@ final class Search {
     }
 
     void onDialled(Connection connection) {
-        // The greeting gets time of its own, and further dials of this address are of no use for now.
-        awaitAnswers();
+        // Further dials of this address are of no use for now.
         pool.cancelDials(dial -> dial.endpoint.equals(connection.endpoint));
-        Optional<Spare> existing = pool.of(connection.member()).filter(choice::isLive);
-        if (existing.isPresent()) {
+
+        Optional<Spare> better = pool.of(connection.member()).filter(earlier -> isBetter(earlier, connection));
+        Spare greeted;
+        if (better.isPresent()) {
             connection.close(Route.unused());
-            existing.get().endpoints.add(connection.endpoint);
+            greeted = better.get();
+            greeted.endpoints.add(connection.endpoint);
         } else {
-            pool.add(connection);
+            greeted = pool.add(connection);
+            greeted.opened = OptionalLong.of(clerk.now);
         }
-        pool.of(connection.member()).ifPresent(spare -> spare.isDialled = true);
+        // The greeting gets a step of its own.
+        step = new DialStep(clerk.now, null, greeted);
+    }
+
+    /**
+     * Whether a connection is kept in place of a new one to the same member. A slow primary must get time for a greeting,
+     * however many addresses lead to it. But a host that was replaced has the same id, so the member's own address wins.
+     */
+    private boolean isBetter(Spare earlier, Connection dialled) {
+        boolean awaitsFirstAnswer = earlier.opened.isPresent() && !earlier.hasRejected();
+        return awaitsFirstAnswer && choice.isTrusted(earlier) && !choice.isOwnAddress(dialled.endpoint);
     }
 
     void onDialFailed(Dial dial, IOException failure) {
-        if (dial == awaitedDial) {
-            endWait();
-        }
         if (failure instanceof SocketTimeoutException) {
             silences++;
         }
         // A member may decline a spare connection, and still accept the session.
         if (dial.wanted.equals(MemberSet.ANY)) {
+            // A load balancer may be full of dials that wait for a hung member.
+            pool.cancelDials(other -> other.endpoint.equals(dial.endpoint));
             onFailure(dial.endpoint, failure);
         }
     }
 
-    /** Takes the failure of a greeting, or the rejection that has ended the link. */
+    /** Takes the rejection of a greeting, or the one that has ended the link. */
     void onRejected(Spare spare, Lead named, IOException failure) {
         onFailure(spare.connection.endpoint, failure);
-        spare.nextGreeting = clerk.now + pause(++spare.rejections);
+        spare.rejections++;
+        spare.nextGreeting = clerk.now + pause(spare.rejections);
         if (choice.onRejection(named, spare)) {
-            endWait();
+            step = null;
         }
     }
 
-    private void onFailure(Endpoint endpoint, IOException failure) {
+    /** Records why an address has not served the client. */
+    void onFailure(Endpoint endpoint, IOException failure) {
         route.onFailure(endpoint, failure);
         if (route.allFailedInTls()) {
             clerk.refuseWithoutSession(name -> new RefusedException(name, route.failures()));
@@ -183,21 +255,22 @@ final class Search {
     }
 
     private void endRound() {
-        if (!choice.isLeftLive) {
-            clerk.keeper.warnOfOutage();
-            choice.liveSpares().forEach(spare -> noteWelcome(spare.connection));
-            moveIfReplaced();
-        }
         welcomes.clear();
         choice.tried.clear();
-        pauseEnd = clerk.now + pause(++rounds);
+        rounds++;
+        delayDials(nextRound);
     }
 
-    /** Follows a majority of the configured addresses to another cluster, if none has named the client's own (C4). */
-    private void moveIfReplaced() {
+    /**
+     * Follows a majority of the configured addresses to another cluster, if none has named the client's own (C4). Returns
+     * whether it has done so, which ends this search.
+     */
+    private boolean moveIfReplaced() {
+        // These connections stand for the dials that they have postponed.
+        pool.spares.stream().filter(choice::isTrusted).forEach(spare -> noteWelcome(spare.connection));
         UUID own = route.cluster;
         if (own.equals(Connection.NO_CLUSTER) || clerk.isLive || welcomes.containsValue(own)) {
-            return;
+            return false;
         }
         List<Endpoint> configured = clerk.settings.endpoints();
         List<UUID> named = configured.stream()
@@ -213,14 +286,14 @@ final class Search {
                 route.onMoved(other);
                 clerk.endSession("its cluster was replaced");
                 clerk.keeper.startOver();
-                return;
+                return true;
             }
         }
+        return false;
     }
 
     private long dialTimeout() {
-        long timeout = clerk.pace.dialTimeout(route.endpoints().size(), silences);
-        return choice.hasLostForwarder() ? timeout / 2 : timeout;
+        return clerk.pace.dialTimeout(route.endpoints().size(), silences);
     }
 
     /** The pause after this many rejections or rounds. */

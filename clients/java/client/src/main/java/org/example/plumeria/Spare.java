@@ -1,6 +1,7 @@
 package org.example.plumeria;
 
 import java.util.HashSet;
+import java.util.OptionalLong;
 import java.util.Set;
 import org.example.plumeria.wire.Connection;
 import org.example.plumeria.wire.Endpoint;
@@ -13,8 +14,8 @@ final class Spare {
     /** When the unanswered call was sent, or {@code Long.MAX_VALUE}. */
     long asked = Long.MAX_VALUE;
 
-    /** Whether a dial of the current search has reached its member. */
-    boolean isDialled;
+    /** When the current search has opened it. It is empty if the connection is older. */
+    OptionalLong opened = OptionalLong.empty();
     /** Number of its rejections in the current search. */
     int rejections;
 
@@ -33,8 +34,12 @@ final class Spare {
         return asked == Long.MAX_VALUE;
     }
 
+    boolean hasRejected() {
+        return rejections > 0;
+    }
+
     void onSearchBegun() {
-        isDialled = false;
+        opened = OptionalLong.empty();
         rejections = 0;
         nextGreeting = 0;
     }

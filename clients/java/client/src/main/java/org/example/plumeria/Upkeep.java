@@ -4,6 +4,7 @@ import java.io.IOException;
 import java.lang.System.Logger.Level;
 import java.util.ArrayDeque;
 import java.util.List;
+import java.util.Optional;
 import java.util.Queue;
 import org.example.plumeria.wire.Answers.Member;
 import org.example.plumeria.wire.Call;
@@ -17,8 +18,14 @@ import org.example.plumeria.wire.MemberSet;
  *
  * <p>At regular times it calls status on every connection, which also keeps load balancers and firewalls from dropping
  * them. With the primary's answer it plans the dials for the missing members.
+ *
+ * <p>A spare connection never takes what a dial or the application needs. There are none behind a load balancer unless
+ * the members allow them, and none while the process is short of file descriptors.
  */
 final class Upkeep {
+    /** Shortest time between two checks whether the process is short of file descriptors. */
+    private static final long OFFER_INTERVAL = Clerk.SECOND;
+
     private final Clerk clerk;
     private final Route route;
     private final Pool pool;
@@ -31,6 +38,8 @@ final class Upkeep {
     private long last;
 
     private boolean needsPlan;
+    /** From when the descriptors of the spare connections are offered again. */
+    private long nextOffer;
 
     private long view;
     /** Number of plans that have left a member missing in this view. */
@@ -51,6 +60,7 @@ final class Upkeep {
         linked = clerk.now;
         last = Long.MAX_VALUE;
         needsPlan = false;
+        nextOffer = clerk.now;
         dropPlan();
     }
 
@@ -65,6 +75,12 @@ final class Upkeep {
 
     /** Does what is due, and returns when to call it again unless something happens. */
     long advance(Link link) {
+        if (mayKeepSpares(link.connection)) {
+            offerDescriptorsIfDue();
+        } else {
+            pool.clear();
+        }
+
         if (clerk.now >= nextDue(link)) {
             last = clerk.now;
             needsPlan = true;
@@ -77,6 +93,18 @@ final class Upkeep {
         }
         dialNext(link.connection);
         return nextDue(link);
+    }
+
+    private boolean mayKeepSpares(Connection current) {
+        return current.allowsSpares() || !route.isForwarded(current);
+    }
+
+    /** Call it at each tick. It causes no tick of its own, so that an idle client stays asleep. */
+    void offerDescriptorsIfDue() {
+        if (clerk.now >= nextOffer) {
+            nextOffer = clerk.now + OFFER_INTERVAL;
+            pool.offerDescriptors(spare -> true);
+        }
     }
 
     private long nextDue(Link link) {
@@ -113,9 +141,8 @@ final class Upkeep {
     private void makePlan(Connection current) {
         List<Long> missing = missing(current);
         missing.forEach(id -> route.addressOf(id).ifPresent(plan::add));
-        // If this client does not use the members' own addresses, any of its addresses may lead to a missing member.
-        // Other members decline such a dial before the handshake.
-        if (!route.usesReportedAddress(current) && current.declinesUnwantedDials()) {
+        // Any of the client's addresses may lead to a missing member. The others decline the dial before the handshake.
+        if (route.isForwarded(current) && current.allowsSpares()) {
             List<Endpoint> configured = clerk.settings.endpoints();
             for (int i = 0; i < Pace.blindDials(failures) * missing.size(); i++) {
                 plan.add(configured.get((failures + i) % configured.size()));
@@ -133,8 +160,16 @@ final class Upkeep {
             dropPlan();
             forgetFailures();
         } else if (!plan.isEmpty() && pool.dials.isEmpty()) {
+            dialIfThereIsRoom(missing);
+        }
+    }
+
+    private void dialIfThereIsRoom(List<Long> missing) {
+        if (pool.descriptors.take()) {
             long timeout = clerk.pace.dialTimeout(route.endpoints().size(), 0);
             pool.dial(plan.remove(), MemberSet.of(missing), timeout);
+        } else {
+            dropPlan();
         }
     }
 
@@ -164,7 +199,17 @@ final class Upkeep {
     /** The members that can become the primary and have no connection. */
     private List<Long> missing(Connection current) {
         return route.successorsOf(current.member()).stream()
-                .filter(id -> pool.of(id).isEmpty())
+                .filter(id -> !hasSpare(id))
                 .toList();
+    }
+
+    /** A connection to another address than the member's does not count, because it may lead to a replaced host. */
+    private boolean hasSpare(long member) {
+        Optional<Spare> spare = pool.of(member);
+        if (spare.isEmpty()) {
+            return false;
+        }
+        Optional<Endpoint> reported = route.addressOf(member);
+        return reported.isEmpty() || spare.get().endpoints.contains(reported.get());
     }
 }

@@ -7,7 +7,9 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.OptionalLong;
 import java.util.TreeMap;
+import org.example.plumeria.DialChoice.LeftState;
 import org.example.plumeria.wire.Answers.Member;
 import org.example.plumeria.wire.Connection;
 import org.example.plumeria.wire.Endpoint;
@@ -15,6 +17,9 @@ import org.example.plumeria.wire.MemberSet;
 import org.junit.jupiter.api.Test;
 
 class DialChoiceTest {
+    /** A connection that was opened at time 0 has expired by now. */
+    private static final long NOW = 60 * Clerk.SECOND;
+
     @Test
     void theSearchDialsTheAddressesOfTheSharedCases() throws Exception {
         String[] cases = Files.readString(Path.of("../../../spec/search.txt")).split("\ncase ", -1);
@@ -35,35 +40,46 @@ class DialChoiceTest {
         Route route = clerk.keeper.route;
         Pool pool = clerk.keeper.pool;
         route.members = new TreeMap<>();
-        DialChoice choice = new DialChoice(clerk, null);
+        clerk.now = NOW;
+        DialChoice choice = underLease(clerk, null);
         for (String row : rows) {
             String[] words = row.split(" ", -1);
             switch (words[0]) {
                 case "member" ->
                     route.members.put(id(words[1]), new Member(endpoint(words[2]), false, words[3].equals("1")));
                 case "left" -> {
-                    choice = new DialChoice(clerk, connection(fake, words));
-                    choice.isLeftLive = words[3].equals("late");
+                    choice = underLease(clerk, connection(fake, words));
+                    choice.leftState = words[3].equals("late") ? LeftState.LATE : LeftState.GONE;
                 }
-                case "spare" -> setState(pool.add(connection(fake, words)), words[3], clerk.now);
+                case "unleased" -> choice.leaseEnd = Long.MIN_VALUE;
+                case "backstop" -> choice.backstop = NOW;
+                case "spare" -> {
+                    Spare spare = pool.add(connection(fake, words));
+                    spare.opened = opened(words[3]);
+                    spare.rejections = Integer.parseInt(words[4]);
+                }
                 case "running" -> pool.dials.add(new Dial(endpoint(words[1]), MemberSet.ANY));
                 case "lead" -> choice.onRejection(new Lead(id(words[1]), endpoint(words[2])), null);
                 case "dials" -> assertEquals(row, round(choice), name);
-                case "greets" -> assertEquals(words[1].equals("1"), choice.greetingsResume() <= clerk.now, name);
                 default -> throw new IllegalArgumentException("the row has an unknown kind: " + row);
             }
         }
     }
 
-    private static void setState(Spare spare, String state, long now) {
-        spare.isDialled = !state.equals("kept");
-        switch (state) {
-            case "waiting", "kept" -> spare.asked = now;
-            case "expired" -> spare.asked = Long.MIN_VALUE;
-            case "rejected" -> spare.rejections = 1;
-            case "exhausted" -> spare.rejections = DialChoice.REJECTIONS_MAX;
-            default -> throw new IllegalArgumentException("a spare has no state " + state);
-        }
+    private static DialChoice underLease(Clerk clerk, Connection left) {
+        DialChoice choice = new DialChoice(clerk, left);
+        choice.leaseEnd = Long.MAX_VALUE;
+        choice.backstop = NOW + clerk.pace.patience();
+        return choice;
+    }
+
+    private static OptionalLong opened(String age) {
+        return switch (age) {
+            case "old" -> OptionalLong.empty();
+            case "new" -> OptionalLong.of(NOW);
+            case "expired" -> OptionalLong.of(0);
+            default -> throw new IllegalArgumentException("a spare has no age " + age);
+        };
     }
 
     private static String round(DialChoice choice) {

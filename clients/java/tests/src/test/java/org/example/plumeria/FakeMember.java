@@ -38,20 +38,22 @@ final class FakeMember implements AutoCloseable {
         return socket;
     }
 
-    /** Answers the next dial as a member of the cluster 1. */
-    Socket welcome(long member, int revision) throws IOException {
+    /** Answers the next dial as a member of the cluster 1. The further bytes follow the revision. */
+    Socket welcome(long member, int revision, byte... further) throws IOException {
         Socket socket = accept();
         socket.getInputStream().readNBytes(HELLO_BYTES);
-        ByteBuffer welcome = ByteBuffer.allocate(41).order(ByteOrder.LITTLE_ENDIAN);
+        ByteBuffer welcome = ByteBuffer.allocate(41 + further.length).order(ByteOrder.LITTLE_ENDIAN);
         welcome.put("PLUMERIA\1\0\0".getBytes(US_ASCII)).putLong(1).putLong(0).putLong(member);
-        socket.getOutputStream()
-                .write(welcome.putShort((short) 4).putInt(revision).array());
+        welcome.putShort((short) (Integer.BYTES + further.length))
+                .putInt(revision)
+                .put(further);
+        socket.getOutputStream().write(welcome.array());
         return socket;
     }
 
     /** Returns a connection that seems to lead to this member through this address. */
-    Connection connection(long member, Endpoint endpoint) throws Exception {
-        Future<Socket> welcomed = inThread(() -> welcome(member, 11));
+    Connection connection(long member, Endpoint endpoint, byte... afterRevision) throws Exception {
+        Future<Socket> welcomed = inThread(() -> welcome(member, 11, afterRevision));
         Connection connection = new Connection(endpoint, listener.getLocalSocketAddress());
         connection.connect().greet(null, MemberSet.ANY);
         get(welcomed);

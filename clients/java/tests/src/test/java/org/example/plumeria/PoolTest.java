@@ -7,6 +7,7 @@ import static org.example.plumeria.Support.inThread;
 import static org.example.plumeria.Support.run;
 import static org.example.plumeria.Support.waitUntil;
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.io.DataInputStream;
@@ -124,6 +125,40 @@ class PoolTest {
         }
         assertEquals(-1, dialling.getInputStream().read());
         assertEquals(-1, asked.getInputStream().read());
+    }
+
+    @Test
+    void onlyTheByteOneAfterTheRevisionAllowsSpares() throws Exception {
+        assertFalse(allowsSpares(""));
+        assertFalse(allowsSpares("00"));
+        assertFalse(allowsSpares("0201"));
+        assertTrue(allowsSpares("01"));
+        assertTrue(allowsSpares("01ff"));
+    }
+
+    private boolean allowsSpares(String afterRevision) throws Exception {
+        Connection connection = first.connection(
+                1, Endpoint.parse(first.address), HexFormat.of().parseHex(afterRevision));
+        connection.close(Route.unused());
+        return connection.allowsSpares();
+    }
+
+    @Test
+    void aConnectionThatHasRejectedIsClosedBeforeItsAddressIsDialledAgain() throws Exception {
+        try (Plumeria client = builder.endpoints(first.address).build()) {
+            beginSearch(client);
+            Socket rejecting = first.welcome(1, 11);
+            // NotPrimary as the answer to the first call, with the second address as its hint.
+            byte[] hint = second.address.getBytes(ISO_8859_1);
+            String start = "%08x010009010001%02x".formatted(7 + hint.length, hint.length);
+            rejecting.getOutputStream().write(HexFormat.of().parseHex(start));
+            rejecting.getOutputStream().write(hint);
+            second.accept().close();
+
+            first.accept();
+            // This returns only at the end of the stream.
+            rejecting.getInputStream().readAllBytes();
+        }
     }
 
     @Test

@@ -12,6 +12,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.time.Duration;
 import java.util.List;
+import java.util.Map;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.Future;
 import org.example.plumeria.Listener.Change;
@@ -88,12 +89,30 @@ class SilenceTest {
     void aNewLinkRepeatsTheUnansweredCallsAtOnce() throws Exception {
         try (Plumeria client = connect(Duration.ofHours(1))) {
             Clerk clerk = client.clerk;
+            long began = Clerk.mono();
             Promise<Status> answer = clerk.get(() -> {
                 clerk.link.end(Route.silence());
                 return clerk.queries.start("", Call.status(), false);
             });
             waitUntil(answer::isDone);
-            assertEquals(0, clerk.get(() -> clerk.link.lateness.view), "it has not waited for its first upkeep");
+            long firstUpkeep = clerk.get(() -> clerk.pace.firstUpkeep(true, 0));
+            assertTrue(Clerk.mono() - began < firstUpkeep, "it has not waited for its first upkeep");
+        }
+    }
+
+    @Test
+    void aNewLinkReadsTheMemberListAtOnce() throws Exception {
+        try (Plumeria client = connect(Duration.ofHours(1))) {
+            Clerk clerk = client.clerk;
+            Route route = clerk.keeper.route;
+            clerk.step(() -> {
+                clerk.link.end(Route.silence());
+                route.members = Map.of();
+            });
+            waitUntil(() -> clerk.link != null);
+            // The first upkeep would also read the list, so the link must have asked for it from the start.
+            assertTrue(clerk.get(() -> clerk.link.lateness.needsView || !route.members.isEmpty()));
+            waitUntil(() -> clerk.get(() -> route.members.size() == 1));
         }
     }
 

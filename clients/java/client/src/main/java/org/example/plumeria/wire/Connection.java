@@ -40,8 +40,6 @@ public final class Connection {
     private static final int WELCOME_BYTES = 37;
     /** The oldest wire revision that has all calls of this client. */
     private static final int REVISION_MIN = 10;
-    /** The first revision that understands a {@link MemberSet}. */
-    private static final int WANTED_REVISION = 11;
     /** The first revision that has {@link Call#isInUse} and {@link Call#fetchMail}. */
     private static final int QUESTIONS_REVISION = 11;
 
@@ -56,6 +54,7 @@ public final class Connection {
     private UUID cluster = NO_CLUSTER;
     private long member;
     private int revision;
+    private boolean allowsSpares;
     private long lastId;
     /** A response that has been read, but not taken. */
     private volatile @Nullable Decoder arrived;
@@ -130,13 +129,14 @@ public final class Connection {
             throw new ProtocolException(
                     "the member runs a version older than 0.1.7; upgrade the members before their clients");
         }
+        allowsSpares = rest.length > Integer.BYTES && rest[Integer.BYTES] == 1;
         cluster = new UUID(welcome.getLong(19), welcome.getLong(11));
         member = welcome.getLong(27);
     }
 
-    /** Whether the member declines a dial that wants others. Otherwise it would forward the dial to the primary. */
-    public boolean declinesUnwantedDials() {
-        return revision >= WANTED_REVISION;
+    /** Whether the welcome allows spare connections at the forwarding port. */
+    public boolean allowsSpares() {
+        return allowsSpares;
     }
 
     /** Whether the member passes questions to holders. Otherwise it closes the connection on those calls. */
