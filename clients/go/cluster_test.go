@@ -68,17 +68,22 @@ type cluster struct {
 
 var clusters atomic.Uint32
 
+// newEndpoints returns up to ten unused addresses.
+func newEndpoints(count int) (endpoints []string) {
+	// With a loopback address of its own, no other process takes the port of a killed member.
+	pid, port := os.Getpid(), 20000+10*int(clusters.Add(1)%1000)
+	for i := range count {
+		endpoints = append(endpoints, fmt.Sprintf("127.%d.%d.%d:%d", 128+pid>>16, pid>>8&255, pid&255, port+i))
+	}
+	return endpoints
+}
+
 func newCluster(size int, flags func(int) []string) (*cluster, error) {
 	directory, err := os.MkdirTemp("", "plumeria-go")
 	if err != nil {
 		return nil, err
 	}
-	c := &cluster{directory: directory, members: make([]*exec.Cmd, size), flags: flags}
-	// With a loopback address of its own, no other process takes the port of a killed member.
-	pid, port := os.Getpid(), 20000+10*int(clusters.Add(1)%1000)
-	for i := range c.members {
-		c.endpoints = append(c.endpoints, fmt.Sprintf("127.%d.%d.%d:%d", 128+pid>>16, pid>>8&255, pid&255, port+i))
-	}
+	c := &cluster{directory: directory, endpoints: newEndpoints(size), members: make([]*exec.Cmd, size), flags: flags}
 	for i := range c.members {
 		if err := c.start(i); err != nil {
 			c.stop()

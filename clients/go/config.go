@@ -91,9 +91,14 @@ type Config struct {
 	clock func() instant
 	// Tests add this time to the timeouts for answers, so that a slow host does not look like an outage.
 	extraTimeout time.Duration
+	// Tests move the backstop by this time, so that a slow election does not cause dials.
+	backstopDelay time.Duration
+	// Tests replace the budget of the process.
+	descriptors *descriptorBudget
 }
 
 const (
+	defaultLease = 15 * time.Second
 	leaseMin     = 500 * time.Millisecond
 	leaseMax     = time.Hour
 	lockDelayMax = time.Hour
@@ -117,7 +122,7 @@ func (c *Config) complete() error {
 		c.Name = cmp.Or(c.Name, cut(filepath.Base(os.Args[0])))
 	}
 	c.Caching = cmp.Or(c.Caching, HotCache)
-	c.Lease = cmp.Or(c.Lease, 15*time.Second)
+	c.Lease = cmp.Or(c.Lease, defaultLease)
 	c.isPatient = c.isPatient || c.ConnectTimeout == 0
 	c.ConnectTimeout = cmp.Or(c.ConnectTimeout, 10*time.Second)
 	c.FlushTimeout = cmp.Or(c.FlushTimeout, 10*time.Second)

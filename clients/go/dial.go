@@ -43,12 +43,13 @@ func (p *pool) startDial(endpoint string, wanted wire.MemberSet, timeout time.Du
 				d.discard()
 			}
 		}()
-		d.conn, err = d.run(ctx, p.client, timeout)
+		d.conn, err = d.run(ctx, p, timeout)
 	}()
 	return d
 }
 
-func (d *dial) run(ctx context.Context, c *Client, timeout time.Duration) (*wire.Conn, error) {
+func (d *dial) run(ctx context.Context, p *pool, timeout time.Duration) (*wire.Conn, error) {
+	c := p.client
 	queue, latest := &handshakeTurns.arriving, time.Time{}
 	if d.wanted != 0 {
 		queue = &handshakeTurns.spare
@@ -57,6 +58,9 @@ func (d *dial) run(ctx context.Context, c *Client, timeout time.Duration) (*wire
 	}
 	if err := handshakeTurns.awaitStart(ctx, queue, latest); err != nil {
 		return nil, err
+	}
+	if d.wanted != 0 && !p.descriptors.take() {
+		return nil, errShortOfDescriptors
 	}
 	began := time.Now()
 	d.began.Store(&began)

@@ -54,6 +54,8 @@ func TestL32TheClientFollowsTheTracesOfItsPace(t *testing.T) {
 				found = s.pace.statusSlack(count(1) == 1)
 			case "patience":
 				found = s.pace.patience(s.lease.length)
+			case "redial":
+				found = redialInterval(s.lease.length)
 			case "delay":
 				found = s.pace.jitter(searchDelayMax, k.lot)
 			case "upkeep":

@@ -144,6 +144,19 @@ func TestOnlyACompleteWelcomeIsAcceptedAndNoneCausesAPanic(t *testing.T) {
 	}
 }
 
+func TestOnlyTheByte1AfterTheRevisionAllowsSpares(t *testing.T) {
+	head := "PLUMERIA\x01\x00\x00" + strings.Repeat("c", 24)
+	tails := map[string]bool{"": false, "\x00": false, "\x02": false, "\x01": true, "\x01\x07": true}
+	for tail, isAllowed := range tails {
+		rest := "\x0b\x00\x00\x00" + tail
+		frame := append([]byte(head), byte(len(rest)), 0)
+		read, err := readWelcome(bytes.NewReader(append(frame, rest...)))
+		if err != nil || read.Revision != 11 || read.AllowsSpares != isAllowed {
+			t.Errorf("a revision followed by %q gives %+v, %v", tail, read, err)
+		}
+	}
+}
+
 func TestOnlyAVotingReplicaThatIsInSyncCanBeThePrimary(t *testing.T) {
 	const roleLearner = 5
 	// Id, cluster, role, whether it serves, no reason, and a view with its number, primary and members in sync.

@@ -21,6 +21,8 @@ const (
 	// The revision of version 0.1.7.
 	revisionMin = 10
 	roleClient  = 2
+	// Length of the revision in a welcome that accepts.
+	revisionBytes = 4
 	// Most answers fit into this buffer. The rest of a larger frame is read without it.
 	readBufferBytes = 1024
 )
@@ -45,6 +47,8 @@ type Welcome struct {
 	Cluster  Cluster
 	Member   uint64
 	Revision uint32
+	// Whether the client may keep spare connections although it has come through a forwarding port.
+	AllowsSpares bool
 }
 
 // Unwelcome is the error of a member that has named its cluster, but does not serve this client.
@@ -192,12 +196,17 @@ func readWelcome(reader io.Reader) (Welcome, error) {
 			bytes.ToValidUTF8(rest, []byte("?")))}
 	}
 	var revision uint32
-	if len(rest) >= 4 {
+	if len(rest) >= revisionBytes {
 		revision = binary.LittleEndian.Uint32(rest)
 	}
 	if revision < revisionMin {
 		return Welcome{}, &Unwelcome{cluster, fmt.Errorf("the member runs a version older than 0.1.7 "+
 			"(protocol revision %d, but %d is required); %w", revision, revisionMin, ErrTooOld)}
 	}
-	return Welcome{cluster, binary.LittleEndian.Uint64(head[27:]), revision}, nil
+	return Welcome{
+		Cluster:      cluster,
+		Member:       binary.LittleEndian.Uint64(head[27:]),
+		Revision:     revision,
+		AllowsSpares: len(rest) > revisionBytes && rest[revisionBytes] == 1,
+	}, nil
 }

@@ -7,9 +7,6 @@ import (
 	"net"
 )
 
-// RevisionWanted is the first revision whose members decline a dial that wants other members.
-const RevisionWanted = 11
-
 var errDeclined = errors.New("the member declined the spare connection")
 
 // MemberSet names the members that a dial wants. The zero value accepts any member, and allows forwarding.
