@@ -76,9 +76,10 @@ impl Addresses {
         if let Some(index) = all.iter().position(|endpoint| *endpoint == left.endpoint) {
             all.rotate_left(index + 1);
         }
-        // A client that has another address for this member may be unable to reach the reported ones.
-        if self.is_direct(left)
-            && let Some(successor) = self.successor_of(left.member)
+        if !self.is_direct(left) {
+            // A client that has another address for this member may be unable to reach the reported ones.
+            all.sort_by_key(|endpoint| (*endpoint == left.endpoint, !self.configured.contains(endpoint)));
+        } else if let Some(successor) = self.successor_of(left.member)
             && let Some(index) = all.iter().position(|endpoint| endpoint == successor)
         {
             all.swap(0, index);

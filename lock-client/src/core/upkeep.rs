@@ -96,8 +96,9 @@ impl Upkeep {
     fn make_plan(&mut self, pool: &Pool, current: &Peer) {
         let addresses = &pool.addresses;
         self.plan.extend(missing(pool, current).filter_map(|id| addresses.of(id)).cloned());
-        // Any of the client's addresses may lead to a missing member. The others decline the dial before the handshake.
-        if addresses.is_forwarded(current) && current.allows_spares {
+        // This client does not use the members' own addresses, so any of its addresses may lead to a missing member.
+        // Other members decline such a dial before the handshake.
+        if !addresses.is_direct(current) && may_keep_spares(pool, current) {
             let count = blind_dials(self.failures) * missing(pool, current).count();
             self.plan.extend(addresses.configured.iter().cycle().skip(self.failures as usize).take(count).cloned());
         }
@@ -146,11 +147,12 @@ fn check_spares(pool: &mut Pool, now_ns: u64) {
 /// The members that can become the primary and have no connection.
 fn missing(pool: &Pool, current: &Peer) -> impl Iterator<Item = u64> {
     let candidates = pool.addresses.members.iter().filter(|member| member.can_be_primary);
-    candidates.filter(|member| member.id != current.member && !has_spare(pool, member)).map(|member| member.id)
+    candidates.filter(|member| member.id != current.member && !has_spare(pool, current, member)).map(|member| member.id)
 }
 
-/// A connection to another address than the member's does not count, because it may lead to a host that was replaced.
-fn has_spare(pool: &Pool, member: &Member) -> bool {
+/// For a client that uses the members' own addresses, a connection to another one may lead to a host that was replaced.
+fn has_spare(pool: &Pool, current: &Peer, member: &Member) -> bool {
     let Some(spare) = pool.spare_to(member.id) else { return false };
-    member.address.as_ref().is_none_or(|address| spare.endpoints.contains(address))
+    let is_at_own_address = member.address.as_ref().is_some_and(|address| spare.endpoints.contains(address));
+    is_at_own_address || !pool.addresses.is_direct(current)
 }

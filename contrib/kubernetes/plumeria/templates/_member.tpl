@@ -12,7 +12,7 @@
 - {name: LOCK_SERVER_METRICS_LISTEN, value: "{{ .Values.listenAddress }}:7111"}
 {{- if (.Values.oneAddress).enabled }}
 - {name: LOCK_SERVER_FORWARD_LISTEN, value: "{{ .Values.listenAddress }}:7121"}
-{{- /* An image without this setting ignores the variable and always allows spares, but it would reject a flag. */}}
+{{- /* An image without this setting ignores the variable, but it would reject a flag. */}}
 - {name: LOCK_SERVER_FORWARD_SPARES, value: "true"}
 {{- end }}
 - {name: LOCK_SERVER_DATA_DIR, value: /var/lib/plumeria/data}

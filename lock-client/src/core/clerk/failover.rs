@@ -21,7 +21,7 @@ use crate::core::clock::{Clocks, after};
 use crate::core::connection::{Connection, Health, Origin};
 use crate::core::exchange::Departure;
 use crate::core::pool::{PoolEvent, SocketId};
-use crate::core::search::{Left, Search};
+use crate::core::search::{LeftState, Search};
 use crate::core::session_events::Stage;
 use crate::core::shared_session::{LockTable, SharedSession};
 use crate::core::upkeep;
@@ -36,6 +36,7 @@ impl<L: SharedSession> Clerk<L> {
 
         let mut greetings = Vec::new();
         if let Some(search) = &mut self.search {
+            search.lease_end_ns = self.sessions.shortest().map_or(0, |shortest| shortest.session().deadline_ns());
             greetings = search.act(&mut self.pool, now_ns);
         } else if let Some(connection) = &mut self.connection {
             self.upkeep.act(&mut self.pool, now_ns, &self.peer, connection);
@@ -54,7 +55,7 @@ impl<L: SharedSession> Clerk<L> {
                 let upkeep_ns = self.upkeep.next_ns(&self.pool, connection);
                 [Some(upkeep_ns), connection.late_ns(&self.pool.pace), connection.silent_ns()]
             }
-            Some(search) if search.state == Left::Late => [search.next_ns, None, connection.silent_ns()],
+            Some(search) if search.left_state == LeftState::Late => [search.next_ns, None, connection.silent_ns()],
             Some(search) => [search.next_ns, None, None],
         };
         times_ns.into_iter().flatten().min()
@@ -82,7 +83,7 @@ impl<L: SharedSession> Clerk<L> {
             return self.end_search();
         }
         let mut search = self.take_search(now_ns);
-        search.state = if health == Health::Late { Left::Late } else { Left::Silent };
+        search.left_state = if health == Health::Late { LeftState::Late } else { LeftState::Silent };
         self.search = Some(search);
         if health == Health::Silent {
             self.report_disconnected("the member is not responding");
@@ -95,16 +96,11 @@ impl<L: SharedSession> Clerk<L> {
         if let Some(search) = self.search.take() {
             return search;
         }
-        let mut search = Search::begin(&mut self.pool, now_ns, Some(self.peer.clone()));
         // The trouble has begun before the client noticed it, perhaps even on an earlier connection.
-        let mut trouble_ns = self.connection.as_ref().and_then(Connection::oldest_call_ns).unwrap_or(now_ns);
-        if let Some(shortest) = self.sessions.shortest() {
-            let session = shortest.session();
-            trouble_ns = trouble_ns.min(session.renewal_due_ns());
-            search.lease_end_ns = session.deadline_ns();
-        }
-        search.backstop_ns = after(trouble_ns, self.pool.pace.patience());
-        search
+        let oldest_call_ns = self.connection.as_ref().and_then(Connection::oldest_call_ns);
+        let renewal_due_ns = self.sessions.shortest().map(|shortest| shortest.session().renewal_due_ns());
+        let trouble_ns = oldest_call_ns.into_iter().chain(renewal_due_ns).fold(now_ns, u64::min);
+        Search::begin(&mut self.pool, now_ns, trouble_ns, Some(self.peer.clone()))
     }
 
     /// The current connection is prompt. Dials of other members go on, because they yield spare connections.
@@ -146,7 +142,7 @@ impl<L: SharedSession> Clerk<L> {
         self.report_disconnected(departure.reason());
         let is_sudden = self.search.is_none();
         let mut search = self.take_search(now_ns);
-        search.state = Left::Gone;
+        search.left_state = LeftState::Gone;
         let socket = self.leave().expect("there is a connection");
         match departure {
             // The member may serve again, or name its successor.
@@ -249,7 +245,7 @@ impl<L: SharedSession> Clerk<L> {
         self.depart(now_ns, Departure::failed("the member's cluster was replaced"));
         self.pool.close_spares(|_| true);
         self.pool.addresses.members.clear();
-        self.search = Some(Search::begin(&mut self.pool, now_ns, None));
+        self.search = Some(Search::begin(&mut self.pool, now_ns, now_ns, None));
         self.on_pool_event(now_ns, socket, welcome);
     }
 

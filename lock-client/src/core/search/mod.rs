@@ -8,7 +8,7 @@
 //! [`next_address`] chooses the address, and this file the time:
 //!
 //! - Each dial, each welcome, and the first greetings have a *step*, in which no further dial begins. A step ends early
-//!   if its dial fails, or if a member names another primary. Earlier dials continue.
+//!   if its dial fails, its connection names a primary, or any member names a new one. Earlier dials continue.
 //! - A *round* dials each address at most once. If its last step ends early, a growing pause replaces the rest of it.
 
 mod next_address;
@@ -21,7 +21,7 @@ use wire::{DialError, Endpoint};
 
 use crate::core::addresses::Peer;
 use crate::core::clock::after;
-use crate::core::pool::{Call, Pool, PoolEffect, PoolEvent, Progress, SocketId};
+use crate::core::pool::{Call, Pool, PoolEffect, PoolEvent, Progress, SocketId, Spare};
 use next_address::Lead;
 
 /// A member's answer that it does not serve the client.
@@ -60,10 +60,10 @@ impl From<Refusal> for Rejection {
 pub(crate) struct Search {
     /// The current or last connection, if the client has had one.
     left: Option<Peer>,
-    pub(crate) state: Left,
+    pub(crate) left_state: LeftState,
     /// The *backstop*, at which the connections that are older than the search cease to postpone dials.
-    pub(crate) backstop_ns: u64,
-    /// The end of the shortest lease, or 0 without a session.
+    backstop_ns: u64,
+    /// The end of the shortest lease, or 0 without a session. Renewals on a late connection can still move it.
     pub(crate) lease_end_ns: u64,
     lead: Option<Lead>,
     /// The addresses of this round's dials.
@@ -82,7 +82,7 @@ pub(crate) struct Search {
 
 /// What has become of the connection that the sessions have used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Left {
+pub(crate) enum LeftState {
     /// It still counts as a way to its member.
     Late,
     /// It is open, so its member may hang.
@@ -99,15 +99,18 @@ struct Step {
 }
 
 impl Search {
-    pub(crate) fn begin(pool: &mut Pool, now_ns: u64, left: Option<Peer>) -> Self {
+    /// The backstop counts from `trouble_ns`.
+    pub(crate) fn begin(pool: &mut Pool, now_ns: u64, trouble_ns: u64, left: Option<Peer>) -> Self {
         for spare in &mut pool.spares {
             spare.progress = Progress::default();
         }
-        let step = if pool.spares.is_empty() { None } else { Some(Step { began_ns: now_ns, socket: None }) };
+        let backstop_ns = after(trouble_ns, pool.pace.patience());
+        let trusts_spares = !pool.spares.is_empty() && now_ns < backstop_ns;
+        let step = trusts_spares.then_some(Step { began_ns: now_ns, socket: None });
         Search {
             left,
-            state: Left::Gone,
-            backstop_ns: after(now_ns, pool.pace.patience()),
+            left_state: LeftState::Gone,
+            backstop_ns,
             lease_end_ns: 0,
             lead: None,
             dialled: Vec::new(),
@@ -148,8 +151,8 @@ impl Search {
     pub(crate) fn act(&mut self, pool: &mut Pool, now_ns: u64) -> Vec<SocketId> {
         let (mut greetings, mut times_ns) = (Vec::new(), Vec::new());
         // A second connection to a member that is only slow would take the sessions' notices away.
-        let slow_member = self.live_left().map(|left| left.member);
-        for spare in pool.spares.iter_mut().filter(|spare| Some(spare.peer.member) != slow_member) {
+        let late_member = self.late_peer().map(|left| left.member);
+        for spare in pool.spares.iter_mut().filter(|spare| Some(spare.peer.member) != late_member) {
             if spare.call.is_none() && now_ns >= spare.progress.next_greeting_ns {
                 spare.call = Some((Call::Greeting, now_ns));
                 greetings.push(spare.socket);
@@ -173,17 +176,23 @@ impl Search {
         pool.dial_timeout(self.silences)
     }
 
-    fn step_end_ns(&self, pool: &Pool, Step { began_ns, socket }: Step) -> u64 {
-        let timeout = self.dial_timeout(pool);
-        let Some(socket) = socket else { return after(began_ns, timeout).min(self.backstop_ns) };
+    /// The backstop ends a step, because old spares may have made the search skip a better address for it.
+    fn step_end_ns(&self, pool: &Pool, step: Step) -> u64 {
+        let end_ns = after(step.began_ns, self.step_length(pool, step));
+        let has_old_spares = pool.spares.iter().any(|spare| spare.progress.opened_ns.is_none());
+        if has_old_spares && step.began_ns < self.backstop_ns { end_ns.min(self.backstop_ns) } else { end_ns }
+    }
+
+    fn step_length(&self, pool: &Pool, Step { began_ns, socket }: Step) -> Duration {
+        let Some(socket) = socket else { return self.dial_timeout(pool) };
         // The step is over once its dial is cancelled or its connection is closed.
-        let Some(endpoint) = pool.endpoint_of(socket) else { return began_ns };
+        let Some(endpoint) = pool.endpoint_of(socket) else { return Duration::ZERO };
         if !self.may_be_balancer(pool, endpoint) || began_ns >= self.lease_end_ns {
-            return after(began_ns, timeout);
+            return self.dial_timeout(pool);
         }
         // While the current connection is open, a member may hang, and a load balancer can choose it again.
         let interval = pool.pace.redial_interval().max(2 * pool.addresses.last_dial);
-        after(began_ns, if self.state == Left::Gone { interval } else { interval / 2 })
+        if self.left_state == LeftState::Gone { interval } else { interval / 2 }
     }
 
     fn end_step_if_over(&mut self, pool: &mut Pool, now_ns: u64) {
@@ -197,14 +206,16 @@ impl Search {
         let Some(socket) = step.socket else { return };
         let has_answered = pool.spare(socket).is_some_and(|spare| spare.progress.rejections > 0);
         if !has_answered && let Some(endpoint) = pool.endpoint_of(socket).cloned() {
-            let waited = Duration::from_nanos(self.step_end_ns(pool, step) - step.began_ns);
+            let waited = self.step_length(pool, step);
             pool.effects.push(PoolEffect::Report(Tried::new(endpoint, DialError::Timeout(waited).to_string())));
         }
     }
 
     fn dial_next(&mut self, pool: &mut Pool, now_ns: u64) {
-        // A member that has gone cannot take its word back.
-        self.lead.take_if(|lead| pool.spare(lead.source).is_none());
+        // A member that has gone cannot take its word back, so its lead lasts only as long as a connection follows it.
+        self.lead.take_if(|lead| {
+            pool.spare(lead.source).is_none() && lead.member.and_then(|id| pool.spare_to(id)).is_none()
+        });
         if self.has_way_to_lead(pool, now_ns) {
             return;
         }
@@ -218,12 +229,25 @@ impl Search {
         }
         let Some(endpoint) = self.next_address(pool, now_ns) else { return };
 
-        make_room(pool, &endpoint);
+        self.make_room(pool, now_ns, &endpoint);
         self.dialled.push(endpoint.clone());
         let socket = pool.dial(now_ns, endpoint, Vec::new(), self.dial_timeout(pool));
         let step = Step { began_ns: now_ns, socket: Some(socket) };
         self.step = Some(step);
         self.next_round_ns = after(now_ns, pool.pace.retry_pause(self.rounds + 1)).min(self.step_end_ns(pool, step));
+    }
+
+    /// Frees the load balancer's slots, the ports and the descriptors that a dial of this address may need.
+    fn make_room(&self, pool: &mut Pool, now_ns: u64, endpoint: &Endpoint) {
+        // The oldest dial keeps its place in the queue of a member that is only slow.
+        let second = pool.dials_of(endpoint).nth(1).map(|dial| dial.socket);
+        pool.cancel_dials(|dial| Some(dial.socket) == second);
+
+        // After a rejection, a new connection is as good as the old one, so both are kept only where there is room.
+        pool.close_spares(|it| it.peer.endpoint == *endpoint && it.progress.rejections > 0 && !it.peer.allows_spares);
+        let is_dispensable = |it: &&Spare| it.progress.rejections > 0 || now_ns >= self.trusted_until_ns(pool, it);
+        let dispensable: Vec<SocketId> = pool.spares.iter().filter(is_dispensable).map(|spare| spare.socket).collect();
+        pool.effects.extend(dispensable.into_iter().map(PoolEffect::OfferDescriptor));
     }
 
     pub(crate) fn on_event(&mut self, pool: &mut Pool, now_ns: u64, socket: SocketId, event: PoolEvent) {
@@ -237,8 +261,10 @@ impl Search {
                 self.silences += usize::from(is_timeout);
                 // A member may decline a spare connection, and still accept the sessions.
                 if let Some(dial) = pool.take_dial(socket).filter(|dial| !dial.is_selective) {
-                    // A load balancer may be full of dials that wait for a hung member.
-                    pool.cancel_dials(|other| other.endpoint == dial.endpoint);
+                    // A load balancer that turns a dial away may be full of others that wait for a hung member.
+                    if !is_timeout {
+                        pool.cancel_dials(|other| other.endpoint == dial.endpoint);
+                    }
                     pool.effects.push(PoolEffect::Report(Tried { endpoint: dial.endpoint, answer, cause }));
                 }
             }
@@ -311,25 +337,14 @@ impl Search {
         };
         let lead = self.complete(pool, lead);
         let is_known = self.lead.as_ref().is_some_and(|old| old.member == lead.member && old.endpoint == lead.endpoint);
-        if !is_known {
+        let was_awaited = self.step.is_some_and(|step| step.socket == Some(source));
+        if !is_known || was_awaited {
             self.step = None;
         }
         self.lead = Some(lead);
     }
 
-    fn live_left(&self) -> Option<&Peer> {
-        if self.state == Left::Late { self.left.as_ref() } else { None }
+    fn late_peer(&self) -> Option<&Peer> {
+        if self.left_state == LeftState::Late { self.left.as_ref() } else { None }
     }
-}
-
-/// Frees the load balancer's slots, the ports and the descriptors that a dial of this address may need.
-fn make_room(pool: &mut Pool, endpoint: &Endpoint) {
-    // The oldest dial keeps its place in the queue of a member that is only slow.
-    let second = pool.dials_of(endpoint).nth(1).map(|dial| dial.socket);
-    pool.cancel_dials(|dial| Some(dial.socket) == second);
-
-    // After a rejection, a new connection is as good as the old one, so both are kept only where there is room.
-    pool.close_spares(|it| it.peer.endpoint == *endpoint && it.progress.rejections > 0 && !it.peer.allows_spares);
-    let rejected = pool.spares.iter().filter(|spare| spare.progress.rejections > 0);
-    pool.effects.extend(rejected.map(|spare| PoolEffect::OfferDescriptor(spare.socket)));
 }

@@ -63,7 +63,7 @@ impl Search {
     /// Whether a connection through a possible load balancer is better than the next dial, which may reach any member.
     fn is_worth_waiting_for(&self, spare: &Spare) -> bool {
         let presumed_primaries =
-            [self.lead.as_ref().and_then(|lead| lead.member), self.live_left().map(|left| left.member)];
+            [self.lead.as_ref().and_then(|lead| lead.member), self.late_peer().map(|left| left.member)];
         if presumed_primaries.contains(&Some(spare.peer.member)) {
             return true;
         }
@@ -72,29 +72,27 @@ impl Search {
         rejections == 0 && opened_ns.is_none_or(|opened_ns| opened_ns >= self.lease_end_ns)
     }
 
-    fn postponing_left(&self, now_ns: u64) -> Option<&Peer> {
-        if now_ns < self.backstop_ns { self.live_left() } else { None }
-    }
-
     /// Whether a dial, or a connection that postpones dials, leads to the member that is said to be the primary.
     pub(super) fn has_way_to_lead(&self, pool: &Pool, now_ns: u64) -> bool {
         let Some(lead) = &self.lead else { return false };
+        // The current connection needs no backstop, because it turns silent unless its member keeps responding.
+        let is_lead = |late: &Peer| Some(late.member) == lead.member || Some(&late.endpoint) == lead.endpoint.as_ref();
+        if self.late_peer().is_some_and(is_lead) {
+            return true;
+        }
         let source = pool.spares.iter().find(|spare| spare.socket == lead.source);
         if source.is_some_and(|source| now_ns >= self.trusted_until_ns(pool, source)) {
             return false;
         }
-        let left = self.postponing_left(now_ns);
-        let mut peers = left.into_iter().chain(self.postponing_spares(pool, now_ns).map(|spare| &spare.peer));
-        if peers.any(|peer| Some(peer.member) == lead.member) {
+        if self.postponing_spares(pool, now_ns).any(|spare| Some(spare.peer.member) == lead.member) {
             return true;
         }
 
         let Some(endpoint) = &lead.endpoint else { return false };
-        let is_current = left.is_some_and(|left| left.endpoint == *endpoint);
         // A member that names its own address means another host.
         let mut spares = self.postponing_spares(pool, now_ns);
         let is_spare = spares.any(|spare| spare.socket != lead.source && spare.endpoints.contains(endpoint));
-        is_current || is_spare || pool.dials_of(endpoint).next().is_some()
+        is_spare || pool.dials_of(endpoint).next().is_some()
     }
 
     /// The address to dial, or `None` if none is left in this round.
@@ -110,16 +108,15 @@ impl Search {
 
     /// Whether a dial or a connection postpones the next dial of this address.
     fn is_covered(&self, pool: &Pool, now_ns: u64, endpoint: &Endpoint) -> bool {
-        // Only a load balancer can do better than a running dial, or than a connection that is merely late.
-        let is_late = self.live_left().is_some_and(|left| left.endpoint == *endpoint);
-        if (is_late || pool.dials_of(endpoint).next().is_some()) && !self.may_be_balancer(pool, endpoint) {
+        // A load balancer may have led the running dial to a member that hangs.
+        if pool.dials_of(endpoint).next().is_some() && !self.may_be_balancer(pool, endpoint) {
             return true;
         }
         // Only a forwarded connection reaches a primary without an address.
         let hidden = self.lead.as_ref().filter(|lead| lead.endpoint.is_none()).and_then(|lead| lead.member);
         let may_serve = |peer: &Peer| hidden.is_none_or(|hidden| hidden == peer.member);
 
-        let is_current = self.postponing_left(now_ns).is_some_and(|left| left.endpoint == *endpoint && may_serve(left));
+        let is_current = self.late_peer().is_some_and(|left| left.endpoint == *endpoint && may_serve(left));
         let mut spares = self.postponing_spares(pool, now_ns);
         is_current || spares.any(|spare| spare.endpoints.contains(endpoint) && may_serve(&spare.peer))
     }
@@ -131,7 +128,7 @@ mod tests {
 
     use super::*;
     use crate::core::addresses::{Addresses, Member};
-    use crate::core::search::Left;
+    use crate::core::search::LeftState;
 
     /// A connection that was opened at time 0 has expired by now.
     const NOW_NS: u64 = 60_000_000_000;
@@ -160,7 +157,7 @@ mod tests {
         let mut rows = rows.map(|row| row.split_whitespace().collect::<Vec<_>>());
         let head = rows.next().expect("a name");
         let mut pool = Pool::new(Addresses::new(addresses(&head[1..])).expect("an address"));
-        let mut search = Search::begin(&mut pool, NOW_NS, None);
+        let mut search = Search::begin(&mut pool, NOW_NS, NOW_NS, None);
         search.lease_end_ns = u64::MAX;
         for row in rows {
             let socket = pool.new_socket();
@@ -173,7 +170,7 @@ mod tests {
                 }),
                 ["left", id, word, state] => {
                     search.left = Some(peer(id, word));
-                    search.state = if state == "late" { Left::Late } else { Left::Gone };
+                    search.left_state = if state == "late" { LeftState::Late } else { LeftState::Gone };
                 }
                 ["unleased"] => search.lease_end_ns = 0,
                 ["backstop"] => search.backstop_ns = 0,

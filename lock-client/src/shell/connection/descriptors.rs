@@ -16,6 +16,8 @@ use crate::shell::platform::boot_ns;
 pub(super) const SHORT: &str = "the process is using more than half of its file descriptors";
 /// A count stays valid for this multiple of the time that it took, because it reads an entry for each open file.
 const VALID_FACTOR: u64 = 1000;
+/// Longest validity, ns, because a pause of the process can lengthen a count.
+const VALID_MAX_NS: u64 = 10_000_000_000;
 
 /// Number of descriptors that are left in the first half. It is negative if the process uses more.
 static ROOM: AtomicI64 = AtomicI64::new(0);
@@ -38,7 +40,8 @@ fn refresh() {
     let began_ns = boot_ns();
     if began_ns >= EXPIRES_NS.load(Relaxed) {
         ROOM.store(count_room(), Relaxed);
-        EXPIRES_NS.store(began_ns + VALID_FACTOR * (boot_ns() - began_ns), Relaxed);
+        let valid_ns = VALID_FACTOR.saturating_mul(boot_ns() - began_ns).min(VALID_MAX_NS);
+        EXPIRES_NS.store(began_ns + valid_ns, Relaxed);
     }
 }
 

@@ -53,7 +53,7 @@ impl<T: 'static> Finder<T> {
         let mut pool = Pool::new(cluster.addresses().ok_or(ConnectError::NoEndpoint)?);
         pool.pace.lot = rand::random();
         Ok(Finder {
-            search: Search::begin(&mut pool, 0, left),
+            search: Search::begin(&mut pool, 0, 0, left),
             pool,
             sockets: Sockets::new(Arc::clone(cluster)),
             failures: Failures::default(),

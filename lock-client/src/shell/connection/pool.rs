@@ -19,6 +19,8 @@ pub(crate) struct Sockets<T> {
     cluster: Arc<Cluster>,
     dials: BTreeMap<SocketId, (Endpoint, BoxFuture<'static, Result<Connected, DialError>>)>,
     open: BTreeMap<SocketId, Open<T>>,
+    /// Connections that were closed for their descriptors, until that is reported.
+    given_up: Vec<SocketId>,
 }
 
 struct Open<T> {
@@ -35,7 +37,7 @@ pub(crate) enum Happened<T> {
 
 impl<T: 'static> Sockets<T> {
     pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
-        Sockets { cluster, dials: BTreeMap::new(), open: BTreeMap::new() }
+        Sockets { cluster, dials: BTreeMap::new(), open: BTreeMap::new(), given_up: Vec::new() }
     }
 
     pub(crate) fn carry_out(&mut self, effect: PoolEffect) {
@@ -60,8 +62,9 @@ impl<T: 'static> Sockets<T> {
                 Ok(Happened::Event(PoolEvent::Status { primary }))
             }),
             PoolEffect::OfferDescriptor(socket) => {
-                if descriptors::give_back() {
-                    self.call(socket, async |_| Err(descriptors::SHORT.to_owned()));
+                if self.open.contains_key(&socket) && descriptors::give_back() {
+                    self.open.remove(&socket);
+                    self.given_up.push(socket);
                 }
             }
             PoolEffect::Report(tried) => {
@@ -102,6 +105,9 @@ impl<T: 'static> Sockets<T> {
     /// Drives the calls and dials. Answers come first, so that an old connection wins a tie with its replacement. With
     /// `warns`, a failure of TLS is logged.
     pub(crate) fn poll(&mut self, context: &mut Context<'_>, warns: bool) -> Poll<(SocketId, Happened<T>)> {
+        if let Some(socket) = self.given_up.pop() {
+            return Poll::Ready((socket, Happened::Event(PoolEvent::Ended(descriptors::SHORT.to_owned()))));
+        }
         for (&socket, open) in &mut self.open {
             let Poll::Ready(result) = open.poll(context) else { continue };
             // The client may have moved to another cluster since the dial (C4).

@@ -13,8 +13,8 @@ use super::Edge;
 const NEXT_PRIMARY_MAX: Duration = Duration::from_millis(800);
 /// The wait is at most the shortest lease divided by this number.
 const NEXT_PRIMARY_PART: u32 = 10;
-/// The same two limits for an attach, whose client asks the other members meanwhile. They stay within the time for
-/// which it trusts a spare connection (L32).
+/// The same two limits for an attach, whose client asks the other members meanwhile. They match the time for which it
+/// trusts a new connection (L32).
 const ATTACH_MAX: Duration = Duration::from_secs(3);
 const ATTACH_PART: u32 = 5;
 /// Longest wait for the next view while the primary seems to work.

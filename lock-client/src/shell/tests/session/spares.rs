@@ -204,6 +204,17 @@ fn l32_behind_one_address_the_client_asks_for_the_members_that_it_lacks_and_lear
 }
 
 #[test]
+fn l32_a_client_that_reaches_the_members_only_through_aliases_keeps_spares_there() {
+    holding(&[11, 12, 13], |mut script| {
+        let reach = |to: &Endpoint, wanted: &[u64]| port_of(to).checked_sub(10).filter(|id| wanted.contains(id));
+        let mut members = Members { reach, ..Members::direct() };
+        members.serve(&mut script, 10_000, 0);
+        assert_eq!(script.spares(), [2, 3]);
+        assert_eq!(members.serve(&mut script, 120_000, 0).dials, 0);
+    });
+}
+
+#[test]
 fn l32_an_address_that_never_leads_to_another_member_gets_ever_fewer_dials() {
     holding(&[9], |mut script| {
         let mut members = Members::behind_one_address(|_, _| None);

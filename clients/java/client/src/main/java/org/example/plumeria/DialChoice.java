@@ -65,9 +65,10 @@ final class DialChoice {
         return hasName && !lead.equals(before);
     }
 
-    /** A member that has gone cannot correct its lead. */
+    /** A member that has gone cannot correct its lead, which therefore lasts only as long as a connection follows it. */
     void forgetLeadOfClosedSource() {
-        if (leadSource != null && !pool.spares.contains(leadSource)) {
+        boolean isFollowed = pool.of(lead.member()).isPresent();
+        if (leadSource != null && !pool.spares.contains(leadSource) && !isFollowed) {
             lead = Lead.NONE;
             leadSource = null;
         }
@@ -104,7 +105,7 @@ final class DialChoice {
         return leftState == LeftState.LATE && left != null && left.member() == member;
     }
 
-    private boolean isLateAddress(Endpoint endpoint) {
+    private boolean isLateAddress(@Nullable Endpoint endpoint) {
         return leftState == LeftState.LATE && left != null && left.endpoint.equals(endpoint);
     }
 
@@ -146,20 +147,18 @@ final class DialChoice {
         return !spare.hasRejected() && !wasOpenedUnderLease(spare);
     }
 
-    /** The session's connection, if it postpones dials. */
-    private @Nullable Connection postponingLeft() {
-        return leftState == LeftState.LATE && clerk.now < backstop ? left : null;
-    }
-
     /** Whether a dial, or a connection that postpones dials, leads to the member that is said to be the primary. */
     boolean hasWayToLead() {
-        if (lead.equals(Lead.NONE) || (leadSource != null && !isTrusted(leadSource))) {
+        if (lead.equals(Lead.NONE)) {
             return false;
         }
         Endpoint endpoint = lead.endpoint();
-        Connection late = postponingLeft();
-        if (late != null && (late.member() == lead.member() || late.endpoint.equals(endpoint))) {
+        // The session's connection needs no backstop, because it turns silent unless its member keeps responding.
+        if (isLateMember(lead.member()) || isLateAddress(endpoint)) {
             return true;
+        }
+        if (leadSource != null && pool.spares.contains(leadSource) && !isTrusted(leadSource)) {
+            return false;
         }
         for (Spare spare : postponingSpares()) {
             // A member that names its own address means another host.
@@ -184,13 +183,11 @@ final class DialChoice {
 
     /** Whether a dial or a connection postpones the next dial of this address. */
     private boolean isCovered(Endpoint endpoint) {
-        // Only a load balancer can do better than a running dial, or than a connection that is merely late.
-        boolean isBeingDialled = !pool.dialsOf(endpoint).isEmpty();
-        if ((isBeingDialled || isLateAddress(endpoint)) && !mayBeBalancer(endpoint)) {
+        // A load balancer may have led the running dial to a member that hangs.
+        if (!pool.dialsOf(endpoint).isEmpty() && !mayBeBalancer(endpoint)) {
             return true;
         }
-        Connection late = postponingLeft();
-        if (late != null && late.endpoint.equals(endpoint) && mayServe(late.member())) {
+        if (left != null && isLateAddress(endpoint) && mayServe(left.member())) {
             return true;
         }
         return postponingSpares().stream()

@@ -88,8 +88,10 @@ final class Route {
             return all;
         }
         Collections.rotate(all, -(all.indexOf(left.endpoint) + 1));
-        // A client that has another address for this member may be unable to reach the reported ones.
-        if (usesReportedAddress(left) && members.size() > 1) {
+        if (!isDirect(left)) {
+            // A client that has another address for this member may be unable to reach the reported ones.
+            all.sort(Comparator.comparing(left.endpoint::equals).thenComparing(it -> !configured.contains(it)));
+        } else if (members.size() > 1) {
             List<Long> ids = List.copyOf(members.keySet());
             addressOf(ids.get((ids.indexOf(left.member()) + 1) % ids.size()))
                     .ifPresent(successor -> Collections.swap(all, 0, all.indexOf(successor)));
@@ -105,7 +107,8 @@ final class Route {
                 .toList();
     }
 
-    private boolean usesReportedAddress(Connection connection) {
+    /** Whether the client has dialled this member's own address, and not a load balancer or an alias. */
+    boolean isDirect(Connection connection) {
         return addressOf(connection.member()).equals(Optional.of(connection.endpoint));
     }
 

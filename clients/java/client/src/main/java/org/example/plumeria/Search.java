@@ -24,7 +24,8 @@ import org.jspecify.annotations.Nullable;
  *
  * <ul>
  *   <li>Each dial, each welcome, and the first greetings have a <em>dial step</em>, in which no further dial begins. It
- *       ends early if its dial fails, or if a member names another primary. Earlier dials continue.
+ *       ends early if its dial fails, its connection names a primary, or any member names a new one. Earlier dials
+ *       continue.
  *   <li>A <em>round</em> dials each address at most once. If its last step ends early, a growing pause replaces the rest
  *       of that step.
  * </ul>
@@ -64,13 +65,12 @@ final class Search {
         greeting = new Greeting(clerk);
         if (left != null) {
             Lease lease = clerk.openSession().lease;
-            choice.leaseEnd = clerk.now + lease.left(clerk.now, clerk.wall);
             // The trouble has begun before the client noticed it, perhaps even on an earlier connection.
             long trouble = Math.min(clerk.now, Math.min(left.lateness.oldestCall(), lease.renewalDue()));
             choice.backstop = trouble + clerk.pace.patience();
         }
         pool.spares.forEach(Spare::onSearchBegun);
-        if (!pool.spares.isEmpty()) {
+        if (!pool.spares.isEmpty() && clerk.now < choice.backstop) {
             step = new DialStep(clerk.now, null, null);
         }
     }
@@ -85,6 +85,7 @@ final class Search {
         if (clerk.now < begins) {
             return begins;
         }
+        readLeaseEnd();
         greetSpares();
         if (step != null && clerk.now >= endOf(step)) {
             step = null;
@@ -93,6 +94,14 @@ final class Search {
             dialNext();
         }
         return nextDue();
+    }
+
+    /** Follows the lease, which renewals on a late connection can still extend. */
+    private void readLeaseEnd() {
+        long left = clerk.session == null ? 0 : clerk.session.lease.left(clerk.now, clerk.wall);
+        if (left > 0) {
+            choice.leaseEnd = clerk.now + left;
+        }
     }
 
     private long nextDue() {
@@ -122,8 +131,17 @@ final class Search {
         }
     }
 
-    /** A step is over once its dial has ended, or no connection for which it waits is left. */
+    /** The backstop ends a step, because old spares may have made the search skip a better address for it. */
     private long endOf(DialStep current) {
+        boolean hasOldSpares = pool.spares.stream().anyMatch(spare -> spare.opened.isEmpty());
+        if (hasOldSpares && current.began < choice.backstop) {
+            return Math.min(fullEndOf(current), choice.backstop);
+        }
+        return fullEndOf(current);
+    }
+
+    /** A step is over once its dial has ended, or no connection for which it waits is left. */
+    private long fullEndOf(DialStep current) {
         long began = current.began;
         if (current.dial != null) {
             return pool.dials.contains(current.dial) ? endOfStepAt(current.dial.endpoint, began) : began;
@@ -131,7 +149,7 @@ final class Search {
         if (current.spare != null) {
             return pool.spares.contains(current.spare) ? endOfStepAt(current.spare.connection.endpoint, began) : began;
         }
-        return pool.spares.isEmpty() ? began : Math.min(began + dialTimeout(), choice.backstop);
+        return pool.spares.isEmpty() ? began : began + dialTimeout();
     }
 
     private long endOfStepAt(Endpoint endpoint, long began) {
@@ -179,7 +197,7 @@ final class Search {
         // After a rejection, a new connection is as good as the old one, so both are kept only where there is room.
         pool.close(spare ->
                 spare.connection.endpoint.equals(endpoint) && spare.hasRejected() && !spare.connection.allowsSpares());
-        pool.offerDescriptors(Spare::hasRejected);
+        pool.offerDescriptors(spare -> spare.hasRejected() || !choice.isTrusted(spare));
     }
 
     /** Takes every welcome, also that of another cluster. */
@@ -215,13 +233,16 @@ final class Search {
     }
 
     void onDialFailed(Dial dial, IOException failure) {
-        if (failure instanceof SocketTimeoutException) {
+        boolean isTimeout = failure instanceof SocketTimeoutException;
+        if (isTimeout) {
             silences++;
         }
         // A member may decline a spare connection, and still accept the session.
         if (dial.wanted.equals(MemberSet.ANY)) {
-            // A load balancer may be full of dials that wait for a hung member.
-            pool.cancelDials(other -> other.endpoint.equals(dial.endpoint));
+            // A load balancer that turns a dial away may be full of others that wait for a hung member.
+            if (!isTimeout) {
+                pool.cancelDials(other -> other.endpoint.equals(dial.endpoint));
+            }
             onFailure(dial.endpoint, failure);
         }
     }
@@ -231,7 +252,9 @@ final class Search {
         onFailure(spare.connection.endpoint, failure);
         spare.rejections++;
         spare.nextGreeting = clerk.now + pause(spare.rejections);
-        if (choice.onRejection(named, spare)) {
+        boolean isNewLead = choice.onRejection(named, spare);
+        boolean wasAwaited = step != null && step.spare == spare;
+        if (isNewLead || (wasAwaited && !named.equals(Lead.NONE))) {
             step = null;
         }
     }

@@ -141,8 +141,9 @@ final class Upkeep {
     private void makePlan(Connection current) {
         List<Long> missing = missing(current);
         missing.forEach(id -> route.addressOf(id).ifPresent(plan::add));
-        // Any of the client's addresses may lead to a missing member. The others decline the dial before the handshake.
-        if (route.isForwarded(current) && current.allowsSpares()) {
+        // This client does not use the members' own addresses, so any of its addresses may lead to a missing member.
+        // Other members decline such a dial before the handshake.
+        if (!route.isDirect(current) && mayKeepSpares(current)) {
             List<Endpoint> configured = clerk.settings.endpoints();
             for (int i = 0; i < Pace.blindDials(failures) * missing.size(); i++) {
                 plan.add(configured.get((failures + i) % configured.size()));
@@ -199,17 +200,18 @@ final class Upkeep {
     /** The members that can become the primary and have no connection. */
     private List<Long> missing(Connection current) {
         return route.successorsOf(current.member()).stream()
-                .filter(id -> !hasSpare(id))
+                .filter(id -> !hasSpare(current, id))
                 .toList();
     }
 
-    /** A connection to another address than the member's does not count, because it may lead to a replaced host. */
-    private boolean hasSpare(long member) {
+    /** For a client that uses the members' own addresses, a connection to another one may lead to a replaced host. */
+    private boolean hasSpare(Connection current, long member) {
         Optional<Spare> spare = pool.of(member);
         if (spare.isEmpty()) {
             return false;
         }
-        Optional<Endpoint> reported = route.addressOf(member);
-        return reported.isEmpty() || spare.get().endpoints.contains(reported.get());
+        boolean isAtOwnAddress =
+                route.addressOf(member).filter(spare.get().endpoints::contains).isPresent();
+        return isAtOwnAddress || !route.isDirect(current);
     }
 }
