@@ -105,6 +105,8 @@ pub(crate) enum Call {
     Greeting,
     /// The status call after a rejection without a hint.
     Inquiry,
+    /// The status call before the first greeting, which shows whether the named primary's id belongs to a replaced host.
+    Verification,
     /// The status call of the upkeep.
     Check,
 }

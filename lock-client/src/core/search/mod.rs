@@ -149,6 +149,12 @@ impl Search {
     /// Does what is due, and returns the connections on which the caller must now send the greeting. Call it after
     /// each event.
     pub(crate) fn act(&mut self, pool: &mut Pool, now_ns: u64) -> Vec<SocketId> {
+        // The dial comes first, because it can close a connection whose greeting is due.
+        self.end_step_if_over(pool, now_ns);
+        if self.step.is_none() {
+            self.dial_next(pool, now_ns);
+        }
+
         let (mut greetings, mut times_ns) = (Vec::new(), Vec::new());
         // A second connection to a member that is only slow would take the sessions' notices away.
         let late_member = self.late_peer().map(|left| left.member);
@@ -158,11 +164,6 @@ impl Search {
                 greetings.push(spare.socket);
             }
             times_ns.push(spare.progress.next_greeting_ns);
-        }
-
-        self.end_step_if_over(pool, now_ns);
-        if self.step.is_none() {
-            self.dial_next(pool, now_ns);
         }
 
         times_ns.extend([self.pause_end_ns, self.backstop_ns]);
@@ -268,12 +269,14 @@ impl Search {
                     pool.effects.push(PoolEffect::Report(Tried { endpoint: dial.endpoint, answer, cause }));
                 }
             }
-            PoolEvent::Status { primary } => {
-                if pool.on_answer(socket) == Some(Call::Inquiry) {
+            PoolEvent::Status { primary } => match pool.on_answer(socket) {
+                Some(Call::Inquiry) => {
                     let lead = primary.map(|member| Lead { member: Some(member), endpoint: None, source: socket });
                     self.count_rejection(pool, now_ns, socket, lead);
                 }
-            }
+                Some(Call::Verification) if primary.is_none() => pool.close(socket),
+                _ => {}
+            },
             PoolEvent::Ended(reason) => {
                 if let Some(spare) = pool.take(socket).filter(|spare| spare.call.is_some()) {
                     pool.effects.push(PoolEffect::Report(Tried::new(spare.peer.endpoint, reason)));
@@ -295,8 +298,14 @@ impl Search {
                 endpoints.push(peer.endpoint);
             }
         } else {
+            // A load balancer may still lead to the host that the named primary has replaced, which holds each greeting.
+            let is_named = self.lead.as_ref().is_some_and(|lead| lead.member == Some(peer.member));
+            let needs_verification = is_named && self.may_be_balancer(pool, &peer.endpoint);
             pool.add(socket, peer);
             pool.spare(socket).expect("it was added").progress.opened_ns = Some(now_ns);
+            if needs_verification {
+                pool.ask_status(now_ns, socket, Call::Verification);
+            }
         }
         // The greeting gets a step of its own.
         self.step = Some(Step { began_ns: now_ns, socket: Some(greeted) });

@@ -100,6 +100,11 @@ final class DialChoice {
         return !route.hasReportedAddresses() && !isOwnAddress(endpoint);
     }
 
+    /** Whether this member is said to be the primary. */
+    boolean isNamed(long member) {
+        return member == lead.member();
+    }
+
     /** Whether the session's connection is only late, and leads to this member. */
     boolean isLateMember(long member) {
         return leftState == LeftState.LATE && left != null && left.member() == member;
@@ -140,7 +145,7 @@ final class DialChoice {
 
     /** Whether a connection through a possible load balancer is better than the next dial, which may reach any member. */
     private boolean isWorthWaitingFor(Spare spare) {
-        if (spare.member() == lead.member() || isLateMember(spare.member())) {
+        if (isNamed(spare.member()) || isLateMember(spare.member())) {
             return true;
         }
         // A member that is cut off holds each greeting for seconds, so a lease allows only one such wait.

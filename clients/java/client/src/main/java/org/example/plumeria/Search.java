@@ -13,6 +13,7 @@ import java.util.OptionalLong;
 import java.util.UUID;
 import java.util.concurrent.ThreadLocalRandom;
 import org.example.plumeria.DialChoice.LeftState;
+import org.example.plumeria.wire.Call;
 import org.example.plumeria.wire.Connection;
 import org.example.plumeria.wire.Endpoint;
 import org.example.plumeria.wire.MemberSet;
@@ -218,9 +219,21 @@ final class Search {
         } else {
             greeted = pool.add(connection);
             greeted.opened = OptionalLong.of(clerk.now);
+            if (choice.isNamed(connection.member()) && choice.mayBeBalancer(connection.endpoint)) {
+                verify(greeted);
+            }
         }
         // The greeting gets a step of its own.
         step = new DialStep(clerk.now, null, greeted);
+    }
+
+    /** A load balancer may still lead to the host that the named primary has replaced, which holds each greeting. */
+    private void verify(Spare spare) {
+        pool.call(spare, () -> spare.connection.ask(Call.status()), status -> {
+            if (!status.isServing()) {
+                pool.closeMember(spare.member());
+            }
+        });
     }
 
     /**
