@@ -349,7 +349,7 @@ tls-key = "/etc/plumeria/tls/member-{id}.key"
 tls-ca = "/etc/plumeria/tls/ca.crt"
 
 # For a load balancer or a tunnel. This port leads to the primary.
-# The load balancer must allow one connection per client and replica, and an idle time of 2 minutes.
+# The load balancer must allow 3 connections per client (more with forward-spares), and 2 idle minutes.
 {forwarding}
 
 # Metrics and health. This port needs no authentication.
