@@ -41,7 +41,14 @@ impl Search {
     /// Whether the address may lead to another member each time. A client that has seen the members' addresses does not
     /// use the forwarding port, so its other addresses are only aliases.
     pub(super) fn may_be_balancer(&self, pool: &Pool, endpoint: &Endpoint) -> bool {
-        pool.addresses.reported().next().is_none() && !self.is_own_address(pool, endpoint)
+        if self.is_own_address(pool, endpoint) {
+            return false;
+        }
+        // Several addresses are usually the members', and redialling each would add to a rush of new clients.
+        if pool.addresses.members.is_empty() {
+            return pool.addresses.configured.len() == 1;
+        }
+        pool.addresses.reported().next().is_none()
     }
 
     /// The fixed time after which neither this connection nor a primary that it has named postpones a dial.

@@ -97,7 +97,14 @@ final class DialChoice {
      * use the forwarding port, so its other addresses are only aliases.
      */
     boolean mayBeBalancer(Endpoint endpoint) {
-        return !route.hasReportedAddresses() && !isOwnAddress(endpoint);
+        if (isOwnAddress(endpoint)) {
+            return false;
+        }
+        // Several addresses are usually the members', and redialling each would add to a rush of new clients.
+        if (route.members.isEmpty()) {
+            return clerk.settings.endpoints().size() == 1;
+        }
+        return !route.hasReportedAddresses();
     }
 
     /** Whether this member is said to be the primary. */
