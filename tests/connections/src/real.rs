@@ -172,7 +172,9 @@ impl Real {
         let Some((&socket, _)) = self.spares.iter().find(|(_, spare)| **spare == line) else { return };
         let event = match arrival {
             Arrival::Connected => {
-                return drop(self.dials.entry(socket).and_modify(|it| it.deadline = it.welcome_deadline));
+                let dial = self.dials.get_mut(&socket).expect("only a dial connects");
+                dial.deadline = dial.welcome_deadline;
+                return;
             }
             Arrival::End => return self.end(network, socket, false),
             Arrival::Welcome { member } => {

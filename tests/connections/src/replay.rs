@@ -42,6 +42,7 @@ pub(crate) fn is_possible(scenario: &Scenario) -> bool {
     scenario.holders == 1 && scenario.scarce != Some(Resource::Descriptors)
 }
 
+#[expect(clippy::disallowed_methods, reason = "a replay runs in real time")]
 pub(crate) async fn replay(scenario: &Scenario, driver: &Path, site: Site, traces: bool) -> io::Result<Vec<Record>> {
     let (sender, mut actions) = unbounded_channel();
     let mut listeners = JoinSet::new();
