@@ -105,7 +105,7 @@ pub(crate) enum Call {
     Greeting,
     /// The status call after a rejection without a hint.
     Inquiry,
-    /// The status call before the first greeting, which shows whether the named primary's id belongs to a replaced host.
+    /// The status call that tells the named primary from a replaced host with the same id.
     Verification,
     /// The status call of the upkeep.
     Check,

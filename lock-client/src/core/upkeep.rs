@@ -4,8 +4,8 @@
 //! connection, which also keeps load balancers and firewalls from dropping them. With the primary's answer it plans the
 //! dials for the missing members.
 //!
-//! **A spare connection never takes what a dial or the application needs.** There are none behind a load balancer unless
-//! the members allow them, and none while the process is short of file descriptors.
+//! **A spare connection never takes what a dial or the application needs.** There are none behind a load balancer
+//! unless the members allow them, and none while the process is short of file descriptors.
 
 use std::collections::VecDeque;
 use std::time::Duration;

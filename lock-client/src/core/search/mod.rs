@@ -298,7 +298,7 @@ impl Search {
                 endpoints.push(peer.endpoint);
             }
         } else {
-            // A load balancer may still lead to the host that the named primary has replaced, which holds each greeting.
+            // A load balancer may still lead to a replaced host with that id, which holds each greeting.
             let is_named = self.lead.as_ref().is_some_and(|lead| lead.member == Some(peer.member));
             let needs_verification = is_named && self.may_be_balancer(pool, &peer.endpoint);
             pool.add(socket, peer);
@@ -312,7 +312,7 @@ impl Search {
     }
 
     /// The connection to the same member that a new one does not replace. A slow primary must get time for a greeting,
-    /// however many addresses lead to it. But a host that was replaced has the same id, so the member's own address wins.
+    /// however many addresses lead to it. But a replaced host has the same id, so the member's own address wins.
     fn better_connection(&self, pool: &Pool, now_ns: u64, new: &Peer) -> Option<SocketId> {
         let earlier = pool.spare_to(new.member)?;
         let awaits_first_answer = earlier.progress.opened_ns.is_some() && earlier.progress.rejections == 0;
