@@ -5,11 +5,21 @@ import time
 
 import pytest
 
+from cluster import DEADLINE
+from driver import MOMENT, Driver
 from relay import SUBMIT
 from stage import Stage
 
 TRIES = 40
 FORMS = {"lock": ("acquire", "a", "exclusive", 0), "set": ("all", 0, "a", "b")}
+# Pairs of tries that exclude each other and themselves.
+SIMULTANEOUS = {
+    "locks": [FORMS["lock"], FORMS["lock"]],
+    "sets": [FORMS["set"], ("all", 0, "b", "c")],
+    "lock-and-set": [FORMS["lock"], FORMS["set"]],
+    "critical-sections": [FORMS["lock"], ("enter", "a", "exclusive", 0)],
+    "permits": [("permit", "a", 1, 1, 0)] * 2,
+}
 
 
 @pytest.mark.parametrize("form", FORMS)
@@ -51,3 +61,44 @@ def test_c6_a_try_ends_although_the_holder_is_silent(stage: Stage) -> None:
     holder.acquire("a")
     holder.process.send_signal(signal.SIGSTOP)
     assert stage.client().ask("acquire", "a", "exclusive", 0) == ["timeout"]
+
+
+def start_together(stage: Stage, *commands: tuple) -> tuple[Driver, list[int]]:
+    """Starts all commands in one client, before the member sees any of them."""
+    relay = stage.relay()
+    client = stage.client(endpoints=relay.address)
+    client.acquire("opens-the-session")
+    relay.stalls_calls = True
+    keys = [client.send(*command) for command in commands]
+    time.sleep(MOMENT)
+    relay.stalls_calls = False
+    return client, keys
+
+
+def answers_if_winners_finish(client: Driver, keys: list[int]) -> list[str]:
+    """Ends each acquisition as soon as it begins."""
+    answers, pending = [], set(keys)
+    deadline = time.monotonic() + DEADLINE
+    while pending:
+        assert time.monotonic() < deadline, f"only these answers came: {answers}"
+        for key in [key for key in pending if client.has_answered(key)]:
+            pending.remove(key)
+            answers.append(client.answer(key)[0])
+            if answers[-1] == "granted":
+                client.finish(key)
+        time.sleep(0.001)
+    return sorted(answers)
+
+
+@pytest.mark.parametrize("form", SIMULTANEOUS)
+def test_c6_only_one_of_a_clients_simultaneous_tries_wins(
+    stage: Stage, form: str
+) -> None:
+    client, keys = start_together(stage, *SIMULTANEOUS[form] * 5)
+    assert answers_if_winners_finish(client, keys) == ["granted"] + ["timeout"] * 9
+    assert client.can_take(*SIMULTANEOUS[form][0])
+
+
+def test_c6_simultaneous_shared_tries_all_win(stage: Stage) -> None:
+    client, keys = start_together(stage, *[("acquire", "a", "shared", 0)] * 10)
+    assert answers_if_winners_finish(client, keys) == ["granted"] * 10

@@ -136,7 +136,7 @@ impl LockClient {
     }
 
     #[inline]
-    fn request<'a>(&'a self, local: &'a Arc<LocalLock>, mode: Mode) -> Acquire<'a> {
+    pub(super) fn request<'a>(&'a self, local: &'a Arc<LocalLock>, mode: Mode) -> Acquire<'a> {
         Acquire { locks: &self.parts().locks, local, mode, cache_mode: self.cache_mode }
     }
 
@@ -162,8 +162,8 @@ impl LockClient {
         self.request(wanted.local(), mode).attempt().await
     }
 
-    /// Like [`LockClient::try_acquire`], but returns `None` immediately if this client has a local holder in
-    /// a conflicting mode. `try_acquire` gives that holder [`crate::TRY_WAIT`] to finish.
+    /// Like [`LockClient::try_acquire`], but returns `None` as soon as this client has a local holder in a
+    /// conflicting mode. `try_acquire` gives that holder [`crate::TRY_WAIT`] to finish.
     ///
     /// # Errors
     /// See [`LockClient::try_acquire`].

@@ -15,6 +15,7 @@ use crate::shell::connection::dial::context;
 use crate::shell::connection::line::Service;
 use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::unused::Unused;
+use crate::shell::locks::wins::ActiveRun;
 use crate::shell::shared::Shared;
 use crate::shell::sync::atomic::Ordering;
 
@@ -91,6 +92,7 @@ pub struct Run {
     retry: Retry,
     /// See [`SetMark::number`].
     number: u64,
+    _active: ActiveRun,
 }
 
 /// Why the client could not decide whether to run the job, or could not mark a period.
@@ -147,14 +149,15 @@ impl LockClient {
         let name = name.as_ref();
         // If the period is already done, no job runs, so another caller must not take this guard for an active run.
         let wanted = self.wanted(name)?;
-        let _unused = Unused::new(wanted.local());
-        while let Some(mut guard) = self.try_acquire(name, Mode::Exclusive).await? {
+        let unused = Unused::new(wanted.local());
+        while let Some(mut guard) = self.request(wanted.local(), Mode::Exclusive).attempt_for_job().await? {
             guard.set_outage_grace(request.grace);
             // The lease can run out between the grant and this step.
             if request.grace.is_zero() || !guard.is_lost() {
                 return Ok(guard.begin_run(&request).await?.map_or_else(Once::Done, Once::Run));
             }
         }
+        drop(unused);
         Ok(Once::Active(self.inspect(name).await.ok().and_then(|lock| lock.holders.into_iter().next())))
     }
 
@@ -259,7 +262,8 @@ impl LockGuard {
         if self.has_grace() {
             self.confirm().await.map_err(|_| OnceError::NotHeld)?;
         }
-        Ok(Ok(Run { guard: self, period, started, retry, number }))
+        let active = ActiveRun::begin(&self);
+        Ok(Ok(Run { guard: self, period, started, retry, number, _active: active }))
     }
 
     /// Repeats a request that gets no answer, until the guard is lost.

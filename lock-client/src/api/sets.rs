@@ -8,7 +8,7 @@ use lock_protocol::{LockName, LockSet, Mode};
 
 use crate::api::client::LockClient;
 use crate::error::AcquireError;
-use crate::shell::locks::acquire::{Wanted, has_local_user, with_timeout};
+use crate::shell::locks::acquire::{Wanted, with_timeout};
 use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::local_lock::Cells;
 use crate::shell::locks::sets;
@@ -74,11 +74,7 @@ impl LockClient {
         locks: impl IntoIterator<Item = impl Borrow<(N, Mode)>>,
     ) -> Result<Option<Vec<LockGuard>>, AcquireError> {
         let (_wanted, locals) = self.locals(locks)?;
-        let (shared, locks) = (self.shared(), &self.parts().locks);
-        if has_local_user(shared, &locals) {
-            return Ok(None);
-        }
-        sets::attempt_all(locks, &locals, self.cache_mode).await
+        sets::attempt_all(&self.parts().locks, &locals, self.cache_mode).await
     }
 
     /// The first part of the result must be dropped after the second.

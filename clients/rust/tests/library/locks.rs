@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock, mpsc};
 use std::time::{Duration, SystemTime};
 
+use futures::future::join_all;
 use plumeria::{Client, Error, ErrorKind, Job, Lock, LockSet, Mode, Outcome, Semaphore, blocking};
 
 use crate::{DEADLINE, client, cluster, until_async};
@@ -17,6 +18,10 @@ crate::trials![
     a_set_is_ordered_by_name_and_keeps_the_stronger_mode,
     wrong_settings_and_requests_are_invalid,
     a_failed_job_runs_again_only_with_retry_and_a_skip_names_the_run,
+    one_of_a_clients_simultaneous_tries_of_overlapping_sets_wins,
+    one_of_a_clients_simultaneous_jobs_runs_even_if_it_fails_quickly,
+    simultaneous_calls_of_a_finished_job_all_report_done,
+    a_job_waits_for_a_brief_local_holder_that_is_not_a_run,
     a_follower_sees_each_value_of_exactly_its_lock,
     a_hook_runs_before_the_next_grant_and_cannot_call_its_own_client,
 ];
@@ -187,6 +192,57 @@ async fn a_failed_job_runs_again_only_with_retry_and_a_skip_names_the_run() {
         })
         .await;
     }
+}
+
+async fn one_of_a_clients_simultaneous_tries_of_overlapping_sets_wins() {
+    let cluster = cluster(1);
+    let client = client(&cluster);
+    drop(client.lock("opens-the-session").await.expect("held"));
+    let wins = async |names: [&str; 2]| client.try_lock(LockSet::new(names)).await.expect("an answer").is_some();
+    let outcomes = join_all([["a", "b"], ["b", "c"], ["b", "d"], ["a", "b"]].map(wins)).await;
+    assert_eq!(outcomes.iter().filter(|has_won| **has_won).count(), 1, "{outcomes:?}");
+}
+
+fn retried_job(name: &str) -> Job {
+    Job::between(name, SystemTime::now() - DEADLINE, SystemTime::now() + 10 * DEADLINE).retry(true)
+}
+
+async fn one_of_a_clients_simultaneous_jobs_runs_even_if_it_fails_quickly() {
+    type Failure = Box<dyn std::error::Error>;
+    let cluster = cluster(1);
+    let client = client(&cluster);
+    drop(client.lock("opens-the-session").await.expect("held"));
+    let job = retried_job("a");
+    let calls = (0..10).map(|_| client.run_once(&job, async |_| Err::<(), Failure>("no disk".into())));
+    let outcomes = join_all(calls).await;
+    let skips = outcomes.iter().filter(|outcome| matches!(outcome, Ok(Outcome::Active(_))));
+    assert_eq!(skips.count(), 9, "{outcomes:?}");
+    assert_eq!(client.run_once(&job, async |_| Ok::<_, Error>(7)).await, Ok(Outcome::Ran(7)));
+}
+
+async fn simultaneous_calls_of_a_finished_job_all_report_done() {
+    let cluster = cluster(1);
+    let client = client(&cluster);
+    let job = retried_job("a");
+    let run = || client.run_once(&job, async |_| Ok::<_, Error>(()));
+    assert_eq!(run().await, Ok(Outcome::Ran(())));
+    // On a busy machine, a call can wait for the other one for longer than a try may.
+    until_async("both are done", async || {
+        matches!(tokio::join!(run(), run()), (Ok(Outcome::Done(_)), Ok(Outcome::Done(_))))
+    })
+    .await;
+}
+
+async fn a_job_waits_for_a_brief_local_holder_that_is_not_a_run() {
+    let cluster = cluster(1);
+    let client = client(&cluster);
+    let job = retried_job("a");
+    until_async("the job runs", async || {
+        let hold = client.with_lock("a", async |_| tokio::task::yield_now().await);
+        let (_, outcome) = tokio::join!(biased; hold, client.run_once(&job, async |_| Ok::<_, Error>(())));
+        outcome == Ok(Outcome::Ran(()))
+    })
+    .await;
 }
 
 async fn a_follower_sees_each_value_of_exactly_its_lock() {

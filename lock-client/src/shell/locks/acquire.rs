@@ -15,6 +15,7 @@ use crate::error::{AcquireError, IN_USE};
 use crate::shell::locks::guard::{LockGuard, Waiting};
 use crate::shell::locks::local_lock::LocalLock;
 use crate::shell::locks::maintenance::Locks;
+use crate::shell::locks::wins;
 use crate::shell::shared::Shared;
 
 /// Longest time that counts as a round trip. A longer one was a search for the primary. It grows if the cluster is
@@ -90,7 +91,7 @@ impl Acquire<'_> {
 
     async fn wait_in_order(self) -> Result<LockGuard, AcquireError> {
         self.local.first_questions.wait().await;
-        self.wait().await
+        self.wait().await.inspect(wins::count)
     }
 
     pub(super) async fn wait(self) -> Result<LockGuard, AcquireError> {
@@ -150,7 +151,7 @@ pub(crate) async fn timed<T>(
 }
 
 /// Whether a local user has one of the locks in a conflicting mode. A suspended user counts, too.
-pub(crate) fn has_local_user(shared: &Shared, locals: &LocalLocks) -> bool {
+pub(super) fn has_local_user(shared: &Shared, locals: &LocalLocks) -> bool {
     if shared.lease.origin.is_forked() {
         return false;
     }

@@ -30,6 +30,7 @@ use crate::shell::locks::caching::{CachePolicy, Ended};
 use crate::shell::locks::first_question::FirstQuestions;
 use crate::shell::locks::loan::Loan;
 use crate::shell::locks::uses::Uses;
+use crate::shell::locks::wins::Wins;
 use crate::shell::shared::Shared;
 use crate::shell::sync::atomic::{AtomicU64, Ordering};
 use crate::shell::sync::{Mutex, MutexGuard, Notify};
@@ -152,6 +153,7 @@ pub(crate) struct LocalLock {
     /// Number of [`Unused`](super::unused::Unused) marks.
     pub(super) unused_marks: atomic::AtomicU32,
     pub(super) first_questions: FirstQuestions,
+    pub(super) wins: Wins,
     loan: Loan,
     pub(super) uses: Uses,
     cache: Mutex<CachedLock<Reply>>,
@@ -174,6 +176,7 @@ impl LocalLock {
             read,
             unused_marks,
             first_questions,
+            wins: Wins::default(),
             loan,
             uses,
             cache,

@@ -18,7 +18,7 @@ use crate::error::AcquireError;
 use crate::shell::locks::guard::{LockGuard, Waiting};
 use crate::shell::locks::local_lock::{Cells, LockContext};
 use crate::shell::locks::maintenance::Locks;
-use crate::shell::locks::tries;
+use crate::shell::locks::{tries, wins};
 use crate::shell::shared::Shared;
 
 /// Acquires all of these locks. Returns the guards in the same order.
@@ -28,7 +28,9 @@ pub(crate) async fn acquire_all(
     cache_mode: CacheMode,
 ) -> Result<Vec<LockGuard>, AcquireError> {
     tries::wait_for_first_questions(&locals).await;
-    join_queues(locks, locals, cache_mode).await
+    let guards = join_queues(locks, locals, cache_mode).await?;
+    guards.iter().for_each(wins::count);
+    Ok(guards)
 }
 
 /// Like [`acquire_all`], but returns `None` if one of the locks is in use.
@@ -37,7 +39,10 @@ pub(crate) async fn attempt_all(
     locals: &Cells,
     cache_mode: CacheMode,
 ) -> Result<Option<Vec<LockGuard>>, AcquireError> {
-    tries::attempt(locks, locals, join_queues(locks, Arc::clone(locals), cache_mode)).await
+    let attempt = tries::attempt(locks, locals, join_queues(locks, Arc::clone(locals), cache_mode));
+    let guards = wins::unless_won_locally(locks, locals, attempt).await?;
+    guards.iter().flatten().for_each(wins::count);
+    Ok(guards)
 }
 
 async fn join_queues(locks: &Locks, locals: Cells, cache_mode: CacheMode) -> Result<Vec<LockGuard>, AcquireError> {

@@ -21,6 +21,7 @@ use crate::shell::locks::acquire::{
 use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::local_lock::LocalLock;
 use crate::shell::locks::maintenance::Locks;
+use crate::shell::locks::wins;
 use crate::shell::shared::Shared;
 use crate::shell::sync::until;
 
@@ -43,15 +44,31 @@ const SUCCESSES_TO_SKIP: u64 = 8;
 impl Acquire<'_> {
     /// Returns `None` if the lock is in use.
     pub(crate) async fn attempt(self) -> Result<Option<LockGuard>, AcquireError> {
-        match self.cached() {
-            Some(guard) => Ok(Some(guard)),
-            None => attempt(self.locks, &self.as_set(), self.wait()).await,
+        if let Some(guard) = self.cached() {
+            return Ok(Some(guard));
         }
+        let guard = attempt(self.locks, &self.as_set(), self.wait()).await?;
+        Ok(guard.inspect(wins::count))
     }
 
-    /// Like [`Acquire::attempt`], but does not wait for a local user that has the lock.
+    /// Like [`Acquire::attempt`], but does not wait for a local user that has the lock, or gets it first.
     pub(crate) async fn attempt_fast(self) -> Result<Option<LockGuard>, AcquireError> {
-        if has_local_user(&self.locks.shared, &self.as_set()) { Ok(None) } else { self.attempt().await }
+        if let Some(guard) = self.cached() {
+            return Ok(Some(guard));
+        }
+        let set = self.as_set();
+        let guard = wins::unless_won_locally(self.locks, &set, attempt(self.locks, &set, self.wait())).await?;
+        Ok(guard.inspect(wins::count))
+    }
+
+    /// Like [`Acquire::attempt`], but does not wait for a local run of this job. The guard is no win yet, because the
+    /// job may be done.
+    pub(crate) async fn attempt_for_job(self) -> Result<Option<LockGuard>, AcquireError> {
+        if let Some(guard) = self.cached() {
+            return Ok(Some(guard));
+        }
+        let set = self.as_set();
+        wins::unless_run_locally(self.locks, &set, attempt(self.locks, &set, self.wait())).await
     }
 }
 
