@@ -170,3 +170,25 @@ fn p1_a_forced_release_during_the_wait_ends_the_worker() {
     server.text(&["force-release", "a", "--token", &token]);
     assert_eq!(backup.exit(), Some(76));
 }
+
+/// Starts a server that detaches itself, and an idle helper that does not.
+const SERVER_AND_HELPER: &str = "setsid -f sh -c 'echo $$ > server; exec sleep 600' > /dev/null 2>&1; \
+    sleep 600 & echo $! > worker";
+
+#[test]
+fn p1_the_maximum_hold_spares_a_daemon_only_after_the_first_process_has_succeeded() {
+    let cases =
+        [("", "exit 0", true), ("--linger 1h", "exit 0", true), ("--linger 1h", "exit 1", false), ("", "wait", false)];
+    in_parallel(&cases, |(options, ending, survives)| {
+        let (server, _client) = Server::serving();
+        let script = format!("{SERVER_AND_HELPER}; {ending}");
+        let mut backup = Backup::start(&server, &format!("--max-hold 4s {options}"), &script);
+        let daemon = backup.pid("server");
+        assert_eq!(backup.exit(), Some(76));
+        let has_survived = runs(daemon);
+        if has_survived {
+            test_cluster::signal(daemon.unsigned_abs(), Signal::KILL);
+        }
+        assert_eq!(has_survived, survives, "{options} {ending}");
+    });
+}

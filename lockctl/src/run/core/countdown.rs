@@ -88,6 +88,8 @@ pub(crate) struct Countdown {
     linger: Linger,
     /// Whether the end of the first process was an abort (P4).
     is_aborted: bool,
+    /// The maximum hold has expired after the first process had succeeded, and the lock is not lost (P1).
+    is_only_lingering_overdue: bool,
     /// Time of the first SIGTERM to `lockctl`.
     sigterm_at: Option<Duration>,
     /// Last step for processes that live on after SIGKILL.
@@ -96,8 +98,15 @@ pub(crate) struct Countdown {
 
 impl Countdown {
     pub(crate) fn new(schedule: Schedule) -> Self {
-        let (stage, linger) = (Stage::Running, Linger::new(schedule.linger));
-        Countdown { schedule, stage, linger, is_aborted: false, sigterm_at: None, survivor_step: None }
+        Countdown {
+            schedule,
+            stage: Stage::Running,
+            linger: Linger::new(schedule.linger),
+            is_aborted: false,
+            is_only_lingering_overdue: false,
+            sigterm_at: None,
+            survivor_step: None,
+        }
     }
 
     /// Returns the step that is due, if any. `valid_for` is the time for which the lock is
@@ -125,6 +134,7 @@ impl Countdown {
     /// end of the linger time (P2).
     fn while_running(&mut self, now: Duration, valid_for: Duration, can_pause: impl FnOnce() -> bool) -> Option<Step> {
         if now >= self.schedule.max_hold {
+            self.is_only_lingering_overdue = self.linger.has_succeeded();
             return Some(self.end(now, valid_for, Cause::MaxHold));
         }
 
@@ -287,6 +297,7 @@ impl Countdown {
         }
         // An earlier SIGKILL for the leftovers is not enough, because it can have spared the daemons.
         let cause = self.loss().unwrap_or(Cause::Lease);
+        self.is_only_lingering_overdue = false;
         let step = self.kill(now, cause);
         debug_assert!(!self.spares_daemons(), "P1: the loss of the lock ends the daemons, too");
         Some(step)
@@ -335,7 +346,8 @@ impl Countdown {
 
     /// Whether the daemons may be left alone. A paused one would never continue.
     pub(crate) fn spares_daemons(&self) -> bool {
-        self.loss().is_none() && !self.is_paused() && !self.is_aborted
+        let ends_everything = self.loss().is_some() && !self.is_only_lingering_overdue;
+        !ends_everything && !self.is_paused() && !self.is_aborted
     }
 
     /// Whether the command waits for a renewal.
@@ -354,7 +366,7 @@ impl Countdown {
 
     /// Whether the loss of the lock would need no further signal.
     pub(crate) fn has_killed_all(&self) -> bool {
-        self.has_killed() && self.loss().is_some()
+        self.has_killed() && self.loss().is_some() && !self.spares_daemons()
     }
 
     pub(crate) fn has_given_up(&self) -> bool {
@@ -398,6 +410,24 @@ mod tests {
         assert_eq!(countdown.until_next_check(ms(400), valid_for), ms(100));
         let steps = [499, 500, 3499, 3500].map(|now| countdown.on_time(ms(now), valid_for, || true));
         assert_eq!(steps, [None, Some(Step::Terminate(Cause::MaxHold)), None, Some(Step::Kill(Cause::MaxHold))]);
+    }
+
+    #[test]
+    fn p1_the_maximum_hold_spares_daemons_only_after_a_success_and_until_the_lock_is_lost() {
+        let schedule = Schedule::new(ms(15_000), None).expect("long enough").with_max_hold(Some(ms(500)));
+        let mut succeeded = Countdown::new(schedule);
+        succeeded.on_exit(ms(100), Verdict::Success);
+        assert_eq!(succeeded.on_time(ms(500), ms(13_000), || true), Some(Step::Terminate(Cause::MaxHold)));
+        assert_eq!(succeeded.on_time(ms(3500), ms(13_000), || true), Some(Step::Kill(Cause::MaxHold)));
+        assert!(succeeded.spares_daemons());
+        assert_eq!(succeeded.on_lost(ms(3600)), Some(Step::Kill(Cause::MaxHold)));
+        assert!(!succeeded.spares_daemons());
+
+        // A script that answers SIGTERM with exit code 0 has not finished its work.
+        let mut interrupted = Countdown::new(schedule);
+        assert_eq!(interrupted.on_time(ms(500), ms(13_000), || true), Some(Step::Terminate(Cause::MaxHold)));
+        interrupted.on_exit(ms(600), Verdict::Success);
+        assert!(!interrupted.spares_daemons());
     }
 
     #[test]

@@ -35,6 +35,11 @@ impl Linger {
         self.end
     }
 
+    /// Whether the first process has ended with a success.
+    pub(super) fn has_succeeded(&self) -> bool {
+        self.has_succeeded
+    }
+
     /// Whether the run succeeds only if the lingering processes finish undisturbed (P7).
     pub(super) fn awaits_work(&self) -> bool {
         self.has_succeeded && self.explicit.is_none()

@@ -53,8 +53,8 @@
 //! A *terminal signal* comes from the terminal, as for Ctrl-C or a hangup.
 //!
 //! - **P1.** No process of the command runs after the lease has ended (L22). Before that, all get SIGTERM and then
-//!   SIGKILL, or with an outage grace are paused. This includes daemons. The maximum hold ends them, too.
-//!   ([`countdown`])
+//!   SIGKILL, or with an outage grace are paused. This includes daemons. The maximum hold ends the command, too, but
+//!   spares the daemons if the first process has already succeeded. ([`countdown`])
 //! - **P2.** Only daemons run after the release. After the first process has ended, the others *linger* under the lock
 //!   for a limited time: by default an hour after a success, and 5 s after a failure or a stop signal. The *leftovers*
 //!   then get SIGTERM, and SIGKILL after the grace period. ([`linger`], [`countdown`])

@@ -197,7 +197,7 @@ fn l22_an_orphan_in_another_session_is_paused_and_ends_with_the_lock() {
 
 #[test]
 fn l22_lingering_processes_are_paused_and_ended_with_their_daemons() {
-    let causes = ["--lease 3s --outage-grace 3s", "--lease 3s", "--lease 1m --max-hold 3s"];
+    let causes = ["--lease 3s --outage-grace 3s", "--lease 3s"];
     in_parallel(&causes, |options| {
         let server = serving();
         let mut run = Run::spawn_with(&server, &format!("--linger 1h {options} a -- sh leave.sh"), |_, dir| {
@@ -207,7 +207,7 @@ fn l22_lingering_processes_are_paused_and_ended_with_their_daemons() {
         let all = [run.started(), pid_in(&run.file("pid"))];
         if options.contains("--outage-grace") {
             run.pause(&server, all[0]);
-        } else if !options.contains("--max-hold") {
+        } else {
             signal(server.cluster.pid(1), Signal::STOP);
         }
         assert_eq!((run.exit(), all.map(runs)), (Some(76), [false; 2]), "{options}");
