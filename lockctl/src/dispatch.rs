@@ -12,8 +12,8 @@ use tracing_subscriber::EnvFilter;
 use crate::acquire::holder;
 use crate::cluster::expiry;
 use crate::commands::{
-    bench, completions, credentials, deadlocks, delete_mark, end_session, force, history, in_sync, init, locks, man,
-    marks, members, reservations, resources, semaphores, serve, sessions, snapshot, status, upgrade, watch, why,
+    bench, completions, credentials, deadlocks, delete_mark, end_session, force, history, holds, in_sync, init, locks,
+    man, marks, members, reservations, resources, semaphores, serve, sessions, snapshot, status, upgrade, watch, why,
 };
 use crate::options::arguments::{Action, Arguments, Common, SnapshotAction};
 use crate::options::deployment::MembersCommand;
@@ -79,6 +79,7 @@ fn dispatch(arguments: Arguments) -> Result<u8, Failure> {
         Action::Acquire(options) if holder::is_this_process() => holder::hold(&options, &common),
         Action::Acquire(options) => on_main_thread(acquire::acquire(&options, &common)),
         Action::Release { name, pid } => on_main_thread(acquire::release(&name, pid, &common)),
+        Action::Holds { name } => on_main_thread(holds::check(&name, &common)),
         Action::Reserve(options) => reservations::reserve(&options, &common),
         Action::Unreserve(options) => on_main_thread(reservations::unreserve(&options, &common)),
         Action::Reservations { prefix } => on_main_thread(reservations::list(&prefix, &common)),

@@ -67,6 +67,15 @@ def test_a_script_runs_under_the_lock_of_its_caller(tmp_path: Path) -> None:
     assert run(sample("exec lockctl"), tmp_path, "lockctl", "run", "deploy", "--") == (3, ARGUMENTS)
 
 
+def test_a_script_takes_the_lock_although_it_inherits_the_variables_of_an_ended_run(tmp_path: Path) -> None:
+    inherit = 'eval "$(lockctl run deploy -- sh -c "export -p")"; exec "$@"'
+    assert run(sample("exec lockctl"), tmp_path, "sh", "-c", inherit, "sh") == (3, ARGUMENTS)
+
+
+def test_a_script_takes_the_lock_under_a_permit_of_the_same_name(tmp_path: Path) -> None:
+    assert run(sample("exec lockctl"), tmp_path, "lockctl", "run", "--limit", "2", "deploy", "--") == (3, ARGUMENTS)
+
+
 def test_parallel_calls_of_an_exported_function_take_turns(tmp_path: Path) -> None:
     _, hosts = run(sample("export -f"), tmp_path)
     assert sorted(hosts) == ["web1", "web2", "web3"]

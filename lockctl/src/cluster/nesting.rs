@@ -18,12 +18,12 @@ const VARIABLE: &str = "LOCKCTL_HELD";
 const VARIABLE_MAX_BYTES: usize = 64 * 1024;
 
 #[derive(Debug, Serialize, Deserialize)]
-struct OuterRun {
-    cluster: Option<u64>,
-    session: SessionId,
+pub(crate) struct OuterRun {
+    pub(crate) cluster: Option<u64>,
+    pub(crate) session: SessionId,
     /// Process id of its `lockctl`.
     pid: i32,
-    names: Vec<LockName>,
+    pub(crate) names: Vec<LockName>,
     mode: Mode,
     /// Weight of its permit. `None` if it holds locks.
     weight: Option<u32>,
@@ -76,7 +76,8 @@ pub(super) async fn enter(client: &LockClient, request: &LockRequest<'_>, common
     Ok(())
 }
 
-fn inherited() -> Vec<OuterRun> {
+/// The runs around this process, the outermost first. Some may have ended.
+pub(crate) fn inherited() -> Vec<OuterRun> {
     std::env::var(VARIABLE).ok().and_then(|value| serde_json::from_str(&value).ok()).unwrap_or_default()
 }
 

@@ -9,6 +9,7 @@ pub(crate) mod delete_mark;
 pub(crate) mod end_session;
 pub(crate) mod force;
 pub(crate) mod history;
+pub(crate) mod holds;
 pub(crate) mod in_sync;
 pub(crate) mod init;
 mod lock_json;

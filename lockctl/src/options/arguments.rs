@@ -131,6 +131,13 @@ pub(crate) enum Action {
         #[arg(long, value_name = "PID", value_parser = process)]
         pid: Pid,
     },
+    /// Test whether the enclosing 'lockctl run' holds a lock exclusively
+    #[command(after_help = help::HOLDS)]
+    Holds {
+        /// Name of the lock
+        #[arg(value_parser = lock_name)]
+        name: LockName,
+    },
     /// Reserve a lock or permit for a person or host, without a running process
     #[command(after_help = reservations::RESERVE)]
     Reserve(Reserve),

@@ -59,6 +59,19 @@ Examples:
   ./build.sh && ./deploy.sh --token \"$token\"
   lockctl release --pid $$ deploy/web || echo 'lock lost: check the deployment'";
 
+pub(crate) const HOLDS: &str = "\
+Only the innermost 'lockctl run' counts. The cluster must confirm that it still
+holds the lock, which needs the 'list' permission if there are access rules.
+
+Exit status:
+  0   that run holds the lock exclusively
+  1   it does not, or there is no such run
+  69  the cluster is unreachable or has no quorum
+  77  denied by the cluster's access rules
+
+Examples:
+  lockctl holds deploy || exec lockctl run deploy -- sh \"$0\" \"$@\"";
+
 pub(crate) const RELEASE: &str = "\
 Pass the same --pid as to 'lockctl acquire', as the same user. For other locks,
 use 'lockctl inspect' to find the holder, and 'lockctl force-release' to take

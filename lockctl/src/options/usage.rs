@@ -11,7 +11,8 @@ use crate::output::text::{quoted, shell_argument};
 /// Longest invalid value that a message repeats.
 const SHOWN_VALUE_MAX_BYTES: usize = 200;
 /// Commands whose positional argument is a lock name.
-const TAKE_A_NAME: [&str; 7] = ["acquire", "release", "inspect", "force-release", "locks", "why", "delete-mark"];
+const TAKE_A_NAME: [&str; 8] =
+    ["acquire", "release", "holds", "inspect", "force-release", "locks", "why", "delete-mark"];
 /// Commands of other tools, with what to write instead. The parser would suggest similar spellings.
 const OTHER_NAMES: [(&str, &str); 8] = [
     ("transfer", "'lockctl run --transfer FILE --within TIME NAME -- COMMAND'"),

@@ -80,3 +80,37 @@ fn an_inner_run_hides_the_lists_of_the_outer_run_but_not_its_slot() {
     line.push("echo $LOCK_NAME ${LOCK_NAMES-unset} ${LOCK_TOKENS-unset} $LOCK_SLOT");
     assert_eq!(server.text(&line), "c unset unset 0\n");
 }
+
+#[test]
+fn holds_succeeds_only_if_the_innermost_run_has_the_exclusive_lock() {
+    let ((server, _client), (other, _other_client)) = (Server::serving(), Server::serving());
+    let elsewhere = format!("--endpoints {} a", other.endpoint);
+    for (runs, status) in [
+        (&["a"][..], 0),
+        (&["--all b a"], 0),
+        (&["--once-per 1d a"], 0),
+        (&["b", "a"], 0),
+        (&["--any a --any b"], 0),
+        (&["--any b --any a"], 1),
+        (&["b"], 1),
+        (&["a", "b"], 1),
+        (&["--shared a"], 1),
+        (&["--limit 1 a"], 1),
+        (&["a", "--limit 1 a"], 1),
+        (&[&elsewhere], 1),
+    ] {
+        let line = format!("run {} -- setsid -w lockctl holds a", runs.join(" -- lockctl run "));
+        assert_eq!(output(&server.endpoint, &words(&line)), (status, String::new(), String::new()), "{line}");
+    }
+}
+
+#[test]
+fn holds_fails_with_the_variables_of_an_ended_run_while_another_run_has_the_lock() {
+    let (server, _client) = Server::serving();
+    let inherited = server.text(&words("run a -- printenv LOCKCTL_HELD"));
+    let (_run, _lines) = outer(&server, "a", "cat");
+    for value in [&inherited, "[{", ""] {
+        let holds = lockctl(&server.endpoint, &words("holds a")).env("LOCKCTL_HELD", value).status();
+        assert_eq!(holds.expect("it runs").code(), Some(1), "{value}");
+    }
+}

@@ -1,0 +1,30 @@
+//! `lockctl holds`: tells a script whether it already runs under its lock.
+
+use lock_client::{LockName, Mode};
+
+use crate::cluster::nesting;
+use crate::cluster::session::ask;
+use crate::options::arguments::Common;
+use crate::output::failure::{Failure, exit};
+use crate::output::print_json;
+
+pub(crate) async fn check(name: &LockName, common: &Common) -> Result<u8, Failure> {
+    let is_held = is_held_by_enclosing_run(name, common).await?;
+    if common.json {
+        print_json(&serde_json::json!({ "name": name, "held": is_held }))?;
+    }
+    Ok(if is_held { exit::OK } else { exit::NOT_HELD })
+}
+
+/// Only the cluster can tell, because a daemon such as tmux passes on the variables of a run that has long ended.
+async fn is_held_by_enclosing_run(name: &LockName, common: &Common) -> Result<bool, Failure> {
+    // The variables for the command, such as its token, come from the innermost run.
+    let Some(run) = nesting::inherited().pop() else { return Ok(false) };
+    if !run.names.contains(name) {
+        return Ok(false);
+    }
+
+    let lock = ask(common, async |operator| operator.inspect(name.as_str()).await).await?;
+    let is_same_cluster = run.cluster == common.cluster.fingerprint();
+    Ok(is_same_cluster && lock.holders.iter().any(|it| it.session == run.session && it.mode == Mode::Exclusive))
+}
