@@ -11,25 +11,25 @@
 
 use std::error::Error;
 
-use lock_client::blocking::LockClient;
-use lock_client::{FencedStore, ForceRelease, Mode};
+use lock_client::blocking::block_on;
+use lock_client::{FencedStore, ForceRelease, LockClient, Mode};
 
 const NAME: &str = "accounts/7";
 
 fn main() -> Result<(), Box<dyn Error>> {
     let endpoints = std::env::var("LOCK_ENDPOINTS").unwrap_or("127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103".into());
-    let connect = |name| LockClient::builder(endpoints.split(',')).name(name).connect_blocking();
+    let connect = |name| block_on(LockClient::builder(endpoints.split(',')).name(name).connect());
     let (slow, quick) = (connect("slow")?, connect("quick")?);
     let balance = FencedStore::new(100);
 
-    let guard = slow.acquire(NAME, Mode::Exclusive)?;
+    let guard = block_on(slow.acquire(NAME, Mode::Exclusive))?;
     let token = guard.token();
     let seen = balance.read(token, |balance| *balance)?;
     println!("slow has token {token}, reads {seen}, and is stopped");
 
     let name = guard.name().clone();
-    slow.force_release(ForceRelease { name, token, now: true })?;
-    let other = quick.acquire(NAME, Mode::Exclusive)?;
+    block_on(slow.force_release(ForceRelease { name, token, now: true }))?;
+    let other = block_on(quick.acquire(NAME, Mode::Exclusive))?;
     let current = balance.read(other.token(), |balance| *balance)?;
     println!("quick has token {} and reads {current}", other.token());
 
@@ -40,7 +40,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     balance.write(other.token(), |balance| *balance = current - 80)?;
     println!("quick withdraws 80, and the balance is {}", balance.read(other.token(), |balance| *balance)?);
     drop((guard, other));
-    slow.close()?;
-    quick.close()?;
+    block_on(slow.close())?;
+    block_on(quick.close())?;
     Ok(())
 }

@@ -139,18 +139,9 @@
 //! also releases the locks, but waits at most 50 ms; see [`LockClient`]. If work may still be running
 //! under a lock, call [`LockClient::begin_close`] first.
 //!
-//! # Blocking client
+//! # Without async
 //!
-//! ```no_run
-//! use lock_client::{Mode, blocking::LockClient};
-//!
-//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let servers = ["10.0.0.1:7101", "10.0.0.2:7101", "10.0.0.3:7101"];
-//! let client = LockClient::builder(servers).connect_blocking()?;
-//! let guard = client.acquire("orders/42", Mode::Exclusive)?;
-//! # drop(guard);
-//! # Ok(()) }
-//! ```
+//! All futures run under any executor, so a thread can wait for them with [`blocking::block_on`].
 //!
 //! # How it works
 //!

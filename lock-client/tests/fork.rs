@@ -13,8 +13,10 @@ use std::time::{Duration, Instant};
 use futures::FutureExt;
 use libtest_mimic::{Arguments, Trial};
 use lock_client::Mode::{Exclusive, Shared};
-use lock_client::blocking::{self, LockClient};
-use lock_client::{AcquireError, CloseError, OnceError, Period, PublishError, QueryError, Retry, UpgradeError};
+use lock_client::blocking::block_on;
+use lock_client::{
+    AcquireError, CloseError, LockClient, OnceError, Period, PublishError, QueryError, Retry, UpgradeError,
+};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{ForkResult, fork};
@@ -75,17 +77,17 @@ fn in_child<T>(inherited: T, child: impl FnOnce(T)) -> T {
 }
 
 fn connect(addresses: &[String]) -> LockClient {
-    LockClient::builder(addresses).lease(HOUR).connect_blocking().expect("the cluster runs")
+    block_on(LockClient::builder(addresses).lease(HOUR).connect()).expect("the cluster runs")
 }
 
 fn l29_a_child_gets_no_lock_from_the_cache_of_its_parent() {
     let cluster = Cluster::start(1);
     let client = connect(&cluster.addresses());
     let lock = client.lock("l").expect("a name");
-    drop(lock.acquire(Exclusive).expect("the lock"));
+    drop(block_on(lock.acquire(Exclusive)).expect("the lock"));
     in_child((), |()| {
         assert!(lock.acquire_cached(Exclusive).is_none());
-        let error = client.acquire("l", Exclusive).expect_err("the parent has it");
+        let error = block_on(client.acquire("l", Exclusive)).expect_err("the parent has it");
         assert!(error == AcquireError::SessionLost && error.to_string().contains("fork()"), "{error}");
     });
     assert!(lock.acquire_cached(Exclusive).is_some());
@@ -95,13 +97,13 @@ fn l29_a_child_gets_no_lock_from_the_cache_of_its_parent() {
 fn l29_inherited_guards_are_invalid() {
     let cluster = Cluster::start(1);
     let client = connect(&cluster.addresses());
-    let guards = ["a", "b"].map(|name| client.acquire(name, Exclusive).expect("the lock"));
+    let guards = ["a", "b"].map(|name| block_on(client.acquire(name, Exclusive)).expect("the lock"));
     let guards = in_child(guards, |[mut guard, other]| {
         assert!(!guard.is_valid() && other.valid_for().is_zero());
-        blocking::lost(&guard);
-        assert_eq!(blocking::publish(&guard, "value"), Err(PublishError::NotHeld));
+        block_on(guard.lost());
+        assert_eq!(block_on(guard.publish("value")), Err(PublishError::NotHeld));
         guard.downgrade();
-        assert_matches!(blocking::upgrade(guard), Err(UpgradeError::Ended(AcquireError::SessionLost)));
+        assert_matches!(block_on(guard.upgrade()), Err(UpgradeError::Ended(AcquireError::SessionLost)));
         other.release();
     });
     assert!(guards.iter().all(|guard| guard.is_valid()));
@@ -111,21 +113,24 @@ fn l29_a_child_neither_uses_nor_releases_a_permit_of_its_parent() {
     let cluster = Cluster::start(1);
     let client = connect(&cluster.addresses());
     let semaphore = client.semaphore("s", 2).expect("a semaphore");
-    let permits = [(); 2].map(|()| semaphore.acquire().expect("a permit"));
+    let permits = [(); 2].map(|()| block_on(semaphore.acquire()).expect("a permit"));
     let permits = in_child(permits, |[dropped, released]| {
         assert!(dropped.is_inherited() && !dropped.is_valid() && released.valid_for().is_zero());
-        dropped.wait_lost();
+        block_on(dropped.lost());
         drop(dropped);
-        assert_eq!(released.release_blocking(), Err(QueryError::Closed));
-        let acquires =
-            [semaphore.acquire().err(), semaphore.try_acquire().err(), semaphore.acquire_timeout(HOUR).err()];
+        assert_eq!(block_on(released.release()), Err(QueryError::Closed));
+        let acquires = [
+            block_on(semaphore.acquire()).err(),
+            block_on(semaphore.try_acquire()).err(),
+            block_on(semaphore.acquire_timeout(HOUR)).err(),
+        ];
         assert!(acquires.iter().all(|error| *error == Some(AcquireError::SessionLost.into())), "{acquires:?}");
-        let once = client.run_once("l", Period::new(0, 1).expect("a period"), Retry::Never);
+        let once = block_on(client.run_once("l", Period::new(0, 1).expect("a period"), Retry::Never));
         assert_eq!(once.err(), Some(OnceError::Acquire(AcquireError::SessionLost)));
-        assert_eq!(client.deadlocks(""), Err(QueryError::Closed));
+        assert_eq!(block_on(client.deadlocks("")), Err(QueryError::Closed));
     });
     assert!(permits.iter().all(|permit| permit.is_valid()));
-    assert!(semaphore.try_acquire().expect("an answer").is_none());
+    assert!(block_on(semaphore.try_acquire()).expect("an answer").is_none());
 }
 
 fn l29_every_call_on_an_inherited_client_fails_at_once() {
@@ -135,40 +140,43 @@ fn l29_every_call_on_an_inherited_client_fails_at_once() {
     let (lock, watch, session) = (client.lock("l").expect("a name"), client.watch(""), client.session());
     in_child(watch, |mut watch| {
         let acquires = [
-            client.acquire_timeout("l", Shared, HOUR).err(),
-            client.acquire("l", Shared).err(),
-            client.try_acquire("l", Shared).err(),
-            client.acquire_all([("l", Shared)]).err(),
-            client.acquire_all_timeout([("l", Shared)], HOUR).err(),
+            block_on(client.acquire_timeout("l", Shared, HOUR)).err(),
+            block_on(client.acquire("l", Shared)).err(),
+            block_on(client.try_acquire("l", Shared)).err(),
+            block_on(client.acquire_all([("l", Shared)])).err(),
+            block_on(client.acquire_all_timeout([("l", Shared)], HOUR)).err(),
             client.lock("m").err(),
-            lock.acquire(Shared).err(),
-            lock.acquire_timeout(Shared, HOUR).err(),
-            lock.try_acquire(Shared).err(),
+            block_on(lock.acquire(Shared)).err(),
+            block_on(lock.acquire_timeout(Shared, HOUR)).err(),
+            block_on(lock.try_acquire(Shared)).err(),
         ];
         assert!(acquires.iter().all(|error| *error == Some(AcquireError::SessionLost)), "{acquires:?}");
         let queries = [
-            client.locks("").err(),
-            client.inspect("l").err(),
-            client.values_page("", None, 1).err(),
-            client.member_status(&addresses[0]).err(),
-            watch.next().and_then(Result::err),
+            block_on(client.locks("")).err(),
+            block_on(client.inspect("l")).err(),
+            block_on(client.values_page("", None, 1)).err(),
+            block_on(client.member_status(&addresses[0])).err(),
+            block_on(watch.next()).err(),
         ];
         assert!(queries.iter().all(|error| *error == Some(QueryError::Closed)), "{queries:?}");
-        assert_eq!([client.close(), client.abandon_now()], [const { Err(CloseError::SessionLost) }; 2]);
+        assert_eq!(
+            [block_on(client.close()), block_on(client.abandon_now())],
+            [const { Err(CloseError::SessionLost) }; 2]
+        );
         client.on_lost(|| {});
         client.abandon();
         assert_eq!((client.session(), client.lease()), (session, HOUR));
         assert!(client.is_inherited() && lock.is_inherited() && client.acquire_cached("l", Shared).is_none());
-        assert_eq!(lock.try_acquire_fast(Shared).err(), Some(AcquireError::SessionLost));
+        assert_eq!(block_on(lock.try_acquire_fast(Shared)).err(), Some(AcquireError::SessionLost));
     });
-    assert!(lock.acquire(Shared).is_ok());
+    assert!(block_on(lock.acquire(Shared)).is_ok());
 }
 
 fn l29_futures_that_waited_at_the_fork_fail_in_the_child_and_continue_in_the_parent() {
     let cluster = Cluster::start(1);
     let client = connect(&cluster.addresses());
-    let guard = client.acquire("l", Exclusive).expect("the lock");
-    let mut acquires = [(); 2].map(|()| Box::pin(client.as_async().acquire_timeout("l", Shared, HOUR)));
+    let guard = block_on(client.acquire("l", Exclusive)).expect("the lock");
+    let mut acquires = [(); 2].map(|()| Box::pin(client.acquire_timeout("l", Shared, HOUR)));
     let mut lost = Box::pin(guard.lost());
     assert!(
         acquires.iter_mut().all(|acquire| acquire.now_or_never().is_none()) && (&mut lost).now_or_never().is_none()
@@ -186,12 +194,12 @@ fn l29_futures_that_waited_at_the_fork_fail_in_the_child_and_continue_in_the_par
 fn l29_drops_in_a_child_wait_for_no_thread_of_the_parent_and_leave_its_session_alone() {
     let cluster = Cluster::start(1);
     let client = connect(&cluster.addresses());
-    let guard = client.acquire("l", Shared).expect("the lock");
+    let guard = block_on(client.acquire("l", Shared)).expect("the lock");
     let is_done = AtomicBool::new(false);
     let (client, guard) = std::thread::scope(|scope| {
         // These threads hold the mutex of the lock for much of their time.
         for _ in 0..2 {
-            let (busy, is_done) = (client.acquire("l", Shared).expect("the lock"), &is_done);
+            let (busy, is_done) = (block_on(client.acquire("l", Shared)).expect("the lock"), &is_done);
             scope.spawn(move || {
                 while !is_done.load(Ordering::Relaxed) {
                     std::hint::black_box(busy.valid_for());
@@ -204,7 +212,7 @@ fn l29_drops_in_a_child_wait_for_no_thread_of_the_parent_and_leave_its_session_a
         is_done.store(true, Ordering::Relaxed);
         kept.expect("every child has ended")
     });
-    assert!(guard.is_valid() && client.acquire("m", Exclusive).is_ok());
+    assert!(guard.is_valid() && block_on(client.acquire("m", Exclusive)).is_ok());
     assert_eq!((cluster.control.closes.load(Ordering::SeqCst), cluster.control.holders("l")), (0, 1));
 }
 
@@ -212,14 +220,14 @@ fn l29_a_child_can_connect_a_client_of_its_own() {
     let cluster = Cluster::start(1);
     let addresses = [cluster.addresses()[0].replace("127.0.0.1", "localhost")];
     let client = connect(&addresses);
-    let token = client.acquire("l", Exclusive).expect("the lock").token();
+    let token = block_on(client.acquire("l", Exclusive)).expect("the lock").token();
     in_child(client, |inherited| {
         let own = connect(&addresses);
-        let guard = own.acquire("l", Exclusive).expect("the parent gives it back");
+        let guard = block_on(own.acquire("l", Exclusive)).expect("the parent gives it back");
         assert!(guard.is_valid() && guard.token() > token && own.session() != inherited.session());
         let guard = in_child(guard, |guard| assert!(!guard.is_valid(), "a grandchild inherits nothing either"));
         drop(guard);
-        own.close().expect("a clean close");
+        block_on(own.close()).expect("a clean close");
     });
 }
 
@@ -228,9 +236,9 @@ fn l3_two_children_get_different_sessions_also_if_they_ask_to_share_a_connection
     let client = connect(&cluster.addresses());
     for holders in 1..=2 {
         in_child(&client, |inherited| {
-            let builder = LockClient::builder([""; 0]).share_connection(inherited.as_async());
-            let own = builder.connect_blocking().expect("the cluster runs");
-            std::mem::forget((own.acquire("l", Shared).expect("the lock"), own));
+            let builder = LockClient::builder([""; 0]).share_connection(inherited);
+            let own = block_on(builder.connect()).expect("the cluster runs");
+            std::mem::forget((block_on(own.acquire("l", Shared)).expect("the lock"), own));
         });
         assert_eq!(cluster.control.holders("l"), holders);
     }
@@ -240,9 +248,9 @@ fn c4_a_child_stays_with_the_cluster_of_its_parent() {
     let (own, foreign) = (Cluster::start(1), Cluster::start(1));
     let identity = lock_client::ClusterIdentity::default();
     let builder = |addresses| LockClient::builder(addresses).lease(HOUR).cluster(&identity);
-    let _parent = builder(own.addresses()).connect_blocking().expect("the cluster runs");
+    let _parent = block_on(builder(own.addresses()).connect()).expect("the cluster runs");
     in_child([foreign.addresses(), own.addresses()].concat(), |addresses| {
-        drop(builder(addresses).connect_blocking().expect("the second address is of its cluster"));
+        drop(block_on(builder(addresses).connect()).expect("the second address is of its cluster"));
     });
     assert_eq!((foreign.control.hellos.load(Ordering::SeqCst), foreign.control.grants()), (1, 0));
 }
@@ -252,7 +260,7 @@ fn c9_a_client_has_no_descriptor_after_its_close_and_drop() {
     let cluster = Cluster::start(1);
     in_child(cluster.addresses(), |addresses| {
         let after_a_client = || {
-            connect(&addresses).close().expect("a clean close");
+            block_on(connect(&addresses).close()).expect("a clean close");
             std::fs::read_dir("/dev/fd").expect("the system lists descriptors").count()
         };
         // Other crates of a build can make tokio open descriptors for signals, once.

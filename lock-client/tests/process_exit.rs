@@ -9,7 +9,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use libtest_mimic::{Arguments, Failed, Trial};
-use lock_client::{LockClient, LockGuard, Mode, blocking};
+use lock_client::blocking::block_on;
+use lock_client::{LockClient, LockGuard, Mode};
 use test_cluster::fake::Cluster;
 
 type AnyError = Box<dyn Error + Send + Sync>;
@@ -110,8 +111,8 @@ fn a_lock_in_use_at_the_exit() -> Result<(), Failed> {
 /// The server receives the end of the session, and does not answer.
 fn a_drop_without_an_answer_returns_soon() -> Result<(), Failed> {
     let cluster = Cluster::start(1);
-    let client = blocking::LockClient::connect(blocking::LockClient::builder(cluster.addresses()))?;
-    let guard = client.acquire("l", Mode::Exclusive)?;
+    let client = block_on(LockClient::builder(cluster.addresses()).connect())?;
+    let guard = block_on(client.acquire("l", Mode::Exclusive))?;
     cluster.control.freeze.store(true, Ordering::SeqCst);
     let started = Instant::now();
     drop((guard, client));
@@ -124,8 +125,9 @@ fn a_drop_without_an_answer_returns_soon() -> Result<(), Failed> {
 
 fn a_drop_beside_a_guard_in_use_does_not_end_it() -> Result<(), Failed> {
     let cluster = Cluster::start(1);
-    let client = blocking::LockClient::connect(blocking::LockClient::builder(cluster.addresses()))?;
-    let (first, second) = (client.acquire("a", Mode::Exclusive)?, client.acquire("b", Mode::Exclusive)?);
+    let client = block_on(LockClient::builder(cluster.addresses()).connect())?;
+    let (first, second) =
+        (block_on(client.acquire("a", Mode::Exclusive))?, block_on(client.acquire("b", Mode::Exclusive))?);
     drop(client);
     drop(first);
     let closes = || cluster.control.closes.load(Ordering::SeqCst);
@@ -172,8 +174,8 @@ async fn main_example() -> Outcome {
 }
 
 fn blocking_client() -> Outcome {
-    let client = blocking::LockClient::connect(blocking::LockClient::builder(endpoints()?))?;
-    let _guard = client.acquire_timeout("l", Mode::Exclusive, TIMEOUT)?;
+    let client = block_on(LockClient::builder(endpoints()?).connect())?;
+    let _guard = block_on(client.acquire_timeout("l", Mode::Exclusive, TIMEOUT))?;
     Ok(())
 }
 
@@ -235,16 +237,16 @@ fn leak_acquire(runtime: tokio::runtime::Runtime) -> Outcome {
 }
 
 fn guard_in_thread() -> Outcome {
-    let client = blocking::LockClient::connect(blocking::LockClient::builder(endpoints()?))?;
-    let guard = client.acquire_timeout("l", Mode::Exclusive, TIMEOUT)?;
+    let client = block_on(LockClient::builder(endpoints()?).connect())?;
+    let guard = block_on(client.acquire_timeout("l", Mode::Exclusive, TIMEOUT))?;
     let thread = std::thread::spawn(move || drop(guard));
     drop(client);
     thread.join().map_err(|_| "the thread panicked".into())
 }
 
 fn in_use_at_exit() -> Outcome {
-    let client = blocking::LockClient::connect(blocking::LockClient::builder(endpoints()?))?;
-    let guard = client.acquire_timeout("l", Mode::Exclusive, TIMEOUT)?;
+    let client = block_on(LockClient::builder(endpoints()?).connect())?;
+    let guard = block_on(client.acquire_timeout("l", Mode::Exclusive, TIMEOUT))?;
     std::thread::spawn(move || {
         let _guard = guard;
         loop {
@@ -263,10 +265,10 @@ async fn flushes() -> Outcome {
 
 fn thread_local_client() -> Outcome {
     thread_local! {
-        static CLIENT: std::cell::RefCell<Option<blocking::LockClient>> = const { std::cell::RefCell::new(None) };
+        static CLIENT: std::cell::RefCell<Option<LockClient>> = const { std::cell::RefCell::new(None) };
     }
-    let client = blocking::LockClient::connect(blocking::LockClient::builder(endpoints()?))?;
-    drop(client.acquire_timeout("l", Mode::Exclusive, TIMEOUT)?);
+    let client = block_on(LockClient::builder(endpoints()?).connect())?;
+    drop(block_on(client.acquire_timeout("l", Mode::Exclusive, TIMEOUT))?);
     let thread = std::thread::spawn(move || CLIENT.set(Some(client)));
     thread.join().map_err(|_| "the thread panicked".into())
 }

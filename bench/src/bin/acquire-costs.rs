@@ -6,8 +6,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Parser;
-use lock_client::blocking::LockClient;
-use lock_client::{LockClient as Client, Mode};
+use lock_client::blocking::block_on;
+use lock_client::{LockClient, Mode};
 use lock_server::{Server, ServerSettings};
 use plumeria_tests::lab::{Checked, Cluster, Failure};
 use plumeria_tests::program;
@@ -48,11 +48,11 @@ fn main() -> ExitCode {
 
 fn run(arguments: &Arguments) -> Checked<()> {
     let dir = tempfile::tempdir()?;
-    let client = LockClient::connect(Client::builder(start(dir.path())?))?;
+    let client = block_on(LockClient::builder(start(dir.path())?).connect())?;
     let lock = client.lock("cached")?;
     let acquire = |number: u32| match arguments.cached {
-        true => lock.acquire(Mode::Exclusive).map(drop),
-        false => client.acquire(format!("new/{number}"), Mode::Exclusive).map(drop),
+        true => block_on(lock.acquire(Mode::Exclusive)).map(drop),
+        false => block_on(client.acquire(format!("new/{number}"), Mode::Exclusive)).map(drop),
     };
     (0..WARM_UP).try_for_each(acquire)?;
     let (mut allocations, mut woken) = (f64::INFINITY, f64::INFINITY);
@@ -73,7 +73,7 @@ fn run(arguments: &Arguments) -> Checked<()> {
     }
     println!("allocations {allocations}\nwake-ups {woken}");
     // The members end with the process.
-    Ok(client.close()?)
+    Ok(block_on(client.close())?)
 }
 
 fn mark() -> Checked<()> {

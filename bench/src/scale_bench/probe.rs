@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use lock_client::Mode;
-use lock_client::blocking::LockClient;
+use lock_client::blocking::block_on;
+use lock_client::{LockClient, Mode};
 
 use plumeria_tests::lab::{Checked, Failure};
 
@@ -39,7 +39,7 @@ impl Probe {
     /// Connects and starts the measurement.
     pub(super) fn start(endpoints: &[String]) -> Checked<Probe> {
         let builder = LockClient::builder(endpoints).name("probe").lease(LEASE).connect_timeout(CONNECT_MAX);
-        let client = LockClient::connect(builder.cache(KEPT, LEASE))?;
+        let client = block_on(builder.cache(KEPT, LEASE).connect())?;
         let shared = Arc::new(Shared::default());
         let of_thread = Arc::clone(&shared);
         let thread = std::thread::Builder::new().name("probe".into()).spawn(move || of_thread.run(&client))?;
@@ -74,10 +74,10 @@ impl Shared {
     fn run(&self, client: &LockClient) -> Checked<()> {
         while !self.stop.load(Ordering::Relaxed) {
             let began = Instant::now();
-            drop(client.acquire_timeout(format!("probe/{}", self.count()), Mode::Exclusive, ANSWER_MAX)?);
+            drop(block_on(client.acquire_timeout(format!("probe/{}", self.count()), Mode::Exclusive, ANSWER_MAX))?);
             self.latencies().push(began.elapsed());
         }
-        Ok(client.close()?)
+        Ok(block_on(client.close())?)
     }
 
     fn latencies(&self) -> std::sync::MutexGuard<'_, Vec<Duration>> {

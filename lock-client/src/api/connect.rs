@@ -40,7 +40,7 @@ const FRESH_CHECK: Duration = Duration::from_millis(20);
 /// The recovery group and its hook, or why the group's name is not valid.
 type Recovery = Result<RecoveryHook, NameError>;
 
-/// Configures a client; see [`LockClient::builder`] and [`crate::blocking::LockClient::builder`].
+/// Configures a client; see [`LockClient::builder`].
 #[derive(Clone, Debug)]
 pub struct Builder {
     endpoints: Vec<String>,
@@ -244,7 +244,7 @@ impl Builder {
     }
 
     /// Opens a session. This works with any executor, because the client has its own thread. In synchronous code, use
-    /// [`Builder::connect_blocking`].
+    /// [`crate::blocking::block_on`].
     ///
     /// # Errors
     /// See [`ConnectError`], which includes the response from each server tried.

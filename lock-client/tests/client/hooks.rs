@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use lock_client::{FlushError, LockClient, Mode, Revocation, blocking};
+use lock_client::blocking::block_on;
+use lock_client::{FlushError, LockClient, Mode, Revocation};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
@@ -130,21 +131,22 @@ async fn abandoning_a_client_stops_its_hooks_before_a_server_has_answered() {
 fn a_hook_that_blocks_sees_the_end_of_the_lease() {
     let cluster = Cluster::start(1);
     let connect = |lease_ms| {
-        let builder = blocking::LockClient::builder(cluster.addresses()).lease(Duration::from_millis(lease_ms));
-        blocking::LockClient::connect(builder).expect("a session")
+        let builder = LockClient::builder(cluster.addresses()).lease(Duration::from_millis(lease_ms));
+        block_on(builder.connect()).expect("a session")
     };
     let (one, two) = (connect(600), connect(60_000));
     let (says, hears) = std::sync::mpsc::channel();
-    one.on_revoke(move |revocation| {
+    let hook = move |revocation: Revocation| {
         says.send("it writes").map_err(FlushError::new)?;
         while !revocation.valid_for().is_zero() {
             std::thread::yield_now();
         }
         says.send("it stops").map_err(FlushError::new)?;
         Err(FlushError::new("the lease is over"))
-    });
-    drop(one.acquire("l", Exclusive).expect("the lock"));
-    std::thread::spawn(move || drop(two.acquire("l", Exclusive)));
+    };
+    one.on_revoke(move |revocation| std::future::ready(hook(revocation)));
+    drop(block_on(one.acquire("l", Exclusive)).expect("the lock"));
+    std::thread::spawn(move || drop(block_on(two.acquire("l", Exclusive))));
     assert_eq!(hears.recv_timeout(Duration::from_secs(10)), Ok("it writes"));
     cluster.control.freeze.store(true, Ordering::SeqCst);
     assert_eq!(hears.recv_timeout(Duration::from_secs(10)), Ok("it stops"));

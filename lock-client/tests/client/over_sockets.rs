@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use lock_client::{AcquireError, ConnectError, LockClient, LockGuard, Mode, QueryError, blocking};
+use lock_client::blocking::block_on;
+use lock_client::{AcquireError, ConnectError, LockClient, LockGuard, Mode, QueryError};
 
 use Mode::{Exclusive, Shared};
 use test_cluster::fake::Cluster;
@@ -367,33 +368,32 @@ async fn hundreds_of_questions_and_watches_take_turns_at_a_member_of_the_previou
 }
 
 #[test]
-fn the_blocking_client_needs_no_runtime() {
+fn the_client_needs_no_runtime() {
     let cluster = Cluster::start(1);
-    let connect =
-        || blocking::LockClient::builder(cluster.addresses()).name("test").connect_blocking().expect("a session");
+    let connect = || block_on(LockClient::builder(cluster.addresses()).name("test").connect()).expect("a session");
     let (one, two) = (connect(), connect());
     let flushed = Arc::new(AtomicUsize::new(0));
     let in_hook = Arc::clone(&flushed);
     one.on_revoke(move |_| {
         in_hook.fetch_add(1, Ordering::SeqCst);
-        Ok(())
+        std::future::ready(Ok(()))
     });
-    let guard = one.acquire("l", Exclusive).expect("the lock");
+    let guard = block_on(one.acquire("l", Exclusive)).expect("the lock");
     let started = Instant::now();
-    assert!(two.try_acquire("l", Exclusive).expect("an answer").is_none());
+    assert!(block_on(two.try_acquire("l", Exclusive)).expect("an answer").is_none());
     assert!(started.elapsed() >= lock_client::TRY_WAIT);
     drop(guard);
     let lock = two.lock("l").expect("a name");
-    drop(lock.acquire(Exclusive).expect("the lock"));
-    assert!(lock.try_acquire(Shared).expect("an answer").is_some() && lock.acquire_cached(Shared).is_some());
+    drop(block_on(lock.acquire(Exclusive)).expect("the lock"));
+    assert!(block_on(lock.try_acquire(Shared)).expect("an answer").is_some() && lock.acquire_cached(Shared).is_some());
     let set = vec![("l".to_owned(), Exclusive)];
-    assert_eq!(two.acquire_all(&set).expect("cached").len(), 1);
-    assert_eq!(two.acquire_all_timeout(set, Duration::from_secs(1)).expect("cached").len(), 1);
-    let (locks, _) = two.locks_page("", None, 1).expect("an answer");
+    assert_eq!(block_on(two.acquire_all(&set)).expect("cached").len(), 1);
+    assert_eq!(block_on(two.acquire_all_timeout(set, Duration::from_secs(1))).expect("cached").len(), 1);
+    let (locks, _) = block_on(two.locks_page("", None, 1)).expect("an answer");
     assert_eq!((locks.len(), locks[0].holders[0].session), (1, two.session()));
     assert_eq!(flushed.load(Ordering::SeqCst), 1);
-    one.close().expect("a clean close");
-    two.close().expect("a clean close");
+    block_on(one.close()).expect("a clean close");
+    block_on(two.close()).expect("a clean close");
 }
 
 #[tokio::test]
@@ -510,18 +510,18 @@ async fn a_closed_client_does_not_ask_members() {
 }
 
 #[test]
-fn the_blocking_client_works_within_a_task() {
+fn block_on_works_within_a_task() {
     let cluster = Cluster::start(1);
     let addresses = cluster.addresses();
     let (done, result) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
         runtime.block_on(async {
-            let builder = blocking::LockClient::builder(addresses).lease(Duration::from_secs(600));
-            let client = blocking::LockClient::connect(builder).expect("a session");
+            let builder = LockClient::builder(addresses).lease(Duration::from_secs(600));
+            let client = block_on(builder.connect()).expect("a session");
             // More operations than a task may do before it has to yield.
             for i in 0..300 {
-                drop(client.acquire(format!("l{i}"), Exclusive).expect("the lock"));
+                drop(block_on(client.acquire(format!("l{i}"), Exclusive)).expect("the lock"));
                 done.send(()).expect("it is waited for");
             }
         });

@@ -1,6 +1,7 @@
 //! `lockctl run --any`.
 
-use lock_client::{Mode, blocking};
+use lock_client::blocking::block_on;
+use lock_client::{LockClient, Mode};
 use rustix::process::Signal;
 use test_cluster::signal;
 
@@ -10,8 +11,9 @@ use crate::program::{output, until};
 use crate::server::Server;
 
 /// The numbers of holders and waiters of the locks a and b.
-fn parties(client: &blocking::LockClient) -> [(usize, usize); 2] {
-    ["a", "b"].map(|name| client.inspect(name).map(|it| (it.holders.len(), it.waiters.len())).expect("an answer"))
+fn parties(client: &LockClient) -> [(usize, usize); 2] {
+    ["a", "b"]
+        .map(|name| block_on(client.inspect(name)).map(|it| (it.holders.len(), it.waiters.len())).expect("an answer"))
 }
 
 #[test]
@@ -19,11 +21,11 @@ fn the_command_gets_the_first_free_lock_and_its_name() {
     let (server, client) = Server::serving();
     let name = || server.text(&words("run --any a --any b -- printenv LOCK_NAME"));
     assert_eq!(name(), "a\n");
-    let _a = client.acquire("a", Mode::Exclusive).expect("the lock");
+    let _a = block_on(client.acquire("a", Mode::Exclusive)).expect("the lock");
     assert_eq!(name(), "b\n");
     let (_, _, report) = output(&server.endpoint, &words("--json run --any a --any b -- true"));
     assert!(report.contains(r#""names":["b"]"#), "{report}");
-    let _b = client.acquire("b", Mode::Exclusive).expect("the lock");
+    let _b = block_on(client.acquire("b", Mode::Exclusive)).expect("the lock");
     for limit in ["--try", "--wait 300ms"] {
         let (exit, _, stderr) = output(&server.endpoint, &words(&format!("run {limit} --any a --any b -- true")));
         assert!(exit == 75 && stderr.contains("none of the locks 'a' and 'b' was acquired"), "{stderr}");
@@ -42,7 +44,7 @@ fn the_command_gets_the_first_free_lock_and_its_name() {
 fn a_try_prefers_a_lock_without_a_holder_and_takes_only_one_of_those_that_are_cached() {
     let (server, client) = Server::serving();
     assert!(["a", "b"].iter().all(|name| client.acquire_cached(name, Mode::Exclusive).is_none()));
-    drop(["a", "b"].map(|name| client.acquire(name, Mode::Exclusive).expect("the lock")));
+    drop(["a", "b"].map(|name| block_on(client.acquire(name, Mode::Exclusive)).expect("the lock")));
     assert_eq!(server.text(&words("run --try --any a --any b --any c -- printenv LOCK_NAME")), "c\n");
     let any = Job::spawn(&server, "--try --any a --any b");
     any.started();
@@ -73,7 +75,7 @@ fn an_inner_run_with_a_way_out_is_no_deadlock_and_one_without_fails_at_once() {
     let (exit, _, stderr) = output(&server.endpoint, &words("run --all a b -- lockctl run --any a --any b -- true"));
     assert!(exit == 75 && stderr.contains("can never get"), "{stderr}");
 
-    let b = client.acquire("b", Mode::Exclusive).expect("the lock");
+    let b = block_on(client.acquire("b", Mode::Exclusive)).expect("the lock");
     std::thread::scope(|scope| {
         let inner = scope.spawn(|| server.text(&words("run a -- lockctl run --any a --any b -- printenv LOCK_NAME")));
         until("it waits in both queues", || parties(&client) == [(1, 1); 2]);

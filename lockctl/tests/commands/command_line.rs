@@ -4,7 +4,8 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use lock_client::{Mode, blocking};
+use lock_client::blocking::block_on;
+use lock_client::{LockClient, Mode};
 use serde_json::Value;
 use test_cluster::secrets::{assert_refused_without, mistyped_paths, secrets};
 
@@ -181,9 +182,9 @@ fn without_a_cluster_each_endpoint_is_named_with_its_answer_and_exit_69() {
 fn a_lock_is_taken_from_its_holder_with_its_token_and_not_with_another() {
     let cluster = Cluster::start(1);
     // The holder learns of the loss with its next keep-alive, which a short lease brings sooner.
-    let builder = blocking::LockClient::builder(cluster.addresses()).lease(Duration::from_secs(5));
-    let client = blocking::LockClient::connect(builder).expect("a session");
-    let guard = client.acquire("orders", Mode::Exclusive).expect("it is free");
+    let builder = LockClient::builder(cluster.addresses()).lease(Duration::from_secs(5));
+    let client = block_on(builder.connect()).expect("a session");
+    let guard = block_on(client.acquire("orders", Mode::Exclusive)).expect("it is free");
     let (endpoints, token) = (endpoints(&cluster), guard.token().0);
     let other = (token + 1).to_string();
     let (exit, stdout, stderr) = output(&endpoints, &["force-release", "orders", "--token", &other]);
@@ -320,7 +321,7 @@ fn the_list_of_locks_can_be_watched() {
     let lines = Lines::of(watch.stdout.take());
     assert!(lines.next().expect("a line").contains(r#""name":"a""#));
     drop(guard);
-    client.close().expect("the lock is given back");
+    block_on(client.close()).expect("the lock is given back");
     until("the lock is shown as free", || lines.next().expect("a line").contains(r#""holders":[]"#));
     drop(lines);
     assert_eq!(exit_of(&mut watch), Some(0));

@@ -3,7 +3,8 @@
 use std::thread::sleep;
 use std::time::{Duration, SystemTime};
 
-use lock_client::{LockClient, Mode, blocking};
+use lock_client::blocking::block_on;
+use lock_client::{LockClient, Mode};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -26,7 +27,7 @@ fn restart_with(server: &mut Server, flag: &str) {
 #[test]
 fn after_a_failover_and_a_restart_of_all_members_the_history_shows_who_delayed_a_job() {
     let mut server = Server::start_members(3);
-    server.connect().close().expect("the session ends");
+    block_on(server.connect().close()).expect("the session ends");
     let culprit = Job::spawn(&server, "--lease 60s --name \u{1b}[31mmigration db/schema");
     culprit.started();
     let job = Job::spawn(&server, "--lease 60s --name nightly db/schema");
@@ -48,7 +49,7 @@ fn after_a_failover_and_a_restart_of_all_members_the_history_shows_who_delayed_a
 
     (0..3).filter(|member| *member != primary).for_each(|member| server.kill(member));
     (0..3).for_each(|member| server.restart(member));
-    server.connect().close().expect("the session ends");
+    block_on(server.connect().close()).expect("the session ends");
     // The former primary has missed the end, so the command has to find the other members.
     server.endpoint = server.cluster.endpoints[primary].to_string();
     until(
@@ -71,19 +72,19 @@ fn after_a_failover_and_a_restart_of_all_members_the_history_shows_who_delayed_a
 #[test]
 fn the_settings_apply_and_a_member_that_stops_writes_its_last_records() {
     let (mut server, client) = Server::serving();
-    client.close().expect("the session ends");
+    block_on(client.close()).expect("the session ends");
     restart_with(&mut server, "--history-threshold=0s");
     let client = server.connect();
-    drop(client.acquire("a", Mode::Shared).expect("it is free"));
-    client.close().expect("the session ends");
+    drop(block_on(client.acquire("a", Mode::Shared)).expect("it is free"));
+    block_on(client.close()).expect("the session ends");
 
     restart_with(&mut server, "--history-mib=0");
-    server.connect().close().expect("the session ends");
+    block_on(server.connect().close()).expect("the session ends");
     let (exit, _, stderr) = output(&server.endpoint, &["history"]);
     assert!(exit == 69 && stderr.contains("history recording is disabled"), "{stderr}");
 
     restart_with(&mut server, "--history-mib=1");
-    server.connect().close().expect("the session ends");
+    block_on(server.connect().close()).expect("the session ends");
     assert_eq!(records(&server.endpoint), [json!(["hold", std::process::id(), "released"])]);
 
     server.kill(0);
@@ -105,12 +106,12 @@ fn signal(server: &Server, members: &[usize], signal: Signal) {
 }
 
 /// Three members, a client with a lease of 2 s, and the index of the primary.
-fn with_short_lease() -> (Server, blocking::LockClient, usize) {
+fn with_short_lease() -> (Server, LockClient, usize) {
     let server = Server::start_members(3);
     let has_served = |id| server.cluster.data_dir(id).join("history/served").exists();
     until("all members have seen the cluster serve", || (1..=3).all(has_served));
     let builder = LockClient::builder(server.endpoint.split(',')).lease(Duration::from_secs(2));
-    let client = blocking::LockClient::connect(builder.connect_timeout(TIMEOUT)).expect("a session");
+    let client = block_on(builder.connect_timeout(TIMEOUT).connect()).expect("a session");
     // A query makes each member look at the sessions.
     server.json(&["history"]);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
@@ -198,5 +199,5 @@ fn a_paused_primary_that_was_replaced_reports_no_outage() {
     // The member would report it after a second.
     sleep(FAULT / 2);
     assert_eq!(outages_at(&server, served_ms), [Value::Null; 0]);
-    client.close().expect("the session ends");
+    block_on(client.close()).expect("the session ends");
 }

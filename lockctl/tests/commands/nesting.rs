@@ -2,6 +2,8 @@
 
 use std::process::Stdio;
 
+use lock_client::blocking::block_on;
+
 use crate::http::caller::Process;
 use crate::program::{Lines, exit_of, lockctl, output, until};
 use crate::server::Server;
@@ -59,7 +61,7 @@ fn outer(server: &Server, name: &str, script: &str) -> (Process, Lines) {
 fn a_daemon_of_a_run_gets_the_lock_after_that_run() {
     let (server, client) = Server::serving();
     let (mut run, lines) = outer(&server, "a", r#"setsid "$0" run --wait 1m a -- echo ran & cat"#);
-    until("the daemon waits", || client.inspect("a").expect("an answer").waiters.len() == 1);
+    until("the daemon waits", || block_on(client.inspect("a")).expect("an answer").waiters.len() == 1);
     drop(run.0.stdin.take());
     assert_eq!((exit_of(&mut run.0), lines.next().as_deref()), (Some(0), Some("ran")));
 }

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
-use lock_client::{Mode, Once, Period, Retry, RunOutcome, blocking};
+use lock_client::blocking::block_on;
+use lock_client::{LockClient, Mode, Once, Period, Retry, RunOutcome};
 
 use crate::http::caller::Process;
 use crate::nesting::words;
@@ -40,11 +41,11 @@ fn each_full_quota_has_the_status_69() {
 }
 
 /// Marks 30 days for a run that began an hour ago.
-fn mark_month(client: &blocking::LockClient) {
+fn mark_month(client: &LockClient) {
     let started = SystemTime::now() - HOUR;
     let from_ms = Period::containing(started, HOUR, Duration::ZERO).expect("a period").from_ms();
     let month = Period::new(from_ms, from_ms + 720 * 3_600_000).expect("a period");
-    let guard = client.acquire("job", Mode::Exclusive).expect("it is free");
+    let guard = block_on(client.acquire("job", Mode::Exclusive)).expect("it is free");
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
     assert_eq!(runtime.block_on(guard.set_mark(month, started)).expect("an answer"), None);
 }
@@ -53,7 +54,7 @@ fn mark_month(client: &blocking::LockClient) {
 fn after_a_change_from_monthly_to_every_minute_the_job_runs_with_a_warning() {
     let (server, client) = Server::serving();
     mark_month(&client);
-    client.close().expect("the session ends");
+    block_on(client.close()).expect("the session ends");
     let line = ["run", "--quiet", "--schedule", "TZ=UTC * * * * *", "job", "--", "false"];
     let (exit, _, stderr) = output(&server.endpoint, &line);
     assert!(exit == 1 && stderr.contains("the schedule of job has changed"), "{stderr}");
@@ -69,7 +70,7 @@ fn a_library_runs_after_a_change_to_a_shorter_period_in_a_cluster_with_counter_t
     for length in [HOUR * 24 * 366, Duration::from_millis(1)] {
         until("the job runs", || {
             let period = Period::containing(SystemTime::now(), length, Duration::ZERO).expect("a period");
-            matches!(client.run_once("job", period, Retry::Never), Ok(Once::Run(_)))
+            matches!(block_on(client.run_once("job", period, Retry::Never)), Ok(Once::Run(_)))
         });
     }
     assert_eq!(server.json(&["upgrade", "--yes"])["tokens"], "counter");
@@ -79,7 +80,7 @@ fn a_library_runs_after_a_change_to_a_shorter_period_in_a_cluster_with_counter_t
 #[test]
 fn a_missing_command_is_a_failed_run_that_leaves_the_period_to_other_hosts() {
     let (server, client) = Server::serving();
-    let _held = client.acquire("held", Mode::Exclusive).expect("it is free");
+    let _held = block_on(client.acquire("held", Mode::Exclusive)).expect("it is free");
     server.text(&leap_job("done -- true"));
     let cases = [
         (server.endpoint.as_str(), "missing -- /no/command", 127),
@@ -106,7 +107,7 @@ fn a_missing_command_is_a_failed_run_that_leaves_the_period_to_other_hosts() {
 fn a_holder_without_a_run_gives_the_status_0_only_if_the_cluster_knows_the_schedule() {
     let (server, client) = Server::serving();
     assert_eq!(output(&server.endpoint, &leap_job("--retry-failed known -- false")).0, 1);
-    let _held = ["known", "new"].map(|name| client.acquire(name, Mode::Exclusive).expect("it is free"));
+    let _held = ["known", "new"].map(|name| block_on(client.acquire(name, Mode::Exclusive)).expect("it is free"));
     in_parallel(&[("known -- false", 0), ("new -- false", 75)], |(rest, status)| {
         let (exit, _, stderr) = output(&server.endpoint, &leap_job(rest));
         assert!(exit == status && stderr.contains("no run has been recorded"), "{rest}: {stderr}");

@@ -3,7 +3,8 @@
 use std::process::Stdio;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use lock_client::{Mode, Period, RunOutcome, blocking};
+use lock_client::blocking::block_on;
+use lock_client::{LockClient, Mode, Period, RunOutcome};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -127,8 +128,8 @@ fn the_offset_sets_the_period_and_a_deleted_mark_lets_the_job_run_again() {
 }
 
 /// Marks a day as a host with another clock would. The lock is held until the result is dropped.
-fn mark_day(client: &blocking::LockClient, name: &str, from_s: u64) -> lock_client::LockGuard {
-    let guard = client.acquire(name, Mode::Exclusive).expect("it is free");
+fn mark_day(client: &LockClient, name: &str, from_s: u64) -> lock_client::LockGuard {
+    let guard = block_on(client.acquire(name, Mode::Exclusive)).expect("it is free");
     mark(&guard, from_s);
     guard
 }
@@ -149,7 +150,7 @@ fn a_run_of_the_previous_period_prevents_a_start_only_while_it_is_active() {
         assert!(stderr.contains("a run is still active") && stderr.contains(&format!("pid {})", std::process::id())));
     }
     drop(earlier);
-    client.close().expect("the session ends");
+    block_on(client.close()).expect("the session ends");
     let job = today.spawn(&server, "report");
     job.started();
     let (exit, _, stderr) = today.run(&server, "report", "echo ran");
@@ -162,7 +163,7 @@ fn a_host_whose_clock_is_behind_does_not_run_after_one_whose_clock_is_ahead() {
     let (server, client) = Server::serving();
     let boundary_s = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs() + 60;
     drop(mark_day(&client, "report", boundary_s));
-    client.close().expect("the session ends");
+    block_on(client.close()).expect("the session ends");
     let (exit, stdout, stderr) = Today { from_s: boundary_s - DAY_S }.run(&server, "--quiet report", "echo ran");
     assert!(exit == 0 && stdout.is_empty() && stderr.contains("not for this period"), "{stderr}");
 }
@@ -174,12 +175,12 @@ fn with_retries_a_waiting_host_takes_over_after_a_failure_and_not_after_a_succes
     first.started();
     let [second, mut third] = [1, 2].map(|place| {
         let job = today.spawn(&server, "--retry-failed --wait 1m sync");
-        until("it waits", || client.inspect("sync").expect("an answer").waiters.len() == place);
+        until("it waits", || block_on(client.inspect("sync")).expect("an answer").waiters.len() == place);
         job
     });
     first.end(1);
     second.started();
-    assert!(client.marks("").expect("an answer").is_empty());
+    assert!(block_on(client.marks("")).expect("an answer").is_empty());
     assert_eq!(today.run(&server, "--retry-failed --quiet sync", "echo ran"), (0, String::new(), String::new()));
     let runner = second.pid();
     second.end(0);
@@ -266,7 +267,7 @@ fn hosts_without_zone_files_that_start_together_run_a_schedule_once_and_say_noth
 #[test]
 fn a_quiet_call_fails_for_a_holder_without_a_run_and_for_a_mark_of_another_length() {
     let ((server, client), today) = (Server::serving(), Today::new());
-    let _foreign = client.acquire("held", Mode::Exclusive).expect("it is free");
+    let _foreign = block_on(client.acquire("held", Mode::Exclusive)).expect("it is free");
     assert_eq!(output(&server.endpoint, &["run", "--once-per", "7d", "weekly", "--", "true"]).0, 0);
     for (name, status, expected) in
         [("held", 75, "no run has been recorded"), ("weekly", 78, "lockctl delete-mark weekly")]
@@ -280,7 +281,7 @@ fn a_quiet_call_fails_for_a_holder_without_a_run_and_for_a_mark_of_another_lengt
 #[test]
 fn a_quiet_call_gives_a_faster_host_time_to_begin_its_run() {
     let ((server, client), today) = (Server::serving(), Today::new());
-    let faster = client.acquire("report", Mode::Exclusive).expect("it is free");
+    let faster = block_on(client.acquire("report", Mode::Exclusive)).expect("it is free");
     let line = format!("run --verbose --quiet {} report -- false", today.options());
     let mut call = lockctl(&server.endpoint, &line.split(' ').collect::<Vec<_>>());
     let mut call = call.stderr(Stdio::piped()).spawn().expect("it starts");

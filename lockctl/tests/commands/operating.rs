@@ -3,6 +3,7 @@
 use std::process::Stdio;
 use std::time::{Duration, SystemTime};
 
+use lock_client::blocking::block_on;
 use lock_client::{LockClient, Mode, Once, Period, Retry};
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -28,13 +29,13 @@ fn used(server: &Server, resource: &str) -> Value {
 #[test]
 fn every_command_of_an_operator_works_while_the_cluster_refuses_new_clients() {
     let mut server = Server::start();
-    drop(server.connect().close());
+    drop(block_on(server.connect().close()));
     server.kill(0);
     server.cluster.extra[0].push("--max-connections=1".into());
     server.restart(0);
     let client = server.connect();
     let period = Period::containing(SystemTime::now(), Duration::from_secs(3600), Duration::ZERO).expect("a period");
-    let Ok(Once::Run(run)) = client.run_once("job", period, Retry::Never) else { panic!("the first run") };
+    let Ok(Once::Run(run)) = block_on(client.run_once("job", period, Retry::Never)) else { panic!("the first run") };
     let (exit, _, stderr) = output(&server.endpoint, &words("run b -- true"));
     assert!(exit == 69 && stderr.contains("limit of 1 client connections"), "{stderr}");
 
@@ -69,7 +70,7 @@ fn every_command_of_an_operator_works_while_the_cluster_refuses_new_clients() {
 #[test]
 fn the_locks_of_an_ended_session_stay_taken_for_its_lease_unless_the_operator_says_now() {
     let (server, client) = Server::serving();
-    let _guard = client.acquire("a", Mode::Exclusive).expect("it is free");
+    let _guard = block_on(client.acquire("a", Mode::Exclusive)).expect("it is free");
     let session = client.session().to_string();
     let report = server.json(&["end-session", &session]);
     assert!(report["ended"][0]["withheld_ms"].as_u64() > Some(0), "{report}");
@@ -86,7 +87,7 @@ fn the_locks_of_an_ended_session_stay_taken_for_its_lease_unless_the_operator_sa
 #[test]
 fn ending_all_sessions_of_a_host_frees_its_parked_locks_only_with_the_flag() {
     let (server, client) = Server::serving();
-    let _guard = client.acquire("held", Mode::Exclusive).expect("it is free");
+    let _guard = block_on(client.acquire("held", Mode::Exclusive)).expect("it is free");
     let ticket = server.cluster.dir.path().join("ticket");
     server.text(&words(&format!("run --transfer {} --within 10m parked -- true", ticket.display())));
     let sessions = server.json(&["sessions"]);
@@ -131,7 +132,7 @@ async fn marks_of_several_pages_are_listed_and_deleted_by_prefix() {
     let period = Period::containing(SystemTime::now(), Duration::from_secs(3600), Duration::ZERO).expect("a period");
     let names: Vec<_> = (0..orders).map(|id| format!("order/{id}")).chain(["order".into(), "orders".into()]).collect();
     for names in names.chunks(64) {
-        let runs = names.iter().map(|name| client.run_once(name, period, Retry::Never));
+        let runs = names.iter().map(|name| block_on(client.run_once(name, period, Retry::Never)));
         futures::future::try_join_all(runs).await.expect("first runs");
     }
     assert_eq!(server.json(&["marks", "order/"]).as_array().map(Vec::len), Some(orders));
@@ -157,7 +158,7 @@ fn a_watch_that_knows_one_member_follows_the_cluster_when_that_member_hangs() {
     assert_eq!(event(&events)["event"], "state");
     test_cluster::signal(server.cluster.pid(primary), Signal::STOP);
     server.endpoint = all;
-    let _guard = server.connect().acquire("after-failover", Mode::Exclusive).expect("it is free");
+    let _guard = block_on(server.connect().acquire("after-failover", Mode::Exclusive)).expect("it is free");
     while !event(&events).to_string().contains("after-failover") {}
 }
 

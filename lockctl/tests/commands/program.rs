@@ -7,7 +7,8 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
-use lock_client::{LockGuard, Mode, blocking};
+use lock_client::blocking::block_on;
+use lock_client::{LockClient, LockGuard, Mode};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::fake::Cluster;
@@ -43,10 +44,10 @@ pub(crate) fn endpoints(cluster: &Cluster) -> String {
 }
 
 /// Another program that holds `name`.
-pub(crate) fn held_elsewhere(cluster: &Cluster, name: &str) -> (blocking::LockClient, LockGuard) {
-    let builder = blocking::LockClient::builder(cluster.addresses()).lease(Duration::from_secs(60));
-    let client = blocking::LockClient::connect(builder).expect("a session");
-    let guard = client.acquire(name, Mode::Exclusive).expect("the lock");
+pub(crate) fn held_elsewhere(cluster: &Cluster, name: &str) -> (LockClient, LockGuard) {
+    let builder = LockClient::builder(cluster.addresses()).lease(Duration::from_secs(60));
+    let client = block_on(builder.connect()).expect("a session");
+    let guard = block_on(client.acquire(name, Mode::Exclusive)).expect("the lock");
     (client, guard)
 }
 

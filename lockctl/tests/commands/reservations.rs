@@ -1,5 +1,6 @@
 //! `reserve`, `unreserve`, `reservations` and `run --as`.
 
+use lock_client::blocking::block_on;
 use rustix::process::Signal;
 use serde_json::Value;
 use test_cluster::Program;
@@ -82,7 +83,7 @@ fn a_repetition_finds_the_permit_or_the_chosen_lock_and_a_cached_lock_counts_as_
     let (server, client) = Server::serving();
     let any =
         |holder| server.json(&["reserve", "--any=a", "--any=b", "--try", "--forever", "--as", holder])["name"].clone();
-    drop(client.acquire("b", lock_client::Mode::Exclusive));
+    drop(block_on(client.acquire("b", lock_client::Mode::Exclusive)));
     assert_eq!([any("ann"), any("bob")], ["a", "b"]);
     server.text(&["unreserve", "a", "--as=ann"]);
     assert_eq!(any("bob"), "b");

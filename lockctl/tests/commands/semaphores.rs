@@ -1,6 +1,7 @@
 //! `--limit`, and semaphores in the other commands.
 
-use lock_client::{Mode, blocking};
+use lock_client::blocking::block_on;
+use lock_client::{LockClient, Mode};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -10,8 +11,8 @@ use crate::program::{self, output, runs, until};
 use crate::server::Server;
 use crate::watch::{event, watch};
 
-fn until_waiting(client: &blocking::LockClient, name: &str, count: usize) {
-    until("the job waits", || client.inspect_semaphore(name).expect("an answer").waiters.len() == count);
+fn until_waiting(client: &LockClient, name: &str, count: usize) {
+    until("the job waits", || block_on(client.inspect_semaphore(name)).expect("an answer").waiters.len() == count);
 }
 
 #[test]
@@ -30,7 +31,7 @@ fn jobs_start_in_order_within_the_limit_and_a_small_one_does_not_overtake_a_larg
     first.end(0);
     let large_start = large.started();
     assert!(large_start.slot == Some(0) && large_start.token > at_1.token);
-    assert_eq!(client.inspect_semaphore("s").expect("an answer").waiters.len(), 1, "the limit is reached");
+    assert_eq!(block_on(client.inspect_semaphore("s")).expect("an answer").waiters.len(), 1, "the limit is reached");
     second.end(3);
     let small_start = small.started();
     assert!(small_start.slot == Some(1) && small_start.token > large_start.token);
@@ -42,7 +43,7 @@ fn jobs_start_in_order_within_the_limit_and_a_small_one_does_not_overtake_a_larg
 #[test]
 fn a_run_that_gets_no_permit_names_a_holder_and_leaves_the_queue() {
     let (server, client) = Server::serving();
-    let _lock = client.acquire("s", Mode::Exclusive).expect("it is free");
+    let _lock = block_on(client.acquire("s", Mode::Exclusive)).expect("it is free");
     let job = Job::spawn(&server, "--name encoder --limit 1 s");
     job.started();
     for how in ["--try", "--wait=100ms"] {
@@ -83,7 +84,7 @@ fn listings_and_completions_show_permits() {
     assert_eq!(sessions.as_array().expect("a list").iter().map(counts).collect::<Vec<_>>(), [[0, 1, 0], [0, 0, 1]]);
     assert!(sessions[0]["lease_ms"] == 15_000 && sessions[0]["lease_left_ms"].as_u64() > Some(0), "{sessions}");
     assert_eq!(server.json(&["sessions", "--all"])[0]["session"], client.session().0);
-    let _held = ["a", "b"].map(|name| client.acquire(name, Mode::Exclusive).expect("it is free"));
+    let _held = ["a", "b"].map(|name| block_on(client.acquire(name, Mode::Exclusive)).expect("it is free"));
     assert_eq!(counts(&server.json(&["sessions"])[0]), [2, 0, 0]);
     for command in ["run", "inspect", "semaphores", "why"] {
         // A completion has 1 s, which a busy machine can exceed.

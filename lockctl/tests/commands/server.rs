@@ -4,7 +4,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use lock_client::{LockClient, blocking};
+use lock_client::LockClient;
+use lock_client::blocking::block_on;
 use test_cluster::{Launcher, Program};
 
 use crate::program;
@@ -50,7 +51,7 @@ impl Server {
     }
 
     /// Starts one member, and waits until it serves.
-    pub(crate) fn serving() -> (Server, blocking::LockClient) {
+    pub(crate) fn serving() -> (Server, LockClient) {
         let server = Server::start();
         let client = server.connect();
         (server, client)
@@ -76,11 +77,11 @@ impl Server {
         self.cluster.spawn(member + 1);
     }
 
-    pub(crate) fn connect(&self) -> blocking::LockClient {
+    pub(crate) fn connect(&self) -> LockClient {
         let builder = LockClient::builder(self.endpoint.split(','))
             .lease(Duration::from_secs(60))
             .connect_timeout(program::TIMEOUT);
-        blocking::LockClient::connect(builder).expect("a session")
+        block_on(builder.connect()).expect("a session")
     }
 }
 
@@ -92,5 +93,5 @@ fn a_member_serves() {
         return;
     }
     let server = Server::start();
-    assert!(server.connect().inspect("free").expect("an answer").holders.is_empty());
+    assert!(block_on(server.connect().inspect("free")).expect("an answer").holders.is_empty());
 }

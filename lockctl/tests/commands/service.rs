@@ -2,27 +2,28 @@
 
 use std::assert_matches;
 
-use lock_client::{LockChange, LockClient, Mode, WatchEvent, blocking};
+use lock_client::blocking::block_on;
+use lock_client::{LockChange, LockClient, Mode, WatchEvent};
 use serde_json::Value;
 
 use crate::program;
 use crate::program::{exit_of, lockctl, output, until};
 use crate::server::Server;
 
-fn waiters(client: &blocking::LockClient, name: &str) -> usize {
-    client.inspect(name).expect("an answer").waiters.len()
+fn waiters(client: &LockClient, name: &str) -> usize {
+    block_on(client.inspect(name)).expect("an answer").waiters.len()
 }
 
 #[test]
 fn clients_that_acquire_the_same_locks_in_different_order_do_not_block_each_other() {
     let server = Server::start();
     let (client, other) = (server.connect(), server.connect());
-    let first = client.acquire("a", Mode::Exclusive).expect("it is free");
+    let first = block_on(client.acquire("a", Mode::Exclusive)).expect("it is free");
     let mut run = lockctl(&server.endpoint, &["run", "--all", "a", "b", "--", "true"]).spawn().expect("it starts");
     until("the run waits", || waiters(&client, "a") == 1);
     let both = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
-        let taken = runtime.block_on(other.as_async().acquire_all(["b", "a"].map(|name| (name, Mode::Exclusive))));
+        let taken = runtime.block_on(other.acquire_all(["b", "a"].map(|name| (name, Mode::Exclusive))));
         taken.map(|guards| guards.len())
     });
     until("the other waits", || waiters(&client, "a") == 2);
@@ -35,8 +36,9 @@ fn clients_that_acquire_the_same_locks_in_different_order_do_not_block_each_othe
 fn names_are_shown_as_they_are_and_no_client_can_drive_the_terminal() {
     let server = Server::start();
     let builder = LockClient::builder([&server.endpoint]).name("\u{1b}[31m\u{9b}2Jevil\u{202e}");
-    let client = blocking::LockClient::connect(builder.connect_timeout(program::TIMEOUT)).expect("a session");
-    let held = ["a b", "a  b", "注文/倉庫"].map(|name| client.acquire(name, Mode::Exclusive).expect("it is free"));
+    let client = block_on(builder.connect_timeout(program::TIMEOUT).connect()).expect("a session");
+    let held =
+        ["a b", "a  b", "注文/倉庫"].map(|name| block_on(client.acquire(name, Mode::Exclusive)).expect("it is free"));
     let (exit, stdout, _) = output(&server.endpoint, &["locks"]);
     assert_eq!(exit, 0);
     for name in ["'a b'", "'a  b'", "注文/倉庫"] {
@@ -73,7 +75,8 @@ fn a_command_gets_names_and_tokens_in_the_order_typed() {
 fn a_try_for_several_locks_fails_if_one_is_in_use_and_succeeds_if_one_is_only_cached() {
     let server = Server::start();
     let client = server.connect();
-    let (used, cached) = (client.acquire("b", Mode::Exclusive), client.acquire("a", Mode::Exclusive));
+    let (used, cached) =
+        (block_on(client.acquire("b", Mode::Exclusive)), block_on(client.acquire("a", Mode::Exclusive)));
     let (used, cached) = (used.expect("it is free"), cached.expect("it is free"));
     drop(cached);
     let (exit, _, stderr) = output(&server.endpoint, &["run", "--try", "--all", "a", "b", "--", "true"]);
@@ -88,7 +91,7 @@ fn a_try_for_several_locks_fails_if_one_is_in_use_and_succeeds_if_one_is_only_ca
 fn a_try_for_several_locks_names_the_holder_of_each_one_that_is_in_use() {
     let server = Server::start();
     let client = server.connect();
-    let _used = ["a", "c"].map(|name| client.acquire(name, Mode::Exclusive).expect("it is free"));
+    let _used = ["a", "c"].map(|name| block_on(client.acquire(name, Mode::Exclusive)).expect("it is free"));
     let (exit, _, stderr) = output(&server.endpoint, &["run", "--try", "--all", "a", "b", "c", "--", "true"]);
     assert_eq!(exit, 75, "{stderr}");
     let is_named = ["a", "b", "c"].map(|name| stderr.contains(&format!("'{name}': held by ")));
@@ -128,8 +131,8 @@ fn the_benchmark_prints_each_figure_and_leaves_nothing_held() {
         }
     }
     assert_eq!(figures["fail_over_gap_ms"], Value::Null);
-    assert_eq!(client.locks("").expect("an answer"), []);
-    assert_eq!(client.semaphores("").expect("an answer"), []);
+    assert_eq!(block_on(client.locks("")).expect("an answer"), []);
+    assert_eq!(block_on(client.semaphores("")).expect("an answer"), []);
 }
 
 #[test]
@@ -137,13 +140,13 @@ fn the_benchmark_releases_the_names_that_it_uses_once() {
     let server = Server::start();
     let client = server.connect();
     let mut watch = client.watch("bench/");
-    assert_matches!(watch.next(), Some(Ok(WatchEvent::State(_))));
+    assert_matches!(block_on(watch.next()), Ok(WatchEvent::State(_)));
     let arguments = ["bench", "--duration", "40ms", "--clients", "1", "--in-flight", "1", "--tasks", "1"];
     assert_eq!(output(&server.endpoint, &arguments).0, 0);
 
     // This workload comes first, and acquires at least three locks, one after the other.
     let is_grant = |event: &Result<_, _>| matches!(event, Ok(WatchEvent::Change(event)) if matches!(event.change, LockChange::Granted(_)));
-    let grants_before_release = watch.take_while(is_grant).count();
+    let grants_before_release = std::iter::repeat_with(|| block_on(watch.next())).take_while(is_grant).count();
     assert!((1..3).contains(&grants_before_release), "{grants_before_release}");
 }
 
@@ -152,13 +155,14 @@ fn workers_that_nest_a_shared_parent_and_their_child_run_together_and_exclude_th
     let server = Server::start();
     let (workers, other) = (server.connect(), server.connect());
     let enter = |order| {
-        let acquire = |name: &str, mode| workers.acquire_timeout(name, mode, program::TIMEOUT).expect("it is free");
+        let acquire =
+            |name: &str, mode| block_on(workers.acquire_timeout(name, mode, program::TIMEOUT)).expect("it is free");
         [acquire("orders", Mode::Shared), acquire(&format!("orders/{order}"), Mode::Exclusive)]
     };
     let inside: Vec<_> = (0..64).map(enter).collect();
-    assert!(other.try_acquire("orders", Mode::Exclusive).expect("an answer").is_none());
+    assert!(block_on(other.try_acquire("orders", Mode::Exclusive)).expect("an answer").is_none());
 
     drop(inside);
-    let _parent = other.acquire_timeout("orders", Mode::Exclusive, program::TIMEOUT).expect("it is free");
-    assert!(workers.try_acquire("orders", Mode::Shared).expect("an answer").is_none());
+    let _parent = block_on(other.acquire_timeout("orders", Mode::Exclusive, program::TIMEOUT)).expect("it is free");
+    assert!(block_on(workers.try_acquire("orders", Mode::Shared)).expect("an answer").is_none());
 }

@@ -3,6 +3,7 @@
 use std::process::Stdio;
 
 use lock_client::Mode;
+use lock_client::blocking::block_on;
 use rustix::process::Signal;
 use serde_json::Value;
 use test_cluster::signal;
@@ -42,7 +43,8 @@ fn an_exact_watch_ignores_longer_names_and_shows_the_time_on_request() {
     let client = server.connect();
     let (_watch, events) = watch(&server, &["--json", "--time", "--exact", "leader"]);
     assert_eq!(event(&events)["event"], "state");
-    let _held = ["leader-test", "leader"].map(|name| client.acquire(name, Mode::Exclusive).expect("it is free"));
+    let _held =
+        ["leader-test", "leader"].map(|name| block_on(client.acquire(name, Mode::Exclusive)).expect("it is free"));
     let granted = event(&events);
     assert_eq!((&granted["event"], &granted["name"]), (&"granted".into(), &"leader".into()));
     let time = humantime::parse_rfc3339(granted["time"].as_str().expect("a time")).expect("RFC 3339");

@@ -1,6 +1,7 @@
 //! `lockctl why` and `lockctl deadlocks`.
 
-use lock_client::{Mode, blocking};
+use lock_client::blocking::block_on;
+use lock_client::{LockClient, Mode};
 use serde_json::{Value, json};
 
 use crate::http::caller::Process;
@@ -12,9 +13,9 @@ fn until_waiting(server: &Server, count: usize) {
     until("all wait", || server.json(&["why"]).as_array().map(Vec::len) == Some(count));
 }
 
-fn named(server: &Server, name: &str) -> blocking::LockClient {
-    let builder = blocking::LockClient::builder([&server.endpoint]).name(name).lease(TIMEOUT * 3);
-    blocking::LockClient::connect(builder.connect_timeout(TIMEOUT)).expect("a session")
+fn named(server: &Server, name: &str) -> LockClient {
+    let builder = LockClient::builder([&server.endpoint]).name(name).lease(TIMEOUT * 3);
+    block_on(builder.connect_timeout(TIMEOUT).connect()).expect("a session")
 }
 
 #[test]
@@ -24,13 +25,13 @@ fn the_chain_leads_from_a_job_through_a_lock_and_a_semaphore_to_the_process_that
     assert_eq!(server.text(&["why"]), "no clients are waiting\n");
     let culprit = Job::spawn(&server, "--name backup --limit 1 disks");
     let token = culprit.started().token;
-    let guard = middle.acquire("deploy/web", Mode::Exclusive).expect("it is free");
+    let guard = block_on(middle.acquire("deploy/web", Mode::Exclusive)).expect("it is free");
     let text = server.text(&["why", "deploy/web"]);
     assert!(text.starts_with("no clients are waiting for 'deploy/web'\n") && text.contains("migration"), "{text}");
     let waiting = std::thread::spawn(move || {
-        drop(middle.semaphore("disks", 1).expect("a valid limit").acquire().expect("a permit"));
+        drop(block_on(middle.semaphore("disks", 1).expect("a valid limit").acquire()).expect("a permit"));
         drop(guard);
-        middle.close().expect("the session ends");
+        block_on(middle.close()).expect("the session ends");
     });
     let job = Job::spawn(&server, "--name nightly-build deploy/web");
     until_waiting(&server, 2);
@@ -67,11 +68,11 @@ fn the_chain_leads_from_a_job_through_a_lock_and_a_semaphore_to_the_process_that
 fn two_clients_that_wait_for_each_other_are_listed_and_keep_waiting() {
     let server = Server::start();
     let clients = ["left", "right"].map(|name| named(&server, name));
-    let guards =
-        [(0, "a"), (1, "b")].map(|(client, name)| clients[client].acquire(name, Mode::Exclusive).expect("it is free"));
+    let guards = [(0, "a"), (1, "b")]
+        .map(|(client, name)| block_on(clients[client].acquire(name, Mode::Exclusive)).expect("it is free"));
     let waits = [(0, "b"), (1, "a")].map(|(client, name)| {
         let client = clients[client].clone();
-        std::thread::spawn(move || client.acquire(name, Mode::Exclusive).is_ok())
+        std::thread::spawn(move || block_on(client.acquire(name, Mode::Exclusive)).is_ok())
     });
     until_waiting(&server, 2);
     let cycles = server.json(&["deadlocks"]);

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use lock_client::blocking::LockClient;
-use lock_client::{AcquireError, ForceRelease, LockGuard, LockName, Mode, SessionId};
+use lock_client::blocking::block_on;
+use lock_client::{AcquireError, ForceRelease, LockClient, LockGuard, LockName, Mode, SessionId};
 use plumeria_tests::lab::{Blow, Checked, Cluster, views};
 use plumeria_tests::linearizability::locks::{Action, Answer, Call, History, Recorder, View, check};
 use rand_pcg::Pcg64Mcg;
@@ -40,7 +40,7 @@ struct User {
 
 impl User {
     fn session(&self) -> SessionId {
-        self.client.as_async().session()
+        self.client.session()
     }
 
     fn run(mut self) {
@@ -55,13 +55,13 @@ impl User {
                 _ => self.acquire(&name, Mode::Exclusive),
             }
         }
-        self.client.close().expect("closed in order");
+        block_on(self.client.close()).expect("closed in order");
     }
 
     fn acquire(&mut self, name: &str, mode: Mode) {
         let call = self.course.recorder.acquire(name, self.session(), mode);
         let timeout = Duration::from_millis(1 + self.chance.next_u64() % 2000);
-        match self.client.acquire_timeout(name, mode, timeout) {
+        match block_on(self.client.acquire_timeout(name, mode, timeout)) {
             Ok(guard) => self.hold(call, guard),
             Err(AcquireError::Timeout { .. }) => call.withdrawn(),
             Err(error) => panic!("{name}: {error}"),
@@ -90,7 +90,7 @@ impl User {
 
     fn inspect(&self, name: &str) {
         let call = self.course.recorder.call(name, self.session(), Action::Inspect);
-        if let Ok(entry) = self.client.inspect(name) {
+        if let Ok(entry) = block_on(self.client.inspect(name)) {
             let holders = entry.holders.iter().map(|holder| (holder.session.0, holder.token.0, holder.mode));
             call.answered(Answer::Holders(holders.collect()));
         }
@@ -98,7 +98,7 @@ impl User {
 
     /// Takes a lock by force, whether it is in use or not.
     fn force(&mut self) {
-        let Ok(entry) = self.client.inspect(FORCED) else { return };
+        let Ok(entry) = block_on(self.client.inspect(FORCED)) else { return };
         let Some(holder) = entry.holders.first() else { return };
         let now = self.chance.next_u64().is_multiple_of(2);
         let action = Action::ForceRelease { token: holder.token.0, now };
@@ -106,7 +106,7 @@ impl User {
         let force = ForceRelease { name: LockName::new(FORCED).expect("a name"), token: holder.token, now };
         // If the answer lists no ended grant, an earlier attempt of this call may have ended it,
         // and its answer may be lost. The outcome is then unknown.
-        if self.client.force_release(force).is_ok_and(|ended| !ended.is_empty()) {
+        if block_on(self.client.force_release(force)).is_ok_and(|ended| !ended.is_empty()) {
             call.answered(Answer::Done);
             self.course.forced.fetch_add(1, Ordering::Relaxed);
         }
@@ -115,7 +115,7 @@ impl User {
     /// Acquires a lock, and abandons the session without releasing it.
     fn dies(self) {
         let call = self.course.recorder.acquire("lock/0", self.session(), Mode::Exclusive);
-        let guard = self.client.acquire("lock/0", Mode::Exclusive).expect("granted");
+        let guard = block_on(self.client.acquire("lock/0", Mode::Exclusive)).expect("granted");
         let held = call.granted(guard.token());
         self.course.recorder.end(self.session(), Recorder::now(), false);
         self.client.abandon();
@@ -126,7 +126,7 @@ impl User {
 impl Course {
     fn user(&self, endpoints: &[String], number: u64) -> User {
         let builder = LockClient::builder(endpoints.iter().cloned()).lease(LEASE).name(format!("user-{number}"));
-        let client = LockClient::connect(builder).expect("connected");
+        let client = block_on(builder.connect()).expect("connected");
         User { course: self.clone(), client, chance: Pcg64Mcg::seed_from_u64(number) }
     }
 

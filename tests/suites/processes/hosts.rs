@@ -5,7 +5,8 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, SystemTime};
 
-use lock_client::{FencingToken, LockClient, Mode, SessionId, blocking};
+use lock_client::blocking::block_on;
+use lock_client::{FencingToken, LockClient, Mode, SessionId};
 use plumeria_tests::lab::{Blow, Checked, Cluster, Hosts, run_test};
 use plumeria_tests::linearizability::locks::{Recorder, View, check};
 use rustix::process::Signal;
@@ -237,14 +238,14 @@ fn a_step_of_the_time_of_day_does_not_end_a_promise() {
 /// many seconds the wall-clock time has stepped.
 #[expect(clippy::disallowed_methods, reason = "it watches the real clocks")]
 fn hold(endpoint: String) -> ! {
-    let client = blocking::LockClient::connect(LockClient::builder([endpoint]).lease(SHORT_LEASE)).expect("a session");
-    let guard = client.acquire("a", Mode::Exclusive).expect("granted");
+    let client = block_on(LockClient::builder([endpoint]).lease(SHORT_LEASE).connect()).expect("a session");
+    let guard = block_on(client.acquire("a", Mode::Exclusive)).expect("granted");
     let began = SystemTime::now();
     loop {
         let (now, left) = (Recorder::now(), guard.valid_for());
         let until = if left.is_zero() { 0 } else { now + left.as_nanos() as u64 };
         let ahead_s = SystemTime::now().duration_since(began).unwrap_or_default().as_secs();
-        report(&format!("{:?}", [client.as_async().session().0, guard.token().0, until, ahead_s]));
+        report(&format!("{:?}", [client.session().0, guard.token().0, until, ahead_s]));
         std::thread::sleep(Duration::from_millis(50));
     }
 }

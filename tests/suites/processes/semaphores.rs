@@ -10,8 +10,7 @@ use std::time::{Duration, SystemTime};
 use futures::future::join_all;
 use lock_client::{
     AcquireError, ForceRelease, LockClient, LockName, Mode, Once, OnceError, Period, Permit, PermitChange, PermitError,
-    QueryError, Resource, Retry, RunOutcome, RunRequest, Schedule, SemaphoreEvent, SemaphoreWatch, blocking,
-    member_about,
+    QueryError, Resource, Retry, RunOutcome, RunRequest, Schedule, SemaphoreEvent, SemaphoreWatch, member_about,
 };
 use plumeria_tests::lab::{Blow, Cluster, Turn};
 use test_cluster::wait::until_async;
@@ -216,23 +215,23 @@ fn l39_the_metrics_of_the_primary_count_a_hung_an_overdue_and_a_failed_job() {
 }
 
 #[test]
-fn a_blocking_client_takes_permits_and_runs_a_job_again_until_it_has_succeeded() {
+fn a_client_takes_permits_and_runs_a_job_again_until_it_has_succeeded() {
     on_a_cluster(async |cluster| {
-        let builder = blocking::LockClient::builder(cluster.endpoints()).lease(LEASE);
-        let (client, hour) = (builder.connect_blocking().expect("a session"), hour_at(SystemTime::now()));
-        let once = || client.run_once("report", hour, Retry::AfterFailure).expect("an answer");
-        assert_matches!(once(), Once::Run(_));
-        let Once::Run(run) = once() else { panic!("the first run has failed") };
-        run.succeeded_blocking().expect("marked");
+        let client = connect(cluster, "one").await;
+        let hour = hour_at(SystemTime::now());
+        let once = async || client.run_once("report", hour, Retry::AfterFailure).await.expect("an answer");
+        assert_matches!(once().await, Once::Run(_));
+        let Once::Run(run) = once().await else { panic!("the first run has failed") };
+        run.succeeded().await.expect("marked");
         drop(run);
-        assert_matches!(once(), Once::Done(_));
+        assert_matches!(once().await, Once::Done(_));
 
         let encode = client.semaphore("encode", 1).expect("a semaphore");
         assert_matches!(encode.with_weight(2), Err(PermitError::Size(_)));
-        let permit = encode.acquire().expect("free");
-        assert!(encode.try_acquire().expect("an answer").is_none());
-        permit.release_blocking().expect("confirmed");
-        assert_eq!(client.semaphores(""), Ok(Vec::new()));
+        let permit = encode.acquire().await.expect("free");
+        assert!(encode.try_acquire().await.expect("an answer").is_none());
+        permit.release().await.expect("confirmed");
+        assert_eq!(client.semaphores("").await, Ok(Vec::new()));
     });
 }
 

@@ -9,27 +9,19 @@ use lock_protocol::{
 };
 
 use super::{Operator, Via};
-use crate::api::blocking::{self, block_on};
 use crate::api::client::LockClient;
 use crate::api::members::member_status;
 use crate::core::permit_watch::SemaphoreEntry;
 use crate::core::wait_graph::{Deadlock, WaitGraph};
 use crate::error::QueryError;
 
-/// Gives the async and the blocking client these functions of [`Operator`].
+/// Gives the client these functions of [`Operator`].
 macro_rules! from_operator {
     ($($name:ident($($argument:ident: $type:ty),*) -> $answer:ty;)*) => {
         impl LockClient {$(
             #[doc = concat!("See [`Operator::", stringify!($name), "`], including its errors.")]
             pub async fn $name(&self, $($argument: $type),*) -> Result<$answer, QueryError> {
                 self.operator().$name($($argument),*).await
-            }
-        )*}
-
-        impl blocking::LockClient {$(
-            #[doc = concat!("See [`Operator::", stringify!($name), "`], including its errors.")]
-            pub fn $name(&self, $($argument: $type),*) -> Result<$answer, QueryError> {
-                block_on(self.as_async().$name($($argument),*))
             }
         )*}
     };

@@ -5,6 +5,7 @@ use std::net::TcpStream;
 use std::thread;
 use std::time::Duration;
 
+use lock_client::blocking::block_on;
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -29,7 +30,7 @@ fn a_dead_caller_loses_its_lock_and_the_next_one_has_a_greater_token() {
 fn a_lock_that_another_program_only_has_cached_is_free() {
     let server = Server::start();
     let client = server.connect();
-    drop(client.acquire("a", lock_client::Mode::Exclusive).expect("it is free"));
+    drop(block_on(client.acquire("a", lock_client::Mode::Exclusive)).expect("it is free"));
     let service = Service::start(&server.endpoint);
     let session = service.open("x", 10_000);
     service.acquire(&session, "warm-up");
@@ -37,7 +38,7 @@ fn a_lock_that_another_program_only_has_cached_is_free() {
     let (status, answer) = service.of(&session, "POST", "/v1/locks?name=a");
     // The other program has 250 ms for its release, which a busy machine can miss.
     assert!(status == 200 || (status == 409 && began.elapsed().as_millis() >= 250), "{answer}");
-    let holders = || client.inspect("a").expect("an answer").holders;
+    let holders = || block_on(client.inspect("a")).expect("an answer").holders;
     until("the cached lock is released", || holders().iter().all(|holder| holder.session != client.session()));
 }
 

@@ -1,6 +1,7 @@
 //! The history, over HTTP and on the web page.
 
 use lock_client::Mode;
+use lock_client::blocking::block_on;
 use serde_json::json;
 
 use super::browser::Browser;
@@ -27,7 +28,7 @@ fn after_a_restart_the_page_leads_from_a_job_to_the_holder_that_delayed_it() {
     // The shortest outage that is reported.
     std::thread::sleep(std::time::Duration::from_secs(1));
     server.restart(0);
-    server.connect().close().expect("the session ends");
+    block_on(server.connect().close()).expect("the session ends");
     until("the outage is listed", || service.get("/v1/history")["outages"] != json!([]));
     assert_eq!(longest()["blockers"][0]["client"], "<b>alice");
     for query in ["name=db", "name=db/schema&kind=semaphore", "since=3h&until=2h"] {
@@ -59,7 +60,7 @@ fn after_a_restart_the_page_leads_from_a_job_to_the_holder_that_delayed_it() {
 fn the_kind_applies_before_the_limit_and_pages_separate_records_with_equal_starts() {
     let (server, client) = Server::serving();
     let service = Service::start(&server.endpoint);
-    let _lock = client.acquire("a", Mode::Exclusive).expect("it is free");
+    let _lock = block_on(client.acquire("a", Mode::Exclusive)).expect("it is free");
     let session = service.open("worker", 600_000);
     let names: String = (0..7).map(|number| format!("&name=set/{number}")).collect();
     assert_eq!(service.of(&session, "POST", &format!("/v1/locks?wait=20s{names}")).0, 200);

@@ -74,7 +74,7 @@ fn a_run_over_http_has_an_outcome_and_a_skip_has_the_value_of_the_holder() {
 #[test]
 fn among_many_marks_the_page_lists_troubled_jobs_first_and_a_search_leads_to_a_job() {
     let (server, client) = Server::serving();
-    let (client, count) = (client.as_async(), short_or_long(1100, 12_000));
+    let count = short_or_long(1100, 12_000);
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
     let _runs = runtime.block_on(async {
         let year = Period::containing(SystemTime::now(), HOUR * 24 * 366, Duration::ZERO).expect("a period");

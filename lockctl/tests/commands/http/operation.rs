@@ -5,6 +5,7 @@ use std::io::Read;
 use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 
+use lock_client::blocking::block_on;
 use rustix::process::Signal;
 
 use super::caller::{Service, agent, ask};
@@ -53,7 +54,7 @@ fn a_planned_stop_lets_a_holder_finish_and_leaves_no_session_behind() {
     service.acquire(&holder, "b");
     assert_eq!(service.of(&holder, "DELETE", "/v1/session").0, 200);
     assert_eq!(exit_of(&mut service.process.0), Some(0));
-    assert_eq!(server.connect().sessions().expect("an answer").len(), 1);
+    assert_eq!(block_on(server.connect().sessions()).expect("an answer").len(), 1);
 }
 
 #[test]
@@ -66,7 +67,7 @@ fn callers_keep_their_locks_when_the_stop_does_not_wait_for_them() {
         }
         signals.iter().for_each(|sent| signal(&service.process.0, *sent));
         assert_eq!(exit_of(&mut service.process.0), Some(0));
-        let (locks, _) = server.connect().locks_page(timeout, None, 100).expect("an answer");
+        let (locks, _) = block_on(server.connect().locks_page(timeout, None, 100)).expect("an answer");
         assert_eq!(locks.len(), 20, "the locks end with their leases");
     }
 }

@@ -5,6 +5,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
+use lock_client::blocking::block_on;
 use lock_client::{Mode, WatchEvent};
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -98,7 +99,7 @@ fn l45_a_try_of_a_lock_in_use_names_its_holder_and_does_not_join_the_queue() {
         assert_eq!((status, &answer["holders"][0]["client"]), (409, &json!("holder")), "{answer}");
         attempt += 1;
         let marker = format!("a/{attempt}");
-        let _guard = client.acquire(&marker, Mode::Exclusive).expect("it is free");
+        let _guard = block_on(client.acquire(&marker, Mode::Exclusive)).expect("it is free");
         matches!(watch.next(), Some(Ok(WatchEvent::Change(event))) if event.name.as_str() == marker)
     });
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use lock_client::blocking::block_on;
 use lock_client::{Mode, RunOutcome};
 
 use super::caller::Service;
@@ -38,7 +39,7 @@ fn a_renewal_shows_the_same_token_until_the_lease_of_the_cluster_session_is_over
 #[test]
 fn c6_tries_over_http_and_of_lockctl_outlast_a_restart_of_the_primary() {
     let (mut server, holder) = Server::serving();
-    let _held = holder.acquire("busy", Mode::Exclusive).expect("it is free");
+    let _held = block_on(holder.acquire("busy", Mode::Exclusive)).expect("it is free");
     let (service, endpoint) = (Service::start_without_token(&server.endpoint), server.endpoint.clone());
     service.get("/v1/locks");
     let over_http = |path: &str| {

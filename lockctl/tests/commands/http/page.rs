@@ -1,6 +1,7 @@
 //! The web page in a real browser.
 
 use lock_client::Mode;
+use lock_client::blocking::block_on;
 use rustix::process::Signal;
 use test_size::short_or_long;
 
@@ -61,7 +62,7 @@ fn the_page_tells_two_clusters_from_an_outage() {
 fn names_and_values_stay_text_and_a_forced_release_needs_the_token() {
     let server = Server::start();
     let client = server.connect();
-    let guard = client.acquire("<b>&\"", Mode::Exclusive).expect("it is free");
+    let guard = block_on(client.acquire("<b>&\"", Mode::Exclusive)).expect("it is free");
     let service = Service::start(&server.endpoint);
     // The test does not renew this session, so its lease must outlast the start of a browser.
     let session = service.open("<i>job", 600_000);
@@ -95,7 +96,7 @@ fn names_and_values_stay_text_and_a_forced_release_needs_the_token() {
 fn a_forced_release_of_a_shared_lock_names_only_the_holder_that_loses_it() {
     let server = Server::start();
     let (one, other) = (server.connect(), server.connect());
-    let guards = [&one, &other].map(|client| client.acquire("shared", Mode::Shared).expect("it is free"));
+    let guards = [&one, &other].map(|client| block_on(client.acquire("shared", Mode::Shared)).expect("it is free"));
     let service = Service::start(&server.endpoint);
     let Some(page) = Browser::open(&service.url, 1280, "light") else { return };
     page.wait(&format!("{ROWS}.length === 1"));
@@ -123,7 +124,7 @@ fn among_many_locks_the_page_leads_from_a_waiting_job_to_the_process_that_blocks
     let (client, count) = (server.connect(), short_or_long(1280, 100_032));
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
     let set = |first| (first..first + 64).map(|number| (format!("files/{number:06}"), Mode::Exclusive));
-    let sets = (0..count).step_by(64).map(|first| runtime.block_on(client.as_async().acquire_all(set(first))));
+    let sets = (0..count).step_by(64).map(|first| runtime.block_on(client.acquire_all(set(first))));
     let _guards = sets.collect::<Result<Vec<_>, _>>().expect("they are free");
     let service = Service::start(&server.endpoint);
     let long_name = "deploy-of-the-billing-database@ci-runner-0042.eu-west-1.example.org/lockctl";

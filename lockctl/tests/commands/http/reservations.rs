@@ -3,8 +3,9 @@
 use std::net::TcpStream;
 use std::thread;
 
+use lock_client::blocking::block_on;
 use lock_client::reservation::ReservationCall;
-use lock_client::{LockClient, LockGuard, Mode, blocking};
+use lock_client::{LockClient, LockGuard, Mode};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -27,13 +28,13 @@ pub(super) fn call(service: &Service, method: &str, query: &str, expected: u16) 
     answer
 }
 
-pub(super) fn borrow(server: &Server, name: &str, holder: &str) -> (LockGuard, blocking::LockClient) {
+pub(super) fn borrow(server: &Server, name: &str, holder: &str) -> (LockGuard, LockClient) {
     let client = server.connect();
     let call = ReservationCall::Borrow { session: client.session(), holder: holder.to_owned() };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let operator = runtime.block_on(LockClient::builder([&server.endpoint]).connect_operator()).expect("connected");
     runtime.block_on(operator.reservation_call(call)).expect("recorded");
-    (client.acquire(name, Mode::Exclusive).expect("borrowed"), client)
+    (block_on(client.acquire(name, Mode::Exclusive)).expect("borrowed"), client)
 }
 
 fn free(service: &Service, reservation: &Value) {
@@ -72,9 +73,9 @@ fn another_service_repeats_extends_and_frees_and_an_old_id_leaves_a_later_take_a
 #[test]
 fn a_take_without_a_wait_gets_a_cached_lock_but_none_in_use() {
     let (server, client) = Server::serving();
-    let (service, guard) = (connected(&server), client.acquire("a", Mode::Exclusive).expect("it is free"));
+    let (service, guard) = (connected(&server), block_on(client.acquire("a", Mode::Exclusive)).expect("it is free"));
     assert_eq!(call(&service, "POST", "name=a&holder=bob&for=1h", 409)["holders"][0]["token"], guard.token().0);
-    drop((guard, client.acquire("b", Mode::Exclusive).expect("it is free")));
+    drop((guard, block_on(client.acquire("b", Mode::Exclusive)).expect("it is free")));
     until("it is revoked", || service.ask("POST", "/v1/reservations?name=b&holder=bob&for=1h", &[], "").0 == 200);
 }
 

@@ -3,6 +3,7 @@
 use std::assert_matches;
 use std::io::Read;
 
+use lock_client::blocking::block_on;
 use lock_client::{LockChange, WatchEvent};
 use rustix::process::Signal;
 use serde_json::json;
@@ -30,7 +31,7 @@ fn callers_that_share_a_lock_have_their_own_names_and_values_everywhere() {
     assert_eq!(holders(), json!([["billing-job-7", "of billing-job-7"], ["billing-job-8", "of billing-job-8"]]));
     assert_eq!(service.of(&sessions[1], "DELETE", "/v1/session").0, 200);
     until("only the first value is left", || holders() == json!([["billing-job-7", "of billing-job-7"]]));
-    assert_eq!(server.connect().inspect("x").expect("an answer").holders[0].client, "billing-job-7");
+    assert_eq!(block_on(server.connect().inspect("x")).expect("an answer").holders[0].client, "billing-job-7");
 }
 
 #[test]
@@ -100,11 +101,11 @@ fn a_caller_whose_cluster_session_has_expired_learns_of_the_loss_and_can_go_on()
     let (client, session) = (server.connect(), service.open("job", 1500));
     let token = service.acquire(&session, "x");
     // A request that waits keeps the HTTP session alive.
-    let _busy = client.acquire("busy", lock_client::Mode::Exclusive).expect("it is free");
+    let _busy = block_on(client.acquire("busy", lock_client::Mode::Exclusive)).expect("it is free");
     let _waits = service.wait_in_background(&session, "/v1/locks?name=busy");
     until("it waits", || service.waiters("locks", "busy") == ["job"]);
     signal(&service.process.0, Signal::STOP);
-    until("it has expired", || client.inspect("x").expect("an answer").holders.is_empty());
+    until("it has expired", || block_on(client.inspect("x")).expect("an answer").holders.is_empty());
     signal(&service.process.0, Signal::CONT);
     assert_eq!(service.of(&session, "PUT", "/v1/session").1["lost"], json!([{ "name": "x", "token": token }]));
     assert!(service.acquire(&session, "x") > token);

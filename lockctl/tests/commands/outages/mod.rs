@@ -11,6 +11,7 @@ use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::Duration;
 
+use lock_client::blocking::block_on;
 use lock_client::{Mode, RunOutcome};
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -228,9 +229,9 @@ fn a_job_whose_session_opens_late_starts_under_a_fresh_lease() {
 #[test]
 fn a_grant_that_arrives_before_the_renewal_starts_no_command() {
     let (server, client) = Server::serving();
-    let guard = client.acquire("a", Mode::Exclusive).expect("it is free");
+    let guard = block_on(client.acquire("a", Mode::Exclusive)).expect("it is free");
     let mut run = Run::spawn(&server, "--lease 8s --grace 3700ms a --");
-    until("it waits", || client.inspect("a").expect("an answer").waiters.len() == 1);
+    until("it waits", || block_on(client.inspect("a")).expect("an answer").waiters.len() == 1);
     // It finds the grant in its socket when SIGTERM would be due, and gets no renewal for a while.
     run.signal(Signal::STOP);
     drop(guard);

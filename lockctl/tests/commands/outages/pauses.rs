@@ -4,6 +4,7 @@ use std::fs;
 use std::thread::sleep;
 use std::time::Duration;
 
+use lock_client::blocking::block_on;
 use lock_client::{Mode, RunOutcome};
 use rustix::process::Signal;
 use test_cluster::signal;
@@ -102,7 +103,7 @@ fn l22_a_paused_command_never_runs_again_after_a_loss() {
                     let token = before.lines().next().expect("a token");
                     server.text(&["force-release", "a", "--now", "--token", token]);
                 }
-                drop(rival.acquire("a", Mode::Exclusive).expect("the lock"));
+                drop(block_on(rival.acquire("a", Mode::Exclusive)).expect("the lock"));
                 run.signal(Signal::CONT);
             }
             "lockctl killed" => {

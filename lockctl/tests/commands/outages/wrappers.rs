@@ -8,6 +8,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use lock_client::Mode;
+use lock_client::blocking::block_on;
 use rustix::process::{Pid, Signal, geteuid, kill_process_group};
 use test_cluster::signal;
 
@@ -116,7 +117,7 @@ fn l22_no_wrapped_worker_writes_beside_a_rival() {
     // A stopped `lockctl` looks to the cluster like one that is cut off.
     all.iter().for_each(|it| it.run.signal(Signal::STOP));
     resume(&server);
-    all.iter().for_each(|it| drop(rival.acquire(&it.lock, Mode::Exclusive).expect("the lock")));
+    all.iter().for_each(|it| drop(block_on(rival.acquire(&it.lock, Mode::Exclusive)).expect("the lock")));
     all.iter().for_each(|it| it.run.signal(Signal::CONT));
     for (it, before) in all.iter_mut().zip(before) {
         assert_eq!((it.run.exit(), runs(it.worker), it.run.work()), (Some(76), false, before), "{}", it.line);
@@ -145,7 +146,7 @@ fn l22_a_signal_to_lockctl_ends_each_wrapped_worker_before_the_release() {
         for Wrapped { run, lock, line, worker } in &all {
             let rival = &rival;
             scope.spawn(move || {
-                let _guard = rival.acquire_timeout(lock, Mode::Exclusive, TIMEOUT).expect("the lock");
+                let _guard = block_on(rival.acquire_timeout(lock, Mode::Exclusive, TIMEOUT)).expect("the lock");
                 assert!(!runs(*worker), "{line}");
             });
             run.signal(Signal::TERM);

@@ -1,4 +1,15 @@
-//! Runs a future on the calling thread. The functions are internal, and public only for the libraries.
+//! Runs this crate's futures on the calling thread, without an async runtime.
+//!
+//! ```no_run
+//! use lock_client::blocking::block_on;
+//! use lock_client::{LockClient, Mode};
+//!
+//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let client = block_on(LockClient::builder(["10.0.0.1:7101"]).connect())?;
+//! let guard = block_on(client.acquire("orders/42", Mode::Exclusive))?;
+//! # drop(guard);
+//! # Ok(()) }
+//! ```
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
@@ -13,12 +24,12 @@ impl Wake for Unpark {
     }
 }
 
-/// A waker that unparks the calling thread.
+/// Returns a waker that unparks the calling thread.
 pub fn thread_waker() -> Waker {
     Waker::from(Arc::new(Unpark(std::thread::current())))
 }
 
-/// Blocks the thread until the future is ready.
+/// Blocks the thread until the future is ready. On a runtime's thread, that also blocks its other tasks.
 pub fn block_on<F: Future>(future: F) -> F::Output {
     block_until(None, future).expect("the wait has no deadline")
 }
