@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"regexp"
 	"strings"
 )
 
@@ -86,9 +85,7 @@ func (e *Error) Error() string {
 	if !e.reasonStandsAlone() {
 		parts = append(parts, e.kindText())
 	}
-	if e.Reason != "" && e.Kind == ErrLimit {
-		parts = append(parts, explainLimit(e.Reason))
-	} else if e.Reason != "" {
+	if e.Reason != "" {
 		parts = append(parts, e.Reason)
 	}
 	return strings.Join(parts, ": ")
@@ -135,35 +132,6 @@ func (e *Error) reasonStandsAlone() bool {
 		return e.Reason == suspendedReason
 	}
 	return false
-}
-
-const (
-	quotaRemedy    = "reduce its usage (see 'lockctl usage'), or raise the quota in the access rules"
-	sessionsRemedy = "close unused clients (see 'lockctl usage'), or retry later"
-	locksRemedy    = "release some locks, or retry later"
-)
-
-// limitReplies rewords the lock table's replies about limits. Members hash those replies, so they cannot change them.
-var limitReplies = []struct {
-	reply        *regexp.Regexp
-	text, remedy string
-}{
-	{regexp.MustCompile(`the quota (\S+ = \d+) of this client is used up`),
-		"this client has used up its quota ($1)", quotaRemedy},
-	{regexp.MustCompile(`the quota (\S+ = \d+) of the client (.+?) is used up`),
-		"the client '$2' has used up its quota ($1)", quotaRemedy},
-	{regexp.MustCompile(`(?:^|busy: )at most (\d+) sessions`), "the cluster allows at most $1 sessions", sessionsRemedy},
-	{regexp.MustCompile(`^([^:]+?) of ([^:]+): at most (\d+)$`), "too many $1 in $2 (the maximum is $3)", locksRemedy},
-	{regexp.MustCompile(`^([^:]+): at most (\d+)$`), "too many $1 (the maximum is $2)", locksRemedy},
-}
-
-func explainLimit(reason string) string {
-	for _, known := range limitReplies {
-		if known.reply.MatchString(reason) {
-			return known.reply.ReplaceAllString(reason, known.text) + "; " + known.remedy
-		}
-	}
-	return reason
 }
 
 // Unwrap returns e.Kind.

@@ -123,7 +123,7 @@ class Members(TestCase):
         self.team.mount("other-plumeria-1", changed)
         self.team.wait_until(lambda: self.lockctl(env, "me", "run a -- true", check=False).returncode == 0)
         refused = self.lockctl(env, "me", "run --once-per 1h a -- true", check=False)
-        self.assertIn("'me' has reached its quota (marks = 0)", refused.stderr)
+        self.assertIn("the quota marks = 0 of the client me has been reached", refused.stderr)
 
     def test_two_releases_with_cert_manager_are_two_clusters_and_the_page_needs_its_token(self):
         if not shutil.which("openssl"):

@@ -34,7 +34,10 @@ pub(crate) fn start(rules: &str) -> (Secured, u16) {
 }
 
 fn used_up(quota: &str) -> String {
-    format!("the quota {quota} of the client {SHOP} is used up")
+    format!(
+        "the quota {quota} of the client {SHOP} has been reached; run 'lockctl usage' to see what is using it, or \
+         raise the quota in the access rules"
+    )
 }
 
 impl Secured {

@@ -10,7 +10,6 @@ use lock_client::{ClaimError, QueryError};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::limits::explain_limit;
 use crate::protection::Refused;
 use crate::routes::File;
 use crate::sessions::Refusal;
@@ -144,9 +143,7 @@ impl From<Refusal> for Problem {
                  already released the lock",
             ),
             Refusal::Conflict(reason) => Problem::new(StatusCode::BAD_REQUEST, reason),
-            Refusal::Limit(reason) => {
-                Problem::new(StatusCode::TOO_MANY_REQUESTS, explain_limit(&reason).unwrap_or(reason))
-            }
+            Refusal::Limit(reason) => Problem::new(StatusCode::TOO_MANY_REQUESTS, reason),
             Refusal::Denied(reason) => Problem::new(StatusCode::FORBIDDEN, reason),
             Refusal::Unavailable(reason) => Problem::new(StatusCode::SERVICE_UNAVAILABLE, reason),
             Refusal::Unknown(reason) => Problem::unavailable(reason, "unknown"),

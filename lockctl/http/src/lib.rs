@@ -37,7 +37,6 @@ mod handlers;
 mod history;
 mod https;
 mod jobs;
-mod limits;
 mod listed;
 mod numbers;
 mod overview;
@@ -58,7 +57,6 @@ use std::time::Duration;
 use lock_client::history::{History, HistoryError, HistoryFilter, HistoryQuery};
 use lock_client::{About, LockClient, Operator};
 
-pub use crate::limits::explain_limit;
 pub use crate::numbers::id_or_token;
 pub use crate::overview::{MemberState, Overview};
 pub use crate::server::{Server, Settings, StartError};

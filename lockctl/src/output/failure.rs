@@ -55,12 +55,7 @@ pub(crate) struct Failure {
 
 impl Failure {
     pub(crate) fn new(exit: u8, line: impl fmt::Display) -> Self {
-        let mut line = one_line(&line.to_string());
-        if exit == exit::UNAVAILABLE
-            && let Some(explained) = lock_http::explain_limit(line.trim_end_matches(SEE_STATUS))
-        {
-            line = explained;
-        }
+        let line = one_line(&line.to_string());
         // These lines repeat settings. The others name locks, whose names are public and can look random.
         Failure {
             exit,
@@ -138,6 +133,10 @@ impl From<QueryError> for Failure {
         match error {
             QueryError::Name(error) => Failure::usage(error),
             QueryError::Refused(why) if RefusalClass::of(&why) == RefusalClass::OtherWeight => Failure::usage(why),
+            // The message has its own remedy.
+            QueryError::Refused(ref why) if RefusalClass::of(why) == RefusalClass::Limit => {
+                Failure::new(exit::UNAVAILABLE, error)
+            }
             QueryError::Denied(_) => Failure::new(exit::DENIED, error),
             QueryError::NoPrimary { .. } | QueryError::Refused(_) | QueryError::Closed => {
                 Failure::new(exit::UNAVAILABLE, format!("{error}{SEE_STATUS}"))

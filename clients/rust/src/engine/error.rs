@@ -13,9 +13,6 @@ const OUTAGE_REMEDY: &str = "; set outage_grace to wait out outages";
 const CONNECT_REMEDY: &str = "check that the cluster is running, and that the endpoints (LOCK_ENDPOINTS) are correct";
 /// Words that mark a cause with its own remedy, which [`CONNECT_REMEDY`] would contradict or repeat.
 const OWN_REMEDIES: [&str; 5] = ["'lockctl init'", "(forward-listen)", "certificate", "; check ", "please report"];
-const QUOTA_REMEDY: &str = "reduce its usage (see 'lockctl usage'), or raise the quota in the access rules";
-const LOCKS_REMEDY: &str = "release some locks, or retry later";
-const SESSIONS_REMEDY: &str = "close unused clients (see 'lockctl usage'), or retry later";
 
 /// The category of an error, for deciding how to handle it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -161,10 +158,9 @@ impl Error {
     /// Takes the text of any error or message.
     #[doc(hidden)]
     pub fn new(kind: ErrorKind, message: impl fmt::Display) -> Self {
-        let message = message.to_string();
         Error {
             kind,
-            message: if kind == ErrorKind::Limit { explain_limit(&message) } else { message },
+            message: message.to_string(),
             name: None,
             is_outage: false,
             loss: None,
@@ -270,35 +266,11 @@ impl Error {
         if !is_limit {
             return self;
         }
-        let message = explain_limit(&self.message);
-        Error { kind: ErrorKind::Limit, is_outage: self.is_unavailable(), message, ..self }
+        Error { kind: ErrorKind::Limit, is_outage: self.is_unavailable(), ..self }
     }
 
     pub(crate) fn with_message(self, message: impl fmt::Display) -> Self {
         Error { message: message.to_string(), ..self }
-    }
-}
-
-/// Rewords the lock table's replies about limits, and adds a remedy. Members hash those replies, so they cannot change
-/// them. Any other text is returned as it is.
-fn explain_limit(message: &str) -> String {
-    let around = |start: &str, end: &str| {
-        let (before, rest) = message.split_once(start)?;
-        rest.split_once(end).map(|(inside, after)| (before, inside, after))
-    };
-    if let Some((before, inside, after)) = around("the quota ", " is used up")
-        && let Some((quota, client)) = inside.split_once(" of ")
-    {
-        let quoted = client.strip_prefix("the client ").map(|name| format!("the client '{name}'"));
-        let client = quoted.as_deref().unwrap_or(client);
-        format!("{before}{client} has used up its quota ({quota}){after}; {QUOTA_REMEDY}")
-    } else if let Some((before, most, after)) = around("busy: at most ", " sessions") {
-        format!("{before}the cluster allows at most {most} sessions{after}; {SESSIONS_REMEDY}")
-    } else if let Some((before, what, most)) = around("limit reached: ", ": at most ") {
-        let what = what.replacen(" of ", " in ", 1);
-        format!("{before}limit reached: too many {what} (the maximum is {most}); {LOCKS_REMEDY}")
-    } else {
-        message.to_owned()
     }
 }
 

@@ -126,7 +126,7 @@ pub use effects::{Effect, Revoke};
 pub use force::FORCED_MAX;
 pub use limits::Limits;
 pub use op::{FormatError, Op, Reply};
-pub(crate) use owners::{UsedUpQuota, quota_reached};
+pub(crate) use owners::quota_reached;
 pub(crate) use permits::PermitStatistics;
 pub use retained::RetainedCounts;
 pub(crate) use runs::JobFault;

@@ -54,24 +54,6 @@ pub(crate) fn quota_reached(key: &str, most: u64, owner: &str) -> String {
     }
 }
 
-/// The cause of a refusal by a quota. Replies of ops carry it only as the text of [`quota_reached`], which is hashed
-/// and so never changes.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct UsedUpQuota<'a> {
-    pub(crate) key: &'a str,
-    /// Empty for a client without an identity.
-    pub(crate) owner: &'a str,
-}
-
-impl<'a> UsedUpQuota<'a> {
-    /// Reads the text of [`quota_reached`]. Returns `None` for any other text.
-    pub(crate) fn parse(text: &'a str) -> Option<Self> {
-        let (key, rest) = text.strip_prefix(QUOTA)?.strip_suffix(" is used up")?.split_once(' ')?;
-        let owner = rest.split_once(" of the client ").map_or("", |(_, owner)| owner);
-        Some(UsedUpQuota { key, owner })
-    }
-}
-
 impl Machine {
     /// From here on, marks have a budget of their own, and each session has its own cap on a tick.
     pub(super) fn enable_teams(&mut self) {
@@ -171,19 +153,5 @@ impl Machine {
         for id in with_part {
             self.sessions.add_part(id);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_text_of_a_used_up_quota_gives_back_its_key_and_owner() {
-        for owner in ["", "shop", "a of the client b is used up"] {
-            let text = quota_reached("lock-entries", 5, owner);
-            assert_eq!(UsedUpQuota::parse(&text), Some(UsedUpQuota { key: "lock-entries", owner }));
-        }
-        assert_eq!(UsedUpQuota::parse("at most 5 sessions"), None);
     }
 }

@@ -3,9 +3,7 @@
 //! Why it is right: an answer says "not executed" only if that is true for every command of the
 //! request.
 //!
-//! The machine's texts are part of the replicated replies, so they have to stay the same in all
-//! releases that can work together. Some of them are replaced by clearer ones here; see
-//! `REWORDED`.
+//! Texts in replies are [reworded](super::wording) on the way.
 
 use lock_protocol::reservation::ReservationAnswer;
 use lock_protocol::{
@@ -15,35 +13,8 @@ use lock_protocol::{
 use rsm::{MemberId, Rejection, View};
 
 pub use super::commands::{bounded, command, commands};
+use super::wording::reword;
 use crate::core::machine::Reply;
-
-/// Parts of texts in replies, and what clients see instead.
-const REWORDED: [(&str, &str); 5] = [
-    ("what all sessions hold, wait for and are answered:", "lock entries of the whole cluster:"),
-    (
-        "tenures of a session are ended by force and not confirmed",
-        "forced releases of a session can wait for its confirmation",
-    ),
-    (
-        "its holder is dead and not recovered: let a session of its group do that, or say --without-recovery",
-        "the holder died and its work has not been recovered; start a client in its recovery group, or pass \
-         --without-recovery to free the lock even though that work may be incomplete",
-    ),
-    (
-        "its holder is dead, and its lock delay is not over: wait for the end of it, or say --without-recovery",
-        "the holder died, and the lock is freed automatically when the holder's lock delay expires; \
-         --without-recovery frees it now, but the holder's last writes may still be in flight",
-    ),
-    (
-        "a session whose death requires a recovery ends by saying that its locks were flushed",
-        "the session's group requires recovery: end the session with `end`, which says whether its locks were flushed",
-    ),
-];
-
-/// Replaces parts of a text as listed in [`REWORDED`].
-fn reword(text: String) -> String {
-    REWORDED.iter().fold(text, |text, (old, new)| text.replace(old, new))
-}
 
 /// The outcomes of a submission. If a command has no outcome, the whole submission gets an error.
 /// The client repeats the submission, and the machine remembers what it has executed.
@@ -72,8 +43,8 @@ pub fn outcomes(answers: Vec<Result<Vec<u8>, Rejection>>) -> Result<Vec<Outcome>
 pub fn opened(bytes: &[u8]) -> Result<Opened, Refusal> {
     match reply(bytes)? {
         Reply::Opened(opened) => Ok(opened),
-        Reply::Refused(quota) => Err(Refusal::Invalid(quota)),
-        Reply::Busy(limit) => Err(Refusal::Busy(limit)),
+        Reply::Refused(quota) => Err(Refusal::Invalid(reword(quota))),
+        Reply::Busy(limit) => Err(Refusal::Busy(reword(limit))),
         other => Err(unexpected(&other)),
     }
 }
@@ -132,9 +103,15 @@ pub fn published(bytes: &[u8]) -> Result<Published, Refusal> {
 /// The reply belongs to another op.
 pub fn marked(bytes: &[u8]) -> Result<Marked, Refusal> {
     match reply(bytes)? {
-        Reply::Marked(Marked::LimitReached { limit }) => Ok(Marked::LimitReached { limit: reword(limit) }),
-        Reply::Marked(answer) => Ok(answer),
+        Reply::Marked(answer) => Ok(reword_marked(answer)),
         other => Err(unexpected(&other)),
+    }
+}
+
+fn reword_marked(marked: Marked) -> Marked {
+    match marked {
+        Marked::LimitReached { limit } => Marked::LimitReached { limit: reword(limit) },
+        other => other,
     }
 }
 
@@ -152,7 +129,10 @@ pub fn deleted_mark(bytes: &[u8]) -> Result<Option<Mark>, Refusal> {
 /// The answer to the beginning of a run.
 pub(crate) fn begun(bytes: &[u8]) -> Result<Begun, Refusal> {
     match reply(bytes)? {
-        Reply::Begun(begun) => Ok(*begun),
+        Reply::Begun(mut begun) => {
+            begun.marked = reword_marked(begun.marked);
+            Ok(*begun)
+        }
         other => Err(unexpected(&other)),
     }
 }
@@ -179,6 +159,9 @@ pub(crate) fn deleted_marks(bytes: &[u8]) -> Result<DeletedMarks, Refusal> {
 /// The call was refused, or the reply belongs to another op.
 pub fn reservation(bytes: &[u8]) -> Result<ReservationAnswer, Refusal> {
     match reply(bytes)? {
+        Reply::Reservation(Ok(ReservationAnswer::LimitReached(limit))) => {
+            Ok(ReservationAnswer::LimitReached(reword(limit)))
+        }
         Reply::Reservation(answer) => answer,
         other => Err(unexpected(&other)),
     }
@@ -272,7 +255,9 @@ mod tests {
     fn a_limit_is_reported_in_clear_words() {
         let limit = "what all sessions hold, wait for and are answered: at most 9".to_owned();
         let reached = Ok(Reply::Outcome(Outcome::LimitReached { limit }).encode());
-        let limit = "lock entries of the whole cluster: at most 9".to_owned();
+        let limit = "the cluster can store at most 9 lock entries; run 'lockctl usage' to see which clients are using \
+                     them"
+            .to_owned();
         assert_eq!(outcomes(vec![reached]), Ok(vec![Outcome::LimitReached { limit }]));
     }
 

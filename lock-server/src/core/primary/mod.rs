@@ -32,6 +32,7 @@ mod retryer;
 mod returns;
 mod revoker;
 mod ticker;
+pub(crate) mod wording;
 
 use std::time::Duration;
 

@@ -9,7 +9,7 @@ use lock_protocol::{Outcome, Refusal};
 use parking_lot::Mutex;
 
 use super::access::Caller;
-use crate::core::machine::UsedUpQuota;
+use crate::core::primary::wording::UsedUpQuota;
 use crate::shell::metrics::Counters;
 
 /// Each identity gets at most one line in this time, so that no client fills the disk or hides another one.

@@ -8,6 +8,7 @@ use super::limits::shares::Lane;
 use super::service::Service;
 use crate::core::machine::{Op, quota_reached};
 use crate::core::primary::answers;
+use crate::core::primary::wording::reword;
 
 impl Service {
     /// Checks that the caller may make this call, submits it as one op, and returns the answer of the lock table.
@@ -19,7 +20,8 @@ impl Service {
         if self.caller.quota().sessions == Some(0)
             && matches!(call, ReservationCall::Take(_) | ReservationCall::Extend { .. })
         {
-            return Ok(ReservationAnswer::LimitReached(quota_reached("sessions", 0, &self.caller.identity())));
+            let message = reword(quota_reached("sessions", 0, &self.caller.identity()));
+            return Ok(ReservationAnswer::LimitReached(message));
         }
 
         // Each lane has its own room in the queue of ops, so waiting acquires do not hold up a release.

@@ -10,7 +10,8 @@ use rsm_service::{Labelled, label};
 use super::named::Events;
 use super::outages::Outages;
 use super::usage::QUOTA_RESOURCES;
-use crate::core::machine::{Durations, JobFault, UsedUpQuota};
+use crate::core::machine::{Durations, JobFault};
+use crate::core::primary::wording::UsedUpQuota;
 
 label! {
     /// Kinds of requests.

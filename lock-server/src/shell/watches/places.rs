@@ -15,6 +15,7 @@ use lock_protocol::{FETCHES_MAX, Refusal};
 
 use crate::core::machine::quota_reached;
 use crate::core::primary::PREFIXES_MAX;
+use crate::core::primary::wording::reword;
 
 /// Most watches of one connection.
 const CONNECTION_WATCHES_MAX: usize = 10_000;
@@ -223,7 +224,7 @@ impl Places {
         if let Some(most) = quota
             && identity.watches as u64 >= most
         {
-            Some(quota_reached("watches", most, &connection.identity))
+            Some(reword(quota_reached("watches", most, &connection.identity)))
         } else if connection.places.len() >= CONNECTION_WATCHES_MAX {
             Some(format!("{CONNECTION_WATCHES}of {CONNECTION_WATCHES_MAX} watches"))
         } else {

@@ -302,7 +302,7 @@ final class Clerk {
 
     /** The error of a call that no primary has served. If the cluster is full, its cause names the limit. */
     PlumeriaException unavailable(String name, boolean isTimeout) {
-        String failures = LimitException.explain(keeper.route.failures());
+        String failures = keeper.route.failures();
         UnavailableException failure = new UnavailableException(name, failures, isTimeout, keeper.route.remedy());
         if (keeper.route.hasMetLimit()) {
             failure.initCause(new LimitException(name, failures));
