@@ -59,6 +59,10 @@ type options struct {
 	triesUntil time.Duration
 	// Time until the end of a job's period, if it is positive. A longer wait could block the next period.
 	periodLeft time.Duration
+	// Zero unless this is a job.
+	periodStart time.Time
+	// Nil unless the call fails if a lock or semaphore is in use.
+	try *pendingTry
 	// Nil without the option.
 	ticket *Ticket
 	// Nil without a listener.
@@ -113,6 +117,9 @@ func (c *Client) Acquire(ctx context.Context, name string, given ...Option) (*Gu
 // client merely caches the lock, TryAcquire revokes it. If the holder does not respond, or other requests are queued
 // first, the call fails after about 100 ms. It returns [ErrUnavailable] if no primary reports the lock's state within
 // 5 s, or within the [OutageGrace] if that is longer.
+//
+// The call also fails as soon as this client gives out a conflicting guard, so only one of several simultaneous
+// exclusive tries succeeds.
 func (c *Client) TryAcquire(ctx context.Context, name string, given ...Option) (*Guard, error) {
 	return c.acquireOne(ctx, name, given, options{isTry: true})
 }
@@ -230,6 +237,10 @@ func (c *Client) acquireUncached(ctx context.Context, wanted []wantedLock, o opt
 	}
 	g := gate{mayPass: !o.isBlock}
 	o.beginTry(c)
+	if o.isTry {
+		o.try = tryOfLocks(wanted, o)
+		defer c.lineage.addTry(o.try)()
+	}
 	searchTimeout := func() time.Duration { return o.searchTimeout(ctx, c) }
 	return observeWait(ctx, c, &o, kind, names, searchTimeout, func(s *session) (*Guard, error) {
 		return s.acquire(ctx, wanted, o, &g, nil)
@@ -251,7 +262,7 @@ func (s *session) acquireCached(ctx context.Context, wanted wantedLock, o *optio
 	}
 	guard := &Guard{hold: new(hold)}
 	guard.use(l, wanted.mode, o.caching)
-	s.begin(guard.hold, *o)
+	s.beginUse(guard.hold, *o)
 	guard.handOut(guard)
 	return guard
 }
@@ -326,19 +337,23 @@ func (s *session) acquire(ctx context.Context, wanted []wantedLock, o options, g
 // take uses a cached lock, or waits in the local queues. flushed is the lock whose hook calls, or nil.
 func (s *session) take(ctx context.Context, wanted []wantedLock, o options, flushed *lock, mayPass bool,
 	secret *wire.Secret) (*hold, error) {
+	if o.try.hasFailed() {
+		s.successfulTries.Store(0)
+		return nil, o.try.err
+	}
 	name, mode := wanted[0].name, wanted[0].mode
 	if l := s.locks[name]; len(wanted) == 1 && s.servesAtOnce(l, mode, o.caching) {
 		h := new(hold)
 		h.use(l, mode, o.caching)
-		s.begin(h, o)
+		s.beginUse(h, o)
 		return h, nil
 	}
 	for _, one := range wanted {
 		switch l := s.locks[one.name]; {
 		case l == nil:
-		case o.isTry && l.isUsedAgainst(one.mode) && (s.isLive || l.hasSuspendedUser()):
+		case o.isTry && l.isUsedAgainst(one.mode) && !l.isHeldTentatively() && (s.isLive || l.hasSuspendedUser()):
 			s.successfulTries.Store(0)
-			return nil, &Error{Name: one.name, Kind: ErrInUse, Reason: "it is held elsewhere in this client"}
+			return nil, heldInThisClient(one.name)
 		case !o.isTry && flushed != nil && l.waitsForHookOf(flushed, map[*lock]bool{}):
 			return nil, &Error{Name: one.name, Kind: ErrInvalid, Reason: fmt.Sprintf(
 				"the revoke hook for %q cannot acquire it, because that would deadlock", flushed.name)}
@@ -354,6 +369,9 @@ func (s *session) take(ctx context.Context, wanted []wantedLock, o options, flus
 	}
 	if secret != nil {
 		w.beginClaim(*secret)
+	}
+	if o.try != nil {
+		o.try.finish = w.finish
 	}
 	w.join()
 	s.await(ctx, name, &w.wait, o.triesUntil, w.hasSeenUse, w.finish)

@@ -65,6 +65,12 @@ func (c *Client) present(ctx context.Context, ticket wire.Ticket, o options) (*G
 	defer cancel()
 	g := gate{mayPass: !o.isBlock}
 	o.beginTry(c)
+	wanted := []wantedLock{{ticket.Name, Exclusive}}
+	// A plain claim reports a spent ticket instead of a lock in use.
+	if o.isTry && o.ticket != nil {
+		o.try = tryOfLocks(wanted, o)
+		defer c.lineage.addTry(o.try)()
+	}
 	searchTimeout := func() time.Duration {
 		if o.isTry {
 			return o.searchTimeout(ctx, c)
@@ -80,7 +86,7 @@ func (c *Client) present(ctx context.Context, ticket wire.Ticket, o options) (*G
 			}
 			secret = nil // For an acquire, a ticket from before a restore is spent.
 		}
-		return s.acquire(ctx, []wantedLock{{ticket.Name, Exclusive}}, o, &g, secret)
+		return s.acquire(ctx, wanted, o, &g, secret)
 	})
 }
 
@@ -127,7 +133,7 @@ func (l *lock) serveClaims() {
 		} else if !l.isFlushing {
 			c.hold = &hold{isClaimed: true}
 			c.hold.use(l, Exclusive, c.options.caching)
-			l.session.begin(c.hold, c.options)
+			l.session.beginUse(c.hold, c.options)
 			c.finish(nil)
 		}
 	}

@@ -59,6 +59,7 @@ func Connect(ctx context.Context, config Config) (*Client, error) {
 	config.Credentials, config.line = "", credentials{}
 	c := &Client{config: config, certificates: certificates}
 	c.route.configured, c.lineage.lostBlocks = config.Endpoints, map[string][]*hold{}
+	c.lineage.tries = pendingTries{}
 	c.lineage.longWaits.logged = map[string]struct{}{}
 	c.context, c.cancel = context.WithCancel(context.Background())
 	if _, err := c.session(ctx, func() time.Duration { return untilDeadline(ctx, 0) }); err != nil {

@@ -61,6 +61,8 @@ type Error struct {
 
 	// The names of a set, which replace Name in the text.
 	set string
+	// The mark with which another call of the same job has answered this one, or nil.
+	done *Mark
 	// Error of the context that ended a search for the primary. It follows the kind in the text.
 	ended error
 	// Further error that this one matches.

@@ -33,6 +33,8 @@ type hold struct {
 	isJob bool
 	// Only the library has the hold, for example before and after the work of a block. The lock is not in use (L45).
 	isUnused bool
+	// The program may never get the hold, because it cancels a ticket, or its job is not yet known to be due.
+	isTentative bool
 	// A ticket has obtained the grant.
 	isClaimed bool
 	// The program has read the token.

@@ -156,7 +156,7 @@ func (l *lock) settle() {
 	}
 
 	// Tries learn that the lock is in use if it is busy, or if the first waiter is a set that must wait (L18).
-	if w := l.front(); w != nil && (l.isBusy() || w.isSet() && w.hasSeenUse()) {
+	if w := l.front(); w != nil && !l.isHeldTentatively() && (l.isBusy() || w.isSet() && w.hasSeenUse()) {
 		for _, w := range l.tries {
 			w.onInUse()
 			w.beginAsking()

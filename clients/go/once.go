@@ -157,6 +157,7 @@ func (c *Client) runJob(ctx context.Context, job Job, work func(context.Context,
 		return once, err
 	}
 	o := options{isTry: true, isBlock: true, isJob: true, maxHold: job.MaxHold, hasMaxHold: job.MaxHold != 0}
+	o.periodStart = job.Period.Start
 	o.periodLeft = job.Period.End.Sub(time.Unix(0, int64(c.config.clock().wall)))
 	for _, option := range given {
 		switch option.(type) {
@@ -168,6 +169,9 @@ func (c *Client) runJob(ctx context.Context, job Job, work func(context.Context,
 	}
 	guard, err := c.acquireOne(ctx, job.Name, []Option{NeverCache}, o)
 	if errors.Is(err, ErrInUse) && !errors.Is(err, context.DeadlineExceeded) {
+		if skip, isOwn := errors.AsType[*Error](err); isOwn {
+			once.Done = skip.done
+		}
 		return once, nil
 	} else if err != nil {
 		return once, err
@@ -183,8 +187,12 @@ func (c *Client) runJob(ctx context.Context, job Job, work func(context.Context,
 	}()
 	guard.isJob = true
 	record := runRecord{guard: guard, job: job, started: time.Unix(0, int64(c.config.clock().wall))}
-	if once.Done, err = record.begin(ctx); err != nil || once.Done != nil {
+	if once.Done, err = record.begin(ctx); err != nil {
 		return once, err
+	}
+	if once.Done != nil {
+		guard.onFoundDone(*once.Done)
+		return once, nil
 	}
 	// This also reports a panic as a failure.
 	defer record.fail()
@@ -194,6 +202,7 @@ func (c *Client) runJob(ctx context.Context, job Job, work func(context.Context,
 			return once, err
 		}
 	}
+	guard.onRunConfirmed()
 	once.Ran = true
 	err = guard.run(ctx, blockWork, func(ctx context.Context) error { return work(ctx, Run{guard, job.Period}) })
 	if err != nil {

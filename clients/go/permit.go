@@ -107,7 +107,7 @@ func (p *permit) settle() {
 	}
 	if p.token != 0 && !p.mustRelease && s.isLive && p.end(nil) {
 		p.hold = &hold{name: p.name, token: p.token, permit: p}
-		s.begin(p.hold, p.options)
+		s.beginUse(p.hold, p.options)
 	}
 	if p.isOver && p.number == 0 {
 		delete(s.permits.all, p)

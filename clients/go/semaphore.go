@@ -101,6 +101,10 @@ func (m Semaphore) acquire(ctx context.Context) (*Permit, error) {
 	ctx, cancel := o.limitWait(ctx)
 	defer cancel()
 	o.beginTry(m.client)
+	if o.isTry {
+		o.try = tryOfPermit(m)
+		defer m.client.lineage.addTry(o.try)()
+	}
 	timeout := func() time.Duration { return o.searchTimeout(ctx, m.client) }
 	return observeWait(ctx, m.client, &o, KindPermit, []string{m.name}, timeout, func(s *session) (*Permit, error) {
 		flushed := s.lockOfHook(ctx)
@@ -109,7 +113,13 @@ func (m Semaphore) acquire(ctx context.Context) (*Permit, error) {
 		if o.isOfHook = s.isCallOfHook(flushed); s.refuses(o) {
 			return nil, s.refusesUsers
 		}
+		if o.try.hasFailed() {
+			return nil, o.try.err
+		}
 		p := &permit{session: s, Semaphore: m, options: o, wait: newWait(o.isTry)}
+		if o.try != nil {
+			o.try.finish = p.finish
+		}
 		p.join()
 		if s.await(ctx, m.name, &p.wait, o.triesUntil, func() bool { return p.wasQueued }, p.finish); p.err != nil {
 			return nil, p.err

@@ -149,7 +149,7 @@ func (w *waiter) start() {
 		}
 		w.hold.use(want.lock, want.mode, w.options.caching)
 	}
-	w.session.begin(w.hold, w.options)
+	w.session.beginUse(w.hold, w.options)
 	w.finish(nil)
 }
 

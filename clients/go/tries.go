@@ -1,0 +1,163 @@
+package plumeria
+
+import "time"
+
+// A pending try fails as soon as its own client gives out a conflicting guard, however briefly the winner holds it.
+// Otherwise simultaneous tries would win in turn, and a double click would do its work twice.
+
+// pendingTry is a try from the start of its call until its result. That includes its wait for a session and its first
+// question, when it is in no queue yet. The lineage's mutex guards it.
+type pendingTry struct {
+	targets []tryTarget
+	// For a permit, the total weight of other permits beside which it still fits.
+	room int
+	// For a job, the start of its period. Otherwise it is zero.
+	periodStart time.Time
+	// Why the try has failed, or nil.
+	err error
+	// Ends the try's wait in a session. Nil until it has begun one.
+	finish func(error)
+}
+
+// tryTarget is a lock in one mode, or a semaphore.
+type tryTarget struct {
+	name        string
+	mode        Mode
+	isSemaphore bool
+}
+
+// pendingTries contains no empty set.
+type pendingTries map[tryTarget]map[*pendingTry]struct{}
+
+func tryOfLocks(wanted []wantedLock, o options) *pendingTry {
+	try := &pendingTry{periodStart: o.periodStart}
+	for _, one := range wanted {
+		try.targets = append(try.targets, tryTarget{name: one.name, mode: one.mode})
+	}
+	return try
+}
+
+func tryOfPermit(m Semaphore) *pendingTry {
+	return &pendingTry{targets: []tryTarget{{name: m.name, isSemaphore: true}}, room: m.limit - m.weight}
+}
+
+// addTry returns the function that the call must defer. Both take the mutex.
+func (l *lineage) addTry(try *pendingTry) (remove func()) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, target := range try.targets {
+		if l.tries[target] == nil {
+			l.tries[target] = map[*pendingTry]struct{}{}
+		}
+		l.tries[target][try] = struct{}{}
+	}
+	return func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.tries.remove(try)
+	}
+}
+
+func (all pendingTries) remove(try *pendingTry) {
+	for _, target := range try.targets {
+		delete(all[target], try)
+		if len(all[target]) == 0 {
+			delete(all, target)
+		}
+	}
+}
+
+// fail ends a try. The caller must settle the session.
+func (all pendingTries) fail(try *pendingTry, err error) {
+	all.remove(try)
+	try.err = err
+	if try.finish != nil {
+		try.finish(err)
+	}
+}
+
+// hasFailed reports whether this is a try that its own client has ended. The receiver can be nil.
+func (try *pendingTry) hasFailed() bool { return try != nil && try.err != nil }
+
+// beginUse begins the hold of an acquire call. If any waiters are queued, the caller must settle the session.
+func (s *session) beginUse(h *hold, o options) {
+	s.begin(h, o)
+	if o.try != nil {
+		s.tries.remove(o.try)
+	}
+	h.isTentative = o.isJob || o.isCancellation
+	if !h.isTentative {
+		s.failTriesAgainst(h)
+	}
+}
+
+func (s *session) failTriesAgainst(h *hold) {
+	if len(s.tries) == 0 {
+		return
+	}
+	if h.permit != nil {
+		s.failTriesOfSemaphore(h.name)
+	}
+	for i, l := range h.locks {
+		s.failTriesOfLock(l.name, Exclusive)
+		if h.mode(i) == Exclusive {
+			s.failTriesOfLock(l.name, Shared)
+		}
+	}
+}
+
+func (s *session) failTriesOfLock(name string, mode Mode) {
+	for try := range s.tries[tryTarget{name: name, mode: mode}] {
+		s.tries.fail(try, heldInThisClient(name))
+	}
+}
+
+func heldInThisClient(name string) error {
+	return &Error{Name: name, Kind: ErrInUse, Reason: "it is held elsewhere in this client"}
+}
+
+// failTriesOfSemaphore ends the tries that do not fit beside the session's valid permits.
+func (s *session) failTriesOfSemaphore(name string) {
+	tries := s.tries[tryTarget{name: name, isSemaphore: true}]
+	if len(tries) == 0 {
+		return
+	}
+	var taken int64
+	for p := range s.permits.all {
+		if p.name == name && p.hold != nil && p.hold.err == nil {
+			taken += int64(p.weight)
+		}
+	}
+	for try := range tries {
+		if taken > int64(try.room) {
+			s.tries.fail(try, &Error{Name: name, Kind: ErrInUse})
+		}
+	}
+}
+
+// isHeldTentatively reports whether the lock's only user may never reach the program, so that tries must wait for it.
+func (l *lock) isHeldTentatively() bool { return l.latestUser != nil && l.latestUser.isTentative }
+
+// onRunConfirmed gives a job's guard to the program. It takes the mutex.
+func (h *hold) onRunConfirmed() {
+	s := h.session
+	s.enter()
+	defer s.mu.Unlock()
+	h.isTentative = false
+	s.failTriesAgainst(h)
+	s.settle()
+}
+
+// onFoundDone passes a job's mark to the pending calls of that job whose periods it also covers. If each of them
+// acquired the lock to see for itself, frequent calls would build up a queue. It takes the mutex.
+func (h *hold) onFoundDone(mark Mark) {
+	s := h.session
+	s.enter()
+	defer s.mu.Unlock()
+	for try := range s.tries[tryTarget{name: h.name, mode: Exclusive}] {
+		if !try.periodStart.IsZero() && try.periodStart.UnixMilli() < mark.Period.End.UnixMilli() {
+			s.tries.fail(try, &Error{Name: h.name, Kind: ErrInUse, done: new(mark)})
+		}
+	}
+	s.settle()
+}

@@ -1,0 +1,184 @@
+package plumeria
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+)
+
+// holdBack delays the answers to a call until the returned function is called. The channel closes at the first one.
+func holdBack(t *testing.T, n *network, call byte) (arrived <-chan struct{}, resume func()) {
+	first, resumed := make(chan struct{}), make(chan struct{})
+	onArrival := sync.OnceFunc(func() { close(first) })
+	n.setFilter(func(method byte, answer []byte) []byte {
+		if method == call {
+			onArrival()
+			<-resumed
+		}
+		return answer
+	})
+	resume = sync.OnceFunc(func() { close(resumed) })
+	t.Cleanup(resume)
+	return first, resume
+}
+
+// simultaneously makes ten calls, which all wait for the test's lock before the first one can get it.
+func simultaneously[T any](t *testing.T, c *cluster, call func(*Client) (T, error)) (calls []*future[T]) {
+	n := new(network)
+	client := c.connect(t, Config{Dial: n.dial})
+	_, resume := holdBack(t, n, submitCall)
+	for range 10 {
+		calls = append(calls, start(func() (T, error) { return call(client) }))
+	}
+	untilLocalWaiters(t, client, t.Name(), len(calls))
+	resume()
+	return calls
+}
+
+// winnersOfTries returns how many simultaneous tries succeed. Each winner releases at once, and so does a last try.
+func winnersOfTries(t *testing.T, try func(*Client) (*Guard, error)) (winners int) {
+	var used atomic.Pointer[Client]
+	for _, call := range simultaneously(t, commonCluster(t), func(client *Client) (*Guard, error) {
+		used.Store(client)
+		guard, err := try(client)
+		if err == nil {
+			err = guard.Release()
+		}
+		return guard, err
+	}) {
+		if _, err := call.get(); err == nil {
+			winners++
+		} else {
+			expect(t, err, ErrInUse, t.Name())
+		}
+	}
+	check(t, must(try(used.Load()))(t).Release())
+	return winners
+}
+
+func TestOnlyOneOfSimultaneousTriesWins(t *testing.T) {
+	for kind, given := range map[string]Caching{"hot": HotCache, "always": AlwaysCache, "never": NeverCache} {
+		t.Run(kind, func(t *testing.T) {
+			equal(t, winnersOfTries(t, func(client *Client) (*Guard, error) {
+				return client.TryAcquire(limited(t), t.Name(), given)
+			}), 1)
+		})
+	}
+}
+
+func TestOnlyOneOfSimultaneousTriesOfASetWins(t *testing.T) {
+	locks := map[string]Mode{t.Name(): Shared, t.Name() + "/second": Exclusive}
+	equal(t, winnersOfTries(t, func(client *Client) (*Guard, error) {
+		return client.TryAcquireAll(limited(t), locks)
+	}), 1)
+}
+
+func TestSimultaneousSharedTriesAllSucceed(t *testing.T) {
+	equal(t, winnersOfTries(t, func(client *Client) (*Guard, error) {
+		return client.TryAcquire(limited(t), t.Name(), Shared)
+	}), 10)
+}
+
+func TestSimultaneousCallsWithATimeoutAllSucceed(t *testing.T) {
+	equal(t, winnersOfTries(t, func(client *Client) (*Guard, error) {
+		return client.Acquire(limited(t), t.Name(), MaxWait(deadline))
+	}), 10)
+}
+
+// overtaker runs a function once, at the start of the next call that waits.
+type overtaker struct{ next atomic.Pointer[func()] }
+
+func (*overtaker) OnUse(Use)       {}
+func (*overtaker) OnChange(Change) {}
+
+func (o *overtaker) BeginWait(context.Context, string, UseKind) func(error) {
+	if overtake := o.next.Swap(nil); overtake != nil {
+		(*overtake)()
+	}
+	return nil
+}
+
+func TestATryFailsIfAConflictingGuardComesAndGoesBeforeItIsQueued(t *testing.T) {
+	name, listener := t.Name(), new(overtaker)
+	client := commonCluster(t).connect(t, Config{Listener: listener})
+
+	listener.next.Store(new(func() { use(t, client, name, Shared) }))
+	expect(t, errorOf(client.TryAcquire(limited(t), name)), ErrInUse, "in this client")
+
+	listener.next.Store(new(func() { use(t, client, name) }))
+	expect(t, errorOf(client.TryAcquire(limited(t), name, Shared)), ErrInUse, "in this client")
+
+	listener.next.Store(new(func() { use(t, client, name+"/other") }))
+	check(t, must(client.TryAcquire(limited(t), name))(t).Release())
+	until(t, "no pending try", client, func(s *session) bool { return len(s.tries) == 0 })
+}
+
+func TestATryOfAPermitFailsOnlyIfItsOwnClientFillsTheSemaphore(t *testing.T) {
+	name, listener := t.Name(), new(overtaker)
+	client := commonCluster(t).connect(t, Config{Listener: listener})
+	semaphore := client.Semaphore(name, 3)
+	overtake := func() { check(t, must(semaphore.Acquire(limited(t)))(t).Release()) }
+	must(semaphore.Acquire(limited(t)))(t)
+
+	listener.next.Store(&overtake)
+	expect(t, errorOf(semaphore.WithWeight(2).TryAcquire(limited(t))), ErrInUse, name)
+
+	listener.next.Store(&overtake)
+	check(t, must(semaphore.TryAcquire(limited(t)))(t).Release())
+
+	listener.next.Store(new(func() { use(t, client, name) }))
+	check(t, must(semaphore.WithWeight(2).TryAcquire(limited(t)))(t).Release())
+}
+
+func TestOnlyOneOfSimultaneousJobsRunsEvenIfItFails(t *testing.T) {
+	var runs atomic.Int32
+	schedule := Schedule{Period: periodMax, RetryAfterFailure: true}
+	for _, call := range simultaneously(t, commonCluster(t), func(client *Client) (Once, error) {
+		return client.RunOnce(limited(t), t.Name(), schedule, func(context.Context, Run) error {
+			runs.Add(1)
+			return errors.New("the job has failed")
+		})
+	}) {
+		once, err := call.get()
+		equal(t, once.Ran, err != nil)
+		equal(t, once.Done, nil)
+	}
+	equal(t, runs.Load(), 1)
+}
+
+func runNothing(t *testing.T, client *Client, period Period) (JobResult, error) {
+	return client.RunJob(limited(t), Job{Name: t.Name(), Period: period}, func(context.Context, Run) error { return nil })
+}
+
+func TestSimultaneousJobsAllFindTheirPeriodDone(t *testing.T) {
+	c, period := commonCluster(t), Period{time.Now().Add(-time.Hour), time.Now()}
+	must(runNothing(t, c.connect(t, Config{}), period))(t)
+	for _, call := range simultaneously(t, c, func(client *Client) (JobResult, error) {
+		return runNothing(t, client, period)
+	}) {
+		equal(t, must(call.get())(t).Done != nil, true)
+	}
+}
+
+func TestAJobThatIsOnlyBeingCheckedFailsNoTry(t *testing.T) {
+	name, n, now := t.Name(), new(network), time.Now()
+	client := commonCluster(t).connect(t, Config{Dial: n.dial})
+	done, due := Period{now.Add(-time.Hour), now}, Period{now, now.Add(time.Hour)}
+	must(runNothing(t, client, done))(t)
+
+	arrived, resume := holdBack(t, n, beginRunCall)
+	first := start(func() (JobResult, error) { return runNothing(t, client, done) })
+	<-arrived
+	same := start(func() (JobResult, error) { return runNothing(t, client, done) })
+	next := start(func() (JobResult, error) { return runNothing(t, client, due) })
+	untilLocalWaiters(t, client, name, 2)
+	same.isPendingFor(t, 3*tryWait)
+	resume()
+
+	equal(t, must(first.get())(t).Done != nil, true)
+	equal(t, must(same.get())(t).Done != nil, true)
+	equal(t, must(next.get())(t).Ran, true)
+}
