@@ -76,6 +76,8 @@ func (all pendingTries) fail(try *pendingTry, err error) {
 	}
 }
 
+func (try *pendingTry) isJob() bool { return !try.periodStart.IsZero() }
+
 // hasFailed reports whether this is a try that its own client has ended. The receiver can be nil.
 func (try *pendingTry) hasFailed() bool { return try != nil && try.err != nil }
 
@@ -99,16 +101,19 @@ func (s *session) failTriesAgainst(h *hold) {
 		s.failTriesOfSemaphore(h.name)
 	}
 	for i, l := range h.locks {
-		s.failTriesOfLock(l.name, Exclusive)
+		s.failTriesOfLock(h, l.name, Exclusive)
 		if h.mode(i) == Exclusive {
-			s.failTriesOfLock(l.name, Shared)
+			s.failTriesOfLock(h, l.name, Shared)
 		}
 	}
 }
 
-func (s *session) failTriesOfLock(name string, mode Mode) {
+// failTriesOfLock spares a pending job unless the winner is a run, because its period could otherwise have no run.
+func (s *session) failTriesOfLock(winner *hold, name string, mode Mode) {
 	for try := range s.tries[tryTarget{name: name, mode: mode}] {
-		s.tries.fail(try, heldInThisClient(name))
+		if winner.isJob || !try.isJob() {
+			s.tries.fail(try, heldInThisClient(name))
+		}
 	}
 }
 
@@ -155,7 +160,7 @@ func (h *hold) onFoundDone(mark Mark) {
 	s.enter()
 	defer s.mu.Unlock()
 	for try := range s.tries[tryTarget{name: h.name, mode: Exclusive}] {
-		if !try.periodStart.IsZero() && try.periodStart.UnixMilli() < mark.Period.End.UnixMilli() {
+		if try.isJob() && try.periodStart.UnixMilli() < mark.Period.End.UnixMilli() {
 			s.tries.fail(try, &Error{Name: h.name, Kind: ErrInUse, done: new(mark)})
 		}
 	}

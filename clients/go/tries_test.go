@@ -153,6 +153,13 @@ func runNothing(t *testing.T, client *Client, period Period) (JobResult, error) 
 	return client.RunJob(limited(t), Job{Name: t.Name(), Period: period}, func(context.Context, Run) error { return nil })
 }
 
+func TestAPendingJobStillRunsAfterABriefGuard(t *testing.T) {
+	listener := new(overtaker)
+	client := commonCluster(t).connect(t, Config{Listener: listener})
+	listener.next.Store(new(func() { use(t, client, t.Name()) }))
+	equal(t, must(runNothing(t, client, Period{time.Now().Add(-time.Hour), time.Now()}))(t).Ran, true)
+}
+
 func TestSimultaneousJobsAllFindTheirPeriodDone(t *testing.T) {
 	c, period := commonCluster(t), Period{time.Now().Add(-time.Hour), time.Now()}
 	must(runNothing(t, c.connect(t, Config{}), period))(t)
