@@ -3,6 +3,7 @@ package org.example.plumeria;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.List;
 import java.util.Optional;
 import java.util.SortedMap;
 import org.example.plumeria.wire.Command;
@@ -37,6 +38,12 @@ final class Claim extends LockWaiter implements Outbox.Handler {
     @Override
     long searchTimeout() {
         return Math.max(super.searchTimeout(), hasTimeout ? 0 : TRANSFER_MAX);
+    }
+
+    /** A plain claim reports a spent ticket instead of a lock in use. */
+    @Override
+    List<PendingTries.Target> targets() {
+        return waits ? super.targets() : List.of();
     }
 
     /** Only the claim can tell whether the ticket is valid. */

@@ -72,6 +72,7 @@ final class Clerk {
     /** Number of tries that have succeeded since the last one failed, apart from those of cached locks. */
     long successfulTries;
 
+    final PendingTries tries = new PendingTries(this);
     final Queries queries = new Queries(this);
     final Cache cache = new Cache(this);
     final Blocks blocks = new Blocks(this);

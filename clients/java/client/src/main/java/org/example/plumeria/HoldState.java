@@ -42,6 +42,8 @@ final class HoldState {
     volatile boolean isFinished;
     /** Whether only the library has the hold, because the application has not received it yet or is done with it. */
     volatile boolean isUnused;
+    /** Whether the application may never get the hold, because its job or task is not yet known to be due. */
+    boolean isTentative;
 
     /** Why the hold is lost, or null. */
     volatile @Nullable Loss loss;
@@ -124,6 +126,16 @@ final class HoldState {
                             + "is closed; close every guard, for example with try-with-resources",
                     null);
         }
+    }
+
+    /** Gives the hold of a job or task to the application. */
+    void onRunConfirmed() {
+        clerk.step(() -> {
+            isUnused = false;
+            clerk.tries.onGivenOut(this);
+            // The waiters that have a timeout learn only now that the lock is in use.
+            locks.forEach(clerk::touch);
+        });
     }
 
     boolean isOfHook() {

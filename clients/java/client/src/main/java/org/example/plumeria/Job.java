@@ -288,19 +288,22 @@ public final class Job {
         Duration left = Duration.between(Instant.now(), end);
         // A program can choose a past period on purpose.
         LockRequest request = left.isNegative() && periods == Periods.CHOSEN ? lock : lock.within(left);
-        Guard guard = request.as(Listener.Kind.RUN).attempt(use);
-        if (guard == null) {
-            return new Turn(Turn.Status.ACTIVE, activeRun(), null);
+        Guard guard;
+        try {
+            guard = request.asJob(start).await(Duration.ZERO, use);
+        } catch (InUseException e) {
+            return e.done != null ? skippedFor(e.done) : new Turn(Turn.Status.ACTIVE, activeRun(), null);
         }
         boolean runs = false;
         try {
             Run run = new Run(guard, start, end, retries);
             Answers.Mark other = run.begin();
             Turn turn = other == null ? new Turn(Turn.Status.RUNS, null, run) : skippedFor(other);
-            runs = other == null;
-            if (runs) {
-                guard.state.isUnused = false;
+            if (other == null) {
+                guard.state.onRunConfirmed();
+                runs = true;
             } else {
+                client.clerk.step(() -> client.clerk.tries.onFoundDone(name, other));
                 guard.state.reportNoRun(null);
             }
             return turn;

@@ -121,6 +121,11 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         return users > 0 && !isInHook && grant != null && (grant.mode == Mode.EXCLUSIVE || mode == Mode.EXCLUSIVE);
     }
 
+    /** Whether the only user may never reach the application, so that tries must wait for it. */
+    boolean isHeldTentatively() {
+        return users > 0 && !isInHook && grant != null && grant.lastUser != null && grant.lastUser.isTentative;
+    }
+
     /** Whether the grant and its users allow a further user. */
     boolean admits(Mode mode, Caching caching) {
         Grant held = grant;
@@ -264,7 +269,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
             // A shared block does not conflict with a shared lost one, but needs a new grant.
             waiters.forEach(LockWaiter::warnOfLostBlock);
         }
-        if (!uninformed.isEmpty() && isKnownInUse()) {
+        if (!uninformed.isEmpty() && !isHeldTentatively() && isKnownInUse()) {
             List.copyOf(uninformed).forEach(Waiter::onInUse);
             uninformed.clear();
         }

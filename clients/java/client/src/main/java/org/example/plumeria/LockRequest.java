@@ -1,6 +1,7 @@
 package org.example.plumeria;
 
 import java.time.Duration;
+import java.time.Instant;
 import java.util.Objects;
 import java.util.SortedMap;
 import java.util.TreeMap;
@@ -19,6 +20,8 @@ public final class LockRequest extends Request<Guard> {
     private final Caching caching;
     private final @Nullable Duration maxHold;
     private final @Nullable Presented ticket;
+    /** Null unless this is a job. */
+    private @Nullable Instant periodStart;
 
     /** A ticket, and whether the request waits for the lock if the ticket is spent. */
     record Presented(Ticket content, boolean waits) {}
@@ -160,6 +163,13 @@ public final class LockRequest extends Request<Guard> {
         return request;
     }
 
+    /** Returns the request of a job whose period has this start. */
+    LockRequest asJob(Instant start) {
+        LockRequest request = as(Listener.Kind.RUN);
+        request.periodStart = start;
+        return request;
+    }
+
     @Override
     void checkTransaction() {
         if (!Warning.RELEASE_BEFORE_COMMIT.isIn(allowed) && locks.containsValue(Mode.EXCLUSIVE)) {
@@ -169,9 +179,11 @@ public final class LockRequest extends Request<Guard> {
 
     @Override
     Waiter<Guard> waiter() {
-        return ticket == null
+        Waiter<Guard> waiter = ticket == null
                 ? new LockWaiter(clerk, locks, caching, maxHold)
                 : new Claim(clerk, locks, caching, maxHold, ticket.content(), ticket.waits());
+        waiter.periodStart = periodStart;
+        return waiter;
     }
 
     @Override

@@ -45,6 +45,13 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
         return modes.keySet();
     }
 
+    @Override
+    List<PendingTries.Target> targets() {
+        return modes.entrySet().stream()
+                .map(wanted -> new PendingTries.Target(wanted.getKey(), wanted.getValue()))
+                .toList();
+    }
+
     /** Names the lock that is known to be in use. A member does not report that for a set. */
     @Override
     InUseException inUse() {
@@ -140,7 +147,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
             lock.uninformed.add(this);
             clerk.touch(lock);
         }
-        if (isTry && locks.stream().anyMatch(lock -> lock.isUsedAgainst(mode(lock)))) {
+        if (isTry && locks.stream().anyMatch(lock -> lock.isUsedAgainst(mode(lock)) && !lock.isHeldTentatively())) {
             fail(inUse());
         } else {
             clerk.blocks.excludeIfNeeded(this);

@@ -82,6 +82,25 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
     }
 
     @Override
+    List<PendingTries.Target> targets() {
+        return List.of(new PendingTries.Target(name, null));
+    }
+
+    int weight() {
+        return semaphore.weight;
+    }
+
+    /** Takes the total weight of the other permits. */
+    boolean fitsBeside(long taken) {
+        return taken + semaphore.weight <= semaphore.limit;
+    }
+
+    /** Whether the application has this permit, and has neither released nor lost it. */
+    boolean isHeld() {
+        return result.isDone() && result.failure() == null && result.get().loss == null;
+    }
+
+    @Override
     public long queuedNumber() {
         return isKnownInUse && token == 0 && !mustRelease ? number : 0;
     }

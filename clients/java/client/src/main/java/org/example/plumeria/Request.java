@@ -122,6 +122,9 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
      * <p>A lock that another client has merely cached counts as free, and is handed over. If that client does not
      * respond, or other requests are queued first, the call gives up after about 0.1 s.
      *
+     * <p>The call also gives up as soon as this client gives out a conflicting hold, so only one of several
+     * simultaneous exclusive tries succeeds.
+     *
      * @return the hold, or empty if the lock or semaphore is in use
      * @throws InterruptedException if the thread is interrupted
      */

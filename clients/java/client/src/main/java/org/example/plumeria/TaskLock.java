@@ -76,7 +76,7 @@ public final class TaskLock implements AutoCloseable {
                 if (atLeast.toMillis() == 0 ? lock.isUnmarked(start) : lock.mark(start, start.plus(atLeast))) {
                     guard.state.confirm();
                     lock.limit(longest);
-                    guard.state.isUnused = false;
+                    guard.state.onRunConfirmed();
                     taken = Optional.of(lock);
                 } else {
                     guard.state.reportNoRun(null);

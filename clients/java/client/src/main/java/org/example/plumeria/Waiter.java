@@ -1,6 +1,7 @@
 package org.example.plumeria;
 
 import java.time.Duration;
+import java.time.Instant;
 import java.util.Collection;
 import java.util.List;
 import java.util.Objects;
@@ -46,6 +47,9 @@ abstract class Waiter<T extends Hold> {
 
     /** Whether the hold is for a job or task, whose work starts only if the primary confirms that it is due. */
     boolean isForRun;
+    /** Null unless this is a job. */
+    @Nullable
+    Instant periodStart;
 
     boolean isTry;
     /** Whether the caller has set a timeout. That of a try is zero. */
@@ -84,6 +88,9 @@ abstract class Waiter<T extends Hold> {
     /** The locks or the permit that the waiter needs. */
     abstract List<? extends WaitCheck.Acquire> acquires();
 
+    /** The locks or the semaphore in which another hold of this client makes a try fail. */
+    abstract List<PendingTries.Target> targets();
+
     Collection<String> names() {
         return List.of(name);
     }
@@ -118,6 +125,9 @@ abstract class Waiter<T extends Hold> {
             long limit = isTry ? Math.max(clerk.answerTimeout(), outageWait) : timeout.toNanos();
             deadline = began + limit;
             expireAfter(limit);
+        }
+        if (isTry) {
+            clerk.tries.add(this);
         }
         join();
     }
@@ -186,6 +196,11 @@ abstract class Waiter<T extends Hold> {
         }
         result.complete(hold.state);
         end();
+        if (isForRun) {
+            hold.state.isTentative = true;
+        } else {
+            clerk.tries.onGivenOut(hold.state);
+        }
     }
 
     /** Returns the hold of a wait that has ended, or throws its failure. Call it once. */
@@ -246,6 +261,9 @@ abstract class Waiter<T extends Hold> {
     private void end() {
         cancelTimer();
         clerk.waiters.remove(this);
+        if (isTry) {
+            clerk.tries.remove(this);
+        }
     }
 
     private void cancelTimer() {
