@@ -26,8 +26,10 @@ import org.springframework.boot.builder.SpringApplicationBuilder;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Profile;
+import org.springframework.context.annotation.Scope;
 import org.springframework.core.env.StandardEnvironment;
 import org.springframework.core.env.SystemEnvironmentPropertySource;
+import org.springframework.integration.leader.DefaultCandidate;
 import org.springframework.integration.support.leader.LockRegistryLeaderInitiator;
 import org.springframework.integration.support.locks.LockRegistry;
 import org.springframework.jdbc.core.JdbcTemplate;
@@ -135,6 +137,14 @@ class SpringSetupTest {
         }
     }
 
+    static class ElectionPerTenant {
+        @Bean
+        @Scope("prototype")
+        LockRegistryLeaderInitiator election(LockRegistry<?> locks, String tenant) {
+            return new LockRegistryLeaderInitiator(locks, new DefaultCandidate("node", tenant));
+        }
+    }
+
     private SpringApplicationBuilder application(Class<?>... sources) {
         return new SpringApplicationBuilder(sources)
                 .sources(Starter.class)
@@ -190,6 +200,15 @@ class SpringSetupTest {
     void aLeaderElectionNeedsAPrefix() {
         assertNeedsPrefix(application(Election.class));
         assertNeedsPrefix(application(Election.class).lazyInitialization(true));
+    }
+
+    @Test
+    void theCheckOfThePrefixCreatesNoPrototypeBean() {
+        try (ConfigurableApplicationContext context =
+                application(ElectionPerTenant.class).run("--plumeria.prefix=shop/")) {
+            var election = context.getBean(LockRegistryLeaderInitiator.class, context.getBean(LockRegistry.class), "a");
+            assertEquals("a", election.getContext().getRole());
+        }
     }
 
     @Test
