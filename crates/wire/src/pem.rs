@@ -3,6 +3,7 @@
 //! The parser accepts indented text, all kinds of line ends, comments in any encoding, and files
 //! that were joined without a line end between them. It never skips a damaged section. Otherwise
 //! the server would refuse all clients of the missing CA, and no error would name the file.
+//! `spec/pem.txt` has the samples on which all clients agree.
 
 use std::ops::Range;
 
@@ -85,13 +86,15 @@ impl Section {
 
 /// Splits a file into its sections, and ignores the text between them. A section without its BEGIN or END line is an
 /// error.
-fn sections(bytes: Vec<u8>) -> Result<Vec<Section>, String> {
+fn sections(mut bytes: Vec<u8>) -> Result<Vec<Section>, String> {
     // The beginning of a binary file: an ASN.1 sequence whose length field has at least two bytes.
     if matches!(bytes[..], [0x30, 0x80..=0xff, ..]) {
         return Err("the file is binary (DER or PKCS #12); convert it to PEM with openssl".into());
     }
+    // Without its zero bytes, a section in UTF-16 is ASCII, even if the rest of the file has another encoding.
+    bytes.retain(|byte| *byte != 0);
     // Invalid bytes matter only inside a section, which then counts as damaged.
-    let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
+    let text = String::from_utf8_lossy(&bytes);
     // In secrets that come from JSON or a variable, a line end can be the two characters `\n`.
     let text = text.replace("\\r", "").replace("\\n", "\n");
 
@@ -134,11 +137,29 @@ fn section_at(text: &str, begin: usize) -> Result<(Section, usize), String> {
     Ok((Section { label: label.to_owned(), line, body }, text.len() - rest.len()))
 }
 
-/// Refuses an END line in a part of the text that belongs to no section.
+/// Refuses the remains of a section in a part of the text that belongs to none.
 fn check_outside(text: &str, part: Range<usize>) -> Result<(), String> {
-    let Some(at) = text[part.clone()].find(END) else { return Ok(()) };
-    let line = line_of(text.as_bytes(), part.start + at);
-    Err(format!("line {line}: this END line has no matching '-----BEGIN' line; copy the whole file"))
+    let outside = &text[part.clone()];
+    if let Some(at) = outside.find(END) {
+        let line = line_of(text.as_bytes(), part.start + at);
+        return Err(format!("line {line}: this END line has no matching '-----BEGIN' line; copy the whole file"));
+    }
+    if let Some(index) = outside.lines().position(begins_certificate) {
+        let line = line_of(text.as_bytes(), part.start) + index;
+        return Err(format!(
+            "line {line}: this certificate or key is outside any section; repair its BEGIN and END lines"
+        ));
+    }
+    Ok(())
+}
+
+/// Returns whether this is the first line of a certificate's body. "MII" encodes the start of an ASN.1 sequence of at
+/// least 256 bytes.
+fn begins_certificate(line: &str) -> bool {
+    const LINE_CHARACTERS: usize = 64;
+    let line = line.trim_start_matches([' ', '\t']);
+    let encoded = line.bytes().take_while(|byte| byte.is_ascii_alphanumeric() || b"+/".contains(byte));
+    line.starts_with("MII") && encoded.count() >= LINE_CHARACTERS
 }
 
 /// Describes the content of a file that lacks the expected section, for an error.

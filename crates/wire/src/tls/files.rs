@@ -180,10 +180,18 @@ fn identity(
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
     let chain =
         pem::certificates(bytes(certificate, certificate_text)?).map_err(|error| content(certificate, error))?;
+    // A verifier parses only the certificates that it needs, and another one may need more of them.
+    if let Some((line, _)) = chain.iter().find(|(_, certificate)| is_damaged(certificate)) {
+        return Err(content(certificate, format!("line {line}: this certificate is damaged; copy the whole file")));
+    }
     let chain: Vec<_> = chain.into_iter().map(|(_, certificate)| certificate).collect();
     let private_key = pem::private_key(bytes(key, key_text)?).map_err(|error| content(key, error))?;
     check_key((certificate, &chain), (key, &private_key))?;
     Ok((chain, private_key))
+}
+
+fn is_damaged(certificate: &CertificateDer<'_>) -> bool {
+    matches!(EndEntityCert::try_from(certificate), Err(webpki::Error::BadDer | webpki::Error::TrailingData(_)))
 }
 
 /// The key must belong to the first certificate.
@@ -200,9 +208,6 @@ fn check_key(
             // `openssl x509 -req` makes such a certificate if it gets no file with extensions.
             webpki::Error::UnsupportedCertVersion => {
                 "this is a version 1 certificate, which cannot contain DNS names; issue one with subjectAltName".into()
-            }
-            webpki::Error::BadDer | webpki::Error::TrailingData(_) => {
-                "this certificate is damaged; copy the whole file".into()
             }
             error => format!("this certificate cannot be used: {error}"),
         };

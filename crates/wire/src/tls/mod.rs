@@ -352,4 +352,6 @@ impl TlsFiles {
 }
 
 #[cfg(test)]
+mod samples;
+#[cfg(test)]
 mod tests;

@@ -317,7 +317,7 @@ fn wrong_files_are_refused_with_the_cause() {
         (late, "this certificate has expired"),
         (mixed, "is not the private key of"),
         ((VERSION_1.into(), ca.member(1).1), "it.crt: this is a version 1 certificate"),
-        ((without_line.join("\n"), ca.member(1).1), "it.crt: this certificate is damaged; copy the whole file"),
+        ((without_line.join("\n"), ca.member(1).1), "it.crt: line 1: this certificate is damaged; copy the whole"),
         (ca.member(2), "the certificate is for member-2.plumeria, member.plumeria, not for member-1.plumeria"),
         (ca.issue(&["member-1.plumeria"], true, 3000), "not for member.plumeria"),
         // A wildcard needs two labels after it.
