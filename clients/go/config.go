@@ -3,6 +3,7 @@ package plumeria
 import (
 	"cmp"
 	"context"
+	"crypto"
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
@@ -348,36 +349,64 @@ func (c *certificates) stat() (stamps [3]os.FileInfo) {
 	return stamps
 }
 
-func (c *certificates) pem(part int, path string) ([]byte, error) {
-	if c.texts[part] != nil {
-		return c.texts[part](), nil
+// readPart parses the certificate, the key or the CA. Its error names the file.
+func readPart[T any](what, path string, text func() []byte, parse func([]byte) (T, error)) (parsed T, err error) {
+	var file []byte
+	if text != nil {
+		file = text()
+	} else if file, err = os.ReadFile(path); err != nil {
+		return parsed, fmt.Errorf("cannot read the %s: %w", what, err)
 	}
-	return os.ReadFile(path)
+	if parsed, err = parse(file); err != nil {
+		return parsed, fmt.Errorf("cannot use the %s %q: %w", what, path, err)
+	}
+	return parsed, nil
+}
+
+// readIdentity returns the client's certificate chain with its key.
+func (c *certificates) readIdentity() (pair tls.Certificate, err error) {
+	chain, err := readPart("certificate", c.cert, c.texts[0], parseCertificates)
+	if err != nil {
+		return pair, err
+	}
+	if pair.PrivateKey, err = readPart("key", c.key, c.texts[1], parsePrivateKey); err != nil {
+		return pair, err
+	}
+	pair.Leaf = chain[0]
+	if !isKeyOf(pair.PrivateKey, pair.Leaf) {
+		return pair, fmt.Errorf("the key %q does not match the certificate %q; use the key that was created with it, "+
+			"and put the certificate first in its file", c.key, c.cert)
+	}
+	for _, certificate := range chain {
+		pair.Certificate = append(pair.Certificate, certificate.Raw)
+	}
+	return pair, nil
+}
+
+func isKeyOf(key crypto.PrivateKey, certificate *x509.Certificate) bool {
+	signer, canSign := key.(crypto.Signer)
+	if !canSign {
+		return false
+	}
+	// All public keys of the standard library have this method.
+	return signer.Public().(interface{ Equal(crypto.PublicKey) bool }).Equal(certificate.PublicKey)
 }
 
 func (c *certificates) read() (*tls.Config, error) {
-	cert, err := c.pem(0, c.cert)
-	var key []byte
-	if err == nil {
-		key, err = c.pem(1, c.key)
-	}
-	var pair tls.Certificate
-	if err == nil {
-		pair, err = tls.X509KeyPair(cert, key)
-	}
+	pair, err := c.readIdentity()
 	if err != nil {
-		return nil, fmt.Errorf("cannot use the certificate %q with the key %q: %w", c.cert, c.key, err)
+		return nil, err
 	}
 	if time.Now().After(pair.Leaf.NotAfter) {
 		return nil, fmt.Errorf("the certificate %q has expired; renew it", c.cert)
 	}
-	pem, err := c.pem(2, c.ca)
+	authorities, err := readPart("CA", c.ca, c.texts[2], parseCertificates)
 	if err != nil {
-		return nil, fmt.Errorf("cannot read the CA: %w", err)
+		return nil, err
 	}
 	roots := x509.NewCertPool()
-	if !roots.AppendCertsFromPEM(pem) {
-		return nil, fmt.Errorf("the CA %q contains no certificate in PEM format", c.ca)
+	for _, authority := range authorities {
+		roots.AddCert(authority)
 	}
 	c.expiry = pair.Leaf.NotAfter
 	return &tls.Config{

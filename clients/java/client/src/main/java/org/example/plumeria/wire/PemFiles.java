@@ -1,6 +1,6 @@
 package org.example.plumeria.wire;
 
-import static java.nio.charset.StandardCharsets.ISO_8859_1;
+import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.io.ByteArrayInputStream;
 import java.io.IOException;
@@ -11,13 +11,13 @@ import java.nio.file.Path;
 import java.security.GeneralSecurityException;
 import java.security.KeyStore;
 import java.security.PrivateKey;
+import java.security.cert.CertificateException;
 import java.security.cert.CertificateExpiredException;
 import java.security.cert.CertificateFactory;
 import java.security.cert.CertificateNotYetValidException;
 import java.security.cert.X509Certificate;
 import java.time.Instant;
 import java.util.ArrayList;
-import java.util.Base64;
 import java.util.List;
 import java.util.function.Supplier;
 import javax.net.ssl.KeyManagerFactory;
@@ -29,11 +29,14 @@ import org.jspecify.annotations.Nullable;
 public final class PemFiles implements Supplier<SSLContext> {
     private static final List<String> NAMES =
             List.of("the TLS certificate (LOCK_TLS_CERT)", "the TLS key (LOCK_TLS_KEY)", "the TLS CA (LOCK_TLS_CA)");
+    private static final String DAMAGED =
+            "this certificate is damaged or unsupported; replace it with a fresh copy, or remove it";
 
     /** A file, or a text from the credentials with a description in place of its path. */
     public record Part(Path path, @Nullable String text) {
         private String read() throws IOException {
-            return text != null ? text : Files.readString(path, ISO_8859_1);
+            // Unlike Files.readString, this accepts comments in any encoding.
+            return text != null ? text : new String(Files.readAllBytes(path), UTF_8);
         }
 
         @Override
@@ -143,11 +146,17 @@ public final class PemFiles implements Supplier<SSLContext> {
         return store;
     }
 
-    private static X509Certificate[] certificates(Part file) throws IOException, GeneralSecurityException {
+    /** The file may also have other sections, such as the private key. */
+    static X509Certificate[] certificates(Part file) throws IOException, GeneralSecurityException {
         List<X509Certificate> found = new ArrayList<>();
-        for (byte[] bytes : sections(file.read(), "CERTIFICATE")) {
-            found.add((X509Certificate)
-                    CertificateFactory.getInstance("X.509").generateCertificate(new ByteArrayInputStream(bytes)));
+        for (PemSection section : PemSection.allOf(file.read())) {
+            switch (section.label()) {
+                case "CERTIFICATE", "X509 CERTIFICATE" -> found.add(certificate(section));
+                case "TRUSTED CERTIFICATE" ->
+                    throw section.problem(
+                            "this certificate is in an OpenSSL-specific format; convert it with 'openssl x509'");
+                default -> {}
+            }
         }
         if (found.isEmpty()) {
             throw new IOException("the file contains no certificate in PEM format");
@@ -155,18 +164,19 @@ public final class PemFiles implements Supplier<SSLContext> {
         return found.toArray(X509Certificate[]::new);
     }
 
-    /** Decodes all sections with this label. Any white space and any text between sections is allowed. */
-    static List<byte[]> sections(String text, String label) throws IOException {
-        String begin = "-----BEGIN " + label + "-----";
-        List<byte[]> found = new ArrayList<>();
-        for (int at = text.indexOf(begin); at >= 0; at = text.indexOf(begin, at + 1)) {
-            int end = text.indexOf("-----END " + label + "-----", at + begin.length());
-            if (end < 0) {
-                throw new IOException("a section has no END line; copy the whole file");
-            }
-            found.add(Base64.getDecoder()
-                    .decode(text.substring(at + begin.length(), end).replaceAll("\\s", "")));
+    private static X509Certificate certificate(PemSection section) throws IOException, GeneralSecurityException {
+        CertificateFactory factory = CertificateFactory.getInstance("X.509");
+        ByteArrayInputStream bytes = new ByteArrayInputStream(section.decode());
+        X509Certificate certificate;
+        try {
+            certificate = (X509Certificate) factory.generateCertificate(bytes);
+        } catch (CertificateException e) {
+            throw section.problem(DAMAGED);
         }
-        return found;
+        // The JDK ignores trailing bytes, which a repeated line leaves.
+        if (bytes.available() > 0) {
+            throw section.problem(DAMAGED);
+        }
+        return certificate;
     }
 }

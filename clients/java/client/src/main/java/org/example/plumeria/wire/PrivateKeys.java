@@ -12,12 +12,12 @@ import java.security.interfaces.RSAKey;
 import java.security.spec.PKCS8EncodedKeySpec;
 import java.util.Arrays;
 import java.util.Optional;
-import java.util.regex.Matcher;
-import java.util.regex.Pattern;
 
 /** Reads private keys in PKCS #8, PKCS #1 and SEC1 format. The JDK itself reads only PKCS #8. */
 final class PrivateKeys {
-    private static final Pattern BEGIN = Pattern.compile("-----BEGIN ((?:[A-Z0-9]{1,16} )?PRIVATE KEY)-----");
+    /** Members reject shorter keys, which would only show as a failed handshake. */
+    private static final int RSA_BITS_MIN = 2048;
+
     private static final int SEQUENCE = 0x30;
     private static final int OCTET_STRING = 0x04;
     private static final byte[] VERSION_0 = {0x02, 0x01, 0x00};
@@ -28,20 +28,23 @@ final class PrivateKeys {
 
     /** Returns the first key in the PEM text, or nothing if that is not the counterpart of {@code certified}. */
     static Optional<PrivateKey> read(String text, PublicKey certified) throws IOException {
-        Matcher begin = BEGIN.matcher(text);
-        if (!begin.find()) {
-            throw new IOException("the file contains no private key in PEM format");
+        PemSection section = PemSection.allOf(text).stream()
+                .filter(found -> found.label().endsWith("PRIVATE KEY"))
+                .findFirst()
+                .orElseThrow(() -> new IOException("the file contains no private key in PEM format"));
+        String label = section.label();
+        if (label.startsWith("ENCRYPTED") || section.body().contains("ENCRYPTED")) {
+            throw section.problem("the private key is encrypted; decrypt it with 'openssl pkey'");
         }
-        String label = begin.group(1);
-        if (label.startsWith("ENCRYPTED") || text.contains("Proc-Type: 4,ENCRYPTED")) {
-            throw new IOException("the private key is encrypted; decrypt it with 'openssl pkey'");
-        }
-        byte[] bytes = PemFiles.sections(text, label).get(0);
         byte[] pkcs8 = switch (label) {
-            case "PRIVATE KEY" -> bytes;
-            case "RSA PRIVATE KEY", "EC PRIVATE KEY" -> toPkcs8(bytes, certified);
-            default -> throw new IOException("the format '" + label + "' is not supported; convert it to PKCS #8");
+            case "PRIVATE KEY" -> section.decode();
+            case "RSA PRIVATE KEY", "EC PRIVATE KEY" -> toPkcs8(section.decode(), certified);
+            default -> throw section.problem("the format '" + label + "' is not supported; convert it to PKCS #8");
         };
+        if (certified instanceof RSAKey rsa && rsa.getModulus().bitLength() < RSA_BITS_MIN) {
+            throw new IOException("this type of private key is not supported; use RSA with at least " + RSA_BITS_MIN
+                    + " bits, ECDSA with P-256 or P-384, or Ed25519");
+        }
         try {
             PrivateKey key =
                     KeyFactory.getInstance(certified.getAlgorithm()).generatePrivate(new PKCS8EncodedKeySpec(pkcs8));

@@ -1,0 +1,188 @@
+package plumeria
+
+import (
+	"crypto"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rsa"
+	"crypto/x509"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"unicode"
+)
+
+// All clients accept and reject the files in spec/pem.txt. The package encoding/pem does not, because it silently
+// skips every section that is indented or damaged.
+
+const (
+	pemBegin  = "-----BEGIN "
+	pemEnd    = "-----END "
+	pemDashes = "-----"
+	// Members reject shorter RSA keys.
+	rsaBitsMin = 2048
+)
+
+// pemSection is the part of a file between a BEGIN line and its END line.
+type pemSection struct {
+	label string
+	// Number of the BEGIN line.
+	line int
+	// Without white space.
+	body string
+}
+
+// parseCertificates returns all certificates of a file, which may also have other sections.
+func parseCertificates(file []byte) (found []*x509.Certificate, err error) {
+	sections, err := pemSections(file)
+	if err != nil {
+		return nil, err
+	}
+	for _, section := range sections {
+		switch section.label {
+		case "TRUSTED CERTIFICATE":
+			return nil, fmt.Errorf("line %d: this certificate is in an OpenSSL-specific format; convert it with "+
+				"openssl x509", section.line)
+		case "CERTIFICATE", "X509 CERTIFICATE":
+			der, err := section.decode()
+			if err != nil {
+				return nil, err
+			}
+			certificate, err := x509.ParseCertificate(der)
+			if err != nil {
+				return nil, fmt.Errorf("line %d: this certificate is damaged or unsupported (%w); replace it with a "+
+					"fresh copy, or remove it", section.line, err)
+			}
+			found = append(found, certificate)
+		}
+	}
+	if len(found) == 0 {
+		return nil, errors.New("the file contains no certificate in PEM format")
+	}
+	return found, nil
+}
+
+// parsePrivateKey returns the first private key of a file.
+func parsePrivateKey(file []byte) (key crypto.PrivateKey, err error) {
+	sections, err := pemSections(file)
+	if err != nil {
+		return nil, err
+	}
+	first := slices.IndexFunc(sections, func(s pemSection) bool { return strings.HasSuffix(s.label, "PRIVATE KEY") })
+	if first < 0 {
+		return nil, errors.New("the file contains no private key in PEM format")
+	}
+	section := sections[first]
+	if strings.HasPrefix(section.label, "ENCRYPTED") || strings.Contains(section.body, "ENCRYPTED") {
+		return nil, fmt.Errorf("line %d: the private key is encrypted; decrypt it with openssl pkey", section.line)
+	}
+	der, err := section.decode()
+	if err != nil {
+		return nil, err
+	}
+	switch section.label {
+	case "PRIVATE KEY":
+		key, err = x509.ParsePKCS8PrivateKey(der)
+	case "RSA PRIVATE KEY":
+		key, err = x509.ParsePKCS1PrivateKey(der)
+	case "EC PRIVATE KEY":
+		key, err = x509.ParseECPrivateKey(der)
+	default:
+		return nil, fmt.Errorf("line %d: the format %q is not supported; convert it to PKCS #8",
+			section.line, section.label)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("line %d: the private key is damaged or of an unsupported type; copy the whole file "+
+			"again, or create a new key", section.line)
+	}
+	if isTooWeak(key) {
+		return nil, fmt.Errorf("this type of private key is not supported; use RSA with at least %d bits, ECDSA with "+
+			"P-256 or P-384, or Ed25519", rsaBitsMin)
+	}
+	return key, nil
+}
+
+// isTooWeak reports whether Go would use a key that members reject, which would only show as a failed handshake.
+func isTooWeak(key crypto.PrivateKey) bool {
+	switch key := key.(type) {
+	case *rsa.PrivateKey:
+		return key.N.BitLen() < rsaBitsMin
+	case *ecdsa.PrivateKey:
+		return key.Curve == elliptic.P224()
+	}
+	return false
+}
+
+func (s pemSection) decode() ([]byte, error) {
+	der, err := base64.RawStdEncoding.DecodeString(strings.TrimRight(s.body, "="))
+	if err != nil {
+		return nil, fmt.Errorf("line %d: the %s that begins on this line is damaged: its text is not valid base64; "+
+			"copy the whole file again", s.line, strings.ToLower(s.label))
+	}
+	return der, nil
+}
+
+// pemSections splits a file into its sections, and ignores the comments between them.
+func pemSections(file []byte) (sections []pemSection, err error) {
+	// The beginning of a binary file: an ASN.1 sequence whose length field has at least two bytes.
+	if len(file) >= 2 && file[0] == 0x30 && file[1] >= 0x80 {
+		return nil, errors.New("the file is binary (DER or PKCS #12); convert it to PEM with openssl")
+	}
+	// Without its zero bytes, a section in UTF-16 is ASCII, even if the rest of the file has another encoding.
+	text := strings.ReplaceAll(string(file), "\x00", "")
+	// In secrets that come from JSON or a variable, a line end can be the two characters `\n`.
+	text = strings.NewReplacer(`\r`, "", `\n`, "\n").Replace(text)
+
+	for line := 1; ; {
+		comment, rest, hasSection := strings.Cut(text, pemBegin)
+		if err := checkPEMComment(comment, line); err != nil {
+			return nil, err
+		}
+		if !hasSection {
+			return sections, nil
+		}
+		section, after, err := cutPEMSection(rest, line+strings.Count(comment, "\n"))
+		if err != nil {
+			return nil, err
+		}
+		sections = append(sections, section)
+		line += strings.Count(strings.TrimSuffix(text, after), "\n")
+		text = after
+	}
+}
+
+// cutPEMSection takes a text that starts with the label of a BEGIN line, and the number of that line.
+func cutPEMSection(text string, line int) (section pemSection, after string, err error) {
+	// Errors repeat the label. Without its dashes, it would include the key of a file that has only one line.
+	label, rest, hasDashes := strings.Cut(text, pemDashes)
+	if !hasDashes || strings.Contains(label, "\n") || canBeSecret(label) {
+		return section, "", fmt.Errorf("line %d: the BEGIN line does not end with %q", line, pemDashes)
+	}
+	// An END line after another BEGIN line belongs to that later section.
+	body, after, hasEnd := strings.Cut(rest, pemEnd+label+pemDashes)
+	if !hasEnd || strings.Contains(body, pemBegin) {
+		return section, "", fmt.Errorf("line %d: the %s that begins on this line has no END line; copy the whole file",
+			line, strings.ToLower(label))
+	}
+	words := strings.FieldsFunc(body, func(r rune) bool { return unicode.IsSpace(r) || r == '\ufeff' })
+	return pemSection{label, line, strings.Join(words, "")}, after, nil
+}
+
+// The first line of a certificate's body. "MII" encodes the start of an ASN.1 sequence of at least 256 bytes.
+var strayCertificate = regexp.MustCompile(`(?m)^[ \t]*MII[A-Za-z0-9+/]{61}`)
+
+// checkPEMComment rejects the remains of a section in a text between sections, which starts on this line.
+func checkPEMComment(text string, line int) error {
+	if before, _, hasEnd := strings.Cut(text, pemEnd); hasEnd {
+		return fmt.Errorf("line %d: this END line has no matching BEGIN line; copy the whole file",
+			line+strings.Count(before, "\n"))
+	}
+	if at := strayCertificate.FindStringIndex(text); at != nil {
+		return fmt.Errorf("line %d: this certificate or key is outside any section; repair its BEGIN and END lines",
+			line+strings.Count(text[:at[0]], "\n"))
+	}
+	return nil
+}
