@@ -349,28 +349,29 @@ func (c *certificates) stat() (stamps [3]os.FileInfo) {
 	return stamps
 }
 
-// readPart parses the certificate, the key or the CA. Its error names the file.
-func readPart[T any](what, path string, text func() []byte, parse func([]byte) (T, error)) (parsed T, err error) {
-	var file []byte
-	if text != nil {
-		file = text()
-	} else if file, err = os.ReadFile(path); err != nil {
-		return parsed, fmt.Errorf("cannot read the %s: %w", what, err)
+func (c *certificates) pem(part int, path string) ([]byte, error) {
+	if c.texts[part] != nil {
+		return c.texts[part](), nil
 	}
-	if parsed, err = parse(file); err != nil {
-		return parsed, fmt.Errorf("cannot use the %s %q: %w", what, path, err)
-	}
-	return parsed, nil
+	return os.ReadFile(path)
 }
 
 // readIdentity returns the client's certificate chain with its key.
 func (c *certificates) readIdentity() (pair tls.Certificate, err error) {
-	chain, err := readPart("certificate", c.cert, c.texts[0], parseCertificates)
+	cert, err := c.pem(0, c.cert)
 	if err != nil {
-		return pair, err
+		return pair, fmt.Errorf("cannot read the certificate: %w", err)
 	}
-	if pair.PrivateKey, err = readPart("key", c.key, c.texts[1], parsePrivateKey); err != nil {
-		return pair, err
+	key, err := c.pem(1, c.key)
+	if err != nil {
+		return pair, fmt.Errorf("cannot read the key: %w", err)
+	}
+	chain, err := parseCertificates(cert)
+	if err != nil {
+		return pair, fmt.Errorf("cannot use the certificate %q: %w", c.cert, err)
+	}
+	if pair.PrivateKey, err = parsePrivateKey(key); err != nil {
+		return pair, fmt.Errorf("cannot use the key %q: %w", c.key, err)
 	}
 	pair.Leaf = chain[0]
 	if !isKeyOf(pair.PrivateKey, pair.Leaf) {
@@ -400,9 +401,13 @@ func (c *certificates) read() (*tls.Config, error) {
 	if time.Now().After(pair.Leaf.NotAfter) {
 		return nil, fmt.Errorf("the certificate %q has expired; renew it", c.cert)
 	}
-	authorities, err := readPart("CA", c.ca, c.texts[2], parseCertificates)
+	ca, err := c.pem(2, c.ca)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("cannot read the CA: %w", err)
+	}
+	authorities, err := parseCertificates(ca)
+	if err != nil {
+		return nil, fmt.Errorf("cannot use the CA %q: %w", c.ca, err)
 	}
 	roots := x509.NewCertPool()
 	for _, authority := range authorities {

@@ -227,7 +227,7 @@ func TestTLSAcceptsAnUnderscoreInTheClusterNameAndNamesAKeyThatDoesNotMatch(t *t
 		TLSCert: files + "/app.crt", TLSKey: files + "/app.key", TLSCA: files + "/ca.crt"}
 	use(t, c.connect(t, config), "lock")
 	config.TLSKey = files + "/member-1.key"
-	expect(t, errorOf(Connect(limited(t), config)), ErrInvalid, `member-1.key": tls: private key does not match`)
+	expect(t, errorOf(Connect(limited(t), config)), ErrInvalid, `member-1.key" does not match the certificate`)
 }
 
 func TestALockOutlastsANewAddressUnderTheMembersName(t *testing.T) {
