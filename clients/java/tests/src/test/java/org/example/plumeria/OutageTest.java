@@ -231,9 +231,9 @@ class OutageTest {
         AtomicReference<Clerk> clerk = new AtomicReference<>();
         AtomicLong leadMs = new AtomicLong();
         Builder builder = cluster.builder().lease(Duration.ofHours(1));
-        // Until the session exists, each read of the clock takes a fifth of the lease.
+        // Until the session exists, each read of the clock takes a quarter of the lease. Exactly a fifth is not late.
         builder.timeOfDayMs =
-                () -> System.currentTimeMillis() + leadMs.addAndGet(clerk.get().session == null ? 720_000 : 0);
+                () -> System.currentTimeMillis() + leadMs.addAndGet(clerk.get().session == null ? 900_000 : 0);
         try (Plumeria client = builder.build()) {
             clerk.set(client.clerk);
             try (Guard guard = client.acquire("late", DEADLINE)) {
