@@ -3,6 +3,7 @@ package plumeria
 import (
 	"cmp"
 	"context"
+	"crypto"
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
@@ -355,29 +356,62 @@ func (c *certificates) pem(part int, path string) ([]byte, error) {
 	return os.ReadFile(path)
 }
 
-func (c *certificates) read() (*tls.Config, error) {
+// readIdentity returns the client's certificate chain with its key.
+func (c *certificates) readIdentity() (pair tls.Certificate, err error) {
 	cert, err := c.pem(0, c.cert)
-	var key []byte
-	if err == nil {
-		key, err = c.pem(1, c.key)
-	}
-	var pair tls.Certificate
-	if err == nil {
-		pair, err = tls.X509KeyPair(cert, key)
-	}
 	if err != nil {
-		return nil, fmt.Errorf("cannot use the certificate %q with the key %q: %w", c.cert, c.key, err)
+		return pair, fmt.Errorf("cannot read the certificate: %w", err)
+	}
+	key, err := c.pem(1, c.key)
+	if err != nil {
+		return pair, fmt.Errorf("cannot read the key: %w", err)
+	}
+	chain, err := parseCertificates(cert)
+	if err != nil {
+		return pair, fmt.Errorf("cannot use the certificate %q: %w", c.cert, err)
+	}
+	if pair.PrivateKey, err = parsePrivateKey(key); err != nil {
+		return pair, fmt.Errorf("cannot use the key %q: %w", c.key, err)
+	}
+	pair.Leaf = chain[0]
+	if !isKeyOf(pair.PrivateKey, pair.Leaf) {
+		return pair, fmt.Errorf("the key %q does not match the certificate %q; use the key that was created with it, "+
+			"and put the certificate first in its file", c.key, c.cert)
+	}
+	for _, certificate := range chain {
+		pair.Certificate = append(pair.Certificate, certificate.Raw)
+	}
+	return pair, nil
+}
+
+func isKeyOf(key crypto.PrivateKey, certificate *x509.Certificate) bool {
+	signer, canSign := key.(crypto.Signer)
+	if !canSign {
+		return false
+	}
+	// All public keys of the standard library have this method.
+	return signer.Public().(interface{ Equal(crypto.PublicKey) bool }).Equal(certificate.PublicKey)
+}
+
+func (c *certificates) read() (*tls.Config, error) {
+	pair, err := c.readIdentity()
+	if err != nil {
+		return nil, err
 	}
 	if time.Now().After(pair.Leaf.NotAfter) {
 		return nil, fmt.Errorf("the certificate %q has expired; renew it", c.cert)
 	}
-	pem, err := c.pem(2, c.ca)
+	ca, err := c.pem(2, c.ca)
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the CA: %w", err)
 	}
+	authorities, err := parseCertificates(ca)
+	if err != nil {
+		return nil, fmt.Errorf("cannot use the CA %q: %w", c.ca, err)
+	}
 	roots := x509.NewCertPool()
-	if !roots.AppendCertsFromPEM(pem) {
-		return nil, fmt.Errorf("the CA %q contains no certificate in PEM format", c.ca)
+	for _, authority := range authorities {
+		roots.AddCert(authority)
 	}
 	c.expiry = pair.Leaf.NotAfter
 	return &tls.Config{
