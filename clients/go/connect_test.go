@@ -84,10 +84,10 @@ func welcome(code, rest string) string {
 
 func TestOlderMembersAreReportedAtOnceButSkippedBesideANewOne(t *testing.T) {
 	c := commonCluster(t)
-	old := []string{answering(t, welcome("\x00", "")), answering(t, welcome("\x00", "\x09\x00\x00\x00"))}
+	old := []string{answering(t, welcome("\x00", "")), answering(t, welcome("\x00", "\x0a\x00\x00\x00"))}
 	err := errorOf(Connect(limited(t), Config{Endpoints: old, ConnectTimeout: time.Hour}))
 	expect(t, err, ErrTooOld,
-		old[1]+": the member runs a version older than 0.1.7 (protocol revision 9, but 10 is required); upgrade")
+		old[1]+": the member runs a version older than 0.2.0 (protocol revision 10, but 11 is required); upgrade")
 	c.connect(t, Config{Endpoints: append(old, c.endpoints...)})
 }
 

@@ -13,7 +13,7 @@ import (
 )
 
 // Calls whose answers the tests disturb.
-const submitCall, openCall, renewCall, noticesCall, waitsCall = 1, 9, 27, 26, 38
+const submitCall, openCall, renewCall, waitsCall = 1, 9, 27, 38
 const beginRunCall, endRunCall, inUseCall, mailCall = 28, 29, 39, 40
 
 // Length of a welcome that accepts.
@@ -24,8 +24,6 @@ type network struct {
 	mu      sync.Mutex
 	isCut   bool
 	sockets []net.Conn
-	// Replaces the revision in each welcome, unless it is 0.
-	revision uint32
 	// Can change the answer to a call, which begins after the number of the call. Nil ends the connection.
 	filter func(method byte, answer []byte) []byte
 }
@@ -42,7 +40,7 @@ func (n *network) dial(ctx context.Context, kind, address string) (net.Conn, err
 		return nil, errors.New("the network is cut")
 	}
 	n.sockets = append(n.sockets, socket)
-	return &filteredSocket{Conn: socket, network: n, next: io.LimitReader(socket, welcomeBytes-4)}, nil
+	return &filteredSocket{Conn: socket, network: n, next: io.LimitReader(socket, welcomeBytes)}, nil
 }
 
 // reset ends all connections. With isCut, new ones fail.
@@ -83,16 +81,11 @@ type filteredSocket struct {
 	net.Conn
 	network *network
 	next    io.Reader
-	// Whether the last four bytes of the welcome were read.
-	hasRevision bool
 }
 
 func (s *filteredSocket) Read(buffer []byte) (int, error) {
 	if n, err := s.next.Read(buffer); n > 0 || err != io.EOF {
 		return n, err
-	}
-	if !s.hasRevision {
-		return s.readRevision(buffer)
 	}
 	frame, err := readFrame(s.Conn)
 	if err != nil {
@@ -109,18 +102,6 @@ func (s *filteredSocket) Read(buffer []byte) (int, error) {
 		frame = append(frame[:idBytes+2], answer...)
 	}
 	s.next = bytes.NewReader(framed(frame))
-	return s.next.Read(buffer)
-}
-
-func (s *filteredSocket) readRevision(buffer []byte) (int, error) {
-	revision := make([]byte, 4)
-	if _, err := io.ReadFull(s.Conn, revision); err != nil {
-		return 0, err
-	}
-	if s.network.revision != 0 {
-		binary.LittleEndian.PutUint32(revision, s.network.revision)
-	}
-	s.hasRevision, s.next = true, bytes.NewReader(revision)
 	return s.next.Read(buffer)
 }
 

@@ -76,7 +76,7 @@ func (s *session) isUsedElsewhere(ctx context.Context, wanted []wantedLock) bool
 	s.mu.Lock()
 	k := s.link
 	s.mu.Unlock()
-	if k == nil || !k.hasQuestions() || ctx.Err() != nil {
+	if k == nil || ctx.Err() != nil {
 		return false
 	}
 	locks := make([]wire.Wanted, len(wanted))
@@ -86,8 +86,6 @@ func (s *session) isUsedElsewhere(ctx context.Context, wanted []wantedLock) bool
 	isInUse, err := callOnce(ctx, k, questionCall, func(bool) wire.Call[bool] { return wire.IsInUse(s.id, locks) })
 	return err == nil && isInUse
 }
-
-func (k *link) hasQuestions() bool { return k.conn.Revision >= wire.RevisionQuestions }
 
 // answer returns the numbers of the questions whose locks the program uses. A use ends under the mutex, before the
 // program can notice. So if the program releases a lock and then tells another client, that client's try gets no yes.

@@ -164,17 +164,3 @@ func TestL45AClaimAsksNoQuestion(t *testing.T) {
 	expect(t, errorOf(client.Claim(limited(t), ticket, MaxWait(0))), ErrTicketSpent, "")
 	equal(t, counts[inUseCall].Load(), 0)
 }
-
-func TestAMemberOfRevision10GetsOnlyCallsThatItKnows(t *testing.T) {
-	c, name, n := commonCluster(t), t.Name(), &network{revision: 10}
-	counts := counted(n)
-	client, other := c.connect(t, Config{Dial: n.dial}), c.connect(t, Config{})
-	guard := must(other.Acquire(limited(t), name))(t)
-	expect(t, errorOf(client.TryAcquire(limited(t), name)), ErrInUse, name)
-	check(t, guard.Release())
-
-	use(t, client, name, AlwaysCache)
-	use(t, other, name)
-	eventually(t, "a notice", func() bool { return counts[noticesCall].Load()+counts[mailCall].Load() > 0 })
-	equal(t, counts[inUseCall].Load()+counts[mailCall].Load(), 0)
-}

@@ -183,22 +183,6 @@ pub enum QueryError {
     Closed,
 }
 
-impl QueryError {
-    /// The error if the cluster has not enabled a feature. It has no variant of its own, because programs match this
-    /// enum exhaustively. The client makes it, so it does not depend on a server's wording.
-    pub(crate) fn unsupported() -> Self {
-        QueryError::Refused(
-            "the cluster does not support run-once jobs yet; upgrade all members, and make sure that they are running"
-                .to_owned(),
-        )
-    }
-
-    /// Returns whether the cluster does not support the call until its members are upgraded.
-    pub fn is_unsupported(&self) -> bool {
-        *self == QueryError::unsupported()
-    }
-}
-
 /// Why a value was not published.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]

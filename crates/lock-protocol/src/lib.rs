@@ -203,7 +203,7 @@ pub use members::{About, MemberChange};
 pub use notice::{NOTICES_MAX, Notice};
 pub use permit::{PermitChange, PermitChanges, PermitEntry, PermitEvent, PermitSize, PermitSizeError};
 pub use query::{Activity, Holder, LockEntry, PAGE_MAX_ENTRIES, Query, QueryAnswer, RetainedLocks, Waiter};
-pub use question::{Mail, QUESTIONS_MAX, QUESTIONS_REVISION, Question};
+pub use question::{Mail, QUESTIONS_MAX, Question};
 #[doc(hidden)]
 pub use range::out_of_range;
 pub use recovery::{
@@ -224,6 +224,6 @@ pub use value::{LockValue, Publish, Published, ValueError};
 pub use waits::*;
 pub use watch::{
     Changes, FETCHES_MAX, FetchChanges, LockChange, LockEvent, LocksPage, ReadLocks, WATCH_WAIT_MAX_MS, WatchPosition,
-    WatchedHolder, WatchedLock, fetches_max,
+    WatchedHolder, WatchedLock,
 };
 pub use wire::status::{MemberStatus, Role, ViewMember, ViewSummary};

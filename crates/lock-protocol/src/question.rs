@@ -21,8 +21,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{LockName, Mode, SessionId, SessionNotices};
 
-/// First [`wire::REVISION`] whose members have the calls `is_in_use` and `fetch_mail`.
-pub const QUESTIONS_REVISION: u32 = 11;
 /// Most questions that wait for one connection or for its answer.
 pub const QUESTIONS_MAX: usize = 256;
 
@@ -42,7 +40,7 @@ pub struct Question {
 /// What the primary has for the sessions of a connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mail {
-    /// As from `fetch_notices`.
+    /// The notices of each session.
     pub notices: Vec<SessionNotices>,
     /// The client answers them with its next fetch.
     pub questions: Vec<Question>,

@@ -14,8 +14,7 @@ use crate::{
     FencingToken, FetchChanges, ForceRelease, ForcedGrant, Job, KeepAlive, Listed, Listing, LockName, LockSet,
     LocksPage, Mail, Mark, Marked, MemberChange, MemberStatus, Nesting, Open, OpenWith, Opened, Outcome, OwnedSession,
     Page, PermitChanges, Publish, Published, Query, QueryAnswer, ReadLocks, RecoveryAnswer, RecoveryReport, RenewWaits,
-    RenewedSessions, RenewedWaits, SessionEnd, SessionId, SessionNotices, SessionProof, SessionWaits, SetMark,
-    Submission, Usage,
+    RenewedWaits, SessionEnd, SessionId, SessionProof, SessionWaits, SetMark, Submission, Usage,
 };
 
 /// Why a server rejected a request. Some variants guarantee that nothing was executed. For the others, the client
@@ -98,9 +97,9 @@ pub trait LockService {
     async fn read_locks(read: ReadLocks) -> Result<LocksPage, Refusal>;
     /// Returns the changes after a position. If there are none yet, it waits for one.
     async fn fetch_changes(fetch: FetchChanges) -> Result<Changes, Refusal>;
-    /// Only checks that the access rules let this client use the semaphore. Clients of version 0.1.9 call it before
-    /// their first permit.
-    async fn enable_permits(name: LockName) -> Result<(), Refusal>;
+    /// Keeps the number of a retired call. A member answers [`Refusal::retired`].
+    async fn retired_enable_permits(name: LockName) -> Result<(), Refusal>;
+
     /// Like `force_release`, for the permit with this token. Returns at most one grant.
     async fn force_permit(force: ForceRelease) -> Result<Vec<ForcedGrant>, Refusal>;
     /// Marks a period as done. Returns [`Refusal::Invalid`] if the period begins more than [`crate::PERIOD_LEAD_MAX`]
@@ -118,16 +117,17 @@ pub trait LockService {
     /// Proves that these sessions belong to this connection, which gets their notices from now on (L30).
     /// Returns for each of them whether it exists with this nonce.
     async fn attach(proofs: Vec<SessionProof>) -> Result<Vec<bool>, Refusal>;
-    /// Renews the leases of several sessions. The server answers after the next tick.
-    async fn renew(keep_alives: Vec<KeepAlive>) -> Result<RenewedSessions, Refusal>;
-    /// Waits for notices to the sessions of this connection. The list is empty after
-    /// [`crate::NOTICE_WAIT_MAX_MS`]. A member that stops serving refuses the call at once. Only clients of
-    /// version 0.1.9 use it in place of `fetch_mail`.
-    async fn fetch_notices() -> Result<Vec<SessionNotices>, Refusal>;
-    /// Like `renew`, with the version of each session's waits.
+    /// Keeps the number of a retired call. A member answers [`Refusal::retired`].
+    async fn retired_renew(keep_alives: Vec<KeepAlive>) -> Result<(), Refusal>;
+
+    /// Keeps the number of a retired call. A member answers [`Refusal::retired`].
+    async fn retired_fetch_notices() -> Result<(), Refusal>;
+
+    /// Renews the leases of several sessions, and returns the version of each session's waits. The server answers after
+    /// the next tick.
     async fn renew_waits(renew: RenewWaits) -> Result<RenewedWaits, Refusal>;
-    /// Like `set_mark`, for a run with an outcome. Only a primary of version 0.1.9 or earlier returns `None`,
-    /// while its cluster cannot store such runs yet. It has then done nothing.
+
+    /// Like `set_mark`, for a run with an outcome. The result is never `None`.
     async fn begin_run(run: BeginRun) -> Result<Option<Box<Begun>>, Refusal>;
     /// Records the outcome of a run. Returns false if the run has lost its lock, has another outcome, or
     /// is not stored any more.
@@ -156,8 +156,11 @@ pub trait LockService {
     /// Returns true if another session is known to use one of these locks in a conflicting mode, or if one is reserved
     /// against this session (L45). It asks the holders, and waits for their answers for up to a second.
     async fn is_in_use(session: SessionId, locks: LockSet) -> Result<bool, Refusal>;
-    /// Like `fetch_notices`, but also returns questions. `in_use` has the numbers of the questions in the previous
-    /// response whose answer is yes. The answer to all others is no.
+    /// Waits for notices and questions to the sessions of this connection. The mail is empty after
+    /// [`crate::NOTICE_WAIT_MAX_MS`]. A member that stops serving refuses the call at once.
+    ///
+    /// `in_use` has the numbers of the questions in the previous response whose answer is yes. The answer to all others
+    /// is no.
     async fn fetch_mail(in_use: Vec<u64>) -> Result<Mail, Refusal>;
 }
 

@@ -146,12 +146,6 @@ pub const WATCH_WAIT_MAX_MS: u32 = 10_000;
 /// Most unanswered fetches of changes on one connection. They do not count for its limit on other calls.
 pub const FETCHES_MAX: usize = 16_384;
 
-/// Returns how many fetches a client may have under way at a member of this [`wire::REVISION`].
-pub fn fetches_max(revision: u32) -> usize {
-    // A member of version 0.1.9 accepts 256 calls of any kind, and renewals need some of them.
-    if revision < 11 { 128 } else { FETCHES_MAX }
-}
-
 /// The answer to a [`FetchChanges`]. Variants are only added at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Changes {

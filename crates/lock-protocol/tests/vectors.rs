@@ -83,13 +83,6 @@ fn sessions(vectors: &mut Vectors) {
     vectors.answer("attach", Answer::Attach(Ok(vec![true])));
     vectors.answer("attach/ended", Answer::Attach(Ok(vec![false])));
 
-    let keep_alive = KeepAlive { session: SESSION, stamp: 9, floor: RequestNumber(128) };
-    vectors.call("renew", Call::Renew { keep_alives: vec![keep_alive] });
-    let renewed = |answer, load| Answer::Renew(Ok(RenewedSessions { answers: vec![(SESSION, answer)], load }));
-    let forced = Renewed { stamp: 9, notices: vec![Notice::Forced { name: name("a"), token: TOKEN }], more: true };
-    vectors.answer("renew", renewed(Ok(forced), Load { spread_ms: 1500, is_crowded: true }));
-    vectors.answer("renew/ended", renewed(Err(Refusal::SessionGone), Load::default()));
-
     vectors.call("close", Call::Close { session: SESSION });
     vectors.answer("close", Answer::Close(Ok(())));
     for (name, refusal) in [
@@ -168,8 +161,6 @@ fn commands(vectors: &mut Vectors) {
         Outcome::NoPermit,
     ];
     vectors.answer("submit", Answer::Submit(Ok(outcomes)));
-    vectors.call("enable_permits", Call::EnablePermits { name: name("a") });
-    vectors.answer("enable_permits", Answer::EnablePermits(Ok(())));
 
     let group = GroupName::new("group").expect("a name");
     let notices = vec![
@@ -181,9 +172,13 @@ fn commands(vectors: &mut Vectors) {
         Notice::PermitGranted { acquire, token, slot: 130 },
         Notice::PermitForced { name: name("a"), acquire },
     ];
-    vectors.call("fetch_notices", Call::FetchNotices {});
-    vectors.answer("fetch_notices", Answer::FetchNotices(Ok(vec![SessionNotices { session: SESSION, notices }])));
-    vectors.answer("fetch_notices/none", Answer::FetchNotices(Ok(Vec::new())));
+    vectors.answer("fetch_mail/notices", mail_with(notices));
+    vectors.answer("fetch_mail/none", Answer::FetchMail(Ok(Mail::default())));
+}
+
+fn mail_with(notices: Vec<Notice>) -> Answer {
+    let notices = vec![SessionNotices { session: SESSION, notices }];
+    Answer::FetchMail(Ok(Mail { notices, questions: Vec::new() }))
 }
 
 fn values_and_marks(vectors: &mut Vectors) {
@@ -256,8 +251,7 @@ fn waits(vectors: &mut Vectors) {
     let waits =
         SessionWaits { version, below: RequestNumber(130), waiting: vec![RequestNumber(5), RequestNumber(128)] };
     vectors.answer("list_waits", Answer::ListWaits(Ok(waits)));
-    vectors
-        .answer("fetch_notices/lost", Answer::FetchNotices(Ok(vec![SessionNotices { session, notices: Vec::new() }])));
+    vectors.answer("fetch_mail/lost", mail_with(Vec::new()));
 }
 
 fn questions(vectors: &mut Vectors) {

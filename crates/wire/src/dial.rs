@@ -41,8 +41,8 @@ pub enum DialError {
     Refused(String),
     /// The member's revision is below [`REVISION_MIN`].
     #[error(
-        "the member runs a version older than 0.1.7 (protocol revision {revision}, but {REVISION_MIN} is required); \
-         upgrade the cluster to 0.1.9 first"
+        "the member runs a version older than 0.2.0 (protocol revision {revision}, but {REVISION_MIN} is required); \
+         upgrade the cluster to 0.2.0 first"
     )]
     Outdated {
         /// Cluster of the member, or 0 while it has none.
@@ -419,7 +419,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_member_below_the_oldest_revision_is_rejected_with_the_way_to_upgrade() {
-        for (revision, ending) in [(0, &[0, 0][..]), (9, &[4, 0, 9, 0, 0, 0])] {
+        for (revision, ending) in [(0, &[0, 0][..]), (10, &[4, 0, 10, 0, 0, 0])] {
             for role in [Role::Client, Role::Peer] {
                 let listener = Listener::bind(&"127.0.0.1:0".parse().expect("an address")).await.expect("a free port");
                 let hosts = resolving_to(&[listener.address().expect("it has one")]);
@@ -431,7 +431,7 @@ mod tests {
                 };
                 let error = tokio::join!(answering(&hosts, role), old_member).0.expect_err("too old");
                 assert_matches!(error, DialError::Outdated { cluster: 7, member: 2, revision: it } if it == revision);
-                assert!(error.to_string().contains("upgrade the cluster to 0.1.9 first"), "{error}");
+                assert!(error.to_string().contains("upgrade the cluster to 0.2.0 first"), "{error}");
             }
         }
     }

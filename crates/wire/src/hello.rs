@@ -25,8 +25,8 @@ pub const VERSION: u16 = 1;
 ///
 /// - 11: dials that ask for particular members ([`Hello::wanting`]), and the calls `is_in_use` and `fetch_mail`
 pub const REVISION: u32 = 11;
-/// Oldest revision of a member that can be dialled, which is that of versions 0.1.7 to 0.1.9.
-pub const REVISION_MIN: u32 = 10;
+/// Oldest revision of a member that can be dialled, which is that of version 0.2.0.
+pub const REVISION_MIN: u32 = 11;
 
 /// Longest wait for the other end's first frame. It limits how long a silent caller occupies a
 /// socket.

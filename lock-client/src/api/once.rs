@@ -321,10 +321,10 @@ fn check(shared: &Shared, name: LockName, token: FencingToken, period: Period) -
     SetMark { session: shared.session_id(), name, token, number, period, started_ms: 0, only_check: true }
 }
 
-/// A primary of 0.1.9 answers `None` while its cluster has not enabled runs.
 async fn begin_run(shared: &Shared, begin: &BeginRun) -> Result<Box<Begun>, QueryError> {
     let ask = |service: Service| async move { service.begin_run(context(), begin.clone()).await };
-    shared.ask(ask).await?.ok_or_else(QueryError::unsupported)
+    let problem = "the primary neither began nor rejected the run; this is a bug, so please report it";
+    shared.ask(ask).await?.ok_or_else(|| QueryError::Refused(problem.into()))
 }
 
 async fn set_mark(shared: &Shared, mark: SetMark) -> Result<Option<Mark>, OnceError> {

@@ -341,25 +341,16 @@ async fn a_client_asks_before_a_try_unless_its_last_tries_have_succeeded() {
 }
 
 #[tokio::test]
-async fn hundreds_of_questions_and_watches_take_turns_at_a_member_of_the_previous_version() {
-    const EACH: usize = 270;
+async fn hundreds_of_questions_take_turns() {
+    const QUESTIONS: usize = 270;
     let cluster = Cluster::start(1);
-    cluster.control.is_previous_version.store(true, Ordering::SeqCst);
     let client = connect(&cluster, 4000).await;
     cluster.control.page_ms.store(100, Ordering::SeqCst);
     let mut questions = tokio::task::JoinSet::new();
-    let mut watches = tokio::task::JoinSet::new();
-    for number in 0..EACH {
-        let (asking, watching) = (client.clone(), client.clone());
+    for _ in 0..QUESTIONS {
+        let asking = client.clone();
         questions.spawn(async move { asking.values_page("", None, 1).await.map(drop) });
-        watches.spawn(async move {
-            let mut watch = watching.watch(format!("{number}/"));
-            while watch.next().await.is_ok() {}
-        });
     }
-    until("the server has all watches", || cluster.control.fetched.lock().len() == EACH).await;
-    cluster.control.fetched.lock().clear();
-    until("all watches ask again", || cluster.control.fetched.lock().len() == EACH).await;
     while let Some(answered) = soon("an answer", questions.join_next()).await {
         assert_eq!(answered.expect("no panic"), Ok(()));
     }

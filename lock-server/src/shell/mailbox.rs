@@ -25,7 +25,7 @@ type Asker = mpsc::Sender<()>;
 #[derive(Default)]
 pub(crate) struct Mailbox {
     letters: Mutex<VecDeque<Letter>>,
-    /// `None` until the client has shown that it answers questions, which those of version 0.1.9 do not.
+    /// `None` until the client's first fetch, so that no try waits for a connection that fetches nothing.
     questions: Mutex<Option<Questions<Asker>>>,
     arrived: Notify,
 }

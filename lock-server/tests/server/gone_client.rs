@@ -65,7 +65,7 @@ fn the_calls_that_wait_end_with_the_input_of_their_connection() {
         };
         let fetch = FetchChanges { prefix: String::new(), position: page.position.expect("a watch"), wait_ms: 10_000 };
         transport.send(call(1, LockServiceRequest::FetchChanges { fetch })).await.expect("it is open");
-        transport.send(call(2, LockServiceRequest::FetchNotices {})).await.expect("it is open");
+        transport.send(call(2, LockServiceRequest::FetchMail { in_use: Vec::new() })).await.expect("it is open");
         transport.close().await.expect("it is open");
         let answers = tokio::time::timeout(DEADLINE, transport.collect::<Vec<_>>()).await.expect("it is closed");
         assert_eq!(format!("{answers:?}").matches("has closed the connection").count(), 2, "{answers:?}");

@@ -46,7 +46,9 @@ fn l30_a_connection_gets_the_notices_of_the_sessions_whose_nonces_it_knows() {
 
         let mut missing = vec![(first.session, "a"), (second.session, "b")];
         while !missing.is_empty() {
-            for fetched in call(service.fetch_notices(context())).await.expect("an answer").expect("it serves") {
+            for fetched in
+                call(service.fetch_mail(context(), Vec::new())).await.expect("an answer").expect("it serves").notices
+            {
                 assert_ne!(fetched.session, stranger.session);
                 let [Notice::Revoke { name, .. }] = &fetched.notices[..] else { panic!("{fetched:?}") };
                 missing.retain(|revoke| *revoke != (fetched.session, name.as_str()));
@@ -64,8 +66,9 @@ fn l31_one_message_renews_the_live_sessions_and_names_the_ended_one() {
         let (live, ended) = (Client::open(&cluster, Duration::from_secs(4)).await, Client::open(&cluster, LONG).await);
         call(ended.service.close(context(), ended.session)).await.expect("an answer").expect("closed");
         let keep_alive = |client: &Client, stamp| KeepAlive { session: client.session, stamp, floor: RequestNumber(1) };
-        let renewed = call(live.service.renew(context(), vec![keep_alive(&ended, 3), keep_alive(&live, 7)])).await;
-        let answers = renewed.expect("an answer").expect("it serves").answers.into_iter();
+        let renewed =
+            call(live.service.renew_waits(context(), vec![keep_alive(&ended, 3), keep_alive(&live, 7)])).await;
+        let answers = renewed.expect("an answer").expect("it serves").renewed.answers.into_iter();
         let stamps: Vec<_> = answers.map(|(session, answer)| (session, answer.map(|renewed| renewed.stamp))).collect();
         assert_eq!(stamps, [(ended.session, Err(Refusal::SessionGone)), (live.session, Ok(7))]);
     });
@@ -83,7 +86,7 @@ fn a_primary_that_hands_over_refuses_the_calls_that_wait_for_notices() {
                 drop(call(client.service.change_members(context(), change.clone())).await);
             }
         };
-        let (fetched, ()) = tokio::join!(client.service.fetch_notices(context()), promote);
+        let (fetched, ()) = tokio::join!(client.service.fetch_mail(context(), Vec::new()), promote);
         assert_matches!(fetched, Ok(Err(Refusal::NotPrimary { .. } | Refusal::ViewChanging)));
     });
 }
@@ -113,11 +116,11 @@ fn a_lock_passes_in_order_between_the_clients_of_several_network_threads() {
         }
         for next in waiters {
             let (fetched, closed) = tokio::join!(
-                call(next.service.fetch_notices(context())),
+                call(next.service.fetch_mail(context(), Vec::new())),
                 call(holder.service.close(context(), holder.session))
             );
             closed.expect("an answer").expect("closed");
-            assert_eq!(fetched.expect("an answer").expect("it serves")[0].session, next.session);
+            assert_eq!(fetched.expect("an answer").expect("it serves").notices[0].session, next.session);
             holder = next;
         }
     });

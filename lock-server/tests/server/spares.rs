@@ -146,7 +146,7 @@ fn a_full_member_closes_spare_connections_for_other_clients_and_declines_their_n
         let mut waiting = Vec::new();
         for _ in 0..50 {
             let (service, _) = dial_wanting(None, at, &[]).await.expect("spare connections give way");
-            waiting.push(tokio::spawn(async move { service.fetch_notices(context()).await }));
+            waiting.push(tokio::spawn(async move { service.fetch_mail(context(), Vec::new()).await }));
         }
         dial_wanting(None, at, &[1]).await.expect_err("a spare connection displaces none");
         assert!(waiting.iter().all(|call| !call.is_finished()), "a connection with a call stays");
@@ -188,8 +188,8 @@ fn a_connection_to_a_former_primary_loses_its_seat_and_can_attach_again_in_a_lat
         assert_eq!(found("an attach", async || attach().await.ok()).await, [true]);
         wait_for(metrics[first - 1], SEATS, |seats| seats == 1.0).await;
         assert_eq!(Client::open(&cluster, LONG).await.acquire("a").await, Outcome::Queued);
-        let fetched = call(kept.fetch_notices(context())).await.expect("an answer").expect("it serves");
-        let mut notices = fetched.iter().flat_map(|of_session| &of_session.notices);
+        let fetched = call(kept.fetch_mail(context(), Vec::new())).await.expect("an answer").expect("it serves");
+        let mut notices = fetched.notices.iter().flat_map(|of_session| &of_session.notices);
         assert!(notices.any(|notice| matches!(notice, Notice::Revoke { token, .. } if *token == held)), "{fetched:?}");
     });
 }

@@ -96,8 +96,16 @@ fn each_quota_refuses_only_its_identity_and_shows_in_the_usage_and_the_metrics()
         token(&mail.acquire(mail.open(3).await, 1, "a/3").await.expect("an outcome"));
 
         for (client, is_crowded) in [(&shop, true), (&mail, false)] {
-            let load =
-                async || client.service.renew(context(), Vec::new()).await.expect("an answer").expect("renewed").load;
+            let load = async || {
+                client
+                    .service
+                    .renew_waits(context(), Vec::new())
+                    .await
+                    .expect("an answer")
+                    .expect("renewed")
+                    .renewed
+                    .load
+            };
             until_async("only the full identity is asked to shrink its cache", async || {
                 load().await.is_crowded == is_crowded
             })

@@ -53,7 +53,8 @@ fn l11_a_session_with_a_long_lease_learns_of_a_view_change_that_keeps_its_primar
         let change = MemberChange::Add { member: 4, address, witness: false };
         call(client.service.change_members(context(), change)).await.expect("an answer").expect("a new view");
         cluster.primary().await;
-        let fetched = call(client.service.fetch_notices(context())).await.expect("an answer").expect("it serves");
-        assert_eq!((fetched[0].session, fetched[0].notices.len()), (client.session, 0));
+        let fetched =
+            call(client.service.fetch_mail(context(), Vec::new())).await.expect("an answer").expect("it serves");
+        assert_eq!((fetched.notices[0].session, fetched.notices[0].notices.len()), (client.session, 0));
     });
 }

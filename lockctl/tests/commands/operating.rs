@@ -264,5 +264,5 @@ fn a_wait_for_outdated_members_fails_at_once_with_the_upgrade_step() {
     cluster.control.is_first_version.store(true, std::sync::atomic::Ordering::SeqCst);
     let (status, _, said) = output(&cluster.addresses().join(","), &["members", "wait", "--timeout=20s"]);
     assert_eq!(status, 69, "{said}");
-    assert!(said.contains("to 0.1.9 first") && !said.contains("waiting up to"), "{said}");
+    assert!(said.contains("to 0.2.0 first") && !said.contains("waiting up to"), "{said}");
 }

@@ -151,7 +151,7 @@ func TestOnlyTheByte1AfterTheRevisionAllowsSpares(t *testing.T) {
 		rest := "\x0b\x00\x00\x00" + tail
 		frame := append([]byte(head), byte(len(rest)), 0)
 		read, err := readWelcome(bytes.NewReader(append(frame, rest...)))
-		if err != nil || read.Revision != 11 || read.AllowsSpares != isAllowed {
+		if err != nil || read.AllowsSpares != isAllowed {
 			t.Errorf("a revision followed by %q gives %+v, %v", tail, read, err)
 		}
 	}

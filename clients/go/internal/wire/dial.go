@@ -18,8 +18,8 @@ import (
 const (
 	magic   = "PLUMERIA"
 	version = 1
-	// The revision of version 0.1.7.
-	revisionMin = 10
+	// The revision of version 0.2.0.
+	revisionMin = 11
 	roleClient  = 2
 	// Length of the revision in a welcome that accepts.
 	revisionBytes = 4
@@ -29,7 +29,7 @@ const (
 
 var (
 	// ErrTooOld means that the member's revision is too low.
-	ErrTooOld = errors.New("upgrade the cluster to 0.1.9 first")
+	ErrTooOld = errors.New("upgrade the cluster to 0.2.0 first")
 	// ErrTLS means that the TLS settings of the two sides do not fit.
 	ErrTLS = errors.New("TLS error")
 )
@@ -44,9 +44,8 @@ func (c Cluster) HasNameOf(other Cluster) bool { return c.low == other.low }
 
 // Welcome says which member has answered.
 type Welcome struct {
-	Cluster  Cluster
-	Member   uint64
-	Revision uint32
+	Cluster Cluster
+	Member  uint64
 	// Whether the client may keep spare connections although it has come through a forwarding port.
 	AllowsSpares bool
 }
@@ -200,13 +199,12 @@ func readWelcome(reader io.Reader) (Welcome, error) {
 		revision = binary.LittleEndian.Uint32(rest)
 	}
 	if revision < revisionMin {
-		return Welcome{}, &Unwelcome{cluster, fmt.Errorf("the member runs a version older than 0.1.7 "+
+		return Welcome{}, &Unwelcome{cluster, fmt.Errorf("the member runs a version older than 0.2.0 "+
 			"(protocol revision %d, but %d is required); %w", revision, revisionMin, ErrTooOld)}
 	}
 	return Welcome{
 		Cluster:      cluster,
 		Member:       binary.LittleEndian.Uint64(head[27:]),
-		Revision:     revision,
 		AllowsSpares: len(rest) > revisionBytes && rest[revisionBytes] == 1,
 	}, nil
 }

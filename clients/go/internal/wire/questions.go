@@ -1,9 +1,5 @@
 package wire
 
-// RevisionQuestions is the first revision whose members know IsInUse and FetchMail. An older member closes the
-// connection when it receives one of them.
-const RevisionQuestions = 11
-
 // IsInUse asks whether another session uses one of the locks, which are ordered by name. False also means "unknown".
 func IsInUse(session uint64, locks []Wanted) Call[bool] {
 	encode := func(e *encoder) {

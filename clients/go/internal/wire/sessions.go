@@ -17,7 +17,6 @@ const (
 	methodFetchChanges = 16
 	methodSetMark      = 19
 	methodAttach       = 24
-	methodFetchNotices = 26
 	methodRenewWaits   = 27
 	methodBeginRun     = 28
 	methodEndRun       = 29
@@ -201,12 +200,6 @@ type SessionNotices struct {
 
 func readSessionNotices(d *decoder) SessionNotices {
 	return SessionNotices{d.uint(), list(d, readNotice)}
-}
-
-// FetchNotices replaces FetchMail below RevisionQuestions.
-func FetchNotices() Call[Mail] {
-	decode := func(d *decoder) Mail { return Mail{Notices: list(d, readSessionNotices)} }
-	return Call[Mail]{method: methodFetchNotices, decode: decode}
 }
 
 // Status is the part of a member's status that a client needs.

@@ -53,9 +53,6 @@ func onlyChecking(call anyCall) anyCall {
 	return call
 }
 
-// This library does not make these calls.
-var unusedCalls = map[string]bool{"renew": true, "enable_permits": true}
-
 var calls = map[string]anyCall{
 	"open_with": erased(Open(Session{nonce, 15 * time.Second, 200 * time.Millisecond, "indexer", "höst", 70_000})),
 	"attach":    erased(Attach(session, nonce)),
@@ -77,7 +74,6 @@ var calls = map[string]anyCall{
 	"claim": erased(Submit(session, 4, []Request{
 		{5, Command{Kind: Acquire, Name: "a", Mode: Exclusive, Ticket: &TicketUse{Secret: secret}}},
 	})),
-	"fetch_notices":    erased(FetchNotices()),
 	"fetch_mail":       erased(FetchMail([]uint64{5, 128})),
 	"is_in_use":        erased(IsInUse(session, []Wanted{{"a", Exclusive}, {"b", Shared}})),
 	"publish":          erased(Publish(write, "10.0.0.7:80")),
@@ -118,7 +114,7 @@ var answers = map[string]any{
 	"transfer":   []Outcome{{Kind: Released}},
 	"claim":      []Outcome{{Kind: Granted, Token: token, OthersWaiting: true}},
 	"claim/used": []Outcome{{Kind: NotHeld}},
-	"fetch_notices": Mail{Notices: []SessionNotices{{session, []Notice{
+	"fetch_mail/notices": Mail{Notices: []SessionNotices{{session, []Notice{
 		{Kind: NoticeRevoke, Name: "a", Token: token},
 		{Kind: NoticeRevoke, Name: "a", Token: token, KeepsShared: true},
 		{Kind: NoticeGranted, Name: "a", Acquire: 127, Token: token, OthersWaiting: true},
@@ -131,15 +127,15 @@ var answers = map[string]any{
 		[]SessionNotices{{session, []Notice{{Kind: NoticeRevoke, Name: "a", Token: token}}}},
 		[]Question{{130, session, "b", Shared}},
 	},
-	"is_in_use":          true,
-	"fetch_notices/none": Mail{},
-	"publish":            Written{},
-	"publish/not_held":   Written{IsNotHeld: true},
-	"publish/limit":      Written{Limit: "full"},
-	"set_mark":           Written{},
-	"set_mark/taken":     Written{Taken: &Mark{process, from, until, started, token}},
-	"set_mark/not_held":  Written{IsNotHeld: true},
-	"set_mark/limit":     Written{Limit: "full"},
+	"is_in_use":         true,
+	"fetch_mail/none":   Mail{},
+	"publish":           Written{},
+	"publish/not_held":  Written{IsNotHeld: true},
+	"publish/limit":     Written{Limit: "full"},
+	"set_mark":          Written{},
+	"set_mark/taken":    Written{Taken: &Mark{process, from, until, started, token}},
+	"set_mark/not_held": Written{IsNotHeld: true},
+	"set_mark/limit":    Written{Limit: "full"},
 	"read_locks": Page{200, []Lock{{"a/2", []Party{{process, Exclusive, token, "10.0.0.7:80"}, holder}, []Party{waiter}}},
 		true, &position},
 	"read_locks/none": Page{Op: 200},
@@ -156,7 +152,7 @@ var answers = map[string]any{
 	"renew_waits":            Renewed{Session: session, Stamp: 9, WaitsVersion: &waits.Version},
 	"renew_waits/ended":      Renewed{Session: session, Refusal: &Refusal{Kind: RefusedSessionGone}},
 	"list_waits":             waits,
-	"fetch_notices/lost":     Mail{Notices: []SessionNotices{{Session: session}}},
+	"fetch_mail/lost":        Mail{Notices: []SessionNotices{{Session: session}}},
 	"begin_run":              &Written{},
 	"begin_run/taken":        &Written{Taken: &Mark{process, from, until, started, token}},
 	"begin_run/not_held":     &Written{IsNotHeld: true},
@@ -189,9 +185,6 @@ func vectorsIn(t testing.TB, file string) (all []vector) {
 		}
 		path, digits, _ := strings.Cut(line, " ")
 		kind, name, _ := strings.Cut(path, "/")
-		if unusedCalls[strings.Split(name, "/")[0]] {
-			continue
-		}
 		frame, err := hex.DecodeString(digits)
 		if err != nil {
 			t.Fatal(err)

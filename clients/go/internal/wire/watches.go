@@ -144,11 +144,5 @@ func FetchChanges(prefix string, position Position, wait time.Duration) Call[Cha
 	return Call[Changes]{method: methodFetchChanges, encode: encode, decode: decode}
 }
 
-// FetchesMax returns how many calls of FetchChanges may be under way on the connection.
-func (c *Conn) FetchesMax() int {
-	// A member of version 0.1.9 accepts 256 calls of any kind, and renewals need some of them.
-	if c.Revision < 11 {
-		return 128
-	}
-	return 16384
-}
+// FetchesMax is how many calls of FetchChanges may be under way on a connection.
+const FetchesMax = 16384

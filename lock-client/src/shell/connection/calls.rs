@@ -100,7 +100,7 @@ impl Calls {
     /// Asks the current primary once whether one of these locks is in use (L45). Every failure counts as "no".
     pub(crate) async fn is_in_use(&self, session: SessionId, locks: LockSet) -> bool {
         let server = self.server.borrow().clone();
-        let Some(Server { service, has_questions: true, .. }) = server else { return false };
+        let Some(Server { service, .. }) = server else { return false };
         let _permit = self.questions.acquire().await;
         matches!(service.is_in_use(context(), session, locks).await, Ok(Ok(true)))
     }

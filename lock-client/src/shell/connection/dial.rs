@@ -6,7 +6,7 @@ use std::task::{self, Poll};
 use std::time::{Duration, Instant};
 
 use futures::FutureExt;
-use lock_protocol::{QUESTIONS_REVISION, fetches_max};
+use lock_protocol::FETCHES_MAX;
 use tarpc::client::RpcError;
 use tarpc::context::Context;
 use tokio::sync::Semaphore;
@@ -43,8 +43,6 @@ pub(crate) struct Connected {
     pub(crate) peer: Peer,
     /// Id of the server's cluster, or 0 if it has none yet.
     pub(crate) cluster: u128,
-    /// The wire revision of the server.
-    revision: u32,
     pub(super) line: Line,
     /// Reads the line, unless the owner does that.
     pub(super) reader: Option<Task>,
@@ -54,22 +52,21 @@ impl Connected {
     /// Takes the result of a dial of this address.
     pub(super) fn new(endpoint: &Endpoint, (connection, cluster, member): (wire::Connection, u128, u64)) -> Self {
         let peer = Peer { endpoint: endpoint.clone(), member, allows_spares: connection.allows_spares() };
-        Connected::with_reader(peer, cluster, connection.revision(), Line::new(connection))
+        Connected::with_reader(peer, cluster, Line::new(connection))
     }
 
     /// The same connection after [`Line::cancel_all`].
     pub(super) fn without_calls(self) -> Self {
-        Connected::with_reader(self.peer.clone(), self.cluster, self.revision, self.line.cancel_all())
+        Connected::with_reader(self.peer.clone(), self.cluster, self.line.cancel_all())
     }
 
-    fn with_reader(peer: Peer, cluster: u128, revision: u32, line: Line) -> Self {
-        let has_questions = revision >= QUESTIONS_REVISION;
-        let fetches = Arc::new(Semaphore::new(fetches_max(revision)));
-        let server = Server { endpoint: peer.endpoint.clone(), service: line.clone().into(), has_questions, fetches };
+    fn with_reader(peer: Peer, cluster: u128, line: Line) -> Self {
+        let fetches = Arc::new(Semaphore::new(FETCHES_MAX));
+        let server = Server { endpoint: peer.endpoint.clone(), service: line.clone().into(), fetches };
         let read = line.clone();
         // Without submissions, the only event is the end.
         let reader = Task::spawn(poll_fn(move |context| read.poll_event(context).map(drop)));
-        Connected { server, peer, cluster, revision, line, reader: Some(reader) }
+        Connected { server, peer, cluster, line, reader: Some(reader) }
     }
 
     /// Waits until the reader has seen the end of the connection.
@@ -89,8 +86,6 @@ impl Drop for Connected {
 pub(crate) struct Server {
     pub(crate) endpoint: Endpoint,
     pub(crate) service: Service,
-    /// Whether it has the calls `is_in_use` and `fetch_mail`, which a member of version 0.1.9 lacks.
-    pub(crate) has_questions: bool,
     /// Permits for the calls that wait there for changes.
     pub(crate) fetches: Arc<Semaphore>,
 }

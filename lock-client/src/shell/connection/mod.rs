@@ -17,7 +17,7 @@ use std::task::Poll;
 
 use futures::future::{BoxFuture, FutureExt, TryFutureExt};
 use futures::stream::{FuturesUnordered, StreamExt};
-use lock_protocol::{Mail, SessionProof};
+use lock_protocol::SessionProof;
 use tarpc::client::RpcError;
 use wire::Endpoint;
 
@@ -200,13 +200,7 @@ impl Connection {
     }
 
     fn fetch_mail(&self, in_use: Vec<u64>) {
-        if self.server.as_ref().is_some_and(|connected| connected.server.has_questions) {
-            return self.call(async |service| service.fetch_mail(context(), in_use).await.map(ClerkEvent::Mail));
-        }
-        self.call(async |service| {
-            let notices = service.fetch_notices(context()).await?;
-            Ok(ClerkEvent::Mail(notices.map(|notices| Mail { notices, questions: Vec::new() })))
-        });
+        self.call(async |service| service.fetch_mail(context(), in_use).await.map(ClerkEvent::Mail));
     }
 
     fn call<Fut>(&self, call: impl FnOnce(Service) -> Fut)

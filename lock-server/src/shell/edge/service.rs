@@ -14,8 +14,8 @@ use lock_protocol::{
     EndRun, Evicted, FencingToken, FetchChanges, ForceRelease, ForcedGrant, IDENTITY_MAX_BYTES, Job, KeepAlive, Listed,
     Listing, LockName, LockService, LockSet, LocksPage, Mail, Mark, Marked, MemberChange, MemberStatus, Nesting, Open,
     OpenWith, Opened, Outcome, OwnedSession, Page, PermitChanges, Publish, Published, Query, QueryAnswer, ReadLocks,
-    RecoveryAnswer, RecoveryReport, Refusal, RenewWaits, RenewedSessions, RenewedWaits, SessionEnd, SessionId,
-    SessionNotices, SessionOptions, SessionProof, SessionWaits, SetMark, Submission, Usage,
+    RecoveryAnswer, RecoveryReport, Refusal, RenewWaits, RenewedWaits, SessionEnd, SessionId, SessionOptions,
+    SessionProof, SessionWaits, SetMark, Submission, Usage,
 };
 use rsm::limits::ADDRESS_MAX_BYTES;
 use rsm::{Change, ChangeError, Kind, MemberId};
@@ -73,12 +73,12 @@ impl LockService for Service {
         self.count(Request::Attach, self.attach_sessions(proofs)).await
     }
 
-    async fn renew(self, _: Context, keep_alives: Vec<KeepAlive>) -> Result<RenewedSessions, Refusal> {
-        self.count(Request::KeepAlive, self.renew_sessions(keep_alives)).await
+    async fn retired_renew(self, _: Context, _: Vec<KeepAlive>) -> Result<(), Refusal> {
+        Err(Refusal::retired())
     }
 
-    async fn fetch_notices(self, _: Context) -> Result<Vec<SessionNotices>, Refusal> {
-        Ok(self.wait_for_mail().await?.notices)
+    async fn retired_fetch_notices(self, _: Context) -> Result<(), Refusal> {
+        Err(Refusal::retired())
     }
 
     async fn fetch_mail(self, _: Context, in_use: Vec<u64>) -> Result<Mail, Refusal> {
@@ -247,8 +247,8 @@ impl LockService for Service {
         self.visitor.while_present(self.count(Request::Watch, self.fetch(&self.edge.watches.locks, fetch))).await
     }
 
-    async fn enable_permits(self, _: Context, name: LockName) -> Result<(), Refusal> {
-        self.count(Request::EnablePermits, async { self.caller.may(Action::Acquire, name.as_str()) }).await
+    async fn retired_enable_permits(self, _: Context, _: LockName) -> Result<(), Refusal> {
+        Err(Refusal::retired())
     }
 
     async fn force_permit(self, _: Context, force: ForceRelease) -> Result<Vec<ForcedGrant>, Refusal> {

@@ -173,10 +173,6 @@ impl Service {
         Ok((renewals, versions))
     }
 
-    pub(super) async fn renew_sessions(&self, keep_alives: Vec<KeepAlive>) -> Result<RenewedSessions, Refusal> {
-        Ok(self.on_renew_waits(keep_alives).await?.renewed)
-    }
-
     pub(super) async fn on_renew_waits(&self, keep_alives: Vec<KeepAlive>) -> Result<RenewedWaits, Refusal> {
         let (renewals, is_near_quota) = tokio::join!(self.renewals(keep_alives), self.is_near_quota());
         let (renewals, versions) = renewals?;

@@ -35,7 +35,6 @@ label! {
         Watch = "watch",
         AcquirePermit = "acquire_permit",
         ReleasePermit = "release_permit",
-        EnablePermits = "enable_permits",
         SetMark = "set_mark",
         DeleteMark = "delete_mark",
         Attach = "attach",

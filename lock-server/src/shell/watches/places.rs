@@ -6,7 +6,6 @@
 //! A client that continues then reads the state again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,9 +25,6 @@ const WATCHES_MAX: usize = 500_000;
 const GIVEN_UP_AFTER: Duration = Duration::from_secs(1);
 /// Longest time for which a watch without a call keeps its place.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// With this many calls under way, the other watches of a connection may wait for their turn in a client of version
-/// 0.1.9, which sends at most 128 fetches and 64 queries. They do not count as given up.
-const IN_TURN_CALLS: RangeInclusive<usize> = 96..=192;
 /// Shortest time between two searches for watches that were given up, because each looks at many.
 const SEARCH_PAUSE: Duration = Duration::from_millis(100);
 
@@ -61,8 +57,6 @@ pub(super) struct Places {
 struct Connection {
     identity: Arc<str>,
     places: BTreeMap<Topic, Place>,
-    /// Number of places with a call under way.
-    called: usize,
 }
 
 #[derive(Debug, Default)]
@@ -83,12 +77,6 @@ struct Place {
     calls: usize,
     /// End of the last call.
     used: Duration,
-}
-
-impl Connection {
-    fn given_up_after(&self) -> Duration {
-        if IN_TURN_CALLS.contains(&self.called) { IDLE_MAX } else { GIVEN_UP_AFTER }
-    }
 }
 
 impl Place {
@@ -128,7 +116,6 @@ impl Places {
         let (connection, identity) = self.of(id);
         let place = connection.places.get_mut(topic).expect("it was added");
         if place.calls == 0 {
-            connection.called += 1;
             identity.called += 1;
             place.calls = 1;
         } else if has_room_for_repeat {
@@ -145,7 +132,6 @@ impl Places {
         let (connection, identity) = self.of(id);
         let place = connection.places.get_mut(topic).expect("a place with a call stays");
         (place.calls, place.used) = (place.calls - 1, now);
-        connection.called -= usize::from(place.calls == 0);
         identity.called -= usize::from(place.calls == 0);
         if !has_fetched {
             identity.unsettled_until = now + GIVEN_UP_AFTER + SEARCH_PAUSE;
@@ -177,7 +163,7 @@ impl Places {
     pub(super) fn usage(&self, now: Duration) -> BTreeMap<Arc<str>, u64> {
         let mut usage = BTreeMap::new();
         for connection in self.connections.values() {
-            let live = connection.places.values().filter(|place| !place.is_idle_for(connection.given_up_after(), now));
+            let live = connection.places.values().filter(|place| !place.is_idle_for(GIVEN_UP_AFTER, now));
             if let count @ 1.. = live.count() {
                 *usage.entry(Arc::clone(&connection.identity)).or_default() += count as u64;
             }
@@ -246,8 +232,7 @@ impl Places {
 
     fn remove_given_up(&mut self, ids: Vec<u64>, now: Duration) {
         for id in ids {
-            let time = self.of(id).0.given_up_after();
-            self.remove(id, |place| place.is_idle_for(time, now));
+            self.remove(id, |place| place.is_idle_for(GIVEN_UP_AFTER, now));
         }
     }
 
@@ -351,14 +336,6 @@ mod tests {
         assert_listed("limit", call(places, 1, None, CONNECTION_WATCHES_MAX, 0));
         places.watches = WATCHES_MAX;
         assert_listed("limit", call(places, 2, None, 0, 0));
-    }
-
-    #[test]
-    fn watches_that_take_turns_are_not_given_up() {
-        let places = &mut Places::default();
-        read(places, 1, 0..1000);
-        (0..128).for_each(|number| call(places, 1, None, number, 0).expect("it has its place"));
-        assert_matches!(call(places, 1, Some(1000), 1000, 5), Err(Refusal::Invalid(_)));
     }
 
     #[test]

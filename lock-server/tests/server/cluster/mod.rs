@@ -156,8 +156,8 @@ impl Client {
         let attached = call(service.attach(context(), vec![proof])).await.expect("an answer")?;
         let heard = Arc::clone(&self.heard);
         tokio::spawn(async move {
-            while let Ok(Ok(fetched)) = service.fetch_notices(context()).await {
-                heard.notices.lock().extend(fetched.into_iter().flat_map(|of_session| of_session.notices));
+            while let Ok(Ok(fetched)) = service.fetch_mail(context(), Vec::new()).await {
+                heard.notices.lock().extend(fetched.notices.into_iter().flat_map(|of_session| of_session.notices));
                 heard.came.notify_waiters();
             }
         });

@@ -63,7 +63,7 @@ impl Revisions {
         (found < needed).then(|| {
             format!(
                 "ignoring member {member}, because its version is too old (revision {found}, needed {needed}); \
-                 upgrade it to 0.1.9 first"
+                 upgrade it to 0.2.0 first"
             )
         })
     }

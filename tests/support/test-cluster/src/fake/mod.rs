@@ -28,7 +28,7 @@ use wire::{Connection, Endpoint, Listener, Welcome};
 /// Time for which a lock taken by force stays blocked. It does not depend on the lease.
 const FORCED_BLOCKED: Duration = Duration::from_secs(1);
 
-/// Calls under way on one connection. More are refused, as by a member of version 0.1.9.
+/// Calls under way on one connection. More are refused.
 const CALLS_MAX: usize = 256;
 
 /// Gets the number of a member and a request. Returns the answer, or `None` for the usual answer.
@@ -55,8 +55,6 @@ pub struct Control {
     pub freeze: AtomicBool,
     /// The members welcome as the first version did, which is too old for any client.
     pub is_first_version: AtomicBool,
-    /// The members welcome as version 0.1.9 did.
-    pub is_previous_version: AtomicBool,
     /// Number of received questions whether a lock is in use, from sessions that do not hold it.
     pub questions: AtomicUsize,
     /// Id that the members give in their welcome. Each cluster starts with another one.
@@ -234,9 +232,7 @@ async fn serve(control: Arc<Control>, member: usize, mut connection: Connection)
     control.hellos.fetch_add(1, Ordering::SeqCst);
     let cluster = control.cluster.load(Ordering::SeqCst).into();
     let welcomed = if control.is_first_version.load(Ordering::SeqCst) {
-        connection.write_all(&old_welcome(cluster, member as u64, &[])).await
-    } else if control.is_previous_version.load(Ordering::SeqCst) {
-        connection.write_all(&old_welcome(cluster, member as u64, &10u32.to_le_bytes())).await
+        connection.write_all(&first_welcome(cluster, member as u64)).await
     } else {
         connection.welcome(&Welcome::Accepted { cluster, member: member as u64 }).await
     };
@@ -272,8 +268,8 @@ async fn serve(control: Arc<Control>, member: usize, mut connection: Connection)
     tokio::select! { () = work => {}, () = cut.notified() => {} }
 }
 
-/// The welcome of an earlier version. That of the first version has no revision.
-fn old_welcome(cluster: u128, member: u64, revision: &[u8]) -> Vec<u8> {
-    let (version, accepted, length) = (wire::VERSION.to_le_bytes(), [0], (revision.len() as u16).to_le_bytes());
-    [&b"PLUMERIA"[..], &version, &accepted, &cluster.to_le_bytes(), &member.to_le_bytes(), &length, revision].concat()
+/// The welcome of the first version, which has no revision.
+fn first_welcome(cluster: u128, member: u64) -> Vec<u8> {
+    let (version, accepted, length) = (wire::VERSION.to_le_bytes(), [0], 0_u16.to_le_bytes());
+    [&b"PLUMERIA"[..], &version, &accepted, &cluster.to_le_bytes(), &member.to_le_bytes(), &length].concat()
 }

@@ -104,8 +104,8 @@ impl LockService for Server {
         Ok(outcomes)
     }
 
-    async fn enable_permits(self, _: Context, _: LockName) -> Result<(), Refusal> {
-        self.check_primary()
+    async fn retired_enable_permits(self, _: Context, _: LockName) -> Result<(), Refusal> {
+        Err(Refusal::retired())
     }
 
     async fn force_permit(self, _: Context, _: ForceRelease) -> Result<Vec<ForcedGrant>, Refusal> {
@@ -133,9 +133,14 @@ impl LockService for Server {
         Err(Refusal::Invalid("this server has no watches of semaphores".into()))
     }
 
-    async fn renew_waits(self, context: Context, renew: RenewWaits) -> Result<RenewedWaits, Refusal> {
-        let versions = vec![Some(WaitsVersion(1)); renew.len()];
-        Ok(RenewedWaits { renewed: self.renew(context, renew).await?, versions })
+    async fn renew_waits(self, _: Context, keep_alives: RenewWaits) -> Result<RenewedWaits, Refusal> {
+        let versions = vec![Some(WaitsVersion(1)); keep_alives.len()];
+        let mut answers = Vec::new();
+        for keep_alive in keep_alives {
+            answers.push((keep_alive.session, self.renew_one(keep_alive).await));
+        }
+        let load = Load { spread_ms: self.control.spread_ms.load(Ordering::SeqCst), is_crowded: false };
+        Ok(RenewedWaits { renewed: RenewedSessions { answers, load }, versions })
     }
 
     /// The list has no permits, and its version is never that of a renewal.
@@ -231,23 +236,18 @@ impl LockService for Server {
         Ok(proofs.iter().map(|proof| !self.control.table.lock().gone.contains(&proof.session)).collect())
     }
 
-    async fn renew(self, _: Context, keep_alives: Vec<KeepAlive>) -> Result<RenewedSessions, Refusal> {
-        let mut answers = Vec::new();
-        for keep_alive in keep_alives {
-            answers.push((keep_alive.session, self.renew_one(keep_alive).await));
-        }
-        let load = Load { spread_ms: self.control.spread_ms.load(Ordering::SeqCst), is_crowded: false };
-        Ok(RenewedSessions { answers, load })
+    async fn retired_renew(self, _: Context, _: Vec<KeepAlive>) -> Result<(), Refusal> {
+        Err(Refusal::retired())
     }
 
-    async fn fetch_notices(self, _: Context) -> Result<Vec<SessionNotices>, Refusal> {
+    async fn retired_fetch_notices(self, _: Context) -> Result<(), Refusal> {
+        Err(Refusal::retired())
+    }
+
+    async fn fetch_mail(self, _: Context, _: Vec<u64>) -> Result<lock_protocol::Mail, Refusal> {
         let mut notices = Vec::new();
         self.notices.lock().await.recv_many(&mut notices, NOTICES_MAX).await;
-        Ok(notices)
-    }
-
-    async fn fetch_mail(self, context: Context, _: Vec<u64>) -> Result<lock_protocol::Mail, Refusal> {
-        Ok(lock_protocol::Mail { notices: self.fetch_notices(context).await?, questions: Vec::new() })
+        Ok(lock_protocol::Mail { notices, questions: Vec::new() })
     }
 
     /// The fake asks no holder, so a try ends with its timer.

@@ -342,7 +342,7 @@ final class Link {
     }
 
     private void fetchMail(List<Long> inUse) {
-        send(connection.hasQuestions() ? Call.fetchMail(inUse) : Call.fetchNotices(), false, this::onMail, this::leave);
+        send(Call.fetchMail(inUse), false, this::onMail, this::leave);
     }
 
     private void onMail(Mail mail) {
@@ -364,7 +364,7 @@ final class Link {
     }
 
     boolean acceptsQuestion() {
-        return connection.hasQuestions() && questions.size() < QUESTIONS_MAX;
+        return questions.size() < QUESTIONS_MAX;
     }
 
     /** The answer depends on another client, so its delay says nothing about the member. A rejection means "no". */

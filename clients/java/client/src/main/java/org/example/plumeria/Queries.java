@@ -10,6 +10,9 @@ import org.example.plumeria.wire.Refusal;
 
 /** Calls other than submissions and keep-alives. Each is repeated until a primary answers or the caller cancels it. */
 final class Queries {
+    /** Most fetches of changes that a member accepts on one connection. */
+    private static final int FETCHES_MAX = 16_384;
+
     /** A member accepts 256 unanswered calls. Fetches of watches wait there, so they have a limit of their own. */
     private static final int SENT_MAX = 64;
 
@@ -38,13 +41,13 @@ final class Queries {
 
     /** Whether a further fetch would have to wait for its turn. */
     boolean isFull() {
-        return clerk.link != null && size() >= clerk.link.connection.fetchesMax();
+        return clerk.link != null && size() >= FETCHES_MAX;
     }
 
     void send(Link link) {
         for (Iterator<Query<?>> queries = unsent.iterator(); queries.hasNext() && sent.size() - fetches < SENT_MAX; ) {
             Query<?> query = queries.next();
-            if (!query.isFetch || fetches < link.connection.fetchesMax()) {
+            if (!query.isFetch || fetches < FETCHES_MAX) {
                 queries.remove();
                 query.send(link);
             }

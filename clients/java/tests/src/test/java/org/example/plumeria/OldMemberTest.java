@@ -13,7 +13,7 @@ import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.RegisterExtension;
 
-/** The test plays a member with wire revision 9. */
+/** The test plays a member with wire revision 10. */
 class OldMemberTest {
     @RegisterExtension
     static final PlumeriaCluster cluster = new PlumeriaCluster(1);
@@ -28,7 +28,7 @@ class OldMemberTest {
         address = old.address;
         inThread(() -> {
             while (true) {
-                old.welcome(1, 9).close();
+                old.welcome(1, 10).close();
             }
         });
     }
@@ -44,7 +44,7 @@ class OldMemberTest {
         try (Plumeria client = builder.build()) {
             String message = assertThrows(UnavailableException.class, () -> client.acquire("a"))
                     .getMessage();
-            assertTrue(message.contains(address + ": the member runs a version older than 0.1.7; upgrade"), message);
+            assertTrue(message.contains(address + ": the member runs a version older than 0.2.0; upgrade"), message);
         }
     }
 

@@ -22,14 +22,13 @@ final class Relay implements AutoCloseable {
     static final int SUBMIT = 1;
     static final int READ_LOCKS = 15;
     static final int FETCH_CHANGES = 16;
-    static final int FETCH_NOTICES = 26;
     static final int BEGIN_RUN = 28;
     static final int END_RUN = 29;
     static final int IS_IN_USE = 39;
     static final int FETCH_MAIL = 40;
 
-    // Positions of the revision in a welcome, and of the id in the body of a call.
-    private static final int REVISION_OFFSET = 37;
+    // Length of the fixed part of a welcome, and position of the id in the body of a call.
+    private static final int WELCOME_BYTES = 37;
     private static final int ID_OFFSET = 22;
 
     private final FakeMember front = new FakeMember();
@@ -42,8 +41,7 @@ final class Relay implements AutoCloseable {
     /** Gets the number of a call and the member's answer, and returns the answer that the client sees. */
     volatile BiFunction<Integer, byte[], byte[]> onAnswer = (call, answer) -> answer;
 
-    /** The client sees this wire revision in place of the member's. */
-    Relay(String endpoint, int revision) throws IOException {
+    Relay(String endpoint) throws IOException {
         int colon = endpoint.lastIndexOf(':');
         member = new Socket(endpoint.substring(0, colon), Integer.parseInt(endpoint.substring(colon + 1)));
         member.setTcpNoDelay(true);
@@ -51,7 +49,7 @@ final class Relay implements AutoCloseable {
             Socket client = front.accept();
             client.setTcpNoDelay(true);
             member.getOutputStream().write(client.getInputStream().readNBytes(FakeMember.HELLO_BYTES));
-            inThread(() -> passAnswers(client.getOutputStream(), revision));
+            inThread(() -> passAnswers(client.getOutputStream()));
             DataInputStream frames = new DataInputStream(client.getInputStream());
             while (true) {
                 passFrame(frames.readNBytes(frames.readInt()));
@@ -63,11 +61,10 @@ final class Relay implements AutoCloseable {
         return Collections.frequency(calls, call);
     }
 
-    private Void passAnswers(OutputStream client, int revision) throws IOException {
-        ByteBuffer welcome = ByteBuffer.wrap(member.getInputStream().readNBytes(REVISION_OFFSET + Integer.BYTES));
-        welcome.order(ByteOrder.LITTLE_ENDIAN).putInt(REVISION_OFFSET, revision);
+    private Void passAnswers(OutputStream client) throws IOException {
+        ByteBuffer welcome = ByteBuffer.wrap(member.getInputStream().readNBytes(WELCOME_BYTES));
         client.write(welcome.array());
-        int furtherBytes = welcome.getShort(REVISION_OFFSET - Short.BYTES) - Integer.BYTES;
+        int furtherBytes = welcome.order(ByteOrder.LITTLE_ENDIAN).getShort(WELCOME_BYTES - Short.BYTES);
         client.write(member.getInputStream().readNBytes(furtherBytes));
         DataInputStream frames = new DataInputStream(member.getInputStream());
         while (true) {

@@ -43,7 +43,7 @@ class SimultaneousTriesTest {
 
     @BeforeEach
     void connect() throws Exception {
-        relay = new Relay(cluster.endpoints(), 11);
+        relay = new Relay(cluster.endpoints());
         client = Plumeria.builder()
                 .endpoints(relay.address)
                 .connectTimeout(DEADLINE)

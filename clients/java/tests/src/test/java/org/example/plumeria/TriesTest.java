@@ -40,8 +40,8 @@ class TriesTest {
     @RegisterExtension
     static final PlumeriaCluster cluster = new PlumeriaCluster();
 
-    private static Relay relay(int revision) throws Exception {
-        return new Relay(cluster.endpoints(), revision);
+    private static Relay relay() throws Exception {
+        return new Relay(cluster.endpoints());
     }
 
     private static Plumeria connect(Relay relay) throws InterruptedException {
@@ -103,7 +103,7 @@ class TriesTest {
 
     @Test
     void aClientAsksBeforeATryUnlessItsLastTriesHaveSucceeded(Plumeria holder) throws Exception {
-        try (Relay relay = relay(11);
+        try (Relay relay = relay();
                 Plumeria client = connect(relay)) {
             for (int i = 0; i < 20; i++) {
                 client.tryAcquire("streak/" + i).orElseThrow().close();
@@ -167,7 +167,7 @@ class TriesTest {
 
     @Test
     void aJobUsesItsLockOnlyDuringItsWork() throws Exception {
-        try (Relay relay = relay(11);
+        try (Relay relay = relay();
                 Plumeria holder = connect(relay)) {
             List<String> answers = new CopyOnWriteArrayList<>();
             relay.onCall = call -> {
@@ -184,7 +184,7 @@ class TriesTest {
 
     @Test
     void aTaskUsesItsLockOnlyAfterItsCheck() throws Exception {
-        try (Relay relay = relay(11);
+        try (Relay relay = relay();
                 Plumeria holder = connect(relay)) {
             CompletableFuture<Boolean> duringCheck = new CompletableFuture<>();
             relay.onCall = call -> {
@@ -202,7 +202,7 @@ class TriesTest {
 
     @Test
     void aTryOfALockInUseCostsOneQuestionAndNoRequest(Plumeria holder) throws Exception {
-        try (Relay relay = relay(11);
+        try (Relay relay = relay();
                 Plumeria client = connect(relay);
                 Turn turn = job(holder, "busy").begin()) {
             LockRequest set = client.request("another").and("busy", Mode.SHARED);
@@ -216,7 +216,7 @@ class TriesTest {
 
     @Test
     void aQueuedTryAsksAgainUntilTheHolderSaysYes(Plumeria holder) throws Exception {
-        try (Relay relay = relay(11);
+        try (Relay relay = relay();
                 Plumeria client = connect(relay);
                 Guard guard = holder.acquire("late")) {
             waitUntil(() -> {
@@ -233,7 +233,7 @@ class TriesTest {
     @Test
     void theTimerEndsATryIfTheHolderIsSilentAndLeavesNoQuestionBehind() throws Exception {
         CompletableFuture<Boolean> resumed = new CompletableFuture<>();
-        try (Relay relay = relay(11);
+        try (Relay relay = relay();
                 Plumeria holder = connect(relay);
                 Guard guard = holder.acquire("silent");
                 Plumeria client = cluster.builder().connect()) {
@@ -269,7 +269,7 @@ class TriesTest {
 
     @Test
     void plainAcquiresAndTriesOfCachedLocksAskNothing() throws Exception {
-        try (Relay relay = relay(11);
+        try (Relay relay = relay();
                 Plumeria client = connect(relay)) {
             LockRequest request = client.request("plain").cache(true);
             request.acquire().close();
@@ -277,23 +277,6 @@ class TriesTest {
             request.maxHold(DEADLINE).tryAcquire().orElseThrow().close();
             client.acquire("timed", DEADLINE).close();
             assertEquals(0, relay.count(Relay.IS_IN_USE));
-        }
-    }
-
-    @Test
-    void aMemberOfRevision10GetsNoQuestionsAndDeliversNotices(Plumeria other) throws Exception {
-        try (Relay relay = relay(10);
-                Plumeria client = connect(relay)) {
-            Future<Guard> waiting;
-            try (Guard guard = other.acquire("old")) {
-                assertEquals(Optional.empty(), client.tryAcquire("old"));
-                waiting = client.request("old").acquireAsync();
-            }
-            try (Guard guard = get(waiting)) {
-                assertFalse(failsByAnswer(other.request("old")));
-            }
-            assertEquals(0, relay.count(Relay.IS_IN_USE) + relay.count(Relay.FETCH_MAIL));
-            waitUntil(() -> relay.count(Relay.FETCH_NOTICES) > 1);
         }
     }
 }

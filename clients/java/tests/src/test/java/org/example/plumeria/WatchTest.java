@@ -25,7 +25,6 @@ class WatchTest {
     @RegisterExtension
     static final PlumeriaCluster cluster = new PlumeriaCluster(1);
 
-    private static final int REVISION = 11;
     private static final int SETS = 20;
     private static final int SET_SIZE = 64;
 
@@ -48,7 +47,7 @@ class WatchTest {
             request.acquire();
         }
         early = holder.acquire(prefix + "a");
-        relay = new Relay(cluster.endpoints(), REVISION);
+        relay = new Relay(cluster.endpoints());
         watcher = Plumeria.builder()
                 .endpoints(relay.address)
                 .lease(Duration.ofHours(1))

@@ -135,11 +135,6 @@ public final class Call<T> {
                 in -> new Mail(Mail.readNotices(in), in.list(Question::read)));
     }
 
-    /** Replaces {@link #fetchMail} unless the connection {@linkplain Connection#hasQuestions has questions}. */
-    public static Call<Mail> fetchNotices() {
-        return new Call<>(26, out -> {}, in -> new Mail(Mail.readNotices(in), List.of()));
-    }
-
     /** The locks must be ordered by the bytes of their names. The answer is also false if it is unknown (L45). */
     public static Call<Boolean> isInUse(long session, List<Command.Wanted> locks) {
         return new Call<>(39, out -> Command.writeSet(out.number(session), locks), Decoder::flag);

@@ -39,9 +39,7 @@ public final class Connection {
     private static final int WANTED_OFFSET = 35;
     private static final int WELCOME_BYTES = 37;
     /** The oldest wire revision that has all calls of this client. */
-    private static final int REVISION_MIN = 10;
-    /** The first revision that has {@link Call#isInUse} and {@link Call#fetchMail}. */
-    private static final int QUESTIONS_REVISION = 11;
+    private static final int REVISION_MIN = 11;
 
     private static final int BODY_MAX_BYTES = 4 << 20;
 
@@ -53,7 +51,6 @@ public final class Connection {
     private OutputStream out = OutputStream.nullOutputStream();
     private UUID cluster = NO_CLUSTER;
     private long member;
-    private int revision;
     private boolean allowsSpares;
     private long lastId;
     /** A response that has been read, but not taken. */
@@ -122,12 +119,13 @@ public final class Connection {
         if (welcome.get(10) != 0) {
             throw new ProtocolException(new String(rest, UTF_8));
         }
+        int revision = 0;
         if (rest.length >= Integer.BYTES) {
             revision = ByteBuffer.wrap(rest).order(ByteOrder.LITTLE_ENDIAN).getInt();
         }
         if (revision < REVISION_MIN) {
             throw new ProtocolException(
-                    "the member runs a version older than 0.1.7; upgrade the members before their clients");
+                    "the member runs a version older than 0.2.0; upgrade the members before their clients");
         }
         allowsSpares = rest.length > Integer.BYTES && rest[Integer.BYTES] == 1;
         cluster = new UUID(welcome.getLong(19), welcome.getLong(11));
@@ -137,17 +135,6 @@ public final class Connection {
     /** Whether the welcome allows spare connections at the forwarding port. */
     public boolean allowsSpares() {
         return allowsSpares;
-    }
-
-    /** Whether the member passes questions to holders. Otherwise it closes the connection on those calls. */
-    public boolean hasQuestions() {
-        return revision >= QUESTIONS_REVISION;
-    }
-
-    /** How many calls of {@link Call#fetchChanges} may be under way. */
-    public int fetchesMax() {
-        // A member of version 0.1.9 accepts 256 calls of any kind, and renewals need some of them.
-        return revision < 11 ? 128 : 16_384;
     }
 
     /** Time since the member last sent anything, even a part of a frame, in ns. */

@@ -65,7 +65,6 @@ class VectorsTest {
             Map.entry("submit", submission()),
             Map.entry("transfer", alone(Command.transfer("a", TOKEN, SECRET, 600_000))),
             Map.entry("claim", alone(Command.claim("a", SECRET))),
-            Map.entry("fetch_notices", Call.fetchNotices()),
             Map.entry("fetch_mail", Call.fetchMail(List.of(5L, 128L))),
             Map.entry(
                     "is_in_use",
@@ -110,8 +109,6 @@ class VectorsTest {
                         HexFormat.of().parseHex(line.substring(line.indexOf(' ') + 1)));
             }
         }
-        // Members answer these calls, but this client does not make them.
-        vectors.keySet().removeIf(name -> name.matches("(call|answer)/(renew|enable_permits)(/.*)?"));
     }
 
     private static Call<?> callOf(String vector) {
@@ -187,9 +184,9 @@ class VectorsTest {
                         new Notice(Notice.Kind.RECOVER, "", 0, 0, false, 0),
                         new Notice(Notice.Kind.PERMIT_GRANTED, "", 127, TOKEN, false, 130),
                         new Notice(Notice.Kind.PERMIT_FORCED, "a", 127, 0, false, 0)),
-                ((Mail) answer("fetch_notices")).notices().get(0));
-        assertEquals(new Mail(List.of(List.of()), List.of()), answer("fetch_notices/lost"));
-        assertEquals(new Mail(List.of(), List.of()), answer("fetch_notices/none"));
+                ((Mail) answer("fetch_mail/notices")).notices().get(0));
+        assertEquals(new Mail(List.of(List.of()), List.of()), answer("fetch_mail/lost"));
+        assertEquals(new Mail(List.of(), List.of()), answer("fetch_mail/none"));
         Notice revoke = new Notice(Notice.Kind.REVOKE, "a", 0, TOKEN, false, 0);
         assertEquals(
                 new Mail(List.of(List.of(revoke)), List.of(new Question(130, 7, "b", false))), answer("fetch_mail"));
