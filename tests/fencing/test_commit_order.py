@@ -143,15 +143,17 @@ def test_a_late_commit_warns_and_a_strict_client_rolls_it_back(
 
 
 @on("postgresql")
-def test_a_job_and_a_cached_lock_are_checked(
+def test_a_job_and_a_cached_lock_after_a_long_loop_are_checked(
     sessions: Sessions, strict: plumeria.Client, name: str
 ) -> None:
     with pytest.raises(UnsafeTransaction), sessions.begin() as session:
         strict.run_once(name, lambda run: deposit(session), period=3600)
     lock = strict.lock(name, cache=True)
-    for _ in range(200):
-        with pytest.raises(UnsafeTransaction):
-            flushes_at_the_commit(sessions, lock)
+    for _ in range(1000):
+        with lock:
+            pass
+    with pytest.raises(UnsafeTransaction):
+        flushes_at_the_commit(sessions, lock)
 
 
 def commits_inside(sessions: Sessions, lock: Any) -> None:
@@ -307,6 +309,36 @@ def test_a_snapshot_may_begin_in_another_task_or_thread(
                 pool.submit(session.scalar, first_read).result()
             deposit(session)
     assert store.balance() == 102
+
+
+@on("postgresql", "mariadb")
+def test_another_task_does_not_rely_on_a_blocking_lock(
+    store: Sql, sessions: Sessions, strict: plumeria.Client, name: str
+) -> None:
+    async def unrelated(step: asyncio.Barrier) -> None:
+        with sessions.begin() as session:
+            session.scalar(select(Account.id))
+            await step.wait()
+            await step.wait()
+            deposit(session)
+            session.flush()
+            await step.wait()
+            await step.wait()
+
+    async def main() -> None:
+        step = asyncio.Barrier(2)
+        # Both tasks inherit whatever this acquisition leaves in the context.
+        with strict.lock(name):
+            pass
+        task = asyncio.create_task(unrelated(step))
+        await step.wait()
+        with strict.lock(name):
+            await step.wait()
+            await step.wait()
+        await asyncio.gather(step.wait(), task)
+
+    asyncio.run(main())
+    assert store.balance() == 101
 
 
 @on("postgresql", "mariadb")

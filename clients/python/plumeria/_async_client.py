@@ -5,7 +5,6 @@ import datetime
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Self, overload
 
-from plumeria import _acquisitions
 from plumeria._async_locks import (
     AsyncClaim,
     AsyncLock,
@@ -189,8 +188,6 @@ class AsyncClient(BaseClient):
                 status, by = await wait_async(turn)
             if status != "ran":
                 return OnceResult(status, None, *(by or (None, None, None)))
-            if _acquisitions.budget:
-                _acquisitions.record(lock, run, current_task(), False)
             try:
                 value = has_finished(lock, job, await job(run))
             except Exception:

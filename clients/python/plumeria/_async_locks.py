@@ -10,7 +10,7 @@ from contextvars import ContextVar
 from types import CoroutineType, FrameType, TracebackType
 from typing import TYPE_CHECKING, Any
 
-from plumeria import _acquisitions, _native
+from plumeria import _native
 from plumeria._exit import all_sessions
 from plumeria._functions import check_is_coroutine, has_finished
 from plumeria._locks import describe, means_in_use, timeout_of
@@ -153,10 +153,6 @@ class Awaiting[H: _native.Held](_native.Request):
     # Class of the objects that an acquire fills.
     _empty: type[H]
     _kind = "lock"
-    _is_async = True
-
-    def _excludes_others(self) -> bool:
-        return self._is_exclusive
 
     async def _acquire(
         self, timeout: float | None, task: int, frame: FrameType | None
@@ -176,8 +172,6 @@ class Awaiting[H: _native.Held](_native.Request):
                 locks += [self._empty() for _ in self._names[1:]]
                 with self._client.waiting(self._names[0], self._kind):
                     await wait_async(self._begin(locks, timeout, task, frame))
-            if _acquisitions.budget:
-                _acquisitions.record(self, locks[0], task, frame is None)
             return locks
         except BaseException:
             self._undo(locks)
@@ -221,9 +215,6 @@ class Awaiting[H: _native.Held](_native.Request):
         except LockLost as loss:
             if not yields_to_interrupt(self, loss):
                 raise
-        finally:
-            if _acquisitions.recorded.get():
-                _acquisitions.record_release(self)
 
     def locked(self) -> bool:
         """Like `Lock.locked`, but for this process's tasks."""

@@ -5,7 +5,6 @@ import threading
 from collections.abc import Callable, Iterable
 from typing import Any, Self, overload
 
-from plumeria import _acquisitions
 from plumeria._background import has_other_threads
 from plumeria._decorators import LockDecorator, by_name
 from plumeria._functions import check_runs_at_once, has_finished
@@ -315,8 +314,6 @@ class Client(BaseClient):
                 )
             if status != "ran":
                 return OnceResult(status, None, *(by or (None, None, None)))
-            if _acquisitions.budget:
-                _acquisitions.record(lock, run, threading.get_ident(), False)
             try:
                 value = has_finished(lock, job, job(run))
             except SystemExit as end_of_job:

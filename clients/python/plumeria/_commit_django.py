@@ -8,10 +8,9 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from plumeria import _acquisitions
-from plumeria._acquisitions import Acquisition
+from plumeria import _native
 from plumeria._commit_statements import Statement, parse
-from plumeria._commit_uses import RELEASED, Transaction, Use
+from plumeria._commit_uses import RELEASED, Transaction, Use, acquisitions_of_statement
 from plumeria._mistakes import UnsafeTransaction, is_in_atomic, is_in_eager_task
 
 _REMEDY = (
@@ -69,7 +68,7 @@ class _DjangoWrapper:
         many: bool,
         context: dict[str, Any],
     ) -> object:
-        acquisitions = _acquisitions.of_statement()
+        acquisitions = acquisitions_of_statement()
         if not acquisitions and self._transaction is None:
             return execute(sql, params, many, context)
 
@@ -94,18 +93,17 @@ class _DjangoWrapper:
         self,
         connection: Any,
         statement: Statement,
-        acquisitions: tuple[Acquisition, ...],
+        acquisitions: list[_native.Held],
     ) -> None:
         transaction = self._transaction or self._begin(connection)
-        for acquisition in acquisitions:
+        transaction.note_statement()
+        for held in acquisitions:
             if statement.kind == "read":
-                use = Use(acquisition, _READ)
+                use = Use(held, _READ)
             elif statement.kind == "unknown":
-                use = Use(acquisition, _MAY_HAVE_WRITTEN)
+                use = Use(held, _MAY_HAVE_WRITTEN)
             else:
-                is_own = acquisition.caller == threading.get_ident()
-                is_error = is_own and not is_in_eager_task()
-                use = Use(acquisition, _WROTE, is_error)
+                use = Use(held, _WROTE, _protects_write(held))
             transaction.uses[use] = None
 
     def _begin(self, connection: Any) -> Transaction:
@@ -158,6 +156,17 @@ class _DjangoWrapper:
             except UnsafeTransaction:
                 connection.savepoint_rollback(statement.target)
                 raise
+
+
+def _protects_write(held: _native.Held) -> bool:
+    """Whether it is certainly a mistake to release this lock before the write commits.
+
+    A semaphore may only limit the load, and a task does not own its thread's
+    transaction.
+    """
+    is_permit = held._slot is not None
+    is_own_thread = held._caller == threading.get_ident()
+    return is_own_thread and not is_permit and not is_in_eager_task()
 
 
 def _wrap_django_connection(connection: Any, **_: object) -> None:

@@ -3,12 +3,13 @@
 The next holder can then read the old rows. Hooks in Django and SQLAlchemy note the
 locks under which each statement runs, and the commit checks that they are still held.
 So a release neither waits nor fails, and a transaction that rolls back is never judged.
+The native module's `acquisitions.rs` records the acquisitions and releases.
 """
 
 import contextlib
 import sys
 
-from plumeria import _acquisitions, _commit_django, _commit_sqlalchemy
+from plumeria import _commit_django, _commit_sqlalchemy
 
 _INSTALLERS = {
     "django.db": _commit_django.install,
@@ -20,10 +21,7 @@ _watched: set[str] = set()
 def watch_frameworks() -> None:
     """Installs the hooks for the frameworks that the application has imported."""
     for module, install in _INSTALLERS.items():
-        if module not in sys.modules:
-            continue
-        _acquisitions.budget = _acquisitions.BUDGET
-        if module not in _watched:
+        if module in sys.modules and module not in _watched:
             # The module can be a stub, as in a documentation build.
             with contextlib.suppress(ImportError, AttributeError, TypeError):
                 install()

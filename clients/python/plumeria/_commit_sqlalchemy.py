@@ -1,13 +1,14 @@
 """The hooks of `_commit_order` in SQLAlchemy."""
 
+import asyncio
 import importlib
+import threading
 import weakref
 from typing import Any
 
-from plumeria import _acquisitions
-from plumeria._acquisitions import Acquisition
+from plumeria import _native
 from plumeria._commit_statements import is_locking_read, parse, tables_read_by
-from plumeria._commit_uses import RELEASED, Transaction, Use
+from plumeria._commit_uses import RELEASED, Transaction, Use, acquisitions_of_statement
 
 _FENCE_IT = (
     "acquire the lock first, and run the transaction in `with fenced(db, held):`"
@@ -37,19 +38,19 @@ class _AlchemyTransaction(Transaction):
     def __init__(self) -> None:
         super().__init__()
         # The acquisitions during the latest read of each table under a lock.
-        self._readers: dict[str, tuple[Acquisition, ...]] = {}
-        # When a read fixed MySQL's snapshot, by `_acquisitions.clock`. Any task or
+        self._readers: dict[str, list[_native.Held]] = {}
+        # When a read fixed MySQL's snapshot, by `_native.tick`. Any task or
         # thread may have run that read, even one that does not see the locks.
         self.snapshot_at: int | None = None
         # The later acquisitions that have read each table from that snapshot.
-        self._late_readers: dict[str, Acquisition] = {}
+        self._late_readers: dict[str, _native.Held] = {}
         self._stale_write: Use | None = None
         # Unknown until the first statement under a lock, because some drivers send a
         # query for the answer.
         self.is_autocommit: bool | None = None
 
     def read(
-        self, sql: str, acquisitions: tuple[Acquisition, ...], uses_snapshot: bool
+        self, sql: str, acquisitions: list[_native.Held], uses_snapshot: bool
     ) -> None:
         tables = tables_read_by(sql)
         if acquisitions:
@@ -57,19 +58,19 @@ class _AlchemyTransaction(Transaction):
         if not (uses_snapshot and tables) or is_locking_read(sql):
             return
         if self.snapshot_at is None:
-            self.snapshot_at = next(_acquisitions.clock)
-        for acquisition in acquisitions:
-            if acquisition.acquired_at > self.snapshot_at:
-                self._late_readers |= dict.fromkeys(tables, acquisition)
+            self.snapshot_at = _native.tick()
+        for held in acquisitions:
+            if held._acquired_at >= self.snapshot_at and _is_holder(held):
+                self._late_readers |= dict.fromkeys(tables, held)
 
-    def write(self, table: str, acquisitions: tuple[Acquisition, ...]) -> None:
+    def write(self, table: str, acquisitions: list[_native.Held]) -> None:
         if (late := self._late_readers.get(table)) is not None:
             self._stale_write = Use(late, _OLD_SNAPSHOT)
-        readers = self._readers.get(table, ())
+        readers = self._readers.get(table, [])
         # If the write has a new lock of its own, it does not depend on the readers'.
         has_new_lock = any(it not in readers for it in acquisitions)
-        for acquisition in acquisitions if has_new_lock else readers:
-            self.uses[Use(acquisition, _USED)] = None
+        for held in acquisitions if has_new_lock else readers:
+            self.uses[Use(held, _USED)] = None
 
     def follow_sqlite(self, connection: Any) -> None:
         """Its driver delays BEGIN, so the end of a first savepoint commits."""
@@ -91,7 +92,7 @@ _transactions: weakref.WeakKeyDictionary[Any, _AlchemyTransaction] = (
 
 
 def _on_statement(_cursor: object, sql: object, *rest: Any) -> None:
-    acquisitions = _acquisitions.of_statement()
+    acquisitions = acquisitions_of_statement()
     if (context := rest[-1]) is None:
         return
     is_mysql = context.dialect.name in ("mysql", "mariadb")
@@ -112,6 +113,8 @@ def _on_statement(_cursor: object, sql: object, *rest: Any) -> None:
             _watch_commit(connection)
     if transaction.is_autocommit:
         return
+    if acquisitions:
+        transaction.note_statement()
     transaction.follow_sqlite(connection)
     for statement in parse(sql, context.dialect.name):
         if statement.kind == "write":
@@ -121,6 +124,13 @@ def _on_statement(_cursor: object, sql: object, *rest: Any) -> None:
         elif acquisitions or (is_mysql and transaction.snapshot_at is None):
             uses_snapshot = is_mysql and _isolation_of(connection) == "REPEATABLE READ"
             transaction.read(statement.sql, acquisitions, uses_snapshot)
+
+
+def _is_holder(held: _native.Held) -> bool:
+    """Other tasks and threads can inherit an acquisition without relying on it."""
+    if (loop := asyncio._get_running_loop()) is not None:
+        return held._caller == id(asyncio.current_task(loop))
+    return held._caller == threading.get_ident()
 
 
 def _watch_commit(connection: Any) -> None:

@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from plumeria._acquisitions import Acquisition
+from plumeria import _native
 from plumeria._commit_statements import Statement
 from plumeria._mistakes import BEFORE_COMMIT, report_transaction
 
@@ -10,32 +10,48 @@ RELEASED = (
     "a transaction {} under the lock, but the lock was released before the commit, so "
     "the next holder can miss its writes; "
 )
+# Most transactions that one context remembers.
+_REMEMBERED_MAX = 16
+
+
+def acquisitions_of_statement() -> list[_native.Held]:
+    """The locks under which the current code runs, unless they disable the check."""
+    if acquisitions := _native.acquisitions_of_statement():
+        return [held for held in acquisitions if not held._allowed & BEFORE_COMMIT.bit]
+    return acquisitions
 
 
 class Use(NamedTuple):
     """What to report if the acquisition ends before the commit."""
 
-    acquisition: Acquisition
+    held: _native.Held
     problem: str
     is_error: bool = False
 
     def rejects(self) -> bool:
-        is_error = self.is_error and self.acquisition.is_certain
-        return is_error or self.acquisition.held._is_strict
+        # A parked lock still excludes others, and its ticket may wait for the commit.
+        is_error = self.is_error and not self.held._is_transferred
+        return is_error or self.held._is_strict
 
     def report(self) -> None:
-        name = self.acquisition.held.name
-        report_transaction(BEFORE_COMMIT, self.problem, name, self.rejects())
+        report_transaction(BEFORE_COMMIT, self.problem, self.held.name, self.rejects())
 
 
 class Transaction:
     """The uses of locks that a commit would make permanent."""
 
     def __init__(self) -> None:
+        self._number = _native.tick()
         # An ordered set.
         self.uses: dict[Use, None] = {}
         # The number of uses before each savepoint.
         self._savepoints: dict[str, int] = {}
+
+    def note_statement(self) -> None:
+        """Call this for each statement under a lock, in the statement's context."""
+        remembered = _native.transactions.get()
+        if self._number not in remembered:
+            _native.transactions.set((*remembered[1 - _REMEMBERED_MAX :], self._number))
 
     def follow_savepoints(self, statement: Statement) -> None:
         if statement.kind == "savepoint":
@@ -49,6 +65,14 @@ class Transaction:
 
     def check(self) -> None:
         """Call this just before the commit, and roll back if it raises."""
-        early = [use for use in self.uses if use.acquisition.is_released()]
+        early = [use for use in self.uses if self._outlives(use.held)]
         if early:
             max(early, key=Use.rejects).report()
+
+    def _outlives(self, held: _native.Held) -> bool:
+        """Whether code that ran a statement in this transaction has released the lock.
+
+        Any other release proves nothing: the transaction may belong to background work
+        that needs no lock, or a manual guard may have been passed on to unrelated work.
+        """
+        return self._number in (held._transactions_at_release or ())

@@ -8,8 +8,7 @@ from collections.abc import Callable
 from types import FrameType
 from typing import Any
 
-from plumeria import _acquisitions, _native
-from plumeria._commit_order import watch_frameworks
+from plumeria import _native
 from plumeria._exit import all_sessions
 from plumeria._functions import check_can_decorate, has_finished
 from plumeria._mistakes import (
@@ -70,9 +69,7 @@ class Held(_native.Held):
             PlumeriaError: After any other error, the lock is neither parked nor valid.
         """
         confirmed(self._confirm_step())
-        transfer = _native.begin_transfer(self, within, all_sessions())
-        _acquisitions.record_transfer(self)
-        return wait(transfer)
+        return wait(_native.begin_transfer(self, within, all_sessions()))
 
     def wait_lost(self, timeout: float | None = None) -> bool:
         """Waits until the lock is lost. Returns False after `timeout` seconds."""
@@ -126,18 +123,6 @@ class Blocking[H: _native.Held](_native.Request):
     # Class of the objects that an acquire fills.
     _empty: type[H]
     _kind = "lock"
-    _is_async = False
-
-    def _excludes_others(self) -> bool:
-        return self._is_exclusive
-
-    def _record(self, held: H, is_manual: bool = False) -> None:
-        """Lets `_commit_order` see the acquisition."""
-        # With Django, callers ignore the budget, because its check rejects commits.
-        if not _acquisitions.budget:
-            watch_frameworks()
-        if _acquisitions.budget:
-            _acquisitions.record(self, held, threading.get_ident(), is_manual)
 
     def _wait(
         self, locks: list[H], timeout: float | None, frame: FrameType | None
@@ -169,12 +154,9 @@ class Blocking[H: _native.Held](_native.Request):
         timeout = timeout_of(self, blocking, timeout)
         locks = [self._empty()]
         try:
-            if (held := self._take(locks[0], threading.get_ident(), None)) is None:
+            if self._take(locks[0], threading.get_ident(), None) is None:
                 locks += [self._empty() for _ in self._names[1:]]
-                held = self._wait(locks, timeout, None)[0]
-            if _acquisitions.budget or "django.db" in sys.modules:
-                # Only its owner releases an rlock, possibly through another object.
-                self._record(held, is_manual=not isinstance(self, RLock))
+                self._wait(locks, timeout, None)
             if (handled := sys.exception()) is not None:
                 note_acquire_in_handler(self, handled)
             return True
@@ -199,9 +181,6 @@ class Blocking[H: _native.Held](_native.Request):
         except LockLost as loss:
             if not yields_to_interrupt(self, loss):
                 raise
-        finally:
-            if _acquisitions.recorded.get():
-                _acquisitions.record_release(self)
 
     def locked(self) -> bool:
         """Whether any thread in this process holds the lock through this object.
@@ -258,14 +237,10 @@ class Lock(_native.LockRequest, Blocking[Held]):
     def __enter__(self) -> Held:
         held = Held()
         try:
-            taken = (
+            return (
                 self._take(held, threading.get_ident(), sys._getframe(1))
                 or self._wait([held], self._timeout, sys._getframe(1))[0]
             )
-            # The test is inline because a call would slow down a cached lock.
-            if _acquisitions.budget or "django.db" in sys.modules:
-                self._record(taken)
-            return taken
         except BaseException:
             self._undo([held])
             raise
@@ -352,7 +327,6 @@ class LockSet(_native.SetRequest, Blocking[Held]):
         locks = [Held() for _ in self._names]
         try:
             self._wait(locks, self._timeout, sys._getframe(1))
-            self._record(locks[0])
             return {held.name: held for held in locks}
         except BaseException:
             self._undo(locks)

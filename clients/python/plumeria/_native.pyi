@@ -1,3 +1,4 @@
+from contextvars import ContextVar
 from types import FrameType, TracebackType
 from typing import Any, Literal, Self, final
 
@@ -26,6 +27,8 @@ type RequestOptions = tuple[
 ]
 
 VERSION: str
+# The numbers of the transactions in which the current code has used a lock.
+transactions: ContextVar[tuple[int, ...]]
 
 @final
 class Doorbell:
@@ -69,6 +72,14 @@ class Held:
     @property
     def _allowed(self) -> int: ...
     @property
+    def _caller(self) -> int: ...
+    @property
+    def _acquired_at(self) -> int: ...
+    @property
+    def _is_transferred(self) -> bool: ...
+    @property
+    def _transactions_at_release(self) -> tuple[int, ...] | None: ...
+    @property
     def valid(self) -> bool:
         """Whether the lock is still held. Only a suspended lock can recover."""
     @property
@@ -97,8 +108,6 @@ class Request:
     def _timeout(self) -> float | None: ...
     @property
     def _names(self) -> list[str]: ...
-    @property
-    def _is_exclusive(self) -> bool: ...
     @property
     def _allowed(self) -> int: ...
     def _take[H: Held](
@@ -163,7 +172,6 @@ class PermitRequest(Request):
     def __new__(
         cls, client: Client, name: str, limit: int, weight: int, options: RequestOptions
     ) -> Self: ...
-    def __getnewargs__(self) -> tuple[Client, str, int, int, RequestOptions]: ...
 
 @final
 class Events:
@@ -224,6 +232,8 @@ class Client:
     def end_session(self, flush: bool) -> Operation[object]: ...
     def detach_session(self) -> None: ...
 
+def acquisitions_of_statement() -> list[Held]: ...
+def tick() -> int: ...
 def readable(seconds: float) -> str: ...
 def begin_transfer(
     held: Held, within: float, clients: list[Client]

@@ -6,7 +6,7 @@ import threading
 from collections.abc import Iterator
 from typing import Any
 
-from plumeria import _acquisitions, _native
+from plumeria import _native
 from plumeria._async_locks import Awaiting, current_task
 from plumeria._locks import Blocking
 from plumeria._mistakes import yields_to_interrupt
@@ -55,12 +55,6 @@ class AsyncPermit(_Permit):
         return await finishes_within(self._lost(), timeout)
 
 
-def _is_only_permit(request: _native.PermitRequest) -> bool:
-    """Whether two permits of this weight exceed the limit, as with a lock."""
-    _, _, limit, weight, _ = request.__getnewargs__()
-    return 2 * weight > limit
-
-
 @contextlib.contextmanager
 def _releasing(request: _native.Request) -> Iterator[None]:
     """Gives the release of a specific permit the behaviour of `Lock.release`."""
@@ -69,8 +63,6 @@ def _releasing(request: _native.Request) -> Iterator[None]:
     except LockLost as loss:
         if not yields_to_interrupt(request, loss):
             raise
-    finally:
-        _acquisitions.record_release(request)
 
 
 class Semaphore(_native.PermitRequest, Blocking[Permit]):
@@ -84,15 +76,10 @@ class Semaphore(_native.PermitRequest, Blocking[Permit]):
     _empty = Permit
     _kind = "permit"
 
-    def _excludes_others(self) -> bool:
-        return _is_only_permit(self)
-
     def __enter__(self) -> Permit:
         permits = [Permit()]
         try:
-            self._wait(permits, self._timeout, sys._getframe(1))
-            self._record(permits[0])
-            return permits[0]
+            return self._wait(permits, self._timeout, sys._getframe(1))[0]
         except BaseException:
             self._undo(permits)
             raise
@@ -127,9 +114,6 @@ class AsyncSemaphore(_native.PermitRequest, Awaiting[AsyncPermit]):
     __slots__ = ()
     _empty = AsyncPermit
     _kind = "permit"
-
-    def _excludes_others(self) -> bool:
-        return _is_only_permit(self)
 
     async def __aenter__(self) -> AsyncPermit:
         return (await self._acquire(self._timeout, current_task(), sys._getframe(1)))[0]

@@ -18,6 +18,7 @@
 //! `Request::holds` locks a mutex, under which no Python code may run. Examining a frame can run Python code. So these
 //! functions first copy the holds that they need, and then examine the copies.
 
+use std::slice;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -27,6 +28,7 @@ use lock_client::{LockName, Mode, Period};
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 
+use crate::acquisitions;
 use crate::confirm;
 use crate::context_mark::ContextMark;
 use crate::errors::{Class, about, exception, warn};
@@ -97,6 +99,7 @@ pub(crate) fn take(
     let Some(lock) = client.client.acquire_cached(&request.request, purpose) else { return Ok(None) };
     empty.get().fill(lock);
     add(this, empty.clone_ref(py), None, caller, block)?;
+    acquisitions::record(this, slice::from_ref(&empty), caller)?;
     Ok(Some(empty))
 }
 
@@ -123,7 +126,7 @@ pub(crate) fn begin(
     let object = this.clone().unbind();
     // The poll that obtains the locks runs this before it returns to Python.
     let record = move |py: Python<'_>, locks: Vec<binding::Held>| {
-        add_all(object.bind(py), locks, empty, caller, block.as_ref())?;
+        add_all(object.bind(py), locks, &empty, caller, block.as_ref())?;
         Ok(py.None())
     };
 
@@ -161,7 +164,8 @@ pub(crate) fn begin_once(
     Ok(Operation::converting(turn, move |py, turn| match turn {
         Turn::Run(lock) => {
             empty.get().fill(lock);
-            add(object.bind(py), empty, None, caller, block)?;
+            add(object.bind(py), empty.clone_ref(py), None, caller, block)?;
+            acquisitions::record(object.bind(py), &[empty], caller)?;
             ("ran", py.None()).into_py_any(py)
         }
         Turn::Skip { status, by } => (status, by).into_py_any(py),
@@ -269,15 +273,15 @@ fn is_lock_object_dropped(py: Python<'_>, copy: &Hold) -> PyResult<bool> {
 fn add_all(
     this: &Bound<'_, Request>,
     locks: Vec<binding::Held>,
-    empty: Vec<Py<Held>>,
+    empty: &[Py<Held>],
     caller: Caller,
     block: Option<&Site>,
 ) -> PyResult<()> {
     for (lock, held) in locks.into_iter().zip(empty) {
         held.get().fill(lock);
-        add(this, held, None, caller, block.map(|site| site.clone_ref(this.py())))?;
+        add(this, held.clone_ref(this.py()), None, caller, block.map(|site| site.clone_ref(this.py())))?;
     }
-    Ok(())
+    acquisitions::record(this, empty, caller)
 }
 
 /// Records a hold. For a reentry, `held` is the object of the outer hold, and `unused` is the one that stays empty.

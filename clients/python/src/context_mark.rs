@@ -42,6 +42,6 @@ impl ContextMark {
 
 fn current_marks(py: Python<'_>) -> Vec<Weak<()>> {
     let variable = &Interpreter::get().context_marks;
-    let Ok(value) = variable.call_method1(py, intern!(py, "get"), (py.None(),)) else { return Vec::new() };
+    let Ok(value) = variable.call_method0(py, intern!(py, "get")) else { return Vec::new() };
     value.cast_bound::<Marks>(py).map_or(Vec::new(), |marks| marks.get().0.clone())
 }

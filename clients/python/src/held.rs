@@ -8,10 +8,12 @@ use lock_binding::{self as binding, Error};
 use lock_client::Mode;
 use pyo3::prelude::*;
 
+use crate::acquisitions::Acquisition;
 use crate::arguments::text;
 use crate::confirm;
 use crate::errors::{Class, exception, warn};
 use crate::operation::Operation;
+use crate::owner::Caller;
 
 /// Base of `plumeria.Held`. Python makes an empty one, and a `Request` fills it.
 #[pyclass(frozen, subclass, module = "plumeria._native")]
@@ -25,6 +27,7 @@ pub(crate) struct Held {
     pub(crate) allowed: AtomicU8,
     /// Whether the log has the warning of a token that was read too late.
     has_warned: AtomicBool,
+    pub(crate) acquisition: Acquisition,
 }
 
 impl Held {
@@ -47,8 +50,8 @@ impl Held {
 impl Held {
     #[new]
     fn new() -> Self {
-        let (lock, is_shown, is_strict, allowed, has_warned) = Default::default();
-        Held { lock, is_shown, is_strict, allowed, has_warned }
+        let (lock, is_shown, is_strict, allowed, has_warned, acquisition) = Default::default();
+        Held { lock, is_shown, is_strict, allowed, has_warned, acquisition }
     }
 
     /// Name of the lock.
@@ -93,6 +96,26 @@ impl Held {
     #[getter]
     fn _allowed(&self) -> u8 {
         self.allowed.load(Ordering::Relaxed)
+    }
+
+    #[getter]
+    fn _caller(&self) -> Caller {
+        self.acquisition.caller.load(Ordering::Relaxed)
+    }
+
+    #[getter]
+    fn _acquired_at(&self) -> u64 {
+        self.acquisition.acquired_at.load(Ordering::Relaxed)
+    }
+
+    #[getter]
+    fn _is_transferred(&self) -> bool {
+        self.acquisition.is_transferred.load(Ordering::Relaxed)
+    }
+
+    #[getter]
+    fn _transactions_at_release(&self) -> Option<&Py<PyAny>> {
+        self.acquisition.transactions_at_release.get()
     }
 
     /// Whether the lock is still held. Once false, it stays false unless you set `outage_grace`. In that

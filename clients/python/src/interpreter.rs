@@ -10,7 +10,7 @@ use std::sync::OnceLock;
 
 use pyo3::exceptions::PyImportError;
 use pyo3::prelude::*;
-use pyo3::types::{PyDict, PyType};
+use pyo3::types::{IntoPyDict, PyDict, PyTuple, PyType};
 
 /// It is never freed, because a destructor can call us at any point of an exit.
 static INTERPRETER: OnceLock<Interpreter> = OnceLock::new();
@@ -32,6 +32,11 @@ pub(crate) struct Interpreter {
     pub(crate) instruction_names: Py<PyAny>,
     /// The context variable of [`crate::context_mark`].
     pub(crate) context_marks: Py<PyAny>,
+    /// The context variables of [`crate::acquisitions`].
+    pub(crate) acquisitions: Py<PyAny>,
+    pub(crate) transactions: Py<PyAny>,
+    /// `acquisitions.get`, which each acquire calls.
+    pub(crate) get_acquisitions: Py<PyAny>,
 }
 
 impl Interpreter {
@@ -49,13 +54,17 @@ impl Interpreter {
         let sys = py.import("sys")?;
         let modules = sys.getattr("modules")?.cast_into::<PyDict>()?;
         let class = |name: &&str| Ok(errors.getattr(*name)?.cast_into::<PyType>()?.unbind());
+        let acquisitions = context_variable(py, "acquisitions", py.None().bind(py))?;
         let importing = Interpreter {
             errors: error_names.iter().map(class).collect::<PyResult<_>>()?,
             modules: modules.clone().unbind(),
             get_frame: sys.getattr("_getframe")?.unbind(),
             get_refcount: sys.getattr("getrefcount")?.unbind(),
             instruction_names: py.import("opcode")?.getattr("opname")?.unbind(),
-            context_marks: py.import("contextvars")?.call_method1("ContextVar", ("reentrant_holds",))?.unbind(),
+            context_marks: context_variable(py, "reentrant_holds", py.None().bind(py))?.unbind(),
+            get_acquisitions: acquisitions.getattr("get")?.unbind(),
+            acquisitions: acquisitions.unbind(),
+            transactions: context_variable(py, "transactions", &PyTuple::empty(py))?.unbind(),
         };
         let first = INTERPRETER.get_or_init(|| importing);
         if !first.modules.is(&modules) {
@@ -66,4 +75,9 @@ impl Interpreter {
         // so they need the same classes.
         error_names.iter().zip(&first.errors).try_for_each(|(name, class)| errors.setattr(*name, class))
     }
+}
+
+fn context_variable<'py>(py: Python<'py>, name: &str, default: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
+    let keywords = [("default", default)].into_py_dict(py)?;
+    py.import("contextvars")?.call_method("ContextVar", (name,), Some(&keywords))
 }

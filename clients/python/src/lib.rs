@@ -10,6 +10,7 @@
 //!   that only Python threads use is locked at a fork, and the interpreter can end at any time.
 
 mod acquire;
+mod acquisitions;
 mod arguments;
 mod client;
 mod confirm;
@@ -54,8 +55,11 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<revocation::Revocation>()?;
     module.add_class::<revocation::Revocations>()?;
     module.add_class::<watch::Watch>()?;
+    module.add_function(wrap_pyfunction!(acquisitions::acquisitions_of_statement, module)?)?;
+    module.add_function(wrap_pyfunction!(acquisitions::tick, module)?)?;
     module.add_function(wrap_pyfunction!(transfer::begin_transfer, module)?)?;
     module.add_function(wrap_pyfunction!(readable, module)?)?;
+    module.add("transactions", &interpreter::Interpreter::get().transactions)?;
     module.add("VERSION", env!("CARGO_PKG_VERSION"))
 }
 

@@ -147,12 +147,6 @@ impl Request {
         self.names().map(LockName::as_str).collect()
     }
 
-    /// Whether one of the locks is exclusive.
-    #[getter]
-    fn _is_exclusive(&self) -> bool {
-        self.request.locks.iter().any(|(_, mode)| *mode == Mode::Exclusive)
-    }
-
     /// Lets `pickle` make an equal object that holds nothing. A decorated function contains its lock object.
     fn __getnewargs__<'py>(this: &Bound<'py, Self>) -> PyResult<Bound<'py, PyTuple>> {
         let (py, Request { client, request, kind, timeout_s, grace, allowed, ticket, .. }) = (this.py(), this.get());

@@ -80,6 +80,7 @@ impl Released {
 
     /// Frees the lock of a hold that was the last one to use it.
     fn free(&mut self, hold: Hold) {
+        hold.held.get().acquisition.note_release();
         if let Err(error) = hold.lock().release() {
             self.fail(exception(error));
         }

@@ -25,6 +25,7 @@ pub(crate) fn begin_transfer(held: &Bound<'_, Held>, within: f64, clients: Vec<P
 
     let within = duration("within", within).map_err(exception)?;
     let transfer = lock.transfer(within).map_err(exception)?;
+    held.get().acquisition.note_transfer();
 
     // A block ends its own hold. After `acquire`, the program need not call `release`. If it does, the entry in
     // `transferred` keeps that call from failing, and from ending the hold of another caller.

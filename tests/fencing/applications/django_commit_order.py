@@ -387,7 +387,7 @@ class WithCommits(Cases):
             deposit()
             execute("TRUNCATE drafts")
 
-    def test_doubtful_a_background_thread_counts_unless_it_is_allowed(self) -> None:
+    def test_right_background_work_outlives_the_lock(self) -> None:
         step = threading.Barrier(2, timeout=30)
 
         def audit() -> None:
@@ -396,17 +396,27 @@ class WithCommits(Cases):
                 step.wait()
                 step.wait()
 
-        async def run(**options: Any) -> None:
-            async with plumeria.AsyncClient(strict=True) as locks:
-                async with locks.lock(self.name, **options):
-                    task = asyncio.create_task(sync_to_async(audit)())
-                    await asyncio.to_thread(step.wait)
-                await asyncio.gather(asyncio.to_thread(step.wait), task)
+        async def run(lock: Any) -> None:
+            async with contextlib.AsyncExitStack() as stack:
+                if isinstance(lock, plumeria.Lock):
+                    stack.enter_context(lock)
+                else:
+                    await stack.enter_async_context(lock)
+                await sync_to_async(atomic(deposit))()
+                task = asyncio.create_task(sync_to_async(audit)())
+                await asyncio.to_thread(step.wait)
+            await asyncio.gather(asyncio.to_thread(step.wait), task)
 
-        with self.commits(0), rejected():
-            asyncio.run(run())
-        with self.commits(1):
-            asyncio.run(run(allow=["release-before-commit"]))
+        async def main() -> None:
+            async with plumeria.AsyncClient(strict=True) as locks:
+                await run(locks.lock(self.name))
+            await run(strict.lock(self.name))
+
+        with self.commits(4):
+            asyncio.run(main())
+        # Here, the background work runs on the caller's thread.
+        with self.commits(4):
+            async_to_sync(main)()
 
     def test_twin_the_release_follows_the_commit(self) -> None:
         lock = strict.lock(self.name)

@@ -1,0 +1,142 @@
+//! Tells `plumeria._commit_order` under which locks a statement runs, and which transactions a release concerns.
+//!
+//! A context variable lists the acquisitions that exclude other holders. So the list follows a request into
+//! `sync_to_async` and SQLAlchemy's greenlets, but not into the next request on the same thread. Setting a variable
+//! would slow down a cached lock, so each thread or task sets it once, and then changes its list in place.
+//!
+//! Background work inherits the list too. To tell it from the critical section, a second variable has the transactions
+//! in which the current code has run a statement, and the release saves its value. A background task sets that variable
+//! only in its own copy of the context, whereas `sync_to_async` copies it back to the task that has awaited the call.
+//!
+//! No function here runs Python code, so no signal handler can interrupt an acquire or a release.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use lock_binding::Mutex;
+use lock_client::Mode;
+use pyo3::intern;
+use pyo3::prelude::*;
+
+use crate::held::Held;
+use crate::holds::Kind;
+use crate::interpreter::Interpreter;
+use crate::owner::Caller;
+use crate::request::Request;
+
+/// Most acquisitions that one list has. Each statement examines all of them.
+const LISTED_MAX: usize = 16;
+
+/// Orders the acquisitions and database snapshots of all threads and tasks.
+static CLOCK: AtomicU64 = AtomicU64::new(0);
+
+/// What a `Held` records about its acquisition.
+#[derive(Default)]
+pub(crate) struct Acquisition {
+    pub(crate) caller: AtomicU64,
+    /// The latest result of [`tick`] before the acquisition.
+    pub(crate) acquired_at: AtomicU64,
+    pub(crate) is_transferred: AtomicBool,
+    /// The transactions of the code that has released the lock. Set only after a statement.
+    pub(crate) transactions_at_release: OnceLock<Py<PyAny>>,
+    has_statement: AtomicBool,
+    /// A lost lock counts as held until the application releases it.
+    has_ended: AtomicBool,
+}
+
+impl Acquisition {
+    /// Call this in the context that releases the lock.
+    pub(crate) fn note_release(&self) {
+        self.has_ended.store(true, Ordering::Relaxed);
+        if !self.has_statement.load(Ordering::Relaxed) {
+            return;
+        }
+        if let Ok(transactions) = Python::attach(|py| Interpreter::get().transactions.call_method0(py, "get")) {
+            self.transactions_at_release.get_or_init(|| transactions);
+        }
+    }
+
+    pub(crate) fn note_transfer(&self) {
+        self.has_ended.store(true, Ordering::Relaxed);
+        self.is_transferred.store(true, Ordering::Relaxed);
+    }
+}
+
+/// The value of the context variable.
+#[pyclass(frozen, module = "plumeria._native")]
+struct Acquisitions {
+    /// The only thread or task that adds to this list.
+    caller: Caller,
+    /// Oldest first. An acquisition can end in another context than it began, so the next one removes it.
+    list: Mutex<Vec<Py<Held>>>,
+}
+
+/// Lists a new acquisition in the current context, if it excludes other holders. `objects` has one for each name.
+pub(crate) fn record(this: &Bound<'_, Request>, objects: &[Py<Held>], caller: Caller) -> PyResult<()> {
+    let py = this.py();
+    let Some(position) = first_exclusive(this.get()) else { return Ok(()) };
+    let held = &objects[position];
+    held.get().acquisition.caller.store(caller, Ordering::Relaxed);
+    held.get().acquisition.acquired_at.store(CLOCK.load(Ordering::Relaxed), Ordering::Relaxed);
+
+    let own = of_caller(py, caller)?;
+    let mut list = own.get().list.lock();
+    list.retain(|held| !has_ended(held));
+    if list.len() == LISTED_MAX {
+        list.remove(0);
+    }
+    list.push(held.clone_ref(py));
+    Ok(())
+}
+
+/// The acquisitions under which the current code runs a statement.
+#[pyfunction]
+pub(crate) fn acquisitions_of_statement(py: Python<'_>) -> PyResult<Vec<Py<Held>>> {
+    let acquisitions = still_held(of_context(py)?.as_ref());
+    for held in &acquisitions {
+        held.get().acquisition.has_statement.store(true, Ordering::Relaxed);
+    }
+    Ok(acquisitions)
+}
+
+/// Returns a number that is greater than all earlier ones.
+#[pyfunction]
+pub(crate) fn tick() -> u64 {
+    CLOCK.fetch_add(1, Ordering::Relaxed) + 1
+}
+
+/// The position of the first name that no other holder can have at the same time.
+fn first_exclusive(request: &Request) -> Option<usize> {
+    if let Kind::Permit(size) = request.kind {
+        let is_only_permit = size.weight() > size.limit() / 2;
+        return is_only_permit.then_some(0);
+    }
+    request.request.locks.iter().position(|(_, mode)| *mode == Mode::Exclusive)
+}
+
+fn of_context(py: Python<'_>) -> PyResult<Option<Bound<'_, Acquisitions>>> {
+    Ok(Interpreter::get().get_acquisitions.bind(py).call0()?.cast_into_exact().ok())
+}
+
+/// Replaces a list that the context has inherited from another thread or task with a copy.
+fn of_caller(py: Python<'_>, caller: Caller) -> PyResult<Bound<'_, Acquisitions>> {
+    let inherited = match of_context(py)? {
+        Some(own) if own.get().caller == caller => return Ok(own),
+        other => other,
+    };
+    let own = Bound::new(py, Acquisitions { caller, list: Mutex::new(still_held(inherited.as_ref())) })?;
+    Interpreter::get().acquisitions.call_method1(py, intern!(py, "set"), (&own,))?;
+    Ok(own)
+}
+
+fn still_held(acquisitions: Option<&Bound<'_, Acquisitions>>) -> Vec<Py<Held>> {
+    let Some(acquisitions) = acquisitions else { return Vec::new() };
+    let list = acquisitions.get().list.lock();
+    list.iter().filter(|held| !has_ended(held)).map(|held| held.clone_ref(acquisitions.py())).collect()
+}
+
+/// A forked child inherits the list of its parent, but not the locks.
+fn has_ended(held: &Py<Held>) -> bool {
+    let held = held.get();
+    held.acquisition.has_ended.load(Ordering::Relaxed) || held.filled().is_none_or(|lock| lock.is_inherited())
+}
