@@ -18,8 +18,8 @@ from plumeria._mistakes import (
     TRUTH_VALUE,
     check_no_template,
     note_acquire_in_handler,
+    report_loss,
     truth_of_lock,
-    yields_to_interrupt,
 )
 from plumeria._outages import confirmed_async
 from plumeria._waiting import finishes_within, wait_async
@@ -213,8 +213,7 @@ class Awaiting[H: _native.Held](_native.Request):
         try:
             self._release_soon(current_task())
         except LockLost as loss:
-            if not yields_to_interrupt(self, loss):
-                raise
+            report_loss(self, loss)
 
     def locked(self) -> bool:
         """Like `Lock.locked`, but for this process's tasks."""

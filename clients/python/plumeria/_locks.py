@@ -14,9 +14,9 @@ from plumeria._functions import check_can_decorate, has_finished
 from plumeria._mistakes import (
     check_no_template,
     note_acquire_in_handler,
+    report_loss,
     truth_of_lock,
     watching_loop,
-    yields_to_interrupt,
 )
 from plumeria._outages import confirmed
 from plumeria._waiting import wait, wait_at_most
@@ -179,8 +179,7 @@ class Blocking[H: _native.Held](_native.Request):
         try:
             self._release(threading.get_ident())
         except LockLost as loss:
-            if not yields_to_interrupt(self, loss):
-                raise
+            report_loss(self, loss)
 
     def locked(self) -> bool:
         """Whether any thread in this process holds the lock through this object.

@@ -222,7 +222,7 @@ def is_in_atomic(connection: Any) -> bool:
 
 
 def note_acquire_in_handler(request: _native.Request, error: BaseException) -> None:
-    """Marks the exceptions that were being handled already, for `yields_to_interrupt`.
+    """Marks the exceptions that were being handled already, for `report_loss`.
 
     The mark is on the exception, because threads can share the lock object.
     """
@@ -235,16 +235,15 @@ def note_acquire_in_handler(request: _native.Request, error: BaseException) -> N
         outer = outer.__context__
 
 
-def yields_to_interrupt(request: _native.Request, loss: LockLost) -> bool:
-    """Logs the loss that a release reports, if raising it would hide an interrupt.
+def report_loss(request: _native.Request, loss: LockLost) -> None:
+    """Raises a release's loss, or only logs it if raising it would hide an interrupt.
 
     As at the end of a block, an interrupt is anything but an `Exception`,
     such as a cancellation. It must have been raised since the acquire.
     """
     interrupt = loss.__context__
     if interrupt is None or isinstance(interrupt, Exception):
-        return False
+        raise loss
     if request._names[0] in vars(interrupt).get(_ACQUIRED_LATER, ()):
-        return False
+        raise loss
     logging.getLogger("plumeria").warning("%s", loss)
-    return True

@@ -1,15 +1,13 @@
 """Semaphores and their permits."""
 
-import contextlib
 import sys
 import threading
-from collections.abc import Iterator
 from typing import Any
 
 from plumeria import _native
 from plumeria._async_locks import Awaiting, current_task
 from plumeria._locks import Blocking
-from plumeria._mistakes import yields_to_interrupt
+from plumeria._mistakes import report_loss
 from plumeria._outages import confirmed, confirmed_async
 from plumeria._waiting import finishes_within, wait_at_most
 from plumeria.errors import LockLost
@@ -55,16 +53,6 @@ class AsyncPermit(_Permit):
         return await finishes_within(self._lost(), timeout)
 
 
-@contextlib.contextmanager
-def _releasing(request: _native.Request) -> Iterator[None]:
-    """Gives the release of a specific permit the behaviour of `Lock.release`."""
-    try:
-        yield
-    except LockLost as loss:
-        if not yields_to_interrupt(request, loss):
-            raise
-
-
 class Semaphore(_native.PermitRequest, Blocking[Permit]):
     """A distributed semaphore from `Client.semaphore`. Threads can share it.
 
@@ -96,11 +84,13 @@ class Semaphore(_native.PermitRequest, Blocking[Permit]):
             NotHeld: The permit is not held, or the call is ambiguous because other
                 threads acquired several permits and your code has read `held`.
         """
-        if permit is None:
-            super().release()
-        else:
-            with _releasing(self):
+        try:
+            if permit is None:
+                self._release(threading.get_ident())
+            else:
                 self._release_held(permit).wait()
+        except LockLost as loss:
+            report_loss(self, loss)
 
     @property
     def held(self) -> Permit | Any:
@@ -120,11 +110,13 @@ class AsyncSemaphore(_native.PermitRequest, Awaiting[AsyncPermit]):
 
     def release(self, permit: AsyncPermit | None = None) -> None:
         """Like `Semaphore.release`. Do not await this method."""
-        if permit is None:
-            super().release()
-        else:
-            with _releasing(self):
+        try:
+            if permit is None:
+                self._release_soon(current_task())
+            else:
                 self._release_held(permit).check()
+        except LockLost as loss:
+            report_loss(self, loss)
 
     @property
     def held(self) -> AsyncPermit | Any:
