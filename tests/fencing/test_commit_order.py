@@ -353,7 +353,7 @@ def test_sql_need_not_be_a_string(
             connection.exec_driver_sql(other)
     with pytest.raises(UnsafeTransaction):
         with engine.begin() as connection, strict.lock(name):
-            connection.exec_driver_sql(update.encode())
+            connection.exec_driver_sql(other)
     assert store.balance() == 102
 
 

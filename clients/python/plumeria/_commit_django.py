@@ -73,7 +73,7 @@ class _DjangoWrapper:
             return execute(sql, params, many, context)
 
         connection = context["connection"]
-        statements = parse(sql, connection.vendor)
+        statements = parse(sql, connection.vendor, connection.connection)
         # With autocommit off, atomic() does not commit. Django also uses it internally,
         # so its presence would say nothing about the application's transaction.
         if not (is_in_atomic(connection) and connection.commit_on_exit):

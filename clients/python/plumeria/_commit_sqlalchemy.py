@@ -116,7 +116,8 @@ def _on_statement(_cursor: object, sql: object, *rest: Any) -> None:
     if acquisitions:
         transaction.note_statement()
     transaction.follow_sqlite(connection)
-    for statement in parse(sql, context.dialect.name):
+    driver = connection.connection.driver_connection
+    for statement in parse(sql, context.dialect.name, driver):
         if statement.kind == "write":
             transaction.write(statement.target, acquisitions)
         elif statement.kind != "read":

@@ -64,14 +64,17 @@ class Statement(NamedTuple):
         return self.kind in ("read", "write", "unknown")
 
 
-def parse(sql: object, dialect: str) -> Iterator[Statement]:
+def parse(sql: object, dialect: str, driver: object) -> Iterator[Statement]:
     """The statements of one call, up to the first that may access data.
 
-    Finding the end of that one would take a full parser. `sql` is whatever the driver
-    accepts, such as psycopg's `Composed`.
+    Finding the end of that one would take a full parser. `sql` is whatever the
+    connection `driver` accepts.
     """
     if isinstance(sql, bytes | bytearray):
         sql = sql.decode(errors="replace")
+    elif hasattr(sql, "as_string"):
+        # psycopg's `Composed` quotes its parts as the connection would.
+        sql = sql.as_string(driver)
     if not isinstance(sql, str):
         yield Statement("unknown")
         return

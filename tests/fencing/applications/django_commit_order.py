@@ -22,7 +22,7 @@ from django.db import IntegrityError, connection, connections, models, transacti
 from django.db.transaction import atomic
 from django.http import HttpRequest, HttpResponse
 from django.urls import path
-from psycopg.sql import SQL
+from psycopg.sql import SQL, Identifier
 
 import plumeria
 from plumeria import _mistakes
@@ -151,6 +151,7 @@ class Cases(unittest.TestCase):
     def test_wrong_a_write_is_not_a_plain_string_with_an_update(self) -> None:
         for sql in (
             b"UPDATE accounts SET balance = 1",
+            SQL("UPDATE {} SET balance = 1").format(Identifier("accounts")),
             "SET LOCAL lock_timeout = '1s'; UPDATE accounts SET balance = 1",
             "SAVEPOINT a; UPDATE accounts SET balance = 1",
             "TRUNCATE accounts",
@@ -162,7 +163,6 @@ class Cases(unittest.TestCase):
     def test_doubtful_an_unknown_statement_warns(self) -> None:
         update = "UPDATE accounts SET balance = balance + 1"
         for sql in (
-            SQL("{}").format(SQL(update)),
             f"DO $$ BEGIN {update}; END $$",
             f"SET LOCAL app.note = $$;$$; {update}",
         ):
