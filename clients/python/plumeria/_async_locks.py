@@ -5,9 +5,10 @@ import contextlib
 import functools
 import inspect
 import sys
+import types
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextvars import ContextVar
-from types import CoroutineType, FrameType, TracebackType
+from types import FrameType, TracebackType
 from typing import TYPE_CHECKING, Any
 
 from plumeria import _native
@@ -23,7 +24,7 @@ from plumeria._mistakes import (
 )
 from plumeria._outages import confirmed_async
 from plumeria._waiting import finishes_within, wait_async
-from plumeria.errors import LockLost, LockTimeout
+from plumeria.errors import LockLost
 
 if TYPE_CHECKING:
     from plumeria._native import Ending, Released
@@ -104,18 +105,33 @@ async def _confirm_and_finish(ending: Ending) -> None:
     await finish(ending.release(), None)
 
 
+@types.coroutine
+def _delegate(coroutine: Any) -> Generator[Any, Any, Any]:
+    """Lets a plain generator run a coroutine.
+
+    `coroutine.__await__()` does the same, but returns its result in a `StopIteration`,
+    which is slow.
+    """
+    return (yield from coroutine)
+
+
 class _Acquiring(Coroutine[Any, Any, bool]):
     """The coroutine of `acquire`, except that it has no truth value.
 
     A native coroutine is true, so a forgotten `await` would look like a success.
     """
 
-    __slots__ = ("_coroutine", "__weakref__")
+    __slots__ = ("_lock", "_coroutine", "__weakref__")
 
-    def __init__(self, coroutine: Coroutine[Any, Any, bool]) -> None:
+    def __init__(
+        self, lock: _native.Request, coroutine: Coroutine[Any, Any, bool]
+    ) -> None:
+        self._lock = lock
         self._coroutine = coroutine
 
     def __bool__(self) -> bool:
+        if self._lock._allowed & TRUTH_VALUE.bit:
+            return True
         # The `repr` of a task tests its coroutine, even before the task has started.
         is_asyncio = sys._getframe(1).f_globals.get("__package__") == "asyncio"
         if is_asyncio or inspect.getcoroutinestate(self) != inspect.CORO_CREATED:
@@ -123,7 +139,8 @@ class _Acquiring(Coroutine[Any, Any, bool]):
         raise TypeError(_NOT_AWAITED)
 
     def __await__(self) -> Generator[Any, Any, bool]:
-        return self._coroutine.__await__()
+        result: bool = yield from _delegate(self._coroutine)
+        return result
 
     # For `yield from` in a generator-based coroutine.
     __iter__ = __await__
@@ -140,7 +157,7 @@ class _Acquiring(Coroutine[Any, Any, bool]):
     # Frameworks decide with `inspect.iscoroutine`, and read attributes like `cr_frame`.
     @property  # type: ignore[misc]
     def __class__(self) -> type:
-        return CoroutineType
+        return types.CoroutineType
 
     def __getattr__(self, name: str) -> Any:
         return getattr(object.__getattribute__(self, "_coroutine"), name)
@@ -154,13 +171,10 @@ class Awaiting[H: _native.Held](_native.Request):
     _empty: type[H]
     _kind = "lock"
 
-    async def _acquire(
-        self, timeout: float | None, task: int, frame: FrameType | None
-    ) -> list[H]:
-        """Acquires for `task`, from the cache if possible. Returns each lock's use.
+    async def _enter(self, task: int, frame: FrameType) -> list[H]:
+        """Acquires for the `async with` block in `frame`. Returns each lock's guard.
 
-        `frame` identifies the `async with` block, and is None for `acquire`. The
-        objects are made first, so that `_undo` can release them after any exception.
+        The guards are made first, so that `_undo` can release them after any exception.
         """
         if self._client.hook is not None:
             # Even a cached lock needs a task for the hook in this loop.
@@ -168,14 +182,20 @@ class Awaiting[H: _native.Held](_native.Request):
         locks = [self._empty()]
         try:
             if self._take(locks[0], task, frame) is None:
-                self._client.prepare(takes_lock=self._kind == "lock")
-                locks += [self._empty() for _ in self._names[1:]]
-                with self._client.waiting(self._names[0], self._kind):
-                    await wait_async(self._begin(locks, timeout, task, frame))
+                await self._wait(locks, self._timeout, task, frame)
             return locks
         except BaseException:
             self._undo(locks)
             raise
+
+    async def _wait(
+        self, locks: list[H], timeout: float | None, task: int, frame: FrameType | None
+    ) -> None:
+        """Waits for the grant, and extends `locks` to one filled guard per name."""
+        self._client.prepare(takes_lock=self._kind == "lock")
+        locks += [self._empty() for _ in self._names[1:]]
+        with self._client.waiting(self._names[0], self._kind):
+            await wait_async(self._begin(locks, timeout, task, frame))
 
     # Mocks and frameworks must see that this plain function returns a coroutine.
     @inspect.markcoroutinefunction
@@ -188,7 +208,7 @@ class Awaiting[H: _native.Held](_native.Request):
         acquiring = self._acquire_for(
             current_task(), blocking, timeout, sys.exception()
         )
-        return acquiring if self._allowed & TRUTH_VALUE.bit else _Acquiring(acquiring)
+        return _Acquiring(self, acquiring)
 
     async def _acquire_for(
         self,
@@ -197,16 +217,23 @@ class Awaiting[H: _native.Held](_native.Request):
         timeout: float | None,
         handled: BaseException | None,
     ) -> bool:
+        """Like `_enter`. Sharing a coroutine with it would slow down a cached lock."""
+        timeout = timeout_of(self, blocking, timeout)
+        task = task or current_task()
+        if self._client.hook is not None:
+            self._client.hook.start(self._client)
+        locks = [self._empty()]
         try:
-            timeout = timeout_of(self, blocking, timeout)
-            await self._acquire(timeout, task or current_task(), None)
-        except LockTimeout as error:
-            if not means_in_use(error):
-                raise
-            return False
-        if handled is not None:
-            note_acquire_in_handler(self, handled)
-        return True
+            if self._take(locks[0], task, None) is None:
+                await self._wait(locks, timeout, task, None)
+            if handled is not None:
+                note_acquire_in_handler(self, handled)
+            return True
+        except BaseException as error:
+            self._undo(locks)
+            if means_in_use(error):
+                return False
+            raise
 
     def release(self) -> None:
         """Like `Lock.release`. As with `asyncio.Lock`, do not await this method."""
@@ -264,7 +291,7 @@ class AsyncLock(_native.LockRequest, Awaiting[AsyncHeld]):
     _empty = AsyncHeld
 
     async def __aenter__(self) -> AsyncHeld:
-        locks = await self._acquire(self._timeout, task_of_block(), sys._getframe(1))
+        locks = await self._enter(task_of_block(), sys._getframe(1))
         return locks[0]
 
     @property
@@ -297,7 +324,7 @@ class AsyncLockSet(_native.SetRequest, Awaiting[AsyncHeld]):
     _empty = AsyncHeld
 
     async def __aenter__(self) -> dict[str, AsyncHeld]:
-        locks = await self._acquire(self._timeout, task_of_block(), sys._getframe(1))
+        locks = await self._enter(task_of_block(), sys._getframe(1))
         return {held.name: held for held in locks}
 
     async def confirm(self) -> None:

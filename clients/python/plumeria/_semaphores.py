@@ -106,7 +106,7 @@ class AsyncSemaphore(_native.PermitRequest, Awaiting[AsyncPermit]):
     _kind = "permit"
 
     async def __aenter__(self) -> AsyncPermit:
-        return (await self._acquire(self._timeout, current_task(), sys._getframe(1)))[0]
+        return (await self._enter(current_task(), sys._getframe(1)))[0]
 
     def release(self, permit: AsyncPermit | None = None) -> None:
         """Like `Semaphore.release`. Do not await this method."""
