@@ -276,6 +276,7 @@ def test_a_snapshot_that_is_older_than_the_lock_is_reported(
     def run(**options: str) -> None:
         with sessions() as session:
             session.connection(execution_options=options)
+            session.execute(text("SET @unrelated = 1"))
             session.scalar(select(Account.id))
             with strict.lock(name):
                 deposit(session)

@@ -18,6 +18,10 @@ _OLD_SNAPSHOT = (
     "a transaction read and wrote under the lock, but its snapshot is older than the "
     "lock, so it can miss the previous holder's writes; " + _FENCE_IT
 )
+# The dialects in which the first read fixes the transaction's snapshot by default.
+_MYSQL = ("mysql", "mariadb")
+# Most statements that are kept from before a transaction's first use of a lock.
+_UNLOCKED_MAX = 16
 
 
 def install() -> None:
@@ -35,32 +39,29 @@ class _AlchemyTransaction(Transaction):
     It counts only if the transaction later writes to the same table.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, is_autocommit: bool, uses_snapshot: bool) -> None:
         super().__init__()
+        self.is_autocommit = is_autocommit
+        self._uses_snapshot = uses_snapshot
         # The acquisitions during the latest read of each table under a lock.
         self._readers: dict[str, list[_native.Held]] = {}
         # When a read fixed MySQL's snapshot, by `_native.tick`. Any task or
         # thread may have run that read, even one that does not see the locks.
-        self.snapshot_at: int | None = None
+        self._snapshot_at: int | None = None
         # The later acquisitions that have read each table from that snapshot.
         self._late_readers: dict[str, _native.Held] = {}
         self._stale_write: Use | None = None
-        # Unknown until the first statement under a lock, because some drivers send a
-        # query for the answer.
-        self.is_autocommit: bool | None = None
 
-    def read(
-        self, sql: str, acquisitions: list[_native.Held], uses_snapshot: bool
-    ) -> None:
+    def read(self, sql: str, acquisitions: list[_native.Held], now: int) -> None:
         tables = tables_read_by(sql)
         if acquisitions:
             self._readers |= dict.fromkeys(tables, acquisitions)
-        if not (uses_snapshot and tables) or is_locking_read(sql):
+        if not (self._uses_snapshot and tables) or is_locking_read(sql):
             return
-        if self.snapshot_at is None:
-            self.snapshot_at = _native.tick()
+        if self._snapshot_at is None:
+            self._snapshot_at = now
         for held in acquisitions:
-            if held._acquired_at >= self.snapshot_at and _is_holder(held):
+            if held._acquired_at >= self._snapshot_at and _is_holder(held):
                 self._late_readers |= dict.fromkeys(tables, held)
 
     def write(self, table: str, acquisitions: list[_native.Held]) -> None:
@@ -89,42 +90,66 @@ class _AlchemyTransaction(Transaction):
 _transactions: weakref.WeakKeyDictionary[Any, _AlchemyTransaction] = (
     weakref.WeakKeyDictionary()
 )
+# The times and texts of a MySQL transaction's statements before it uses a lock. Most
+# transactions never do, so parsing them at once would slow down the whole application.
+_unlocked: weakref.WeakKeyDictionary[Any, list[tuple[int, object]]] = (
+    weakref.WeakKeyDictionary()
+)
 
 
 def _on_statement(_cursor: object, sql: object, *rest: Any) -> None:
     acquisitions = acquisitions_of_statement()
     if (context := rest[-1]) is None:
         return
-    is_mysql = context.dialect.name in ("mysql", "mariadb")
+    is_mysql = context.dialect.name in _MYSQL
     if not (acquisitions or is_mysql or _transactions):
         return
     connection = context.root_connection
     if (root := connection.get_transaction()) is None:
         return
     transaction = _transactions.get(root)
-    if transaction is None:
-        if not (acquisitions or is_mysql):
-            return
-        transaction = _transactions[root] = _AlchemyTransaction()
+    if transaction is None and acquisitions:
+        transaction = _transactions[root] = _begin(connection, _unlocked.pop(root, []))
 
-    if acquisitions and transaction.is_autocommit is None:
-        transaction.is_autocommit = _is_autocommit(connection)
-        if not transaction.is_autocommit:
-            _watch_commit(connection)
+    if transaction is None:
+        if is_mysql and len(earlier := _unlocked.setdefault(root, [])) < _UNLOCKED_MAX:
+            earlier.append((_native.tick(), sql))
+    elif not transaction.is_autocommit:
+        _follow(transaction, connection, sql, acquisitions)
+
+
+def _begin(connection: Any, unlocked: list[tuple[int, object]]) -> _AlchemyTransaction:
+    """Starts to follow a transaction, at its first statement under a lock."""
+    dialect = connection.dialect.name
+    uses_snapshot = dialect in _MYSQL and _isolation_of(connection) == "REPEATABLE READ"
+    transaction = _AlchemyTransaction(_is_autocommit(connection), uses_snapshot)
     if transaction.is_autocommit:
-        return
+        return transaction
+    _watch_commit(connection)
+    for time, sql in unlocked:
+        for statement in parse(sql, dialect, connection.connection.driver_connection):
+            if statement.kind == "read":
+                transaction.read(statement.sql, [], time)
+    return transaction
+
+
+def _follow(
+    transaction: _AlchemyTransaction,
+    connection: Any,
+    sql: object,
+    acquisitions: list[_native.Held],
+) -> None:
     if acquisitions:
         transaction.note_statement()
     transaction.follow_sqlite(connection)
     driver = connection.connection.driver_connection
-    for statement in parse(sql, context.dialect.name, driver):
+    for statement in parse(sql, connection.dialect.name, driver):
         if statement.kind == "write":
             transaction.write(statement.target, acquisitions)
-        elif statement.kind != "read":
+        elif statement.kind == "read":
+            transaction.read(statement.sql, acquisitions, _native.tick())
+        else:
             transaction.follow_savepoints(statement)
-        elif acquisitions or (is_mysql and transaction.snapshot_at is None):
-            uses_snapshot = is_mysql and _isolation_of(connection) == "REPEATABLE READ"
-            transaction.read(statement.sql, acquisitions, uses_snapshot)
 
 
 def _is_holder(held: _native.Held) -> bool:
