@@ -1,15 +1,13 @@
 """Semaphores and their permits."""
 
-import contextlib
 import sys
 import threading
-from collections.abc import Iterator
 from typing import Any
 
-from plumeria import _acquisitions, _native
+from plumeria import _native
 from plumeria._async_locks import Awaiting, current_task
 from plumeria._locks import Blocking
-from plumeria._mistakes import yields_to_interrupt
+from plumeria._mistakes import report_loss
 from plumeria._outages import confirmed, confirmed_async
 from plumeria._waiting import finishes_within, wait_at_most
 from plumeria.errors import LockLost
@@ -55,24 +53,6 @@ class AsyncPermit(_Permit):
         return await finishes_within(self._lost(), timeout)
 
 
-def _is_only_permit(request: _native.PermitRequest) -> bool:
-    """Whether two permits of this weight exceed the limit, as with a lock."""
-    _, _, limit, weight, _ = request.__getnewargs__()
-    return 2 * weight > limit
-
-
-@contextlib.contextmanager
-def _releasing(request: _native.Request) -> Iterator[None]:
-    """Gives the release of a specific permit the behaviour of `Lock.release`."""
-    try:
-        yield
-    except LockLost as loss:
-        if not yields_to_interrupt(request, loss):
-            raise
-    finally:
-        _acquisitions.record_release(request)
-
-
 class Semaphore(_native.PermitRequest, Blocking[Permit]):
     """A distributed semaphore from `Client.semaphore`. Threads can share it.
 
@@ -84,15 +64,10 @@ class Semaphore(_native.PermitRequest, Blocking[Permit]):
     _empty = Permit
     _kind = "permit"
 
-    def _excludes_others(self) -> bool:
-        return _is_only_permit(self)
-
     def __enter__(self) -> Permit:
         permits = [Permit()]
         try:
-            self._wait(permits, self._timeout, sys._getframe(1))
-            self._record(permits[0])
-            return permits[0]
+            return self._wait(permits, self._timeout, sys._getframe(1))[0]
         except BaseException:
             self._undo(permits)
             raise
@@ -109,11 +84,13 @@ class Semaphore(_native.PermitRequest, Blocking[Permit]):
             NotHeld: The permit is not held, or the call is ambiguous because other
                 threads acquired several permits and your code has read `held`.
         """
-        if permit is None:
-            super().release()
-        else:
-            with _releasing(self):
+        try:
+            if permit is None:
+                self._release(threading.get_ident())
+            else:
                 self._release_held(permit).wait()
+        except LockLost as loss:
+            report_loss(self, loss)
 
     @property
     def held(self) -> Permit | Any:
@@ -128,19 +105,18 @@ class AsyncSemaphore(_native.PermitRequest, Awaiting[AsyncPermit]):
     _empty = AsyncPermit
     _kind = "permit"
 
-    def _excludes_others(self) -> bool:
-        return _is_only_permit(self)
-
     async def __aenter__(self) -> AsyncPermit:
-        return (await self._acquire(self._timeout, current_task(), sys._getframe(1)))[0]
+        return (await self._enter(current_task(), sys._getframe(1)))[0]
 
     def release(self, permit: AsyncPermit | None = None) -> None:
         """Like `Semaphore.release`. Do not await this method."""
-        if permit is None:
-            super().release()
-        else:
-            with _releasing(self):
+        try:
+            if permit is None:
+                self._release_soon(current_task())
+            else:
                 self._release_held(permit).check()
+        except LockLost as loss:
+            report_loss(self, loss)
 
     @property
     def held(self) -> AsyncPermit | Any:
