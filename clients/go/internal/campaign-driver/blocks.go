@@ -84,18 +84,16 @@ func (c waitContext) Err() error {
 // enter takes a name, a mode, a timeout and an optional maximum hold.
 func (d *driver) enter(id string, arguments []string) error {
 	timeout := arguments[2]
-	if timeout == "0" {
-		// Do has no try.
-		timeout = "500"
-	}
+	options := d.options(modes[arguments[1]])
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	stopTimer := func() bool { return true }
-	if timeout != "-1" {
+	if timeout == "0" {
+		options = append(options, plumeria.MaxWait(0))
+	} else if timeout != "-1" {
 		ctx = waitContext{ctx, time.Now().Add(milliseconds(timeout))}
 		stopTimer = time.AfterFunc(milliseconds(timeout), cancel).Stop
 	}
-	options := d.options(modes[arguments[1]])
 	if len(arguments) > 3 {
 		options = append(options, plumeria.MaxHold(milliseconds(arguments[3])))
 	}
