@@ -11,6 +11,7 @@
 //! | a comma at the end of a list | accepted |
 //! | a file in UTF-8, or in UTF-16 with a byte order mark | accepted |
 //! | another separator, a URL, `~` or `$NAME` in a path | refused with its cause |
+//! | a duration in `M`, which can mean minutes or months | refused |
 
 use std::ffi::{OsStr, OsString};
 use std::fmt::Display;
@@ -19,6 +20,9 @@ use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use std::time::Duration;
+
+use humantime::DurationError;
 
 use crate::secret::{self, HIDDEN, can_be_secret};
 use crate::{Endpoint, EndpointError};
@@ -147,6 +151,47 @@ fn path_problem(path: &str) -> Option<String> {
 fn has_shell_variable(text: &str) -> bool {
     let mut after_dollars = text.split('$').skip(1);
     after_dollars.any(|rest| rest.starts_with(|c: char| c.is_alphabetic() || "_{(".contains(c)))
+}
+
+/// Parses a duration such as `30s` or `1h 30m`. Flags, settings and HTTP parameters all use this function, so that a
+/// text has the same meaning everywhere.
+///
+/// # Errors
+/// The text is not a duration. The error does not repeat it.
+pub fn duration(text: &str) -> Result<Duration, String> {
+    parse_duration(text).map_err(|problem| format!("{problem}; use a value such as 500ms, 30s, 5m or 2h"))
+}
+
+/// Parses the length of a job's period. Periods are equally long, so they cannot follow months or years.
+///
+/// # Errors
+/// The text is not a [`duration`], or has months or years. In that case, the error includes `calendar_advice`.
+pub fn period(text: &str, calendar_advice: &str) -> Result<Duration, String> {
+    let mut units = text.split(|character: char| !character.is_alphabetic());
+    if units.any(|unit| unit == "M" || unit.starts_with("mo") || unit.starts_with('y')) {
+        return Err(format!(
+            "months and years differ in length, so {calendar_advice}; otherwise use a period such as 15m (minutes), \
+             1h, 1d or 7d"
+        ));
+    }
+    parse_duration(text).map_err(|problem| format!("{problem}; use a value such as 15m, 1h, 1d or 7d"))
+}
+
+fn parse_duration(text: &str) -> Result<Duration, &'static str> {
+    const WRONG_UNIT: &str = "the unit must be ms, s, m (minutes), h, d or w, in lower case";
+    let text = text.trim();
+    if text.starts_with('-') {
+        return Err("a duration cannot be negative");
+    }
+    match humantime::parse_duration(text) {
+        // The library reads `M` as months, but the user may have meant minutes.
+        Ok(_) if text.contains('M') => Err(WRONG_UNIT),
+        Ok(duration) => Ok(duration),
+        Err(DurationError::UnknownUnit { unit, .. }) if unit.is_empty() => Err("the unit is missing"),
+        Err(DurationError::UnknownUnit { .. }) => Err(WRONG_UNIT),
+        Err(DurationError::NumberOverflow) => Err("the duration is too long"),
+        Err(_) => Err("expected a number and a unit"),
+    }
 }
 
 /// Splits a list at its commas. A comma at the end is accepted.
@@ -311,6 +356,25 @@ mod tests {
         }
         let latin_1 = OsStr::from_bytes(b"/srv/\xe4");
         assert_eq!(path(latin_1), Ok(PathBuf::from(latin_1)));
+    }
+
+    #[test]
+    fn a_duration_has_a_unit_that_cannot_be_mistaken() {
+        for (text, seconds) in [("0", 0), (" 1m ", 60), ("5min", 300), ("1h 30m", 5400), ("1.5h", 5400)] {
+            assert_eq!(duration(text), Ok(Duration::from_secs(seconds)), "{text}");
+        }
+        for (text, expected) in [
+            ("1M", "m (minutes)"),
+            ("2M 3s", "m (minutes)"),
+            ("1H", "in lower case"),
+            ("30", "the unit is missing"),
+            ("-1s", "negative"),
+            ("99999999999999999999s", "too long"),
+            ("", "expected a number and a unit"),
+        ] {
+            let line = duration(text).expect_err(text);
+            assert!(line.contains(expected), "wanted: {expected}\n{line}");
+        }
     }
 
     #[test]

@@ -1,8 +1,11 @@
 //! Reads a span of time as people type it.
 
+use std::time::Duration;
+
 use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::TimeZone;
-use jiff::{Span, Timestamp, ZonedDateTime};
+use jiff::{Timestamp, ZonedDateTime};
+use lock_client::input;
 
 /// Length of a span without a start.
 const DEFAULT_MS: u64 = 24 * 3600 * 1000;
@@ -133,11 +136,12 @@ fn instant(zone: &TimeZone, local: DateTime, bound: Bound) -> Result<Timestamp, 
 }
 
 /// Reads one of the forms that [`time_span`] lists. Returns `None` for any other text.
-fn parse(text: &str, now: &ZonedDateTime) -> Option<Typed> {
-    if let Ok(instant) = text.trim().parse() {
+fn parse(typed: &str, now: &ZonedDateTime) -> Option<Typed> {
+    let typed = typed.trim();
+    if let Ok(instant) = typed.parse() {
         return Some(Typed::Instant(instant));
     }
-    let text = text.trim().to_lowercase();
+    let text = typed.to_lowercase();
     if text == "now" {
         return Some(Typed::Instant(now.timestamp()));
     }
@@ -153,13 +157,17 @@ fn parse(text: &str, now: &ZonedDateTime) -> Option<Typed> {
         return Some(Typed::Local(date.to_datetime(time_of_day(time)?)));
     }
 
-    // Only an age is left. The library would also read "25:00:00" as one, and "+2h" points to the future.
-    if text.contains([':', '+']) {
+    Some(Typed::Instant(now.timestamp().checked_sub(parse_age(typed)?).ok()?))
+}
+
+/// Reads `2h`, `2h ago` or `-2h`, which all mean the same.
+fn parse_age(text: &str) -> Option<Duration> {
+    // As a duration, 0 needs no unit. Here it could also mean midnight or 1970.
+    if text == "0" {
         return None;
     }
-    // "2h ago" is negative for the library, but means the same as "2h".
-    let age: Span = text.parse().ok()?;
-    Some(Typed::Instant(now.checked_sub(age.abs()).ok()?.timestamp()))
+    let age = text.strip_suffix(" ago").or(text.strip_prefix('-')).unwrap_or(text);
+    input::duration(age).ok()
 }
 
 fn parse_day(text: &str, now: &ZonedDateTime) -> Option<Date> {
@@ -212,7 +220,7 @@ mod tests {
             ("yesterday 02:00", "04:00", "24 01:00 24 03:00"),
             ("02:00", "2026-10-20 04:00", "20 01:00 20 03:00"),
             ("2h", "now", "25 07:00 25 09:00"),
-            ("2 days ago", "-1h30m", "23 08:00 25 07:30"),
+            ("2 days ago", "-1h30m", "23 09:00 25 07:30"),
             ("90 minutes", "-", "25 07:30 -"),
             ("2026-10-01", "2026-10-02T06:00", "30 23:00 02 05:00"),
             ("2026-10-01T02:00:00Z", "2026-10-01 09:00:00+05:30", "01 02:00 01 03:30"),
@@ -221,7 +229,16 @@ mod tests {
         ] {
             assert_eq!(shown(since, until), expected, "{since} {until}");
         }
-        for text in ["", "2", "0200", "25:00:00", "+2h", "01-02-03", "3/4/2026", "2026-02-30", "today x", "02:00 EST"] {
+        for text in
+            ["", "0", "2", "0200", "25:00:00", "+2h", "01-02-03", "3/4/2026", "2026-02-30", "today x", "02:00 EST"]
+        {
+            assert!(shown(text, "-").contains("is not a time"), "{text}");
+        }
+    }
+
+    #[test]
+    fn an_age_in_a_unit_that_can_mean_minutes_or_months_is_rejected() {
+        for text in ["5M", "5M ago", "-5M"] {
             assert!(shown(text, "-").contains("is not a time"), "{text}");
         }
     }

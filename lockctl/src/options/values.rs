@@ -6,11 +6,10 @@ use std::ops::RangeInclusive;
 use std::str::FromStr;
 use std::time::Duration;
 
-use humantime::DurationError;
 use lock_client::reservation::{TERM_MAX, TERM_MIN, Term, check_holder};
 use lock_client::{
     Endpoint, LEASE_MAX, LEASE_MIN, LockName, LockValue, OUTAGE_GRACE_MAX, OUTAGE_GRACE_MIN, PERIOD_MAX, TRANSFER_MAX,
-    readable,
+    input, readable,
 };
 use rustix::process::Pid;
 
@@ -24,7 +23,6 @@ const PERIOD_MIN: Duration = Duration::from_secs(1);
 const DURATION_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
 /// Longest name of a lock, a client or an identity, and so the longest prefix.
 pub(crate) const NAME_MAX_BYTES: usize = 255;
-const WRONG_UNIT: &str = "the unit must be ms, s, m (minutes), h, d or w, in lower case";
 
 pub(crate) fn endpoint(text: &str) -> Result<Endpoint, String> {
     text.trim().parse().map_err(|error: lock_client::EndpointError| error.to_string())
@@ -94,7 +92,7 @@ pub(crate) fn bench_prefix(text: &str) -> Result<LockName, String> {
 }
 
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    Ok(exact_duration(text)?.min(DURATION_MAX))
+    Ok(input::duration(text)?.min(DURATION_MAX))
 }
 
 /// The limit of a wait, for which the user may try a word such as "forever".
@@ -117,26 +115,8 @@ pub(crate) fn holder(text: &str) -> Result<String, String> {
     check_holder(text).map(|()| text.to_owned())
 }
 
-fn exact_duration(text: &str) -> Result<Duration, String> {
-    parse_duration(text, "500ms, 30s, 5m or 2h")
-}
-
-fn parse_duration(text: &str, examples: &str) -> Result<Duration, String> {
-    let problem = match humantime::parse_duration(text.trim()) {
-        _ if text.trim().starts_with('-') => "a duration cannot be negative",
-        // `M` means months to the parser.
-        Ok(_) if text.contains('M') => WRONG_UNIT,
-        Ok(duration) => return Ok(duration),
-        Err(DurationError::UnknownUnit { unit, .. }) if unit.is_empty() => "the unit is missing",
-        Err(DurationError::UnknownUnit { .. }) => WRONG_UNIT,
-        Err(DurationError::NumberOverflow) => "the duration is too long",
-        Err(_) => "expected a number and a unit",
-    };
-    Err(format!("{problem}; use a value such as {examples}"))
-}
-
 fn duration_in(text: &str, range: RangeInclusive<Duration>) -> Result<Duration, String> {
-    check_range(exact_duration(text)?, range)
+    check_range(input::duration(text)?, range)
 }
 
 fn check_range(duration: Duration, range: RangeInclusive<Duration>) -> Result<Duration, String> {
@@ -180,17 +160,8 @@ pub(crate) fn outage_grace(text: &str) -> Result<Duration, String> {
     Ok(grace)
 }
 
-/// The length of a period. All periods are equally long, so months and years are refused.
 pub(crate) fn period(text: &str) -> Result<Duration, String> {
-    const EXAMPLES: &str = "15m, 1h, 1d or 7d";
-    let mut units = text.split(|character: char| !character.is_alphabetic());
-    if units.any(|unit| unit == "M" || unit.starts_with("mo") || unit.starts_with('y')) {
-        return Err(format!(
-            "months and years differ in length, so use --schedule for them; otherwise use a period such as {EXAMPLES}"
-        ));
-    }
-
-    check_range(parse_duration(text, EXAMPLES)?, PERIOD_MIN..=PERIOD_MAX)
+    check_range(input::period(text, "use --schedule for them")?, PERIOD_MIN..=PERIOD_MAX)
 }
 
 /// A whole number in this range.
@@ -242,14 +213,8 @@ mod tests {
     }
 
     #[test]
-    fn a_duration_has_a_unit_that_cannot_be_mistaken() {
-        assert_eq!(duration("1m"), Ok(Duration::from_secs(60)));
-        assert_eq!(duration("1h 30m"), Ok(Duration::from_secs(5400)));
+    fn a_duration_that_could_overflow_the_clock_is_shortened() {
         assert_eq!(duration("9999y"), Ok(DURATION_MAX));
-        for text in ["1M", "1H", "2M 3s", "30", "-1s", ""] {
-            assert!(duration(text).is_err(), "{text}");
-        }
-        assert!(duration("1M").expect_err("months").contains("such as 500ms, 30s, 5m"));
     }
 
     #[test]

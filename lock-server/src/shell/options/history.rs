@@ -31,7 +31,7 @@ impl HistorySettings {
             None => {}
         }
         if let Some(text) = &table.history_threshold {
-            let ms = humantime::parse_duration(text).ok().and_then(|time| u64::try_from(time.as_millis()).ok());
+            let ms = wire::input::duration(text).ok().and_then(|time| u64::try_from(time.as_millis()).ok());
             settings.threshold_ms = ms.filter(|ms| *ms <= THRESHOLD_MAX_MS).ok_or_else(|| {
                 format!("history-threshold must be a duration of at most 1h, such as 5s, not {text:?}")
             })?;

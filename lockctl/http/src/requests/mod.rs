@@ -198,7 +198,7 @@ impl Input<'_> {
         let given = self.with(&["name", "period", "offset", "retry"])?;
         Ok(Once {
             name: name(&given)?,
-            length: required("period", given.duration("period")?)?,
+            length: required("period", given.period("period")?)?,
             offset: given.duration("offset")?.unwrap_or_default(),
             retry: given.flag("retry")?.unwrap_or(false),
         })

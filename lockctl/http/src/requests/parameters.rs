@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use lock_client::input;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
@@ -102,11 +103,19 @@ impl Parameters {
         id_or_token(text).map(Some).map_err(|error| format!("invalid {key} '{text}': {error}"))
     }
 
-    /// A time with its unit. `M` is a month, as `docs/reference/limits.md` promises for `period` and `offset`.
+    /// A time with its unit.
     pub(crate) fn duration(&self, key: &str) -> Result<Option<Duration>, String> {
+        self.parsed(key, input::duration)
+    }
+
+    /// The length of a job's period.
+    pub(crate) fn period(&self, key: &str) -> Result<Option<Duration>, String> {
+        self.parsed(key, |text| input::period(text, "give a fixed length, such as 2630016s for an average month"))
+    }
+
+    fn parsed<T>(&self, key: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<Option<T>, String> {
         let Some(text) = self.as_written(key) else { return Ok(None) };
-        let wrong = |_| format!("'{key}' must be a duration with a unit, such as 500ms, 30s or 1h, not '{text}'");
-        humantime::parse_duration(text).map(Some).map_err(wrong)
+        parse(text).map(Some).map_err(|problem| format!("invalid {key} '{text}': {problem}"))
     }
 
     /// A truth value. In a query, the name alone means true.

@@ -50,10 +50,6 @@ fn id(given: &Parameters, key: &str) -> Result<Option<SessionId>, String> {
 fn term(given: &Parameters) -> Result<Term, String> {
     match given.text("for") {
         Ok(Some(word)) if word.eq_ignore_ascii_case("forever") => Ok(Term::Forever),
-        // `M` means months to the parser.
-        Ok(Some(time)) if time.contains('M') => {
-            Err(format!("the parameter 'for' must be a duration such as 30s, 5m, 2h or 3d, not '{time}'"))
-        }
         _ => Term::new(required("for", given.duration("for")?)?),
     }
 }

@@ -63,6 +63,41 @@ fn semaphores_are_listed_in_pages() {
 }
 
 #[test]
+fn a_duration_that_lockctl_rejects_is_rejected_as_a_parameter_too() {
+    let server = Server::start();
+    let service = Service::start(&server.endpoint);
+    service.get("/v1/locks");
+    let session = service.open("job", 60_000);
+    for (path, advice) in [
+        ("/v1/once?name=a&period=5M", "m (minutes)"),
+        ("/v1/once?name=b&period=1M", "2630016s"),
+        ("/v1/once?name=c&period=1month", "2630016s"),
+        ("/v1/once?name=d&period=1y", "differ in length"),
+        ("/v1/once?name=e&period=366d&offset=5M", "m (minutes)"),
+        ("/v1/locks?name=f&wait=0M", "m (minutes)"),
+    ] {
+        let (status, answer) = service.of(&session, "POST", path);
+        assert!(status == 400 && answer.to_string().contains(advice), "{path}: {status} {answer}");
+    }
+}
+
+#[test]
+fn a_period_can_have_any_unit_of_a_fixed_length() {
+    let server = Server::start();
+    let service = Service::start(&server.endpoint);
+    service.get("/v1/locks");
+    let session = service.open("job", 60_000);
+    for (number, query) in
+        ["period=5m", "period=5min", "period=1h30m&offset=0", "period=1.5h", "period=2630016s&offset=5m"]
+            .iter()
+            .enumerate()
+    {
+        let (status, answer) = service.of(&session, "POST", &format!("/v1/once?name={number}&{query}"));
+        assert_eq!(status, 200, "{query}: {answer}");
+    }
+}
+
+#[test]
 fn a_job_runs_once_per_period_and_again_only_after_a_failure_with_retry() {
     let server = Server::start();
     let services = [(); 2].map(|()| Service::start(&server.endpoint));

@@ -13,6 +13,7 @@ use std::time::Duration;
 use clap::Args;
 use rsm::{Slot, StateMachine};
 use rsm_service::{make_new_files_private, path};
+use wire::input;
 
 use self::reading::read_sources;
 use self::report::Report;
@@ -56,19 +57,10 @@ pub(crate) struct RestoreFlags {
     /// Longest lease of any client of the old cluster, plus its lock delay, such as 30s or 5m. The new cluster
     /// opens no sessions until it has been serving for this long. It does not wait for parked locks, which a
     /// restore drops.
-    #[arg(long, value_name = "DUR", default_value = "1h", value_parser = lease)]
+    #[arg(long, value_name = "DUR", default_value = "1h", value_parser = input::duration)]
     max_lease: Duration,
     #[command(flatten)]
     settings: LockSettings,
-}
-
-/// Parses the longest lease.
-fn lease(text: &str) -> Result<Duration, String> {
-    match humantime::parse_duration(text) {
-        // `M` means months to the parser.
-        Ok(lease) if !text.contains('M') => Ok(lease),
-        _ => Err("expected a duration such as 30s, 5m or 1h".into()),
-    }
 }
 
 /// Creates the data directory of the new cluster's first member.
@@ -132,16 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_has_a_unit_that_cannot_be_mistaken() {
-        assert_eq!(lease("30s"), Ok(Duration::from_secs(30)));
-        assert_eq!(lease("1m"), Ok(Duration::from_secs(60)));
-        for text in ["1M", "30", ""] {
-            assert!(lease(text).is_err(), "{text}");
-        }
-    }
-
-    #[test]
     fn the_default_of_the_longest_lease_is_the_highest_possible_lease() {
-        assert_eq!(humantime::parse_duration("1h").expect("a duration"), LEASE_MAX);
+        assert_eq!(input::duration("1h"), Ok(LEASE_MAX));
     }
 }
