@@ -157,7 +157,7 @@ web:
   # web.clientSecretName is your secret with that certificate: ca.crt, tls.crt and tls.key. The default is
   # NAME-client-CLIENT, which cert-manager creates if it is enabled.
   clientSecretName: ""
-  # web.tokenSecretName is your secret whose key `token` has at least 16 characters. A forced release needs the token.
+  # web.tokenSecretName is your secret whose key `token` is a line of 16 or more ASCII characters. Forced releases need it.
   tokenSecretName: ""
   service:
     # web.service.enabled offers the page as the Service NAME-web on port 7180. Each request then needs HTTPS and the token.

@@ -8,15 +8,17 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use daemon::files;
+use hyper::header::HeaderValue;
 use lock_client::{Tls, input};
 use parking_lot::Mutex;
 
 use crate::https::Certificate;
+use crate::server::HEAD_MAX_BYTES;
 
 /// Shortest token. A shorter one could be guessed.
 const TOKEN_MIN_BYTES: usize = 16;
-/// Largest token file. A longer token would not fit into the head of a request.
-const TOKEN_FILE_MAX_BYTES: u64 = 128 << 10;
+/// Largest token file. It leaves room for the other lines in the head of a request.
+const TOKEN_FILE_MAX_BYTES: u64 = HEAD_MAX_BYTES as u64 - 1024;
 
 /// The token and the certificate, if the service has them.
 #[derive(Debug)]
@@ -162,11 +164,24 @@ fn create_token(file: &Path) -> Result<(), String> {
 fn read_token(file: &Path) -> Result<String, String> {
     let wrong = |problem: String| format!("cannot use the token file {}: {problem}", file.display());
     let token = input::read_text(file, TOKEN_FILE_MAX_BYTES).map_err(wrong)?.trim().to_owned();
-    if token.len() < TOKEN_MIN_BYTES {
-        return Err(wrong(format!(
-            "the access token must be at least {TOKEN_MIN_BYTES} characters long; to generate a random one, delete the \
-             file and restart the service"
-        )));
+    match token_problem(&token) {
+        Some(problem) => {
+            Err(wrong(format!("the access token {problem}; generate one with 'openssl rand -hex 32', for example")))
+        }
+        None => Ok(token),
     }
-    Ok(token)
+}
+
+/// Says why a token is unsafe, or why no caller could send it. The text reveals no part of the token.
+fn token_problem(token: &str) -> Option<String> {
+    let fits_in_header = HeaderValue::from_str(token).is_ok_and(|value| value.to_str().is_ok());
+    if token.contains('\n') {
+        Some("has more than one line, so it cannot be sent in an HTTP header".into())
+    } else if !fits_in_header {
+        Some("must consist of printable ASCII characters, because it is sent in an HTTP header".into())
+    } else if token.len() < TOKEN_MIN_BYTES {
+        Some(format!("must be at least {TOKEN_MIN_BYTES} characters long"))
+    } else {
+        None
+    }
 }

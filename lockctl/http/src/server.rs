@@ -37,13 +37,14 @@ const SECRETS_INTERVAL: Duration = Duration::from_secs(1);
 const LINGER: Duration = Duration::from_millis(500);
 /// Longest wait for the cluster to confirm the end of the sessions. They then end with their leases.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Size of a request's line and headers. 64 lock names fit in.
+pub(crate) const HEAD_MAX_BYTES: usize = 128 << 10;
 const LIMITS: Limits = Limits {
     // A session can wait on one connection and renew on another.
     connections_max: 2 * SESSIONS_MAX,
     // Longer than the time for which client libraries reuse an idle connection.
     head_timeout: Duration::from_secs(75),
-    // 64 names of locks fit in.
-    head_max_bytes: 128 << 10,
+    head_max_bytes: HEAD_MAX_BYTES,
     unread_max: Duration::from_secs(30),
     lifetime: None,
     // A caller that has closed its connection stops waiting for locks.

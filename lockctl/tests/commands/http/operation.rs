@@ -3,12 +3,12 @@
 use std::fs;
 use std::io::Read;
 use std::net::{TcpListener, TcpStream};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use rustix::process::Signal;
 
-use super::caller::{Service, agent, ask};
-use crate::program::{NO_SERVER, exit_of, signal, until};
+use super::caller::{Process, Service, agent, ask};
+use crate::program::{Lines, NO_SERVER, exit_of, lockctl, signal, until};
 use crate::server::Server;
 
 /// The status and the text of an answer.
@@ -92,6 +92,65 @@ fn behind_a_proxy_every_request_needs_the_current_token() {
     let (_, status) = service.ask("GET", "/v1/status", &[("Authorization", &format!("Bearer {new}"))], "");
     assert!(status["warnings"][0].as_str().is_some_and(|line| line.contains("at least 16 characters")), "{status}");
     assert_eq!((open(""), open(new)), (401, 201));
+}
+
+/// Contents of a token file that no caller could send, and a part of the reason.
+fn unusable_tokens() -> [(String, &'static str); 5] {
+    let line = "marmalade".repeat(7);
+    [
+        (format!("{line}\n{line}==\n"), "more than one line"),
+        (format!("{line}\r\n{line}==\r\n"), "more than one line"),
+        (format!("{line}\u{e4}"), "printable ASCII"),
+        (format!("{line}\u{1b}[0m"), "printable ASCII"),
+        ("m".repeat(128 << 10), "larger than"),
+    ]
+}
+
+#[test]
+fn a_token_that_no_header_can_carry_does_not_replace_the_working_one() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("token").display().to_string();
+    let token = "the-first-token-of-this-test";
+    fs::write(&file, token).expect("written");
+    let service = Service::start_with(NO_SERVER, "127.0.0.1:0", &["--token-file", &file, "--require-token"]);
+    for (contents, reason) in unusable_tokens() {
+        fs::write(&file, contents).expect("written");
+        let (status, answer) = service.ask("GET", "/v1/status", &[("Authorization", &format!("Bearer {token}"))], "");
+        let warning = answer["warnings"][0].as_str().unwrap_or_default();
+        assert!(warning.contains(reason) && !warning.contains("marmalade"), "{reason}: {status} {answer}");
+    }
+}
+
+#[test]
+fn a_service_does_not_start_with_a_token_that_no_header_can_carry() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("token").display().to_string();
+    for (contents, reason) in unusable_tokens() {
+        fs::write(&file, contents).expect("written");
+        let mut command = lockctl(NO_SERVER, &["serve", "--listen", "127.0.0.1:0", "--token-file", &file]);
+        let mut service = Process(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts"));
+        assert_eq!(Lines::of(service.0.stdout.take()).next(), None, "{reason}");
+        let error = Lines::of(service.0.stderr.take()).next().expect("an error");
+        assert!(error.contains(reason) && !error.contains("marmalade"), "{error}");
+        assert_eq!(exit_of(&mut service.0), Some(2));
+    }
+}
+
+#[test]
+fn a_token_can_be_any_text_that_a_header_can_carry() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("token").display().to_string();
+    let service = Service::start_with(NO_SERVER, "127.0.0.1:0", &["--token-file", &file, "--require-token"]);
+    let punctuation: String = ('!'..='~').collect();
+    let long = "m".repeat(100 << 10);
+    for token in ["bWFybWFsYWRl+/bWFybWFsYWRl==", "several words\twith a tab", &punctuation, &long] {
+        for (start, end) in [("", ""), ("\n", "\n\n"), ("\u{feff}", "\r\n")] {
+            fs::write(&file, format!("{start}{token}{end}")).expect("written");
+            let (status, answer) =
+                service.ask("POST", "/v1/session", &[("Authorization", &format!("Bearer {token}"))], "");
+            assert_eq!(status, 201, "{token:.30}: {answer}");
+        }
+    }
 }
 
 #[test]
