@@ -189,6 +189,18 @@ class Values(TestCase):
         self.assertEqual((members["spec"]["replicas"], objects["CronJob/plumeria"]["spec"]["suspend"]), (1, True))
         self.assertEqual(pod_spec(members)["initContainers"][0]["command"][-1], f"--token-floor={2**51 + 1}")
 
+    def test_both_kinds_of_restore_pass_on_the_choice_of_tokens(self) -> None:
+        for choice, flags in (
+            ({}, []),
+            ({"smallTokens": True, "tokenFloor": 5000}, ["--small-tokens"]),
+            ({"clockTokens": True}, ["--clock-tokens"]),
+        ):
+            values = {**RESTORE, "env": {"LOCK_SERVER_TOKENS": "counter"} if choice else {}}
+            members = valid({**values, "restore": RESTORE["restore"] | choice})["StatefulSet/plumeria"]
+            job = valid({**values, "restore": {"survivor": 2, **choice}})["Job/plumeria-restore"]
+            for restore in (pod_spec(members)["initContainers"][0], pod_spec(job)["containers"][0]):
+                self.assertEqual([it for it in restore["command"] if it.endswith("-tokens")], flags)
+
     def test_the_job_for_a_survivor_reads_all_remaining_volumes_and_the_backup(self) -> None:
         objects = valid({**RESTORE, "restore": {"survivor": 2, "lost": [1], "file": "a.backup"}})
         volumes = pod_spec(objects["Job/plumeria-restore"])["volumes"]
@@ -242,6 +254,11 @@ class Values(TestCase):
             ({"env": {"LOCK_SERVER_AUTO_INIT": True}, "backup": BACKUP}, "before you set backup.schedule"),
             ({**RESTORE, "restore": {"survivor": 4}}, "only 3 members"),
             ({**RESTORE, "restore": {"survivor": 2, "enabled": True}}, "cannot be combined"),
+            ({**RESTORE, "env": {"LOCK_SERVER_TOKENS": "counter"}}, "restore.smallTokens.*restore.clockTokens"),
+            ({"restore": {"survivor": 2}, "env": {"LOCK_SERVER_TOKENS": "counter"}}, "restore.smallTokens"),
+            ({"restore": {"survivor": 2, "smallTokens": True}}, "requires restore.tokenFloor"),
+            ({"restore": {"survivor": 2, "smallTokens": True, "clockTokens": True}}, "but not both"),
+            ({"restore": {"smallTokens": True, "tokenFloor": 9}}, "set restore.smallTokens=false"),
             ({"monitoring": {"alerts": True}}, "requires monitoring.podMonitor"),
         ]
         for values, message in cases:

@@ -129,7 +129,7 @@ def test_a_restore_keeps_marks_and_reservations(copy_of: Copy, name: str, source
         assert is_shown == lock.startswith("early/"), f"{lock}: {shown}"
 
     cluster.data(1).rename(cluster.directory / "survivor")
-    cluster.output("lock-server", "restore", source, "--no-add-members", *cluster.flags(1))
+    cluster.output("lock-server", "restore", source, "--no-add-members", "--clock-tokens", *cluster.flags(1))
     cluster.start()
     until(lambda: cluster.run("lockctl", "marks").returncode == 0, "the restored member")
     for listing in recorded(cluster).keys() & {"marks", "reservations"}:

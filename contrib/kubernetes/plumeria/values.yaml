@@ -62,6 +62,10 @@ restore:
   maxLease: "1h"
   # restore.tokenFloor is the greatest fencing token that your stores have seen. All new tokens are greater.
   tokenFloor: 0
+  # restore.smallTokens keeps counter tokens. restore.tokenFloor must then exceed every token of the old cluster.
+  smallTokens: false
+  # restore.clockTokens switches permanently to 16-digit tokens. A cluster with counter tokens needs one of the two.
+  clockTokens: false
 
 # clusterName is the cluster's name in the members' certificates. The default is NAME. Unless it is "plumeria",
 # `lock-server certs` needs it as --name, and clients as LOCK_TLS_CLUSTER. It is fixed after the installation.

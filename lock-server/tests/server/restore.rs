@@ -752,27 +752,77 @@ fn each_durability_mode_gives_what_it_has_kept() {
     });
 }
 
+/// Returns a stopped cluster with counter tokens that has run the job `a`. Its member keeps the setting.
+async fn stopped_with_counter_tokens() -> Cluster {
+    let mut cluster = Cluster::stopped(1);
+    cluster.extra[0].push("--tokens=counter".into());
+    cluster.spawn(1);
+    job(&cluster, "a").await;
+    cluster.kill(1);
+    cluster
+}
+
+/// Whether the stopped member has clock tokens. A restore from its directory needs no choice then.
+fn has_clock_tokens(cluster: &Cluster) -> bool {
+    restore_elsewhere(&[&old(cluster, 1)]).is_ok_and(|text| !text.contains("from an unknown time"))
+}
+
 #[test]
-fn counter_tokens_jump_with_a_warning_or_stay_small_above_a_floor() {
+fn a_restore_of_counter_tokens_changes_nothing_until_the_operator_chooses() {
     run(async {
-        let mut cluster = Cluster::stopped(1);
-        cluster.extra[0].push("--tokens=counter".into());
-        cluster.spawn(1);
-        job(&cluster, "a").await;
-        cluster.kill(1);
-        let source = old(&cluster, 1);
-        for flag in [&source, "--tokens=counter"] {
-            assert_says(&restore_elsewhere(&[flag]).expect("restored"), &["tokens jump from"]);
+        let cluster = stopped_with_counter_tokens().await;
+        let (source, before) = (old(&cluster, 1), files(&cluster.data_dir(1)));
+        for result in [
+            restore(&cluster, 1, &[&source]),
+            restore(&cluster, 1, &[&source, "--token-floor=5000"]),
+            // Only the source shows the kind of tokens, and then only the setting.
+            restore_elsewhere(&[&source]),
+            restore_elsewhere(&["--tokens=counter"]),
+        ] {
+            assert_says(&result.expect_err("no choice"), &["--small-tokens", "--token-floor", "--clock-tokens"]);
         }
+        assert!(files(&cluster.data_dir(1)) == before, "the directory has changed");
+    });
+}
+
+#[test]
+fn counter_tokens_stay_small_above_a_floor() {
+    run(async {
+        let mut cluster = stopped_with_counter_tokens().await;
+        let source = old(&cluster, 1);
         assert_says(&restore(&cluster, 1, &[&source, "--small-tokens"]).expect_err("no floor"), &["--token-floor"]);
-        let text = restore(&cluster, 1, &[&source]).expect("restored");
-        let aside = text.lines().find_map(|line| line.split_once("then add --old-data-dir ")).expect("the steps").1;
-        remove_files(&cluster.data_dir(1));
-        restore(&cluster, 1, &[&source, "--old-data-dir", aside, "--small-tokens", "--token-floor=5000"])
-            .expect("restored");
+        restore(&cluster, 1, &[&source, "--small-tokens", "--token-floor=5000"]).expect("restored");
         cluster.spawn(1);
         let (token, runs) = job(&cluster, "a").await;
         assert!((5001..1_000_000).contains(&token.0) && !runs, "{token}");
+    });
+}
+
+#[test]
+fn counter_tokens_become_clock_tokens_on_request_whatever_the_setting() {
+    run(async {
+        let mut cluster = stopped_with_counter_tokens().await;
+        restore(&cluster, 1, &[&old(&cluster, 1), "--clock-tokens"]).expect("restored");
+        cluster.spawn(1);
+        let (token, runs) = job(&cluster, "a").await;
+        assert!(token.0 > 10_u64.pow(15) && !runs, "{token}");
+        cluster.kill(1);
+        assert!(has_clock_tokens(&cluster));
+    });
+}
+
+#[test]
+fn clock_tokens_need_no_choice_and_outlast_the_setting_for_a_counter() {
+    run(async {
+        let mut cluster = Cluster::start(1).await;
+        job(&cluster, "a").await;
+        cluster.kill(1);
+        assert!(has_clock_tokens(&cluster));
+        restore(&cluster, 1, &[&old(&cluster, 1), "--tokens=counter"]).expect("restored");
+        cluster.spawn(1);
+        job(&cluster, "a").await;
+        cluster.kill(1);
+        assert!(has_clock_tokens(&cluster));
     });
 }
 
@@ -828,7 +878,8 @@ fn a_directory_of_the_first_version_is_a_source() {
     let dir = crate::cluster::directory();
     let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/../contrib/package-tests/data-7230c01.tar.xz");
     assert!(Command::new("tar").args(["xf", archive, "-C"]).arg(dir.path()).status().expect("tar runs").success());
-    let text = restore_elsewhere(&[&format!("--old-data-dir={}/plumeria", dir.path().display())]).expect("restored");
+    let source = format!("--old-data-dir={}/plumeria", dir.path().display());
+    let text = restore_elsewhere(&[&source, "--clock-tokens"]).expect("restored");
     assert_says(&text, &["plumeria has the state at log position"]);
     assert!(!text.contains("damaged"), "{text}");
 }

@@ -63,6 +63,20 @@
   {{- end -}}
 {{- end -}}
 
+{{- $restore := .Values.restore | default dict -}}
+{{- if not (or $restore.enabled $restore.survivor) -}}
+  {{- /* Otherwise saved values would carry the choice into a later restore, whose tokens are above the floor. */ -}}
+  {{- if $restore.smallTokens -}}
+    {{- fail "restore.smallTokens applies to a single restore, because the next one needs a higher restore.tokenFloor; set restore.smallTokens=false, which does not change the cluster's tokens" -}}
+  {{- end -}}
+{{- else if and $restore.smallTokens $restore.clockTokens -}}
+  {{- fail "set either restore.smallTokens or restore.clockTokens, but not both" -}}
+{{- else if and $restore.smallTokens (not $restore.tokenFloor) -}}
+  {{- fail "restore.smallTokens requires restore.tokenFloor; set it above every token that the old cluster issued" -}}
+{{- else if and (eq ((.Values.env).LOCK_SERVER_TOKENS | default "") "counter") (not $restore.smallTokens) (not $restore.clockTokens) -}}
+  {{- fail "choose how counter tokens continue after the restore; to keep them small, set restore.smallTokens=true and a restore.tokenFloor above every token that the old cluster issued; or set restore.clockTokens=true to switch permanently to 16-digit tokens, which your applications must store in 64 bits" -}}
+{{- end -}}
+
 {{- if and .Values.monitoring.alerts (not .Values.monitoring.podMonitor) -}}
   {{- fail "monitoring.alerts requires monitoring.podMonitor, which adds the label that the alerts depend on; enable both" -}}
 {{- end -}}

@@ -29,6 +29,22 @@
 {{- end }}
 {{- end }}
 
+{{/* The arguments that both kinds of restore have. Takes the values in `restore`. */}}
+{{- define "plumeria.restoreArguments" -}}
+- --add-members
+- --max-lease={{ .maxLease | default "1h" }}
+- --token-floor={{ .tokenFloor | default 0 | int64 }}
+{{- if .smallTokens }}
+- --small-tokens
+{{- end }}
+{{- if .clockTokens }}
+- --clock-tokens
+{{- end }}
+{{- with .file }}
+- {{ printf "/backup/%s" . | quote }}
+{{- end }}
+{{- end }}
+
 {{/* Lets lockctl use a member's certificate. Takes a list of the root context and the member's number. */}}
 {{- define "plumeria.lockctlEnv" -}}
 - {name: LOCK_ENDPOINTS, value: {{ include "plumeria.endpoints" (first .) | quote }}}

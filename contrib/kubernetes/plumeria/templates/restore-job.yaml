@@ -47,12 +47,7 @@ spec:
             {{- range $others }}
             - --old-data-dir=/member-{{ . }}/data
             {{- end }}
-            - --add-members
-            - --max-lease={{ $restore.maxLease | default "1h" }}
-            - --token-floor={{ $restore.tokenFloor | default 0 | int64 }}
-            {{- with $restore.file }}
-            - {{ printf "/backup/%s" . | quote }}
-            {{- end }}
+            {{- include "plumeria.restoreArguments" $restore | nindent 12 }}
           {{- with (.Values.env).LOCK_SERVER_TOKENS }}
           env:
             - {name: LOCK_SERVER_TOKENS, value: {{ quote . }}}

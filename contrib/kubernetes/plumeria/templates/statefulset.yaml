@@ -64,12 +64,7 @@ spec:
             - |
               {{- .Files.Get "files/restore.bash" | trim | nindent 14 }}
             - restore
-            - --add-members
-            - --max-lease={{ $restore.maxLease | default "1h" }}
-            - --token-floor={{ $restore.tokenFloor | default 0 | int64 }}
-            {{- with $restore.file }}
-            - {{ printf "/backup/%s" . | quote }}
-            {{- end }}
+            {{- include "plumeria.restoreArguments" $restore | nindent 12 }}
           env:
             {{- include "plumeria.memberEnv" . | nindent 12 }}
           {{- with .Values.resources }}

@@ -30,6 +30,8 @@ pub(crate) struct Request {
     /// 0 without `--token-floor`.
     pub(crate) token_floor: u64,
     pub(crate) small_tokens: bool,
+    pub(crate) clock_tokens: bool,
+    /// The member's setting, which stands in for the old cluster's kind of tokens if no source shows that.
     pub(crate) wants_clock_tokens: bool,
     /// Time of this host, in µs since 1970.
     pub(crate) now_us: u64,
@@ -130,7 +132,7 @@ pub(crate) fn plan(mut sources: Vec<Source>, request: &Request, answers: &[Answe
     let op = machine.applied() + 1;
     // `Some` makes fencing tokens follow the wall-clock time, and `None` lets them count ops. The floor can be 0,
     // because `into_restored` has already raised the tokens above `last_old_op`.
-    let floor = if request.has_counter_tokens() { None } else { Some(0) };
+    let floor = if request.small_tokens { None } else { Some(0) };
     machine.apply(op, &Op::EnableLevel10 { floor }.encode());
 
     Ok(Plan {
@@ -148,20 +150,16 @@ pub(crate) fn plan(mut sources: Vec<Source>, request: &Request, answers: &[Answe
     })
 }
 
-impl Request {
-    fn has_counter_tokens(&self) -> bool {
-        self.small_tokens || !self.wants_clock_tokens
-    }
-}
-
 /// Returns the op after which the new cluster begins, and perhaps a warning.
 fn choose_tokens(sources: &[Source], old: &Inheritance, request: &Request) -> Result<(u64, Option<String>), Refusal> {
     let known: Vec<_> = sources.iter().map(|source| source.token).collect();
-    let had_counter_tokens = old.newest.is_some() && !old.machine.has_clock_tokens();
+    // A cluster's first op fixes its kind of tokens, so a state without ops does not show it.
+    let had_clock_tokens =
+        if old.machine.applied() > 0 { old.machine.has_clock_tokens() } else { request.wants_clock_tokens };
     let choice = TokenChoice {
         floor: request.token_floor,
         is_small: request.small_tokens,
-        is_counter: request.has_counter_tokens() || had_counter_tokens,
+        is_undecided: !had_clock_tokens && !request.small_tokens && !request.clock_tokens,
     };
     last_op_before(&known, choice, request.now_us).map_err(Refusal::Unusable)
 }

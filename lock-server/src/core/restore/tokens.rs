@@ -11,6 +11,12 @@
 //!   source's age, which counts as at least [`AGE_MIN_US`].
 //!
 //! With `--small-tokens`, the operator vouches for the floor, and the clock does not count.
+//!
+//! # The kind of tokens
+//!
+//! The new cluster has counter tokens with `--small-tokens`, and clock tokens otherwise. If the old cluster had counter
+//! tokens, neither is a safe default: only the operator knows a floor, and 16 digits can overflow the applications'
+//! columns for good. So the operator must choose.
 
 /// Fencing tokens stay below this number, up to which floating-point numbers are exact. As a time, it is in 2255.
 const TOKENS_END: u64 = 1 << 53;
@@ -36,8 +42,8 @@ pub(super) struct TokenChoice {
     pub(super) floor: u64,
     /// Whether the operator has passed `--small-tokens`.
     pub(super) is_small: bool,
-    /// Whether the member's setting or the newest state has tokens that count ops, and do not follow the time.
-    pub(super) is_counter: bool,
+    /// Whether the old cluster had counter tokens, and the operator has not chosen a kind for the new one.
+    pub(super) is_undecided: bool,
 }
 
 /// Returns the op after which the new cluster begins, and perhaps a warning. A fencing token is the number of the op
@@ -47,8 +53,16 @@ pub(super) fn last_op_before(
     choice: TokenChoice,
     now_us: u64,
 ) -> Result<(u64, Option<String>), String> {
-    let TokenChoice { floor, is_small, .. } = choice;
+    let TokenChoice { floor, is_small, is_undecided } = choice;
     let known = sources.iter().map(|source| source.token).max().unwrap_or_default();
+    if is_undecided {
+        return Err(
+            "nothing was restored, because you must choose how the old cluster's counter tokens continue; to keep \
+             them small, pass --small-tokens with a --token-floor above every token that it issued; or pass \
+             --clock-tokens to switch permanently to 16-digit tokens, which your applications must store in 64 bits"
+                .into(),
+        );
+    }
     if is_small && floor < known {
         return Err(format!(
             "--small-tokens needs a --token-floor above all tokens of the old cluster, which reached at least {known}"
@@ -75,7 +89,7 @@ pub(super) fn last_op_before(
              (it reads {now_us} microseconds since 1970) or --token-floor"
         ));
     }
-    Ok((op, jump_warning(known, op, choice, now_us)))
+    Ok((op, lead_warning(op, now_us)))
 }
 
 /// Returns an upper bound for the tokens that the old cluster has granted after the states of the sources.
@@ -93,24 +107,16 @@ fn bound_of_lost_tokens(sources: &[KnownToken], now_us: u64) -> u64 {
     bound
 }
 
-/// Returns a warning if the jump from the greatest `known` token to `op` can surprise the operator.
-fn jump_warning(known: u64, op: u64, choice: TokenChoice, now_us: u64) -> Option<String> {
-    if op.saturating_sub(now_us) > LEAD_MAX_US {
-        return Some(format!(
-            "fencing tokens jump to {op}, which is {} s ahead of this host's clock; if the old cluster's tokens were \
-             even higher, restore again with the highest token that your databases have seen as --token-floor",
-            (op - now_us) / 1_000_000
-        ));
+/// Returns a warning if the tokens after `op` are ahead of the clock.
+fn lead_warning(op: u64, now_us: u64) -> Option<String> {
+    if op.saturating_sub(now_us) <= LEAD_MAX_US {
+        return None;
     }
-
-    let gets_more_digits = known.max(choice.floor) < op / 10;
-    if !choice.is_small && choice.is_counter && gets_more_digits {
-        return Some(format!(
-            "fencing tokens jump from {known} to {op}, because the highest old token is unknown; if the systems that \
-             check your tokens need small ones, restore again with --small-tokens and --token-floor"
-        ));
-    }
-    None
+    Some(format!(
+        "fencing tokens jump to {op}, which is {} s ahead of this host's clock; if the old cluster's tokens were even \
+         higher, restore again with the highest token that your databases have seen as --token-floor",
+        (op - now_us) / 1_000_000
+    ))
 }
 
 #[cfg(test)]
@@ -119,7 +125,7 @@ mod tests {
 
     const NOW_US: u64 = 1 << 50;
     const DAY_US: u64 = 86_400_000_000;
-    const PLAIN: TokenChoice = TokenChoice { floor: 0, is_small: false, is_counter: false };
+    const PLAIN: TokenChoice = TokenChoice { floor: 0, is_small: false, is_undecided: false };
 
     fn first(token: u64, at_us: Option<u64>, choice: TokenChoice) -> Result<(u64, String), String> {
         let (op, warning) = last_op_before(&[KnownToken { token, at_us }], choice, NOW_US)?;
@@ -159,10 +165,8 @@ mod tests {
     }
 
     #[test]
-    fn small_tokens_jump_with_a_warning_unless_the_operator_names_a_floor_above_them() {
-        let (op, warning) = first(500, None, TokenChoice { is_counter: true, floor: 900, ..PLAIN }).expect("room");
-        assert!(op == NOW_US && warning.contains("--small-tokens"), "{op} {warning}");
-        let small = |floor| first(500, None, TokenChoice { floor, is_small: true, is_counter: true });
+    fn small_tokens_begin_at_a_floor_above_the_sources() {
+        let small = |floor| first(500, None, TokenChoice { floor, is_small: true, ..PLAIN });
         assert_eq!(small(900), Ok((900, String::new())));
         assert!(small(499).is_err_and(|line| line.contains("at least 500")));
     }

@@ -50,10 +50,13 @@ pub(crate) struct RestoreFlags {
     /// Issue only fencing tokens higher than this value.
     #[arg(long, value_name = "TOKEN")]
     token_floor: Option<u64>,
-    /// Continue from --token-floor instead of the 16-digit wall-clock time. The floor must be higher than every
-    /// token that the old cluster issued.
+    /// Issue counter tokens, beginning above --token-floor. The floor must be higher than every token that the old
+    /// cluster issued. If that cluster had counter tokens, you must pass either this flag or --clock-tokens.
     #[arg(long, requires = "token_floor")]
     small_tokens: bool,
+    /// Switch permanently from counter tokens to clock tokens, which have 16 digits.
+    #[arg(long, conflicts_with = "small_tokens")]
+    clock_tokens: bool,
     /// Longest lease of any client of the old cluster, plus its lock delay, such as 30s or 5m. The new cluster
     /// opens no sessions until it has been serving for this long. It does not wait for parked locks, which a
     /// restore drops.
@@ -89,6 +92,7 @@ async fn restored(flags: RestoreFlags) -> Result<String, String> {
         max_lease: flags.max_lease,
         token_floor: flags.token_floor.unwrap_or_default(),
         small_tokens: flags.small_tokens,
+        clock_tokens: flags.clock_tokens,
         wants_clock_tokens: admission.table.wants_clock_tokens(),
         now_us: now_us(),
     };
