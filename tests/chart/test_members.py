@@ -102,7 +102,11 @@ class Members(TestCase):
                 "tls": {"secretName": "own"},
                 "access": {"enabled": True, "rules": rules},
                 "web": {"enabled": True},
-                "env": {"LOCK_SERVER_LOG_FORMAT": "json", "LOCK_SERVER_MAX_CONNECTIONS": 100},
+                "env": {
+                    "LOCK_SERVER_LOG_FORMAT": "json",
+                    "LOCK_SERVER_MAX_CONNECTIONS": 100,
+                    "LOCK_SERVER_METRICS_PREFIXES": "cron/,me",
+                },
             }
 
         objects, notes = install(values('<ä "\\>/'), "other")
@@ -124,6 +128,7 @@ class Members(TestCase):
         self.team.wait_until(lambda: self.lockctl(env, "me", "run a -- true", check=False).returncode == 0)
         refused = self.lockctl(env, "me", "run --once-per 1h a -- true", check=False)
         self.assertIn("'me' has reached its quota (marks = 0)", refused.stderr)
+        self.assertIn('identity="me"', get(f"http://{self.team.address('other-plumeria-1')}:7111/metrics")[1])
 
     def test_two_releases_with_cert_manager_are_two_clusters_and_the_page_needs_its_token(self):
         if not shutil.which("openssl"):

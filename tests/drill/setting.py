@@ -106,7 +106,7 @@ class Setting:
         return process
 
     def start_member(self, member: int) -> None:
-        flags = f"""--metrics-listen {self.instances[member]}
+        flags = f"""--metrics-listen {self.instances[member]} --metrics-prefixes team/,{TEAM}
             --tls-cert tls/member-{member}.crt --tls-key tls/member-{member}.key --tls-ca ca-{member}.crt
             --access-rules rules-{member}.toml --backup-file saved.backup"""
         host = {"LD_PRELOAD": f"{self.directory}/host.so", "PLUMERIA_HOST": f"host-{member}"}

@@ -24,6 +24,7 @@ use crate::shell::hand_overs::hand_over_when_due;
 use crate::shell::history::History;
 use crate::shell::metrics::{BackupFile, Counters, LockFamilies, count_after_replay};
 use crate::shell::old_members::OldMemberWatch;
+use crate::shell::options::metrics_names::ShownNames;
 use crate::shell::options::settings::Admission;
 use crate::shell::outlet::outlet;
 use crate::shell::program::PROGRAM;
@@ -87,7 +88,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
     let (pulse_sender, pulse) = watch::channel(Pulse::default());
     let (revoker, revoker_inlet) = outlet();
     let (retryer, retryer_inlet) = outlet();
-    let counters = Arc::new(Counters::new(table.metrics_names()));
+    let counters = Arc::new(Counters::new(ShownNames::new(&table)));
     let backup_file = BackupFile::new(table.backup_file.clone());
     let (forward_listen, preferred) = (table.forward_listen.clone(), table.preferred_primaries());
     let forwards = forward_listen.is_some();

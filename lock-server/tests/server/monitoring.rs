@@ -5,23 +5,28 @@ use std::fs;
 use std::time::{Duration, SystemTime};
 
 use lock_protocol::{
-    BeginRun, ClientIdentity, EndRun, Listed, Listing, LockName, Open, Outcome, Period, RunOutcome, SetMark,
+    BeginRun, ClientIdentity, EndRun, FencingToken, Listed, Listing, LockName, LockServiceClient, Open, Outcome,
+    Period, RunOutcome, SessionId, SetMark,
 };
 use rustix::process::Signal;
 
 use crate::cluster::metrics::{get, sample, try_get, wait_for, watched};
 use crate::cluster::secured::{Client, Secured};
-use crate::cluster::{DEADLINE, call, context, run, signal};
+use crate::cluster::{DEADLINE, call, context, run, signal, token};
 
 const TEAM: &str = "spiffe://example.org/team";
 const RULES: &str = "[[rule]]\nclient = '*'\nprefix = 'team/'\nmay = ['acquire', 'list']\nquota = { sessions = 2 }";
 
-async fn start(count: usize, names: u16) -> (Secured, Vec<u16>, Client) {
+/// Lets the metrics show the team's jobs and its identity.
+const SHOW_TEAM: &str = "--metrics-prefixes=team/,spiffe://example.org/";
+
+async fn start(count: usize, flags: &[&str]) -> (Secured, Vec<u16>, Client) {
     let (mut cluster, ports) = watched(count);
     let rules = cluster.dir.path().join("rules.toml");
     fs::write(&rules, RULES).expect("written");
     for extra in &mut cluster.extra {
-        extra.extend([format!("--access-rules={}", rules.display()), format!("--metrics-names={names}")]);
+        extra.push(format!("--access-rules={}", rules.display()));
+        extra.extend(flags.iter().map(ToString::to_string));
     }
     let secured = Secured::start(cluster);
     for port in &ports {
@@ -47,19 +52,25 @@ async fn ready(port: u16) -> Vec<String> {
 
 /// Runs a job that fails, in a session that stays open.
 async fn fail(client: &Client, nonce: u128, job: &str) {
-    let (session, name) = (client.open(nonce).await, LockName::new(job).expect("a name"));
+    let session = client.open(nonce).await;
     let Ok(Outcome::Granted { token, .. }) = client.acquire(session, 1, job).await else { panic!("{job} is free") };
+    fail_run(&client.service, session, job, token).await;
+}
+
+/// Records a failed run of a job whose lock the session holds.
+async fn fail_run(service: &LockServiceClient, session: SessionId, job: &str, token: FencingToken) {
+    let name = LockName::new(job).expect("a name");
     let period = Period::containing(SystemTime::now(), Duration::from_secs(86_400), Duration::ZERO).expect("a period");
     let mark = SetMark { session, name: name.clone(), token, number: 1, period, started_ms: 1, only_check: false };
-    call(client.service.begin_run(context(), BeginRun::from(mark))).await.expect("an answer").expect("allowed");
+    call(service.begin_run(context(), BeginRun::from(mark))).await.expect("an answer").expect("allowed");
     let end = EndRun { session, name, number: 1, outcome: RunOutcome::Failed { status: Some(3) }, ended_ms: 2 };
-    assert_eq!(call(client.service.end_run(context(), end)).await.expect("an answer"), Ok(true));
+    assert_eq!(call(service.end_run(context(), end)).await.expect("an answer"), Ok(true));
 }
 
 #[test]
 fn an_emptied_rules_file_and_half_a_certificate_raise_their_gauges_and_lock_no_client_out() {
     run(async {
-        let (secured, ports, _) = start(1, 9).await;
+        let (secured, ports, _) = start(1, &[]).await;
         let files =
             [("rules.toml", "plumeria_access_rules_rejected", 0), ("member-1.crt", "plumeria_tls_files_rejected", 300)];
         let files = files.map(|(file, gauge, bytes)| {
@@ -84,7 +95,7 @@ fn an_emptied_rules_file_and_half_a_certificate_raise_their_gauges_and_lock_no_c
 fn the_metrics_name_failed_jobs_and_full_quotas_up_to_their_bound() {
     run(async {
         for (names, first, latest, identity) in [(1, r#"team/\"a"#, "team/b", TEAM), (0, "", "", "")] {
-            let (_secured, ports, client) = start(1, names).await;
+            let (_secured, ports, client) = start(1, &[SHOW_TEAM, &format!("--metrics-names={names}")]).await;
             fail(&client, 1, "team/\"a").await;
             fail(&client, 2, "team/b").await;
             let open = Open { nonce: 3, lease_ms: 60_000, identity: ClientIdentity::default() };
@@ -104,10 +115,55 @@ fn the_metrics_name_failed_jobs_and_full_quotas_up_to_their_bound() {
 }
 
 #[test]
+fn with_tls_the_metrics_report_every_problem_but_show_only_names_with_a_configured_prefix() {
+    run(async {
+        for (flags, private, public, identity) in [
+            (&[][..], "", "", ""),
+            (&["--metrics-prefixes=other/,team/public/"], "", "team/public/report", ""),
+            (&["--metrics-prefixes=*"], "team/alice@example.org", "team/public/report", TEAM),
+        ] {
+            let (_secured, ports, client) = start(1, flags).await;
+            fail(&client, 1, "team/alice@example.org").await;
+            fail(&client, 2, "team/public/report").await;
+            let open = Open { nonce: 3, lease_ms: 60_000, identity: ClientIdentity::default() };
+            call(client.service.open(context(), open)).await.expect("an answer").expect_err("the quota is full");
+            wait_for(ports[0], r#"plumeria_jobs{state="failed"}"#, |count| count == 2.0).await;
+
+            let page = get(ports[0], "/metrics").await.1;
+            assert_eq!(page.contains("alice"), !private.is_empty(), "{flags:?}");
+            assert_eq!(page.contains("team/public"), !public.is_empty(), "{flags:?}");
+            assert_eq!(page.contains(TEAM), !identity.is_empty(), "{flags:?}");
+            for series in [
+                format!(r#"plumeria_job_problem{{name="{private}",state="failed"}}"#),
+                format!(r#"plumeria_job_problem{{name="{public}",state="failed"}}"#),
+                format!(r#"plumeria_job_fault_age_seconds{{name="{private}",fault="failed"}}"#),
+                format!(r#"plumeria_identity_quota_used_ratio{{identity="{identity}",resource="sessions"}}"#),
+                format!(r#"plumeria_quota_refusal_age_seconds{{identity="{identity}",resource="sessions"}}"#),
+            ] {
+                wait_for(ports[0], &series, |_| true).await;
+            }
+        }
+    });
+}
+
+#[test]
+fn without_tls_the_metrics_name_every_failed_job() {
+    run(async {
+        let (mut cluster, ports) = watched(1);
+        cluster.spawn(1);
+        let mut client = crate::cluster::Client::open(&cluster, Duration::from_secs(60)).await;
+        let token = token(&client.acquire("report").await);
+        fail_run(&client.service, client.session, "report", token).await;
+        wait_for(ports[0], r#"plumeria_job_problem{name="report",state="failed"}"#, |_| true).await;
+        wait_for(ports[0], r#"plumeria_job_fault_age_seconds{name="report",fault="failed"}"#, |_| true).await;
+    });
+}
+
+#[test]
 fn a_restarted_primary_or_backup_counts_only_new_events() {
     run(async {
         for count in [1, 3] {
-            let (mut secured, ports, client) = start(count, 9).await;
+            let (mut secured, ports, client) = start(count, &[SHOW_TEAM]).await;
             let id = client.member % count + 1;
             let (port, failures) = (ports[id - 1], "plumeria_runs_failed_total");
             fail(&client, 1, "team/old").await;
@@ -155,7 +211,7 @@ fn a_paused_single_member_reports_the_outage_of_its_idle_cluster_even_without_a_
 #[test]
 fn a_client_with_rights_for_one_prefix_lists_only_the_sessions_of_its_identity() {
     run(async {
-        let (secured, _, client) = start(1, 9).await;
+        let (secured, _, client) = start(1, &[]).await;
         secured.connect(secured.issue("other")).await.open(1).await;
         let own = client.open(2).await;
         let listed = call(client.service.list(context(), Listing::Sessions { after: None })).await.expect("an answer");

@@ -29,7 +29,7 @@ pub(crate) fn start(rules: &str) -> (Secured, u16) {
     let (mut cluster, ports) = watched(1);
     let path = cluster.dir.path().join("rules.toml");
     std::fs::write(&path, rules).expect("written");
-    cluster.extra[0].push(format!("--access-rules={}", path.display()));
+    cluster.extra[0].extend([format!("--access-rules={}", path.display()), "--metrics-prefixes=*".into()]);
     (Secured::start(cluster), ports[0])
 }
 

@@ -11,6 +11,7 @@ use super::named::Events;
 use super::outages::Outages;
 use super::usage::QUOTA_RESOURCES;
 use crate::core::machine::{Durations, JobFault, UsedUpQuota};
+use crate::shell::options::metrics_names::ShownNames;
 
 label! {
     /// Kinds of requests.
@@ -73,8 +74,7 @@ pub(crate) struct Counters {
     pub(super) refusals: Labelled,
     pub(super) quota_refusals: Labelled,
     pub(super) callbacks: Labelled,
-    /// The setting `metrics-names`.
-    pub(super) names_max: usize,
+    pub(super) shown_names: ShownNames,
     pub(super) job_faults: Events,
     pub(super) refused_identities: Events,
     pub(crate) outages: Outages,
@@ -85,11 +85,11 @@ pub(crate) struct Counters {
 }
 
 impl Counters {
-    pub(crate) fn new(names_max: usize) -> Self {
+    pub(crate) fn new(shown_names: ShownNames) -> Self {
         Counters {
-            names_max,
-            job_faults: Events::new(names_max),
-            refused_identities: Events::new(names_max),
+            job_faults: Events::new(shown_names.clone()),
+            refused_identities: Events::new(shown_names.clone()),
+            shown_names,
             outages: Outages::default(),
             requests: Labelled::new(Request::NAMES),
             refusals: Labelled::new(Reason::NAMES),
@@ -222,7 +222,7 @@ mod tests {
 
     #[test]
     fn the_commands_of_a_submission_are_counted_by_kind() {
-        let counters = Counters::new(0);
+        let counters = Counters::new(ShownNames::default());
         let name = LockName::new("a").expect("a name");
         let acquire = Command::Acquire { name: name.clone(), mode: Mode::Shared };
         let cancel = Command::Cancel { name, acquire: RequestNumber(1) };

@@ -14,6 +14,7 @@ use tokio::sync::Mutex;
 use super::families::{JOB_PROBLEM, JOBS};
 use super::named::Named;
 use crate::shell::application::LockApplication;
+use crate::shell::options::metrics_names::ShownNames;
 
 /// Longest time that one scrape spends on the count.
 const SCRAPE_TIME: Duration = Duration::from_millis(200);
@@ -54,13 +55,13 @@ struct Progress {
 
 impl JobCensus {
     /// Writes no samples on a backup, which has no `term`, and until the first count is complete.
-    pub(super) async fn write(&self, page: &mut Page, handle: &Handle, term: Option<u64>, names_max: usize) {
+    pub(super) async fn write(&self, page: &mut Page, handle: &Handle, term: Option<u64>, shown: &ShownNames) {
         let mut progress = self.0.lock().await;
         if progress.term != term {
             *progress = Progress { term, ..Progress::default() };
         }
         if progress.after.is_none() {
-            progress.partial.problems = Named::new(names_max);
+            progress.partial.problems = Named::new(shown.clone());
         }
         if term.is_some() {
             drop(tokio::time::timeout(SCRAPE_TIME, progress.go_on(handle)).await);

@@ -1,7 +1,8 @@
 //! Series that name a job or an identity.
 //!
 //! Clients choose these names, so their number needs a bound. Each kind of problem has its own, so that
-//! a frequent one hides no other. One series with an empty name stands for all names beyond the bound.
+//! a frequent one hides no other. The names can also be confidential ([`ShownNames`]). One series with an empty name
+//! stands for all names that are hidden or beyond the bound, so the alerts still fire for them.
 //!
 //! Events are reported as ages rather than counters, because Prometheus cannot see the first increment of a new series.
 
@@ -11,37 +12,39 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rsm_service::{Family, Page};
 
+use crate::shell::options::metrics_names::ShownNames;
+
 /// Time for which an event has a series. It exceeds the windows of the alerts.
 const EVENT_KEPT: Duration = Duration::from_secs(3600);
 
 /// For each kind, the names with the greatest values.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Named<V> {
-    names_max: usize,
+    shown: ShownNames,
     kinds: BTreeMap<&'static str, Kind<V>>,
 }
 
 #[derive(Clone, Debug)]
 struct Kind<V> {
     names: BTreeMap<String, V>,
-    /// Greatest value of the names beyond the bound.
+    /// Greatest value of the names that are hidden or beyond the bound.
     rest: Option<V>,
 }
 
 impl<V: Copy + PartialOrd> Named<V> {
-    pub(super) fn new(names_max: usize) -> Self {
-        Named { names_max, kinds: BTreeMap::new() }
+    pub(super) fn new(shown: ShownNames) -> Self {
+        Named { shown, kinds: BTreeMap::new() }
     }
 
     /// Sets the value of a name. If that exceeds the bound, the name with the least value loses its own series.
     pub(super) fn set(&mut self, kind: &'static str, name: &str, value: V) {
         let kind = self.kinds.entry(kind).or_insert(Kind { names: BTreeMap::new(), rest: None });
         // The series with the empty name is that of the rest.
-        if name.is_empty() {
+        if name.is_empty() || !self.shown.includes(name) {
             return kind.add_to_rest(value);
         }
         kind.names.insert(name.to_owned(), value);
-        if kind.names.len() > self.names_max {
+        if kind.names.len() > self.shown.count_max {
             kind.move_least_to_rest();
         }
     }
@@ -79,8 +82,8 @@ impl<V: Copy + PartialOrd> Kind<V> {
 pub(super) struct Events(Mutex<Named<Instant>>);
 
 impl Events {
-    pub(super) fn new(names_max: usize) -> Self {
-        Events(Mutex::new(Named::new(names_max)))
+    pub(super) fn new(shown: ShownNames) -> Self {
+        Events(Mutex::new(Named::new(shown)))
     }
 
     pub(super) fn note(&self, kind: &'static str, name: &str) {
@@ -97,6 +100,7 @@ impl Events {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::shell::options::table::LockSettings;
 
     #[test]
     fn names_beyond_the_bound_share_one_series_and_hide_no_other_kind() {
@@ -104,7 +108,8 @@ mod tests {
             (2, &[(["998", "a"], 998), (["999", "a"], 999), (["", "a"], 997), (["rare", "b"], 0)][..]),
             (0, &[(["", "a"], 999), (["", "b"], 0)]),
         ] {
-            let mut named = Named::new(names_max);
+            let table = LockSettings { metrics_names: Some(names_max), ..LockSettings::default() };
+            let mut named = Named::new(ShownNames::new(&table));
             named.set("b", "rare", 0);
             (0..1000).map(|step| step * 7 % 1000).for_each(|value| named.set("a", &value.to_string(), value));
             assert_eq!(named.samples().collect::<Vec<_>>(), expected);

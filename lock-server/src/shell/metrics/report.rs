@@ -98,7 +98,7 @@ impl LockFamilies {
         let (report, oldest, usage) = tokio::join!(
             timeout(VISIT_TIMEOUT, visit),
             timeout(VISIT_TIMEOUT, oldest_revoke(handle)),
-            timeout(VISIT_TIMEOUT, UsageReport::read(handle, &self.resources, self.counters.names_max))
+            timeout(VISIT_TIMEOUT, UsageReport::read(handle, &self.resources, &self.counters.shown_names))
         );
 
         // The pulse is a summary of the replica's state that needs no visit. Its shortest lease is only a fallback,
@@ -121,7 +121,7 @@ impl LockFamilies {
         page.value(&SHORTEST_LEASE, shortest_lease.unwrap_or_default().as_secs_f64());
 
         let term = pulse.serving.map(|serving| serving.term);
-        self.jobs.write(page, handle, term, self.counters.names_max).await;
+        self.jobs.write(page, handle, term, &self.counters.shown_names).await;
         if let Ok(Some(usage)) = usage {
             usage.write(page);
         }

@@ -8,6 +8,7 @@ use super::families::{IDENTITY_QUOTA_USED, QUOTA_USED, RESOURCE_LIMIT, RESOURCE_
 use super::named::Named;
 use crate::shell::application::LockApplication;
 use crate::shell::edge::limits::usage::{Resources, StateUse};
+use crate::shell::options::metrics_names::ShownNames;
 
 /// Values of the label `resource` for the fields of [`Amounts`].
 pub(super) const QUOTA_RESOURCES: &[&str] = &["sessions", "lock_entries", "watches", "marks"];
@@ -24,8 +25,8 @@ pub(super) struct UsageReport {
 impl UsageReport {
     /// Reads the use of all identities, one page in each visit to the replica thread. Returns `None` if that thread is
     /// too busy.
-    pub(super) async fn read(handle: &Handle, source: &Resources, names_max: usize) -> Option<Self> {
-        let mut report = UsageReport { resources: Vec::new(), fullest: [0.0; 4], named: Named::new(names_max) };
+    pub(super) async fn read(handle: &Handle, source: &Resources, shown: &ShownNames) -> Option<Self> {
+        let mut report = UsageReport { resources: Vec::new(), fullest: [0.0; 4], named: Named::new(shown.clone()) };
         let mut after = None;
         loop {
             let look = move |application: &mut LockApplication| StateUse::read(application.machine(), after);

@@ -11,10 +11,8 @@ use rsm_service::{BootstrapPolicy, Setting, path};
 use serde::{Deserialize, Deserializer};
 use wire::Endpoint;
 
+use crate::shell::options::metrics_names::MetricsPrefixes;
 use crate::shell::options::preferred::PreferredPrimaries;
-
-/// Default of `metrics-names`. An operator cannot act on more alerts of one kind.
-const METRICS_NAMES: u16 = 100;
 
 rsm_service::settings! {
     /// All settings of a lock server, as the operator gave them.
@@ -53,10 +51,14 @@ rsm_service::settings! {
         /// [default: clock] [env: LOCK_SERVER_TOKENS].
         #[arg(long, value_name = "clock|counter")]
         tokens: Tokens,
-        /// Maximum number of job or identity names in the metrics for each kind of problem. Use 0 to keep names out
-        /// of the metrics [default: 100] [env: LOCK_SERVER_METRICS_NAMES].
+        /// Maximum number of job or identity names in the metrics for each kind of problem [default: 100]
+        /// [env: LOCK_SERVER_METRICS_NAMES].
         #[arg(long, value_name = "COUNT")]
         metrics_names: u16,
+        /// Prefixes of the job and identity names that the unauthenticated metrics may show, such as cron/,reports/, or
+        /// '*' for all names [default: none with TLS, otherwise all] [env: LOCK_SERVER_METRICS_PREFIXES].
+        #[arg(long, value_name = "LIST")]
+        metrics_prefixes: MetricsPrefixes,
         /// A 16-digit hexadecimal code that 'lockctl init' must present before this member helps create a cluster.
         /// 'lock-server setup' generates one [default: none] [env: LOCK_SERVER_BOOTSTRAP_CODE].
         #[arg(long, value_name = "CODE")]
@@ -105,10 +107,6 @@ impl LockSettings {
 
     pub(crate) fn allows_forwarded_spares(&self) -> bool {
         self.forward_spares == Some(true)
-    }
-
-    pub(crate) fn metrics_names(&self) -> usize {
-        self.metrics_names.unwrap_or(METRICS_NAMES).into()
     }
 
     pub(crate) fn wants_clock_tokens(&self) -> bool {
