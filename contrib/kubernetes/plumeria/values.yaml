@@ -62,6 +62,10 @@ restore:
   maxLease: "1h"
   # restore.tokenFloor is the greatest fencing token that your stores have seen. All new tokens are greater.
   tokenFloor: 0
+  # restore.smallTokens keeps counter tokens. restore.tokenFloor must then exceed every token of the old cluster.
+  smallTokens: false
+  # restore.clockTokens switches permanently to 16-digit tokens. A cluster with counter tokens needs one of the two.
+  clockTokens: false
 
 # clusterName is the cluster's name in the members' certificates. The default is NAME. Unless it is "plumeria",
 # `lock-server certs` needs it as --name, and clients as LOCK_TLS_CLUSTER. It is fixed after the installation.
@@ -157,7 +161,7 @@ web:
   # web.clientSecretName is your secret with that certificate: ca.crt, tls.crt and tls.key. The default is
   # NAME-client-CLIENT, which cert-manager creates if it is enabled.
   clientSecretName: ""
-  # web.tokenSecretName is your secret whose key `token` has at least 16 characters. A forced release needs the token.
+  # web.tokenSecretName is your secret whose key `token` is a line of 16 or more ASCII characters. Forced releases need it.
   tokenSecretName: ""
   service:
     # web.service.enabled offers the page as the Service NAME-web on port 7180. Each request then needs HTTPS and the token.
@@ -187,7 +191,7 @@ monitoring:
   dashboard: false
 
 # env sets variables of the members: RUST_LOG, LOCK_SERVER_LOG_FORMAT, LOCK_SERVER_MAX_CONNECTIONS,
-# LOCK_SERVER_NETWORK_THREADS, LOCK_SERVER_HISTORY_MIB, LOCK_SERVER_HISTORY_THRESHOLD,
+# LOCK_SERVER_NETWORK_THREADS, LOCK_SERVER_HISTORY_MIB, LOCK_SERVER_HISTORY_THRESHOLD, LOCK_SERVER_METRICS_PREFIXES,
 # LOCK_SERVER_OTLP_ENDPOINT, LOCK_SERVER_TOKENS and, for a throwaway cluster, LOCK_SERVER_AUTO_INIT.
 # See `lock-server --help`.
 env: {}
