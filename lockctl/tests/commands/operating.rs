@@ -132,7 +132,7 @@ async fn marks_of_several_pages_are_listed_and_deleted_by_prefix() {
     let period = Period::containing(SystemTime::now(), Duration::from_secs(3600), Duration::ZERO).expect("a period");
     let names: Vec<_> = (0..orders).map(|id| format!("order/{id}")).chain(["order".into(), "orders".into()]).collect();
     for names in names.chunks(64) {
-        let runs = names.iter().map(|name| block_on(client.run_once(name, period, Retry::Never)));
+        let runs = names.iter().map(|name| client.run_once(name, period, Retry::Never));
         futures::future::try_join_all(runs).await.expect("first runs");
     }
     assert_eq!(server.json(&["marks", "order/"]).as_array().map(Vec::len), Some(orders));

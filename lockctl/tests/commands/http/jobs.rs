@@ -84,9 +84,9 @@ fn among_many_marks_the_page_lists_troubled_jobs_first_and_a_search_leads_to_a_j
         for first in (0..count).step_by(100) {
             join_all((first..first + 100).map(mark)).await;
         }
-        begin(client, "z/<b>invoices", 0).await.end(RunOutcome::Failed { status: Some(3) }).await.expect("stored");
-        begin(client, "z/late", 3).await.succeeded().await.expect("stored");
-        [begin(client, "z/stuck", 3).await, begin(client, "z/busy", 0).await]
+        begin(&client, "z/<b>invoices", 0).await.end(RunOutcome::Failed { status: Some(3) }).await.expect("stored");
+        begin(&client, "z/late", 3).await.succeeded().await.expect("stored");
+        [begin(&client, "z/stuck", 3).await, begin(&client, "z/busy", 0).await]
     });
     let service = Service::start(&server.endpoint);
     until("all jobs are read", || service.get("/v1/search?list=jobs")["total"] == (count + 4).min(10_000));

@@ -94,13 +94,13 @@ fn l45_a_try_of_a_lock_in_use_names_its_holder_and_does_not_join_the_queue() {
     // On a busy machine, the holder's answer can take longer than the try waits for it.
     until("a try that changes nothing", || {
         let mut watch = client.watch("a");
-        assert_matches!(watch.next(), Some(Ok(WatchEvent::State(_))));
+        assert_matches!(block_on(watch.next()), Ok(WatchEvent::State(_)));
         let (status, answer) = service.of(&trier, "POST", LOCK);
         assert_eq!((status, &answer["holders"][0]["client"]), (409, &json!("holder")), "{answer}");
         attempt += 1;
         let marker = format!("a/{attempt}");
         let _guard = block_on(client.acquire(&marker, Mode::Exclusive)).expect("it is free");
-        matches!(watch.next(), Some(Ok(WatchEvent::Change(event))) if event.name.as_str() == marker)
+        matches!(block_on(watch.next()), Ok(WatchEvent::Change(event)) if event.name.as_str() == marker)
     });
 }
 

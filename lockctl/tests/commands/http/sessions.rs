@@ -87,9 +87,9 @@ fn watchers_see_the_lock_of_a_dead_caller_as_lost() {
     let server = Server::start();
     let (service, client) = (Service::start(&server.endpoint), server.connect());
     let mut watch = client.watch("x");
-    assert_matches!(watch.next(), Some(Ok(WatchEvent::State(_))));
+    assert_matches!(block_on(watch.next()), Ok(WatchEvent::State(_)));
     service.acquire(&service.open("dead", 1000), "x");
-    let changes = [(); 2].map(|()| watch.next().and_then(Result::ok).expect("an event"));
+    let changes = [(); 2].map(|()| block_on(watch.next()).expect("an event"));
     assert_matches!(&changes[1], WatchEvent::Change(it) if matches!(it.change, LockChange::Lost { .. }),
         "{changes:?}");
 }
