@@ -78,7 +78,6 @@ class Operator:
             self.locks.terminate(survivor)
         self.locks.restore(
             f"--old-data-dir={self.locks.data(survivor)}",
-            "--add-members",
             f"--max-lease={max_lease}s",
             member=survivor,
         )

@@ -70,7 +70,6 @@ def test_the_error_after_the_loss_of_a_cluster_leads_to_a_restore_that_works(
             shutil.rmtree(locks.data(member))
         locks.restore(
             f"--old-data-dir={locks.data(1)}",
-            "--add-members",
             f"--token-floor={greatest}",
             f"--max-lease={SHORT_LEASE}s",
         )

@@ -50,7 +50,7 @@ def test_a_restore_keeps_marks_and_reservations_and_continues_the_tokens(cluster
         shutil.rmtree(cluster.data(member))
 
     argument = "backup" if source == "file" else "--old-data-dir=survivor"
-    restore = [new.server, "restore", argument, "--add-members", "--max-lease=1s", "--log-mib=4", *cluster.flags(1)]
+    restore = [new.server, "restore", argument, "--max-lease=1s", "--log-mib=4", *cluster.flags(1)]
     subprocess.run(restore, cwd=cluster.directory, env={}, check=True, timeout=TIMEOUT)
     cluster.start(ALL, new)
     until(cluster.status, "the end of the restore's wait")

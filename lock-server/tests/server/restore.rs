@@ -152,7 +152,7 @@ fn a_survivor_becomes_the_new_cluster_in_its_own_directory_and_the_others_join()
         fs::remove_dir_all(cluster.data_dir(1)).expect("removed");
 
         let survived = files(&cluster.data_dir(2));
-        let text = restore(&cluster, 2, &[&old(&cluster, 2), "--add-members"]).expect("restored");
+        let text = restore(&cluster, 2, &[&old(&cluster, 2)]).expect("restored");
         let aside = text.lines().find_map(|line| line.strip_prefix("the old files are now in ")).expect("a line");
         (1..=3).for_each(|id| cluster.spawn(id));
         let is_whole = |view: lock_protocol::ViewSummary| view.in_sync.len() == 3;
@@ -243,7 +243,7 @@ fn a_restore_with_an_outdated_list_waits_for_a_majority_of_the_stored_members_to
             cluster.terminate(1);
             (2..=stored).for_each(|id| cluster.kill(id));
             cluster.endpoints = all[..configured].to_vec();
-            let text = restore(&cluster, 1, &[&old(&cluster, 1), "--add-members"]).expect("restored");
+            let text = restore(&cluster, 1, &[&old(&cluster, 1)]).expect("restored");
             fs::remove_dir_all(cluster.data_dir(2)).expect("removed");
             [1].iter().chain(early).for_each(|id| cluster.spawn(*id));
             while cluster.status(1).await.and_then(|it| it.view).is_none_or(|it| it.in_sync.len() <= early.len()) {
@@ -261,7 +261,7 @@ fn a_restore_with_an_outdated_list_waits_for_a_majority_of_the_stored_members_to
 fn a_restore_onto_other_addresses_neither_lists_nor_awaits_the_stored_members() {
     run(async {
         let (original, mut copy) = (restored_on(&[]).await, Cluster::stopped(1));
-        let text = restore(&copy, 1, &[&old(&original, 1), "--add-members"]).expect("restored");
+        let text = restore(&copy, 1, &[&old(&original, 1)]).expect("restored");
         assert_says(&text, &[&original.endpoints[2].to_string(), "stored members must never start again"]);
         copy.spawn(1);
         assert!(!job(&copy, "a").await.1);
@@ -275,7 +275,7 @@ fn a_restore_warns_of_a_backup_that_does_not_show_the_members() {
         let cluster = Cluster::start(1).await;
         job(&cluster, "a").await;
         let (_, file) = backup(&cluster, 1).await;
-        for flags in [&[&file, "--add-members"][..], &[&file, "--no-add-members"]] {
+        for flags in [&[file.as_str()][..], &[&file, "--no-add-members"]] {
             let text = restore_elsewhere(flags).expect("restored");
             assert_says(&text, &["stored members: unknown", "last member list is unknown"]);
         }
@@ -327,7 +327,7 @@ fn a_restore_beside_the_serving_cluster_is_refused_and_creates_no_store() {
         let files = [backup(&serving, 1).await.1, backup(&earlier, 1).await.1];
         let mut new = Cluster::stopped(3);
         new.endpoints[0] = serving.endpoints[0].clone();
-        for flags in [&[&files[0], "--add-members"][..], &[&files[0], "--name=other"], &[&files[1]], &[]] {
+        for flags in [&[files[0].as_str()][..], &[&files[0], "--name=other"], &[&files[1]], &[]] {
             assert_says(&restore(&new, 3, flags).expect_err("it serves"), &["start this member empty"]);
             assert!(!new.data_dir(3).exists(), "{flags:?} has created a store");
         }
@@ -408,7 +408,7 @@ fn a_restore_that_stands_still_keeps_out_the_old_members_that_it_does_not_list()
         let mut cluster = restored_on(&[]).await;
         let mut new = Cluster::stopped(3);
         new.endpoints[2] = cluster.endpoints[2].clone();
-        restore(&new, 3, &[&old(&cluster, 3), "--add-members"]).expect("restored");
+        restore(&new, 3, &[&old(&cluster, 3)]).expect("restored");
         new.spawn(3);
         until_reported(&new, 3, "lockctl members remove").await;
         for id in [1, 2] {
@@ -428,7 +428,7 @@ fn the_backup_of_a_restore_that_stands_still_keeps_no_member_out() {
         job(&cluster, "a").await;
         catch_up(&cluster, 1).await;
         (1..=5).for_each(|id| cluster.kill(id));
-        restore(&cluster, 1, &[&old(&cluster, 1), "--add-members"]).expect("restored");
+        restore(&cluster, 1, &[&old(&cluster, 1)]).expect("restored");
         cluster.spawn(1);
         start_empty(&mut cluster, 2);
         until_serving(&cluster, 2).await;
@@ -577,15 +577,15 @@ fn a_restore_warns_of_old_members_for_which_it_does_not_wait() {
             new.endpoints[0] = cluster.endpoints[0].clone();
             new
         };
-        let short_list = restore(&with_first_host(2), 1, &[&source, "--add-members"]).expect("restored");
+        let short_list = restore(&with_first_host(2), 1, &[&source]).expect("restored");
         assert_says(&short_list, &["lacks member 3"]);
-        let long_list = restore(&with_first_host(5), 1, &[&source, "--add-members"]).expect("restored");
+        let long_list = restore(&with_first_host(5), 1, &[&source]).expect("restored");
         assert_says(&long_list, &["has no member 4", &format!("lacks member 2 at {}", cluster.endpoints[1])]);
         assert_says(
             &restore(&Cluster::stopped(3), 1, &[&source, "--no-add-members"]).expect("restored"),
             &["with --no-add-members"],
         );
-        let text = restore(&cluster, 1, &[&source, "--add-members"]).expect("restored");
+        let text = restore(&cluster, 1, &[&source]).expect("restored");
         assert!(text.contains("when 2 of the 3 members") && !text.contains("warning"), "{text}");
     });
 }
@@ -691,7 +691,7 @@ fn the_refusal_for_two_clusters_that_disagree_on_a_member_names_their_sources() 
         let expected = [&first, &second].map(|it| (it.data_dir(2).display().to_string(), it.endpoints[1].to_string()));
         let mut new = Cluster::stopped(1);
         new.endpoints[0] = first.endpoints[0].clone();
-        let refused = restore(&new, 1, &[&old(&first, 2), &old(&second, 2), "--add-members"]).expect_err("a conflict");
+        let refused = restore(&new, 1, &[&old(&first, 2), &old(&second, 2)]).expect_err("a conflict");
         expected.iter().for_each(|(source, address)| assert_says(&refused, &["disagree on a member", source, address]));
     });
 }

@@ -51,7 +51,7 @@ fn a_restore_from_a_backup_alone_waits_for_the_members_that_the_configuration_la
         std::fs::remove_dir_all(server.cluster.data_dir(id)).expect("removed");
     }
     server.cluster.endpoints.truncate(3);
-    let flags = ["restore", &file, "--add-members", "--max-lease=0s"].map(str::to_owned);
+    let flags = ["restore", &file, "--max-lease=0s"].map(str::to_owned);
     let mut restore = server.cluster.program.command(1, &[&flags[..], &server.cluster.arguments(1)].concat());
     let restored = restore.output().expect("it runs");
     let said = String::from_utf8([restored.stdout, restored.stderr].concat()).expect("text");
@@ -75,7 +75,7 @@ fn a_restore_from_a_file_on_new_hosts_prints_no_warning() {
     until("it waits for the others", || output(&new.endpoints[0].to_string(), &["status"]).1.contains("not formed"));
     new.kill(1);
     let own = format!("--old-data-dir={}", new.data_dir(1).display());
-    let flags = ["restore", &file, &own, "--add-members", "--max-lease=15s"].map(str::to_owned);
+    let flags = ["restore", &file, &own, "--max-lease=15s"].map(str::to_owned);
     let restored = new.program.command(1, &[&flags[..], &new.arguments(1)].concat()).output().expect("it runs");
     assert_eq!((restored.status.code(), String::from_utf8_lossy(&restored.stderr).as_ref()), (Some(0), ""));
     let said = String::from_utf8(restored.stdout).expect("text");
@@ -110,7 +110,7 @@ fn a_wait_that_is_too_long_is_corrected_only_from_the_original_sources() {
     server.text(&["run", "--lease=2s", "--once-per=365d", "a", "--", "true"]);
     let dir = server.cluster.data_dir(1);
     let restore = |server: &mut Server, lease: &str, source: &str| {
-        let flags = ["restore", "--add-members", "--max-lease", lease, "--old-data-dir", source].map(str::to_owned);
+        let flags = ["restore", "--max-lease", lease, "--old-data-dir", source].map(str::to_owned);
         let mut command = server.cluster.program.command(1, &[&flags[..], &server.cluster.arguments(1)].concat());
         let output = command.output().expect("it runs");
         assert!(output.status.success(), "{output:?}");
@@ -152,7 +152,7 @@ fn the_members_in_the_backup_file_of_another_cluster_count_in_a_restore() {
     std::fs::remove_dir_all(grown.cluster.data_dir(1)).expect("removed");
     let all = grown.cluster.endpoints.clone();
     grown.cluster.endpoints.truncate(1);
-    let flags = ["restore", &named, "--backup-file", &timer_file, "--add-members"].map(str::to_owned);
+    let flags = ["restore", &named, "--backup-file", &timer_file].map(str::to_owned);
     let mut restore = grown.cluster.program.command(1, &[&flags[..], &grown.cluster.arguments(1)].concat());
     let output = restore.output().expect("it runs");
     let said = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");

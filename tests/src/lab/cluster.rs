@@ -298,7 +298,7 @@ impl Cluster {
     /// The restore fails.
     pub fn restore(&self, id: u64, max_lease: Duration) -> Checked<Duration> {
         let mut command = Command::new(&self.launcher.program.server);
-        command.args(["restore", "--add-members", "--allow-volatile", "--insecure-listen-anywhere"]);
+        command.args(["restore", "--allow-volatile", "--insecure-listen-anywhere"]);
         command.arg(format!("--max-lease={}ms", max_lease.as_millis()));
         command.arg("--old-data-dir").arg(self.launcher.data_dir(id as usize));
         let output = command.args(self.launcher.arguments(id as usize)).args(self.storage.flags(id)).output()?;

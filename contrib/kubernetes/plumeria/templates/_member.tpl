@@ -31,7 +31,6 @@
 
 {{/* The arguments that both kinds of restore have. Takes the values in `restore`. */}}
 {{- define "plumeria.restoreArguments" -}}
-- --add-members
 - --max-lease={{ .maxLease | default "1h" }}
 - --token-floor={{ .tokenFloor | default 0 | int64 }}
 {{- if .smallTokens }}

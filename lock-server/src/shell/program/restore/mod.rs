@@ -44,9 +44,6 @@ pub(crate) struct RestoreFlags {
     /// have joined with empty data directories. Use this only if no old member can ever start with its data again.
     #[arg(long)]
     no_add_members: bool,
-    /// The default.
-    #[arg(long = "add-members", hide = true, conflicts_with = "no_add_members")]
-    _add_members: bool,
     /// Issue only fencing tokens higher than this value.
     #[arg(long, value_name = "TOKEN")]
     token_floor: Option<u64>,
