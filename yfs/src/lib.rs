@@ -36,7 +36,8 @@
 //! A mount that only loses its session replays its log in the next one: see `mount/replay.rs`.
 //! `mount/losses.rs` reports the changes that it cannot replay. `mount/taking_back.rs` restores its file locks.
 //!
-//! Mappings are not coherent between mounts, so `mount/claims.rs` keeps databases that rely on them on one mount.
+//! Mappings are coherent between mounts only at file locks (`mount/page_cache.rs`), so `mount/claims.rs` keeps
+//! databases that need more on one mount.
 //!
 //! A slow or full bucket delays only the operations that need it: see `mount/log.rs`. A slow link is no
 //! outage: see `client/slow_traffic.rs` and `mount/backlog.rs`.

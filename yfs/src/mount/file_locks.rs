@@ -114,6 +114,21 @@ impl Owners {
         self.on_file(ino).any(|local| local.owner.is_claim() && local.handle == handle)
     }
 
+    /// Whether this mount has claimed a file.
+    pub(super) fn is_claimed(&mut self, ino: Ino) -> bool {
+        self.on_file(ino).any(|local| local.owner.is_claim())
+    }
+
+    /// Whether the owner of a range has a write lock on any part of the file.
+    pub(super) fn has_write_lock(&mut self, ino: Ino, range: Range) -> bool {
+        self.find(ino, range).is_some_and(|local| local.has_write_lock)
+    }
+
+    /// Whether a write lock or a claim ends with a handle.
+    pub(super) fn handle_has_write_lock(&mut self, ino: Ino, handle: HandleId) -> bool {
+        self.on_file(ino).any(|local| local.handle == handle && local.has_write_lock)
+    }
+
     /// Removes and returns the owners of a handle that is released. The kernel does not unlock the locks that belong
     /// to an open file instead of a process.
     pub(super) fn release(&mut self, ino: Ino, handle: HandleId) -> Vec<Owner> {

@@ -269,7 +269,7 @@ impl Filesystem for FileSystem {
         _: bool,
         reply: ReplyEmpty,
     ) {
-        self.answer(KERNEL, reply, async move |mount| mount.release(ino(number), HandleId(handle.0)).await);
+        self.release_handle(ino(number), HandleId(handle.0), reply);
     }
 
     fn read(
@@ -396,7 +396,7 @@ impl Filesystem for FileSystem {
     }
 
     fn releasedir(&self, _: &Request, number: INodeNo, handle: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
-        self.answer(KERNEL, reply, async move |mount| mount.release(ino(number), HandleId(handle.0)).await);
+        self.release_handle(ino(number), HandleId(handle.0), reply);
     }
 
     fn fsyncdir(&self, request: &Request, dir: INodeNo, handle: FileHandle, only_data: bool, reply: ReplyEmpty) {

@@ -151,6 +151,37 @@ impl Mount {
         }
     }
 
+    /// Writes back the pages of mappings if the owner of a range may give up a write lock (K7).
+    pub(super) async fn write_back_before_unlock(&self, ino: Ino, range: Range) -> Result<(), Errno> {
+        let is_needed = {
+            let mut owners = self.lock_owners.lock();
+            // No other mount can get a lock of `fcntl` on a claimed file, so the end of the claim is early enough.
+            let stays_here = range.kind == Kind::Range && owners.is_claimed(ino);
+            owners.has_write_lock(ino, range) && !stays_here
+        };
+        if is_needed { self.write_back_mappings().await } else { Ok(()) }
+    }
+
+    /// Moves the changes of mappings into the log, except for claimed files, which no other mount can write. Fails if
+    /// the mount loses changes meanwhile. The caller must hold no inode.
+    async fn write_back_mappings(&self) -> Result<(), Errno> {
+        if self.pages.is_empty() {
+            return Ok(());
+        }
+        let mut files = self.handles.writable_files();
+        files.retain(|ino| self.pages.has(*ino) && !self.lock_owners.lock().is_claimed(*ino));
+        if files.is_empty() {
+            return Ok(());
+        }
+
+        let losses = self.losses.count();
+        for ino in files {
+            self.pages.begin_drop(ino);
+        }
+        self.pages.finish_drops().await;
+        if self.losses.count() == losses { Ok(()) } else { Err(Errno::IO) }
+    }
+
     /// Unlocks a range of a file. Does nothing if the owner has no locks, which is the usual case because the kernel
     /// calls this at each close.
     pub(crate) async fn unlock_range(&self, ino: Ino, range: Range) -> Result<(), Errno> {
@@ -181,6 +212,7 @@ impl Mount {
 
     /// A thread closes a descriptor, which gives up the locks of `fcntl` that its process has on the file.
     pub(super) async fn close(&self, thread: u32, ino: Ino, range: Range) -> Result<(), Errno> {
+        let written_back = self.write_back_before_unlock(ino, range).await;
         // Without a write lock, `close` needs no session.
         let latest = self.latest.lock().clone();
         let stored = if latest.is_some_and(|session| session.is_writer(ino, range)) {
@@ -190,7 +222,11 @@ impl Mount {
         };
         self.unlock_range(ino, range).await?;
         self.handles.lift_bar(ino, range.handle, range.owner, thread);
-        self.handles.on_close(ino, range.owner).and(stored).and(self.handles.check_close(range.handle))
+        self.handles
+            .on_close(ino, range.owner)
+            .and(written_back)
+            .and(stored)
+            .and(self.handles.check_close(range.handle))
     }
 
     /// The last descriptor of a handle was closed.
@@ -200,11 +236,13 @@ impl Mount {
             session.listings.lock().remove(&handle);
             session.tidy_closed(ino);
         }
+        let had_write_lock = self.lock_owners.lock().handle_has_write_lock(ino, handle);
         let owners = self.lock_owners.lock().release(ino, handle);
+        let written_back = if had_write_lock { self.write_back_mappings().await } else { Ok(()) };
         // The inode must stay in use until its locks are removed, because it may have no name.
         let unlocked = self.unlock(ino, &owners, 0, u64::MAX).await;
         self.open_files.close(ino);
-        unlocked
+        unlocked.and(written_back)
     }
 
     fn present(&self) -> Option<Arc<Session>> {

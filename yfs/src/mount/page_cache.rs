@@ -7,12 +7,17 @@
 //! - **K5.** The pages that a file has at the end of a session are never written back if another mount then changes the
 //!   file, or if a program's lock on it ends. They could erase the other mount's changes. The kernel does not say which
 //!   process has changed a page.
+//! - **K7.** File locks order the changes of mappings too. Before a write lock ends, the kernel writes back the pages
+//!   of all unclaimed files that are open for writing, because a lock can protect any file. A request that gets a lock
+//!   is answered after the running drops, because the previous holder may have made their pages stale.
+//!
+//! FUSE has no notification that only writes pages back, but a drop does that first.
 //!
 //! To drop a page, the kernel waits for the requests that read or write it. These may wait for the
 //! lock that the mount is giving up. So another thread asks the kernel, and the release waits for it
 //! only while the file has no such requests. Later answers with the file's attributes wait for it too.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -33,6 +38,14 @@ pub(crate) struct PageCache {
     /// The device of the mount, and the runtime whose threads write to it.
     kernel: OnceLock<(OwnedFd, Handle)>,
     files: watch::Sender<HashMap<Ino, Pages>>,
+    drops: watch::Sender<Drops>,
+}
+
+/// The drops of all files. They are numbered, so that a wait can ignore those that begin later.
+#[derive(Debug, Default)]
+struct Drops {
+    last: u64,
+    running: BTreeSet<u64>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -71,6 +84,13 @@ impl PageCache {
     /// Starts to drop the pages of a file.
     pub(crate) fn begin_drop(self: &Arc<Self>, ino: Ino) {
         let Some((_, runtime)) = self.kernel.get().filter(|_| self.is_filled(ino)) else { return };
+        // This comes first, so that a caller who finds the file no longer filled also finds the drop.
+        let mut number = 0;
+        self.drops.send_modify(|drops| {
+            drops.last += 1;
+            number = drops.last;
+            drops.running.insert(number);
+        });
         // An unanswered request can fill a page after the drop.
         self.update(ino, |pages| (pages.is_filled, pages.drops) = (pages.requests > 0, pages.drops + 1));
         let cache = Arc::clone(self);
@@ -80,7 +100,19 @@ impl PageCache {
                 invalidate(device, ino, Invalidation::WithPages).unwrap_or_default();
             }
             cache.update(ino, |pages| pages.drops -= 1);
+            cache.drops.send_if_modified(|drops| drops.running.remove(&number));
         }));
+    }
+
+    /// Waits for the drops of all files that have begun so far. The caller must hold no inode.
+    ///
+    /// This needs no timeout, because a drop waits only for requests that have their own.
+    pub(super) async fn finish_drops(&self) {
+        let last = self.drops.borrow().last;
+        let is_over = |drops: &Drops| drops.running.first().is_none_or(|oldest| *oldest > last);
+        if !is_over(&self.drops.borrow()) {
+            drop(self.drops.subscribe().wait_for(is_over).await);
+        }
     }
 
     /// Starts to drop the pages of a file, and refuses their write-backs (K5).
@@ -120,6 +152,10 @@ impl PageCache {
     /// Whether the kernel may have pages of a file, including those that it is dropping.
     pub(super) fn has(&self, ino: Ino) -> bool {
         self.files.borrow().contains_key(&ino)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.files.borrow().is_empty()
     }
 
     pub(super) fn is_filled(&self, ino: Ino) -> bool {

@@ -18,6 +18,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use super::file_locks::Range;
+use super::handles::HandleId;
 use super::keeper::Mount;
 use super::names::New;
 use super::privileges::Caller;
@@ -84,6 +85,17 @@ impl FileSystem {
                 }
             }
         });
+    }
+
+    /// Ends a handle, and answers without waiting for its locks to be removed.
+    ///
+    /// The kernel sends only a few background requests at a time. Releases and write-backs are both of that kind, so
+    /// unanswered releases could block the write-backs that they wait for (K7).
+    pub(super) fn release_handle(&self, ino: Ino, handle: HandleId, reply: ReplyEmpty) {
+        let mount = Arc::clone(&self.mount);
+        // The kernel ignores the result of a release.
+        self.start(async move { mount.release(ino, handle).await.unwrap_or_default() });
+        reply.ok();
     }
 
     fn start(&self, request: impl Future<Output = ()> + Send + 'static) {
@@ -184,8 +196,9 @@ impl FileSystem {
         let is_write = match kind {
             LockType::Unlock => {
                 return self.unlock(thread, reply, async move |mount| {
+                    let written_back = mount.write_back_before_unlock(file, range).await;
                     let stored = mount.run(|session| async move { session.before_unlock(file, range).await }).await;
-                    mount.unlock_range(file, range).await.and(stored)
+                    mount.unlock_range(file, range).await.and(written_back).and(stored)
                 });
             }
             LockType::Read => false,
@@ -199,12 +212,21 @@ impl FileSystem {
                 session.handles.check_not_barred(thread, Some(range.owner))?;
                 session.lock_range(file, range, is_write, waits).await
             };
+            let locked = async {
+                // A read lock can replace a write lock of the same owner.
+                if !is_write {
+                    mount.write_back_before_unlock(file, range).await?;
+                }
+                if waits { mount.run_unlimited(Duration::ZERO, lock).await } else { mount.run(lock).await }
+            };
             tokio::select! {
                 biased;
-                locked = mount.run_unlimited(Duration::ZERO, lock), if waits => locked,
-                locked = mount.run(lock), if !waits => locked,
-                () = wait.signal.notified() => Err(Errno::INTR),
+                locked = locked => locked?,
+                () = wait.signal.notified() => return Err(Errno::INTR),
             }
+            // A signal does not end this wait (K7), because the caller already has the lock.
+            mount.pages.finish_drops().await;
+            Ok(())
         });
     }
 }

@@ -21,6 +21,7 @@ mod durability;
 mod file_locks;
 mod grace;
 mod link;
+mod mappings;
 mod open_files;
 mod operation;
 mod outages;
