@@ -1,8 +1,8 @@
 //! Keeps a database that coordinates through shared memory on one mount at a time.
 //!
-//! SQLite in WAL mode and LMDB map a *coordination file* into all their processes, and expect each of them to see a
-//! change at once. Mappings are not coherent between mounts, so processes on two mounts would overwrite each other's
-//! commits.
+//! SQLite in WAL mode, LMDB, Berkeley DB and TDB map a *coordination file* into all their processes, and expect each of
+//! them to see a change at once. Mappings are not that coherent between mounts, so processes on two mounts would
+//! overwrite each other's commits.
 //!
 //! - **K6.** While a mount has a coordination file open for writing, no other mount can open it for writing or lock it
 //!   with `fcntl`. If another mount has done so after an outage, the old handles of that file and of its database fail
@@ -12,11 +12,12 @@
 //! So it ends with its handle or its mount, and the next session takes it back like any lock (Y14). A mapping keeps its
 //! handle open. A claim belongs to the inode, so it also covers later names of the file.
 //!
-//! A handle that only reads needs no claim, so a backup neither fails nor locks the application out. Both databases
+//! A handle that only reads needs no claim, so a backup neither fails nor locks the application out. SQLite and LMDB
 //! lock the file before they map it, so they cannot use such a handle on another mount.
 //!
 //! FUSE does not report `mmap`, and a rejected page fault kills the process, so the mount goes by the file's name and
-//! rejects the `open`.
+//! rejects the `open`. A TDB database is its own coordination file and can have any name, while other formats also use
+//! the extension `.tdb`. So the mount goes by its header, and rejects the lock that TDB takes when it opens the file.
 
 use std::time::{Duration, Instant};
 
@@ -24,8 +25,10 @@ use lock_client::Mode;
 use rustix::fs::FileType;
 use rustix::io::Errno;
 
+use super::file_locks::Range;
 use super::handles::HandleId;
 use super::held::Held;
+use super::loading::ReadAhead;
 use super::names::New;
 use super::session::{Session, can_write};
 use crate::model::inode::{Ino, Inode, Name};
@@ -47,6 +50,10 @@ const LMDB_DATA: &[u8] = b"data.mdb";
 /// mounts. So such a file is claimed only when it is mapped, which the mount cannot tell from `sendfile`. It needs no
 /// database beside it, because LMDB maps it before it creates a new database.
 const LMDB_SUFFIX: &[u8] = b"-lock";
+/// Start of the names of Berkeley DB's region files. Three digits follow.
+const BERKELEY_PREFIX: &[u8] = b"__db.";
+/// The first bytes of a database of Samba's TDB library.
+const TDB_MAGIC: &[u8] = b"TDB file\n\0";
 
 impl Session {
     /// Opens a file. Fails with `BUSY` if that needs a claim, and another mount uses the file.
@@ -81,7 +88,10 @@ impl Session {
 
     /// Whether a writable handle with this name needs a claim from the start. The caller must hold no inode.
     pub(super) async fn is_coordination_file(&self, dir: Ino, name: &Name) -> Result<bool, Errno> {
-        let Some(database) = name.strip_suffix(SQLITE_SUFFIX) else { return Ok(name == LMDB_LOCK) };
+        if name == LMDB_LOCK || is_berkeley_region(name) {
+            return Ok(true);
+        }
+        let Some(database) = name.strip_suffix(SQLITE_SUFFIX) else { return Ok(false) };
         let held = match self.hold_directory(dir, Mode::Shared).await {
             // An open file can outlast its directory, and be opened again through `/proc`.
             Err(Errno::STALE) => return Ok(false),
@@ -115,6 +125,36 @@ impl Session {
         self.add_claim(&self.hold_for_claim(ino).await?, handle)
     }
 
+    /// A handle gets a lock of `fcntl` on an exclusively held file. Claims the file if it is a TDB database, or fails
+    /// with `BUSY` if another mount has a lock on it.
+    pub(super) async fn claim_if_tdb(&self, held: &Held, handle: HandleId) -> Result<(), Errno> {
+        if !self.handles.can_write(handle) || self.lock_owners.lock().has_claim(held.ino(), handle) {
+            return Ok(());
+        }
+        let header = match self.read_held(held, 0, TDB_MAGIC.len() as u32, ReadAhead::Off).await {
+            // A damaged block must not prevent a lock. TDB could not read that header either.
+            Err(Errno::IO) => return Ok(()),
+            header => header?,
+        };
+        if header != TDB_MAGIC {
+            return Ok(());
+        }
+        if !self.can_claim(held).await? {
+            return Err(self.reject(held.ino()));
+        }
+        self.add_claim(held, handle)
+    }
+
+    /// Claims a file that has just become a TDB database. Its creator took its lock while the file was still empty, and
+    /// could otherwise lose the open database to another mount. A copy takes no lock, so it gets no claim.
+    pub(super) async fn claim_if_new_tdb(&self, ino: Ino, writer: Range, data: &[u8]) {
+        let is_creator = data.starts_with(TDB_MAGIC) && self.lock_owners.lock().has_write_lock(ino, writer);
+        // The write has succeeded, so it must not fail or run again. After an error, the next lock claims the file.
+        if is_creator && let Ok(held) = self.hold(ino, Mode::Exclusive).await {
+            self.claim_if_tdb(&held, writer.handle).await.unwrap_or_default();
+        }
+    }
+
     /// Fails with `BUSY` if another mount has claimed an exclusively held file.
     pub(super) async fn check_unclaimed(&self, held: &Held) -> Result<(), Errno> {
         match self.obstacle(held, |ranges| ranges.claim_of_other(self.mount)).await? {
@@ -145,10 +185,7 @@ impl Session {
         loop {
             self.log.room_for_note().await?;
             let held = self.hold(ino, Mode::Exclusive).await?;
-            let claim = RangeLock::claim(self.mount, 0);
-            let is_free = self.obstacle(&held, |ranges| ranges.conflict(&claim).copied()).await?.is_none();
-            held.check()?;
-            if is_free {
+            if self.can_claim(&held).await? {
                 return Ok(held);
             }
 
@@ -160,12 +197,19 @@ impl Session {
         }
     }
 
+    /// Whether no other mount has a claim or a lock of `fcntl` on an exclusively held file.
+    async fn can_claim(&self, held: &Held) -> Result<bool, Errno> {
+        let claim = RangeLock::claim(self.mount, 0);
+        let is_free = self.obstacle(held, |ranges| ranges.conflict(&claim).copied()).await?.is_none();
+        held.check().map(|()| is_free)
+    }
+
     /// Logs why a request fails, and returns its error. With `EACCES` or `EROFS`, LMDB would read without any locking.
     fn reject(&self, ino: Ino) -> Errno {
         let path = self.losses.paths.lock().of(ino);
         tracing::error!(
-            "{path} is in use on another mount; SQLite in WAL mode and LMDB work on only one mount at a time, so close \
-             the database there first"
+            "{path} is in use on another mount; SQLite in WAL mode, LMDB, Berkeley DB and TDB work on only one mount \
+             at a time, so close the database there first"
         );
         Errno::BUSY
     }
@@ -174,6 +218,10 @@ impl Session {
 /// Whether a file has a claim. Each further writable handle then needs one too, whatever its name.
 pub(super) fn is_claimed(held: &Held) -> bool {
     held.cache().ranges.0.iter().any(RangeLock::is_claim)
+}
+
+fn is_berkeley_region(name: &[u8]) -> bool {
+    name.strip_prefix(BERKELEY_PREFIX).is_some_and(|number| number.len() == 3 && number.iter().all(u8::is_ascii_digit))
 }
 
 /// The name of the database that belongs to a coordination file in the same directory.

@@ -48,6 +48,20 @@ impl Session {
     pub(crate) async fn read(&self, ino: Ino, offset: u64, size: u32) -> Result<Vec<u8>, Errno> {
         self.losses.check_intact(ino)?;
         let held = self.hold_data(ino, Mode::Shared).await?;
+        let data = self.read_held(&held, offset, size, ReadAhead::On).await?;
+        drop(held);
+        self.clean_blocks();
+        Ok(data)
+    }
+
+    /// Like [`Session::read`], for a held file.
+    pub(super) async fn read_held(
+        &self,
+        held: &Held,
+        offset: u64,
+        size: u32,
+        read_ahead: ReadAhead,
+    ) -> Result<Vec<u8>, Errno> {
         let end = offset.saturating_add(size.into()).min(held.cache().inode.size);
         if offset >= end {
             held.check()?;
@@ -55,15 +69,13 @@ impl Session {
         }
         let (first, last) = (block_of(offset), block_of(end - 1));
         let data = loop {
-            self.load_blocks(&held, first, last, ReadAhead::On).await?;
+            self.load_blocks(held, first, last, read_ahead).await?;
             // Another operation may have dropped the blocks from the cache again.
-            if let Some(data) = copy_blocks(&held, offset, end) {
+            if let Some(data) = copy_blocks(held, offset, end) {
                 break data;
             }
         };
         held.check()?;
-        drop(held);
-        self.clean_blocks();
         Ok(data)
     }
 

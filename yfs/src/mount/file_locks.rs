@@ -203,6 +203,9 @@ impl Session {
             self.before_unlock(ino, range).await?;
         }
 
+        // `claim_if_tdb` can add a block to the cache, and the cleaning works best while no inode is held.
+        self.clean_blocks();
+
         loop {
             let attempt = Instant::now();
             // A lock or a wait adds a record to the mount's log. `room_for_note` waits for room there, and succeeds
@@ -218,6 +221,9 @@ impl Session {
 
             let new = self.range_lock(ino, range, is_write);
             let is_free = self.obstacle(&held, |ranges| ranges.obstacle(&new, waiter.wait)).await?.is_none();
+            if is_free && range.kind == Kind::Range {
+                self.claim_if_tdb(&held, range.handle).await?;
+            }
             // A lock can need two more entries, because it can split another lock of its owner. If they do not fit,
             // removing the locks of ended mounts may make room.
             if is_free && held.cache().ranges.lock_count() + 2 > RANGES_MAX {

@@ -346,7 +346,11 @@ impl Filesystem for FileSystem {
                     session.handles.check_not_barred(thread, owner)?;
                 }
                 session.handles.check_locks(handle, owner)?;
-                session.write(file, start, data, writer).await
+                session.write(file, start, data, writer).await?;
+                if let (Start::At(0), Some(owner)) = (start, owner) {
+                    session.claim_if_new_tdb(file, Range::whole(Kind::Range, owner, handle, 0), data).await;
+                }
+                Ok(())
             };
 
             // The kernel does not repeat a failed write-back. So it may get a grace period, which is a longer timeout

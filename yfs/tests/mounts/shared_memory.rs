@@ -1,4 +1,4 @@
-//! SQLite in WAL mode and LMDB, which work on only one mount at a time (K6).
+//! SQLite in WAL mode, LMDB, Berkeley DB and TDB, which work on only one mount at a time (K6).
 //!
 //! `YFS_TEST_OLDER_MOUNT=FILE` runs the rival of the last test with an older version of `yfs`.
 
@@ -189,6 +189,121 @@ fn a_file_with_the_suffix_of_sqlite_is_ordinary_without_a_database_beside_it() {
             assert_eq!(open_for_writing(&second.join(name)), None, "{name}");
         }
     });
+}
+
+/// Starts a process in a directory, with a module from a Debian package. Reports a skip if that is missing.
+fn start_with(package: &str, dir: &Path) -> Option<Python> {
+    let mut python = Python::start()?;
+    if python.run(&format!("import {package}; os.chdir({dir:?}); ERRORS += (RuntimeError,)")) != 0 {
+        test_size::skip(&format!("it needs python3-{package}"));
+        return None;
+    }
+    Some(python)
+}
+
+/// Lets processes run a line at the same time. `own` is the number of each.
+fn run_at_once(processes: &mut [Python], line: &str) -> Vec<i32> {
+    std::thread::scope(|scope| {
+        let start = |(own, process): (usize, _)| {
+            scope.spawn(move || Python::run(process, &format!("own = {own}; exec({line:?})")))
+        };
+        let threads: Vec<_> = processes.iter_mut().enumerate().map(start).collect();
+        threads.into_iter().map(|thread| thread.join().expect("it ends")).collect()
+    })
+}
+
+/// Stores 100 records in `db`, and checks those of some processes.
+const STORE: &str = "for key in range(100): db[b'%d-%d' % (own, key)] = b'%d' % key * 50";
+const CHECK: &str = "assert dict((key, db[key]) for key in db.keys()) == \
+    {b'%d-%d' % (n, k): b'%d' % k * 50 for n in writers for k in range(100)}";
+
+#[test]
+fn a_tdb_database_with_any_name_is_rejected_on_a_second_mount_until_the_first_has_closed_it() {
+    with_mounts("tdb", |[first, second]| {
+        for (name, flags) in [("a.tdb", "tdb.DEFAULT"), ("b.ldb", "tdb.DEFAULT"), ("c", "tdb.CLEAR_IF_FIRST")] {
+            let (Some(mut holder), Some(mut rival)) = (start_with("tdb", &first), start_with("tdb", &second)) else {
+                return;
+            };
+            let connect = format!("db = tdb.Tdb({name:?}, 0, {flags}, os.O_RDWR | os.O_CREAT)");
+            assert_eq!([holder.run(&connect), rival.run(&connect)], [0, libc::EBUSY], "{name} is new");
+            assert_eq!(holder.run("db[b'key'] = b'value'; db.close()"), 0);
+            assert_eq!([rival.run(&connect), holder.run(&connect)], [0, libc::EBUSY], "{name} exists");
+            assert_eq!(rival.run(&format!("assert {flags} or db[b'key'] == b'value'")), 0);
+        }
+    });
+}
+
+#[test]
+fn two_mounts_that_create_a_tdb_database_at_once_do_not_corrupt_it() {
+    with_mounts("tdb-race", |mounts| {
+        let Some(mut processes) = mounts.iter().map(|dir| start_with("tdb", dir)).collect::<Option<Vec<_>>>() else {
+            return;
+        };
+        for name in 0..5 {
+            let connect = format!("db = tdb.Tdb('{name}.tdb', 0, tdb.DEFAULT, os.O_RDWR | os.O_CREAT)");
+            let results = run_at_once(&mut processes, &format!("{connect}\n{STORE}"));
+            assert_eq!(run_at_once(&mut processes, "db = None"), [0, 0]);
+            let writers: Vec<usize> = (0..2).filter(|own| results[*own] == 0).collect();
+            assert!(!writers.is_empty(), "{results:?}");
+            assert_eq!(processes[0].run(&format!("{connect}; writers = {writers:?}; {CHECK}; db = None")), 0);
+        }
+    });
+}
+
+#[test]
+fn processes_on_one_mount_share_a_tdb_database_that_another_mount_then_reads() {
+    with_mounts("tdb-one-mount", |[first, second]| {
+        let Some(mut processes) = (0..3).map(|_| start_with("tdb", &first)).collect::<Option<Vec<_>>>() else { return };
+        let connect = "db = tdb.Tdb('a.tdb', 0, tdb.DEFAULT, os.O_RDWR | os.O_CREAT)";
+        assert_eq!(run_at_once(&mut processes, &format!("{connect}\n{STORE}")), [0; 3]);
+        fs::read(second.join("a.tdb")).expect("a backup can read it");
+        processes.into_iter().for_each(Python::run_to_end);
+        let mut next = start_with("tdb", &second).expect("started");
+        assert_eq!(next.run(&format!("{connect}; writers = range(3); {CHECK}")), 0);
+    });
+}
+
+#[test]
+fn files_that_only_resemble_those_of_tdb_or_berkeley_db_are_ordinary() {
+    with_mounts("look-alikes", |[first, second]| {
+        let texts =
+            [("alloys.tdb", "ELEMENT FE"), ("notes", "TDB file\nformat"), ("__db.register", ""), ("__db.1", "")];
+        for (name, text) in texts {
+            let holder = open(&first.join(name));
+            fcntl_lock(&holder, FlockOperation::LockExclusive).expect("locked");
+            holder.write_all_at(text.as_bytes(), 0).expect("written");
+            fcntl_lock(&holder, FlockOperation::LockShared).expect("locked");
+            assert_eq!(fcntl_lock(open(&second.join(name)), FlockOperation::LockShared), Ok(()), "{name}");
+        }
+        // A copy of a database takes no lock.
+        let copy = open(&first.join("copy.tdb"));
+        copy.write_all_at(b"TDB file\n\0", 0).expect("written");
+        assert_eq!(open_for_writing(&second.join("copy.tdb")), None);
+    });
+}
+
+#[test]
+fn berkeley_db_on_a_second_mount_waits_until_the_first_has_closed_its_environment() {
+    const CONNECT: &str = "from bsddb3.db import *; ERRORS += (DBError,); env = DBEnv(); \
+        env.open('.', DB_CREATE | DB_INIT_CDB | DB_INIT_MPOOL); db = DB(env); db.open('data', DB_BTREE, DB_CREATE)";
+    const CLOSE: &str = "db.close(); env.close()";
+    let Some(cluster) = Cluster::small() else { return };
+    let (first, second) = (cluster.mount(1), Mount::start(&cluster, "second", &[]));
+    let Some(mut holders) = (0..2).map(|_| start_with("bsddb3", &first)).collect::<Option<Vec<_>>>() else { return };
+    let mut rival = start_with("bsddb3", &second.dir).expect("started");
+    for holder in &mut holders {
+        assert_eq!(holder.run(CONNECT), 0);
+    }
+
+    // Berkeley DB repeats an `open` that fails with `EBUSY`.
+    let rival = std::thread::spawn(move || [CONNECT, "own = 2", STORE, CLOSE].map(|line| rival.run(line)));
+    wait_until("the rival has tried", || {
+        rival.is_finished() || second.log().contains("/__db.001 is in use on another mount")
+    });
+    assert!(!rival.is_finished(), "both mounts have used the environment");
+    assert_eq!(run_at_once(&mut holders, &format!("{STORE}\n{CLOSE}")), [0, 0]);
+    assert_eq!(rival.join().expect("it ends"), [0; 4]);
+    assert_eq!(holders[0].run(&format!("{CONNECT}; writers = range(3); {CHECK}")), 0);
 }
 
 #[test]
