@@ -31,7 +31,8 @@
 //! writes and truncations. `fsync` returns when the store has everything before it. The lock service keeps the
 //! exclusive locks of the dead mount until a living one has removed it from the store. Other files
 //! stay available. `mount/durability.rs` handles all requests for durability, and
-//! `mount/isolation.rs` frees the locks of a mount that cannot use the store.
+//! `mount/isolation.rs` frees the locks of a mount that cannot use the store. `mount/predecessors.rs` stops the jobs
+//! that held file locks on a crashed mount.
 //!
 //! A mount that only loses its session replays its log in the next one: see `mount/replay.rs`.
 //! `mount/losses.rs` reports the changes that it cannot replay. `mount/taking_back.rs` restores its file locks.

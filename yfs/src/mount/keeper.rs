@@ -24,6 +24,7 @@ use super::kernel_cache::KernelCache;
 use super::losses::{Losses, OnLoss};
 use super::open_files::OpenFiles;
 use super::page_cache::PageCache;
+use super::predecessors::LockList;
 use super::session::Session;
 use super::taking_back::Suspended;
 use crate::client::copies::Copies;
@@ -111,6 +112,8 @@ pub(crate) struct Mount {
     pub(super) open_files: Arc<OpenFiles>,
     pub(super) losses: Arc<Losses>,
     pub(super) lock_owners: Arc<Mutex<Owners>>,
+    /// Lock it before `lock_owners`.
+    pub(super) lock_list: Mutex<LockList>,
     /// The files that the next serving session has to take back.
     pub(super) suspended: Mutex<Option<Suspended>>,
     /// The session whose log has the changes that the store may lack. It may have ended.
@@ -164,6 +167,7 @@ impl Mount {
             handles,
             losses: Arc::new(losses),
             lock_owners: Arc::default(),
+            lock_list: Mutex::default(),
             suspended: Mutex::default(),
             latest: Mutex::default(),
             is_stopping: AtomicBool::new(false),
@@ -185,6 +189,7 @@ impl Mount {
     /// unmounted.
     pub(crate) async fn stop(&self) -> Result<(), String> {
         self.end_grace();
+        self.lock_list.lock().close();
         self.wait_for_store().await;
         let closed = self.close_session().await;
         if closed.is_err() {

@@ -170,6 +170,19 @@ impl Losses {
         }
     }
 
+    /// Like [`Losses::add_flock`], for a lock of the previous mount whose file is open in the process `pid`.
+    pub(super) fn add_inherited_flock(&self, handle: HandleId, path: &str, pid: u32) {
+        self.handles.on_flock_lost(handle, path);
+        tracing::error!("process {pid} lost its lock on {path} when the previous mount ended; stop or restart it");
+        if self.on_loss == OnLoss::Refuse {
+            tracing::error!(
+                "this mount is read-only until all processes have closed {path} on the previous mount, or until you \
+                 run 'yfs losses --acknowledge {}'",
+                self.directory
+            );
+        }
+    }
+
     /// Fails if the mount refuses changes.
     pub(super) fn check_change(&self) -> Result<(), Errno> {
         if self.on_loss == OnLoss::Refuse && !self.handles.lost_flocks().is_empty() {

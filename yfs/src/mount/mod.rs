@@ -28,6 +28,7 @@ pub(crate) mod open_files;
 mod operations;
 pub(crate) mod page_cache;
 mod pending;
+mod predecessors;
 pub(crate) mod privileges;
 pub(crate) mod rename;
 mod replay;

@@ -187,6 +187,7 @@ impl Mount {
     pub(crate) async fn unlock_range(&self, ino: Ino, range: Range) -> Result<(), Errno> {
         let owner = self.lock_owners.lock().owner(ino, range);
         self.unlock(ino, owner.as_slice(), range.start, range.end).await?;
+        self.list_lock(ino, range);
         if range.kind == Kind::File {
             self.handles.on_flock_unlocked(range.handle);
         }
@@ -232,6 +233,7 @@ impl Mount {
     /// The last descriptor of a handle was closed.
     pub(crate) async fn release(&self, ino: Ino, handle: HandleId) -> Result<(), Errno> {
         self.handles.release(handle);
+        self.lock_list.lock().release(ino, handle);
         if let Some(session) = self.present() {
             session.listings.lock().remove(&handle);
             session.tidy_closed(ino);

@@ -224,6 +224,7 @@ impl FileSystem {
                 locked = locked => locked?,
                 () = wait.signal.notified() => return Err(Errno::INTR),
             }
+            mount.list_lock(file, range);
             // A signal does not end this wait (K7), because the caller already has the lock.
             mount.pages.finish_drops().await;
             Ok(())

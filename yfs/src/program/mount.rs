@@ -121,8 +121,12 @@ async fn serve_kernel(
     let config = fuse_config(&source, flags);
     let problem = |error: std::io::Error| format!("cannot mount {}: {error}", directory.display());
     let file_system = FileSystem::new(Arc::clone(&mount), Handle::current(), synchronous_changes(flags));
-    let path = directory.to_owned();
-    let new = tokio::task::spawn_blocking(move || fuser::Session::new(file_system, &path, &config)).await;
+    let (path, successor) = (directory.to_owned(), Arc::clone(&mount));
+    let new = tokio::task::spawn_blocking(move || {
+        successor.inherit_locks(&path);
+        fuser::Session::new(file_system, &path, &config).inspect(|_| successor.start_lock_list(&path))
+    })
+    .await;
     let mut session = new.unwrap_or_else(|bug| std::panic::resume_unwind(bug.into_panic())).map_err(problem)?;
 
     // `kernel` and `pages` track the attributes and the file pages that the kernel caches. Both write their

@@ -25,6 +25,7 @@ mod mappings;
 mod open_files;
 mod operation;
 mod outages;
+mod predecessors;
 mod python;
 mod random_calls;
 mod random_faults;
