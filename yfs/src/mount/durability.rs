@@ -73,7 +73,7 @@ impl Mount {
 
 impl Session {
     async fn store_changes(&self, ino: Ino) -> Result<(), Errno> {
-        // FUSE does not deliver `syncfs`, so the root directory stands for the whole mount.
+        // Linux 7.3 does not deliver `syncfs` to a mount like this, so the root directory stands for the whole mount.
         let flushed = if ino == Ino::ROOT { self.log.flush_all().await } else { self.flush_file(ino).await };
         flushed.map_err(|_| INTERRUPTED)?;
         // Another mount stores its changes before it shares the lock.

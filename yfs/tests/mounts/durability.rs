@@ -90,6 +90,17 @@ fn fsync_of_the_root_directory_covers_the_whole_mount() {
 }
 
 #[test]
+fn the_manuals_replacement_for_mv_survives_a_kill_of_the_mount() {
+    survives_a_kill(&[("moved", &[], &|own, _| {
+        let source = tempfile::tempdir().expect("a directory");
+        fs::write(source.path().join("file"), TEXT).expect("written");
+        let mut command = Command::new("sh");
+        command.args(["-c", r#"cp file "$0" && sync "$1" && rm file"#]).args(own.ancestors().skip(1).take(2));
+        assert!(command.current_dir(&source).status().expect("sh runs").success());
+    })]);
+}
+
+#[test]
 fn with_errors_continue_a_loss_is_reported_once_to_each_open_file() {
     let Some(cluster) = Cluster::small() else { return };
     let mount = Mount::start(&cluster, "paused", &["--lease", "2", "--errors", "continue"]);
