@@ -131,10 +131,12 @@ impl KeyFile {
                 return Err(format!("line {number} repeats an earlier key; the file must contain only one profile"));
             }
         }
-        let mut take =
-            |name: &str| values.remove(name).filter(|value| !value.is_empty()).ok_or(format!("{name} is missing"));
-        let (id, secret) = (take("AWS_ACCESS_KEY_ID")?, take("AWS_SECRET_ACCESS_KEY")?);
-        let token = take("AWS_SESSION_TOKEN").ok();
+        let mut take = |name: &str| values.remove(name).filter(|value| !value.is_empty());
+        let id = take("AWS_ACCESS_KEY_ID").ok_or("AWS_ACCESS_KEY_ID is missing")?;
+        // `Program::warn` would hide a message with the name of this variable.
+        let secret = take("AWS_SECRET_ACCESS_KEY")
+            .ok_or("the secret access key is missing; see --bucket-credentials in 'yfs mount --help'")?;
+        let token = take("AWS_SESSION_TOKEN");
         if ![&id, &secret].into_iter().chain(&token).all(|key| key.bytes().all(|byte| byte.is_ascii_graphic())) {
             return Err("a key contains a space or a non-ASCII character; remove any comment or other text that \
                         follows the key"
@@ -157,12 +159,13 @@ mod tests {
         assert_eq!(KeyFile::parse("[default]\naws_access_key_id = a\naws_secret_access_key = b/c=\n"), keys);
         for (text, problem) in [
             ("", "AWS_ACCESS_KEY_ID is missing"),
-            ("AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=", "AWS_SECRET_ACCESS_KEY is missing"),
+            ("AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=", "the secret access key is missing"),
             ("secret", "line 1 must have the form NAME=VALUE"),
             ("[a]\nx=1\n[b]\nx=2", "line 4 repeats"),
             ("AWS_ACCESS_KEY_ID=a # id\nAWS_SECRET_ACCESS_KEY=b", "a key contains a space"),
         ] {
             assert!(KeyFile::parse(text).is_err_and(|line| line.starts_with(problem)), "{text}");
+            assert!(KeyFile::parse(text).is_err_and(|line| secret::hide_in(&line) == line), "{text}");
         }
     }
 

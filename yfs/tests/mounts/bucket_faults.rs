@@ -212,7 +212,7 @@ fn new_keys_are_used_without_a_restart_and_sighup_ends_nothing() {
     let log = || fs::read_to_string(test.cluster.dir().join("own.log")).expect("read");
     for (text, logged) in [
         (valid.as_str(), "ExpiredToken"),
-        ("AWS_ACCESS_KEY_ID=new", "AWS_SECRET_ACCESS_KEY is missing"),
+        ("AWS_ACCESS_KEY_ID=new", "the secret access key is missing"),
         ("AWS_ACCESS_KEY_ID=new\nAWS_SECRET_ACCESS_KEY=unknown", "403 Forbidden"),
     ] {
         fs::write(&keys, text).expect("written");
