@@ -71,7 +71,7 @@ impl Outcome {
 }
 
 pub(super) async fn run(flags: BackupFlags) -> ExitCode {
-    PROGRAM.start_log("warn");
+    PROGRAM.start_log("warn,tarpc=off");
     let outcome = if flags.verify { verify(&flags.directory) } else { Box::pin(back_up(&flags)).await };
     outcome.map_or_else(|line| PROGRAM.complain(&line), Outcome::print)
 }

@@ -20,8 +20,9 @@ use crate::model::change::Place;
 use crate::mount::keeper::{Mount, MountSettings};
 use crate::mount::serving::{Changes, FileSystem};
 
-/// Default filter of the log. fuser warns about each request that this file system does not support.
-const LOG_FILTER: &str = "info,fuser=error";
+/// Default filter of the log. fuser warns about each request that this file system does not support, and tarpc
+/// about each call that a failover interrupts, although the mount repeats it.
+const LOG_FILTER: &str = "info,fuser=error,tarpc=off";
 /// Threads that read requests of the kernel.
 const THREADS: usize = 2;
 /// Longest wait for programs that use the file system when it is unmounted.

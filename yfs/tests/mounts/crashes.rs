@@ -117,6 +117,23 @@ fn the_file_system_survives_the_crash_of_any_server() {
 }
 
 #[test]
+fn a_call_that_a_crash_of_the_store_interrupts_leaves_no_raw_line_in_the_log() {
+    let Some(cluster) = Cluster::small() else { return };
+    let file = File::create(cluster.mount(1).join("file")).expect("created");
+    cluster.signal("store 1", Signal::STOP);
+    let synced = std::thread::spawn(move || (&file).write_all(b"text").and_then(|()| file.sync_all()));
+    // The test also passes if the mount has not sent its call yet.
+    sleep(Duration::from_millis(500));
+    cluster.kill_member(1);
+    let _member = cluster.start_member(1);
+    synced.join().expect("it ends").expect("synced");
+    let log = fs::read_to_string(cluster.dir().join("mount-1.log")).expect("read");
+    assert!(!log.contains("RPC{") && !log.contains("tarpc"), "{log}");
+    // The mount needs the store to stop.
+    drop(cluster);
+}
+
+#[test]
 fn synced_files_survive_the_crash_of_everything_and_the_loss_of_a_member() {
     if !can_mount() {
         return;
