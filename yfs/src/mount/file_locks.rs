@@ -114,6 +114,21 @@ impl Owners {
         self.on_file(ino).any(|local| local.owner.is_claim() && local.handle == handle)
     }
 
+    /// Whether this mount has claimed a file.
+    pub(super) fn is_claimed(&mut self, ino: Ino) -> bool {
+        self.on_file(ino).any(|local| local.owner.is_claim())
+    }
+
+    /// Whether the owner of a range has a write lock on any part of the file.
+    pub(super) fn has_write_lock(&mut self, ino: Ino, range: Range) -> bool {
+        self.find(ino, range).is_some_and(|local| local.has_write_lock)
+    }
+
+    /// Whether a write lock or a claim ends with a handle.
+    pub(super) fn handle_has_write_lock(&mut self, ino: Ino, handle: HandleId) -> bool {
+        self.on_file(ino).any(|local| local.handle == handle && local.has_write_lock)
+    }
+
     /// Removes and returns the owners of a handle that is released. The kernel does not unlock the locks that belong
     /// to an open file instead of a process.
     pub(super) fn release(&mut self, ino: Ino, handle: HandleId) -> Vec<Owner> {
@@ -188,6 +203,9 @@ impl Session {
             self.before_unlock(ino, range).await?;
         }
 
+        // `claim_if_tdb` can add a block to the cache, and the cleaning works best while no inode is held.
+        self.clean_blocks();
+
         loop {
             let attempt = Instant::now();
             // A lock or a wait adds a record to the mount's log. `room_for_note` waits for room there, and succeeds
@@ -203,6 +221,9 @@ impl Session {
 
             let new = self.range_lock(ino, range, is_write);
             let is_free = self.obstacle(&held, |ranges| ranges.obstacle(&new, waiter.wait)).await?.is_none();
+            if is_free && range.kind == Kind::Range {
+                self.claim_if_tdb(&held, range.handle).await?;
+            }
             // A lock can need two more entries, because it can split another lock of its owner. If they do not fit,
             // removing the locks of ended mounts may make room.
             if is_free && held.cache().ranges.lock_count() + 2 > RANGES_MAX {

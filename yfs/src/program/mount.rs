@@ -20,8 +20,9 @@ use crate::model::change::Place;
 use crate::mount::keeper::{Mount, MountSettings};
 use crate::mount::serving::{Changes, FileSystem};
 
-/// Default filter of the log. fuser warns about each request that this file system does not support.
-const LOG_FILTER: &str = "info,fuser=error";
+/// Default filter of the log. fuser warns about each request that this file system does not support, and tarpc
+/// about each call that a failover interrupts, although the mount repeats it.
+const LOG_FILTER: &str = "info,fuser=error,tarpc=off";
 /// Threads that read requests of the kernel.
 const THREADS: usize = 2;
 /// Longest wait for programs that use the file system when it is unmounted.
@@ -121,8 +122,12 @@ async fn serve_kernel(
     let config = fuse_config(&source, flags);
     let problem = |error: std::io::Error| format!("cannot mount {}: {error}", directory.display());
     let file_system = FileSystem::new(Arc::clone(&mount), Handle::current(), synchronous_changes(flags));
-    let path = directory.to_owned();
-    let new = tokio::task::spawn_blocking(move || fuser::Session::new(file_system, &path, &config)).await;
+    let (path, successor) = (directory.to_owned(), Arc::clone(&mount));
+    let new = tokio::task::spawn_blocking(move || {
+        successor.inherit_locks(&path);
+        fuser::Session::new(file_system, &path, &config).inspect(|_| successor.start_lock_list(&path))
+    })
+    .await;
     let mut session = new.unwrap_or_else(|bug| std::panic::resume_unwind(bug.into_panic())).map_err(problem)?;
 
     // `kernel` and `pages` track the attributes and the file pages that the kernel caches. Both write their
