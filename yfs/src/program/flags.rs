@@ -367,11 +367,12 @@ fn lease_seconds(text: &str) -> Result<u64, &'static str> {
 }
 
 fn outage_grace(text: &str) -> Result<Duration, String> {
-    const MAX_SECONDS: u64 = 24 * 3600;
-    let in_unit = |(unit, seconds): (char, u64)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(seconds);
-    let seconds = [('s', 1), ('m', 60), ('h', 3600)].into_iter().find_map(in_unit).or((text == "0").then_some(0));
-    let grace = seconds.filter(|seconds| *seconds <= MAX_SECONDS).map(Duration::from_secs);
-    grace.ok_or_else(|| "expected a whole number with a unit, such as 90s, 10m or 2h, up to 24h".into())
+    const MAX: Duration = Duration::from_hours(24);
+    let grace = input::duration(text)?;
+    if grace > MAX {
+        return Err("the outage grace can be at most 24h".into());
+    }
+    Ok(grace)
 }
 
 fn addresses(given: Option<&Endpoints>, servers: &str, flag: &str, variable: &str) -> Result<Vec<Endpoint>, String> {
