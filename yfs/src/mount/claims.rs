@@ -163,6 +163,14 @@ impl Session {
         }
     }
 
+    /// Fails with `BUSY` if an exclusively held file is a region of Berkeley DB that another mount has claimed.
+    ///
+    /// Recovery replaces the regions, and stops their other users only through the mapping. So both mounts would
+    /// otherwise commit, each with regions of its own.
+    pub(super) async fn check_region_unclaimed(&self, name: &Name, held: &Held) -> Result<(), Errno> {
+        if is_berkeley_region(name) { self.check_unclaimed(held).await } else { Ok(()) }
+    }
+
     /// Lets the handles of a database fail, because a claim on its coordination file has ended.
     ///
     /// LMDB's writers exclude each other only through the mapping. So a transaction from before the outage could

@@ -245,6 +245,7 @@ impl Session {
                 continue;
             }
             check_removal(&child.inode(), what)?;
+            self.check_region_unclaimed(name, child).await?;
             held.iter().try_for_each(Held::check)?;
             let mut edit = Edit::new(self, &held);
             edit.remove_entry(dir, name, child);

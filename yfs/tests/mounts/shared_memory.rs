@@ -283,6 +283,17 @@ fn files_that_only_resemble_those_of_tdb_or_berkeley_db_are_ordinary() {
 }
 
 #[test]
+fn a_region_of_berkeley_db_cannot_be_deleted_while_another_mount_uses_it() {
+    with_mounts("regions", |[first, second]| {
+        let [_own, foreign] = ["__db.001", "__db.002"].map(|name| open(&first.join(name)));
+        assert_eq!(rustix::fs::unlink(first.join("__db.001")), Ok(()));
+        assert_eq!(rustix::fs::unlink(second.join("__db.002")), Err(Errno::BUSY));
+        drop(foreign);
+        wait_until("the claim has ended", || fs::remove_file(second.join("__db.002")).is_ok());
+    });
+}
+
+#[test]
 fn berkeley_db_on_a_second_mount_waits_until_the_first_has_closed_its_environment() {
     const CONNECT: &str = "from bsddb3.db import *; ERRORS += (DBError,); env = DBEnv(); \
         env.open('.', DB_CREATE | DB_INIT_CDB | DB_INIT_MPOOL); db = DB(env); db.open('data', DB_BTREE, DB_CREATE)";
