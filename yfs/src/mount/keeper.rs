@@ -25,6 +25,7 @@ use super::losses::{Losses, OnLoss};
 use super::open_files::OpenFiles;
 use super::page_cache::PageCache;
 use super::predecessors::LockList;
+use super::releases::Releases;
 use super::session::Session;
 use super::taking_back::Suspended;
 use crate::client::copies::Copies;
@@ -114,6 +115,7 @@ pub(crate) struct Mount {
     pub(super) lock_owners: Arc<Mutex<Owners>>,
     /// Lock it before `lock_owners`.
     pub(super) lock_list: Mutex<LockList>,
+    pub(super) releases: Releases,
     /// The files that the next serving session has to take back.
     pub(super) suspended: Mutex<Option<Suspended>>,
     /// The session whose log has the changes that the store may lack. It may have ended.
@@ -174,6 +176,7 @@ impl Mount {
             has_other_store: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
             current: watch::Sender::default(),
+            releases: Releases::default(),
             timed_out: Mutex::default(),
             other_links: SlowTraffic::default(),
             keeper: OnceLock::new(),

@@ -30,6 +30,7 @@ pub(crate) mod page_cache;
 mod pending;
 mod predecessors;
 pub(crate) mod privileges;
+mod releases;
 pub(crate) mod rename;
 mod replay;
 mod replies;

@@ -240,6 +240,7 @@ impl Mount {
         }
         let had_write_lock = self.lock_owners.lock().handle_has_write_lock(ino, handle);
         let owners = self.lock_owners.lock().release(ino, handle);
+        let _release = had_write_lock.then(|| self.releases.begin(ino));
         let written_back = if had_write_lock { self.write_back_mappings().await } else { Ok(()) };
         // The inode must stay in use until its locks are removed, because it may have no name.
         let unlocked = self.unlock(ino, &owners, 0, u64::MAX).await;

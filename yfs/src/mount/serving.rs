@@ -208,8 +208,13 @@ impl FileSystem {
         self.waits.lock().insert(id, Arc::clone(&wait.signal));
         self.answer(thread, reply, async move |mount| {
             let wait = wait;
+            let releases = &mount.releases;
             let lock = |session: Arc<Session>| async move {
                 session.handles.check_not_barred(thread, Some(range.owner))?;
+                // A request that waits for the lock anyway must not lose its place among the waiters.
+                if !waits {
+                    releases.wait(file).await;
+                }
                 session.lock_range(file, range, is_write, waits).await
             };
             let locked = async {

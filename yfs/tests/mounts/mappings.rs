@@ -115,6 +115,15 @@ fn k7_the_exit_of_a_holder_passes_on_the_changes_of_another_process() {
 }
 
 #[test]
+fn a_non_blocking_lock_succeeds_right_after_its_holder_has_closed_the_file() {
+    with_mounts("non-blocking", |mounts| {
+        let Some([mut process, _]) = start_counters(&mounts) else { return };
+        let turn = "file = reopen(); flock(file, LOCK_EX | LOCK_NB); add(); os.close(file)";
+        assert_eq!(process.run(&format!("for _ in range(50): {turn}")), 0);
+    });
+}
+
+#[test]
 fn many_locked_files_that_close_at_once_do_not_block_the_write_back() {
     with_mounts("many", |mounts| {
         let Some([mut holder, mut next]) = start_counters(&mounts) else { return };
