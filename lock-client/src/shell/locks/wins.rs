@@ -80,10 +80,17 @@ pub(super) async fn unless_won_locally<T>(
 ) -> Result<Option<T>, AcquireError> {
     let wins = || locals.iter().map(|(local, mode)| local.wins.against(*mode)).fold(0, u32::wrapping_add);
     let earlier_wins = wins();
-    if has_local_user(&locks.shared, locals) {
+    if locals.iter().any(|lock| is_held_by_application(locks, lock)) {
         return Ok(None);
     }
     unless(locks, || wins() != earlier_wins, attempt).await
+}
+
+/// Whether the lock has a conflicting local user, other than a job that may still turn out to be done.
+fn is_held_by_application(locks: &Locks, lock: &(Arc<LocalLock>, Mode)) -> bool {
+    let (local, _) = lock;
+    let may_be_unused = local.unused_marks.load(SeqCst) > 0 && local.wins.active_runs.load(SeqCst) == 0;
+    !may_be_unused && has_local_user(&locks.shared, std::slice::from_ref(lock))
 }
 
 /// Like [`unless_won_locally`], but only a run of the job ends the try. Other holders get time to finish, because they
