@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use lock_client::cores::RefusalClass;
 use lock_client::{ConnectionFault, check_connection, readable};
 use wire::balancer::{NO_OWN_PORT, may_be_own_port};
 
@@ -49,8 +50,9 @@ pub(crate) async fn no_cluster(what: &str, waited: Duration, tried: &[(String, S
             "check that a Plumeria member is listening at that address"
         }
         Some(_) => "check LOCK_TLS_CERT, LOCK_TLS_CA and LOCK_TLS_CLUSTER, or LOCK_CREDENTIALS",
-        None if tried.iter().any(|(_, answer)| answer.contains("at most ") && answer.ends_with(" sessions")) => {
-            "the cluster has reached its session limit (run 'lockctl usage' to see which clients have sessions)"
+        // The primary has added the remedy for a limit.
+        None if tried.iter().any(|(_, answer)| RefusalClass::of(answer) == RefusalClass::Limit) => {
+            return Failure::new(exit::UNAVAILABLE, format!("{what}{within} ({reasons})"));
         }
         None if tried.iter().any(|(_, answer)| answer.contains("restored from a backup")) => {
             "try again after the waiting period, which 'lockctl status' shows"

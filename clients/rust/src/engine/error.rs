@@ -12,7 +12,8 @@ use lock_client::{
 const OUTAGE_REMEDY: &str = "; set outage_grace to wait out outages";
 const CONNECT_REMEDY: &str = "check that the cluster is running, and that the endpoints (LOCK_ENDPOINTS) are correct";
 /// Words that mark a cause with its own remedy, which [`CONNECT_REMEDY`] would contradict or repeat.
-const OWN_REMEDIES: [&str; 5] = ["'lockctl init'", "(forward-listen)", "certificate", "; check ", "please report"];
+const OWN_REMEDIES: [&str; 6] =
+    ["'lockctl init'", "'lockctl usage'", "(forward-listen)", "certificate", "; check ", "please report"];
 
 /// The category of an error, for deciding how to handle it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

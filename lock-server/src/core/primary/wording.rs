@@ -13,7 +13,7 @@ const ENTRIES: &str =
     "the cluster can store at most {} lock entries; run 'lockctl usage' to see which clients are using them";
 
 /// A reply's text and its message. `{}` stands for a number.
-const MESSAGES: [(&str, &str); 12] = [
+const MESSAGES: [(&str, &str); 14] = [
     ("what all sessions hold, wait for and are answered: at most {}", ENTRIES),
     ("the cluster stores at most {} lock entries", ENTRIES),
     (
@@ -28,7 +28,7 @@ const MESSAGES: [(&str, &str); 12] = [
     ),
     (
         "at most {} sessions",
-        "at most {} clients can have a session at a time; close unused clients (see 'lockctl usage'), or retry later",
+        "at most {} clients can be connected at a time; retry later, or run 'lockctl usage' to see which have sessions",
     ),
     ("locks of a session: at most {}", "a session can hold at most {} locks; release some, or use several clients"),
     (
@@ -38,6 +38,14 @@ const MESSAGES: [(&str, &str); 12] = [
     (
         "permits that a session holds or waits for: at most {}",
         "a session can hold or wait for at most {} permits; release some, or use several clients",
+    ),
+    (
+        "request numbers above the session's floor: at most {}",
+        "a session can have at most {} requests under way; this is a bug in the client, so please report it",
+    ),
+    (
+        "acquires of a session in one lock's queue: at most {}",
+        "a session can wait for a lock with at most {} request; this is a bug in the client, so please report it",
     ),
     (
         "at most {} tenures of a session are ended by force and not confirmed",
