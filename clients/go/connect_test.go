@@ -94,7 +94,7 @@ func TestOlderMembersAreReportedAtOnceButSkippedBesideANewOne(t *testing.T) {
 func TestAFailedSearchNamesTheAnswerOfEachServer(t *testing.T) {
 	t.Parallel()
 	causes := map[string]string{
-		answering(t, strings.Replace(welcome("\x00", "\x0a\x00\x00\x00"), strings.Repeat("\x01", 16), strings.Repeat("\x00", 16), 1)): "the member has not joined a cluster",
+		answering(t, strings.Replace(welcome("\x00", "\x0b\x00\x00\x00"), strings.Repeat("\x01", 16), strings.Repeat("\x00", 16), 1)): "the member has not joined a cluster",
 
 		answering(t, "HTTP/1.1 400"):                         "the server does not speak Plumeria's protocol",
 		answering(t, ""):                                     "the server did not respond",
@@ -102,7 +102,7 @@ func TestAFailedSearchNamesTheAnswerOfEachServer(t *testing.T) {
 		answering(t, "PLUMERIA\x02"+welcome("\x00", "")[9:]): "the member uses protocol version 2",
 		"unix:" + filepath.Join(t.TempDir(), "s"):            "connect: ",
 
-		answering(t, welcome("\x00", "\x0a\x00\x00\x00")+"\xff\xff\xff\xff"): "the server sent a malformed message",
+		answering(t, welcome("\x00", "\x0b\x00\x00\x00")+"\xff\xff\xff\xff"): "the server sent a malformed message",
 	}
 	config := Config{Lease: 4 * time.Second, ConnectTimeout: 2 * time.Second}
 	for endpoint := range causes {

@@ -265,8 +265,8 @@ func (r *runRecord) begin(ctx context.Context) (done *Mark, err error) {
 	if err != nil {
 		return nil, err
 	} else if answer == nil {
-		return nil, &Error{Name: r.job.Name, Kind: ErrTooOld, Reason: "the cluster does not support run-once jobs " +
-			"yet; upgrade all members, and make sure that they are running"}
+		return nil, &Error{Name: r.job.Name, Kind: ErrUnavailable,
+			Reason: "the primary neither began nor rejected the run; this is a bug, so please report it"}
 	}
 	r.isOpen = true
 	if taken := answer.Taken; taken != nil {

@@ -192,7 +192,7 @@ def restore_after_loss(writer: Writer) -> Cluster:
     cluster.stop(cluster.running)
     shutil.rmtree(cluster.data(1))
     shutil.rmtree(cluster.data(2))
-    cluster.output("lock-server", "restore", "backup", "--max-lease=1s", *cluster.flags(1))
+    cluster.output("lock-server", "restore", "backup", "--add-members", "--max-lease=1s", *cluster.flags(1))
     return cluster
 
 

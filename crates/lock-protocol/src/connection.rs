@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Notice, Refusal, Renewed, SessionId};
 
-/// Most sessions in one call of `attach` or `renew`.
+/// Most sessions in one call of `attach` or `renew_waits`.
 pub const SESSIONS_IN_CALL_MAX: usize = 4096;
 /// Longest time for which a member holds back the answer to `fetch_mail`, ms.
 pub const NOTICE_WAIT_MAX_MS: u64 = 600_000;

@@ -22,7 +22,7 @@ pub type RenewWaits = Vec<KeepAlive>;
 /// The answer to [`RenewWaits`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RenewedWaits {
-    /// The answer that `renew` would give.
+    /// The answer for each session.
     pub renewed: RenewedSessions,
     /// The version of each session in [`RenewedSessions::answers`], in the same order. `None` if the
     /// session was not renewed, or the member was too busy to read it.

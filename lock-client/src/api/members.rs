@@ -39,7 +39,7 @@ pub async fn check_connection(endpoint: &str, tls: Option<&Tls>) -> Result<(), C
 ///
 /// [`Refusal::Unknown`] means that the connection broke or no response arrived. Check the member list before
 /// retrying: repeating [`MemberChange::Replace`] is harmless only while the new member is running or has not
-/// started yet, and only if the primary runs version 0.1.9 or later.
+/// started yet.
 ///
 /// While a restored cluster is waiting for its members, removing or replacing a missing one is rejected with
 /// [`Refusal::Invalid`]. Use [`Operator::change_members_data_destroyed`] for that.

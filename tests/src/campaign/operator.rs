@@ -106,14 +106,9 @@ pub(crate) fn farewell(log: &str) -> Option<u64> {
 }
 
 fn dismissal(line: &str) -> Option<u64> {
-    if let Some((_, reason)) = line.split_once(" cannot continue, because it was ") {
-        let (_, view) = reason.split_once("(view ")?;
-        return view.split([',', ')']).next()?.parse().ok();
-    }
-    // The wording of version 0.1.9.
-    let (before, listed) = line.split_once(" lists ")?;
-    let (_, number) = before.rsplit_once("view ")?;
-    (listed.starts_with("no member") || listed.starts_with("another store")).then(|| number.parse().ok())?
+    let (_, reason) = line.split_once(" cannot continue, because it was ")?;
+    let (_, view) = reason.split_once("(view ")?;
+    view.split([',', ')']).next()?.parse().ok()
 }
 
 impl Scene<'_> {

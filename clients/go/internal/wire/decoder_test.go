@@ -125,7 +125,7 @@ func TestNumbersOfAllSizesAreGroupsOfSevenBits(t *testing.T) {
 
 func TestOnlyACompleteWelcomeIsAcceptedAndNoneCausesAPanic(t *testing.T) {
 	welcome := []byte("PLUMERIA\x01\x00\x00" + strings.Repeat("c", 16) + "\x02\x01\x00\x00\x00\x00\x00\x00" +
-		"\x04\x00\x0a\x00\x00\x00")
+		"\x04\x00\x0b\x00\x00\x00")
 	if read, err := readWelcome(bytes.NewReader(welcome)); read.Member != 258 || err != nil ||
 		read.Cluster.String() != strings.Repeat("63", 16) {
 		t.Fatal(read, err)

@@ -38,8 +38,7 @@ final class Run {
         Written written = guard.ask(Call.beginRun(write, fromMs, untilMs, startedMs, marksOnSuccess))
                 .orElseThrow(() -> new RefusedException(
                         write.name(),
-                        "the cluster does not support run-once jobs yet; "
-                                + "upgrade all members, and make sure that they are running"));
+                        "the primary neither began nor rejected the run; this is a bug, so please report it"));
         isOpen.set(true);
         Answers.Mark other = guard.checked(written).taken();
         // After an outage, this answer can come before the renewal.

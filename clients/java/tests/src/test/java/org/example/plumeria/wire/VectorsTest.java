@@ -260,7 +260,7 @@ class VectorsTest {
     void aDamagedWelcomeOrLengthGivesAnAnswerOrAnIOException() throws Exception {
         Random random = new Random(Long.getLong("fuzz.seed", 1));
         ByteBuffer good = ByteBuffer.allocate(50).put("PLUMERIA\1\0".getBytes(StandardCharsets.US_ASCII));
-        good.put(35, (byte) 4).put(37, (byte) 10).put(41, vectors.get("answer/close"));
+        good.put(35, (byte) 4).put(37, (byte) 11).put(41, vectors.get("answer/close"));
         int answered = 0;
         try (ServerSocket server = new ServerSocket(0, 1, InetAddress.getLoopbackAddress())) {
             for (int round = 0; round < 500; round++) {
