@@ -4,6 +4,8 @@
 //! in its own first handshake, or when it exits. So **a fork waits until no thread is inside [`without_fork`]**.
 //!
 //! The gate uses only atomics, because the child could not safely unlock a mutex for which other threads were waiting.
+//!
+//! A thread that has made a handshake also takes one of those locks briefly when it exits, which the gate cannot cover.
 
 use std::ffi::c_int;
 use std::sync::atomic::Ordering::SeqCst;
@@ -27,8 +29,10 @@ unsafe extern "C" {
 
 /// Runs short work during which the process must not fork. The work must not call this function again.
 pub(crate) fn without_fork<T>(work: impl FnOnce() -> T) -> T {
-    if !HAS_HANDLERS.swap(true, SeqCst) {
+    // Two threads may both register the handlers, which is harmless. Neither may begin its work without them.
+    if !HAS_HANDLERS.load(SeqCst) {
         assert_eq!(pthread_atfork(close, open_in_parent, open_in_child), 0, "there is no memory for a fork handler");
+        HAS_HANDLERS.store(true, SeqCst);
     }
     let _inside = loop {
         let inside = Inside::new();
