@@ -280,7 +280,7 @@ mod tests {
     #[test]
     fn a_removed_members_last_log_line_names_the_view() {
         let removed = "lock-server: member 3 cannot continue, because it was removed (view 7, last listed in view 6)\n";
-        let replaced = "x\nlock-server: view 12 lists another store for member 3 than this one (listed in view 11)\n";
+        let replaced = "x\nlock-server: member 3 cannot continue, because it was replaced (view 12)\n";
         assert_eq!(farewell(removed), Some(7));
         assert_eq!(farewell(replaced), Some(12));
         assert_eq!(farewell(&format!("{removed}and then it started again")), None);
