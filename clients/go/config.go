@@ -134,7 +134,7 @@ func (c *Config) complete() error {
 	c.TLSCA = cmp.Or(c.TLSCA, c.variable("LOCK_TLS_CA"))
 	c.TLSCluster = cmp.Or(c.TLSCluster, c.variable("LOCK_TLS_CLUSTER"), c.line.cluster, "plumeria")
 	if c.Dial == nil {
-		c.Dial = new(net.Dialer).DialContext
+		c.Dial = (&net.Dialer{Control: useAllPorts}).DialContext
 	}
 	if c.clock == nil {
 		c.clock = readClocks
