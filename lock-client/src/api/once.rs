@@ -14,8 +14,8 @@ use crate::error::{AcquireError, QueryError};
 use crate::shell::connection::dial::context;
 use crate::shell::connection::line::Service;
 use crate::shell::locks::guard::LockGuard;
+use crate::shell::locks::pending_tries::ActiveRun;
 use crate::shell::locks::unused::Unused;
-use crate::shell::locks::wins::ActiveRun;
 use crate::shell::shared::Shared;
 use crate::shell::sync::atomic::Ordering;
 

@@ -15,7 +15,6 @@ use crate::error::{AcquireError, IN_USE};
 use crate::shell::locks::guard::{LockGuard, Waiting};
 use crate::shell::locks::local_lock::LocalLock;
 use crate::shell::locks::maintenance::Locks;
-use crate::shell::locks::wins;
 use crate::shell::shared::Shared;
 
 /// Longest time that counts as a round trip. A longer one was a search for the primary. It grows if the cluster is
@@ -91,7 +90,7 @@ impl Acquire<'_> {
 
     async fn wait_in_order(self) -> Result<LockGuard, AcquireError> {
         self.local.first_questions.wait().await;
-        self.wait().await.inspect(wins::count)
+        self.wait().await.inspect(LockGuard::count_win)
     }
 
     pub(super) async fn wait(self) -> Result<LockGuard, AcquireError> {

@@ -76,6 +76,14 @@ impl LockGuard {
         self.key.token
     }
 
+    /// Makes the client's pending tries fail if they conflict with this guard. Call it before the application gets it.
+    pub(super) fn count_win(&self) {
+        self.local.wins.count(self.key.mode);
+        if let Some(context) = self.local.context() {
+            context.stepped.notify_waiters();
+        }
+    }
+
     pub(crate) fn key(&self) -> GuardKey {
         self.key
     }

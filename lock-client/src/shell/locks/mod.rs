@@ -1,9 +1,9 @@
 //! The locks of a session.
 //!
 //! [`table`] finds a [`local_lock`] by its name. [`acquire`] and [`sets`] wait for locks, and return a
-//! [`guard`] for each. [`tries`] ends that wait if a lock is in use, and [`wins`] if another local caller gets it. A
-//! [`loan`] is the fast path for a cached lock. [`caching`] decides whether a lock stays cached, and [`maintenance`] is
-//! the clerk's periodic work.
+//! [`guard`] for each. [`tries`] ends that wait if a lock is in use, and [`pending_tries`] if another local caller gets
+//! it. A [`loan`] is the fast path for a cached lock. [`caching`] decides whether a lock stays cached, and
+//! [`maintenance`] is the clerk's periodic work.
 
 pub(crate) mod acquire;
 pub(crate) mod blocks;
@@ -14,6 +14,7 @@ pub(crate) mod guard;
 pub(crate) mod loan;
 pub(crate) mod local_lock;
 pub(crate) mod maintenance;
+pub(crate) mod pending_tries;
 pub(crate) mod receipt;
 pub(crate) mod sets;
 pub(crate) mod table;
@@ -21,4 +22,4 @@ pub(crate) mod transfer;
 pub(crate) mod tries;
 pub(crate) mod unused;
 mod uses;
-pub(crate) mod wins;
+mod wins;

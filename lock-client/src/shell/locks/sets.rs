@@ -18,7 +18,7 @@ use crate::error::AcquireError;
 use crate::shell::locks::guard::{LockGuard, Waiting};
 use crate::shell::locks::local_lock::{Cells, LockContext};
 use crate::shell::locks::maintenance::Locks;
-use crate::shell::locks::{tries, wins};
+use crate::shell::locks::{pending_tries, tries};
 use crate::shell::shared::Shared;
 
 /// Acquires all of these locks. Returns the guards in the same order.
@@ -29,7 +29,7 @@ pub(crate) async fn acquire_all(
 ) -> Result<Vec<LockGuard>, AcquireError> {
     tries::wait_for_first_questions(&locals).await;
     let guards = join_queues(locks, locals, cache_mode).await?;
-    guards.iter().for_each(wins::count);
+    guards.iter().for_each(LockGuard::count_win);
     Ok(guards)
 }
 
@@ -40,8 +40,8 @@ pub(crate) async fn attempt_all(
     cache_mode: CacheMode,
 ) -> Result<Option<Vec<LockGuard>>, AcquireError> {
     let attempt = tries::attempt(locks, locals, join_queues(locks, Arc::clone(locals), cache_mode));
-    let guards = wins::unless_won_locally(locks, locals, attempt).await?;
-    guards.iter().flatten().for_each(wins::count);
+    let guards = pending_tries::unless_won_locally(locks, locals, attempt).await?;
+    guards.iter().flatten().for_each(LockGuard::count_win);
     Ok(guards)
 }
 

@@ -18,7 +18,6 @@ use crate::shell::locks::acquire::Wanted;
 use crate::shell::locks::guard::{LockGuard, Waiting};
 use crate::shell::locks::local_lock::LocalLock;
 use crate::shell::locks::maintenance::Locks;
-use crate::shell::locks::wins;
 use crate::shell::shared::Shared;
 use crate::shell::sync::until;
 
@@ -142,5 +141,5 @@ pub(crate) async fn claim(locks: &Locks, ticket: &Ticket, cache_mode: CacheMode)
         None => Ok(cache.claim(ticket.secret(), reply, step)),
     });
     let claimed = waiting(claimer.unwrap_or(Err(AcquireError::Closed))?).await;
-    claimed.inspect(wins::count).map_err(|error| error.map_or(ClaimError::Spent, ClaimError::Acquire))
+    claimed.inspect(LockGuard::count_win).map_err(|error| error.map_or(ClaimError::Spent, ClaimError::Acquire))
 }

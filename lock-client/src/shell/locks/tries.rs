@@ -21,7 +21,7 @@ use crate::shell::locks::acquire::{
 use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::local_lock::LocalLock;
 use crate::shell::locks::maintenance::Locks;
-use crate::shell::locks::wins;
+use crate::shell::locks::pending_tries;
 use crate::shell::shared::Shared;
 use crate::shell::sync::until;
 
@@ -48,7 +48,7 @@ impl Acquire<'_> {
             return Ok(Some(guard));
         }
         let guard = attempt(self.locks, &self.as_set(), self.wait()).await?;
-        Ok(guard.inspect(wins::count))
+        Ok(guard.inspect(LockGuard::count_win))
     }
 
     /// Like [`Acquire::attempt`], but does not wait for a local user that has the lock, or gets it first.
@@ -57,8 +57,8 @@ impl Acquire<'_> {
             return Ok(Some(guard));
         }
         let set = self.as_set();
-        let guard = wins::unless_won_locally(self.locks, &set, attempt(self.locks, &set, self.wait())).await?;
-        Ok(guard.inspect(wins::count))
+        let guard = pending_tries::unless_won_locally(self.locks, &set, attempt(self.locks, &set, self.wait())).await?;
+        Ok(guard.inspect(LockGuard::count_win))
     }
 
     /// Like [`Acquire::attempt`], but does not wait for a local run of this job. The guard is no win yet, because the
@@ -68,7 +68,7 @@ impl Acquire<'_> {
             return Ok(Some(guard));
         }
         let set = self.as_set();
-        wins::unless_run_locally(self.locks, &set, attempt(self.locks, &set, self.wait())).await
+        pending_tries::unless_run_locally(self.locks, &set, attempt(self.locks, &set, self.wait())).await
     }
 }
 
