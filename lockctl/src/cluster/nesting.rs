@@ -22,7 +22,7 @@ pub(crate) struct OuterRun {
     pub(crate) cluster: Option<u64>,
     pub(crate) session: SessionId,
     /// Process id of its `lockctl`.
-    pid: i32,
+    pub(crate) pid: i32,
     pub(crate) names: Vec<LockName>,
     mode: Mode,
     /// Weight of its permit. `None` if it holds locks.

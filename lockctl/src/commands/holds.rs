@@ -1,12 +1,14 @@
 //! `lockctl holds`: tells a script whether it already runs under its lock.
 
 use lock_client::{LockName, Mode};
+use rustix::process::Pid;
 
 use crate::cluster::nesting;
 use crate::cluster::session::ask;
 use crate::options::arguments::Common;
 use crate::output::failure::{Failure, exit};
 use crate::output::print_json;
+use crate::platform;
 
 pub(crate) async fn check(name: &LockName, common: &Common) -> Result<u8, Failure> {
     let is_held = is_held_by_enclosing_run(name, common).await?;
@@ -21,6 +23,10 @@ async fn is_held_by_enclosing_run(name: &LockName, common: &Common) -> Result<bo
     // The variables for the command, such as its token, come from the innermost run.
     let Some(run) = nesting::inherited().pop() else { return Ok(false) };
     if !run.names.contains(name) {
+        return Ok(false);
+    }
+    // The run does not wait for a daemon before it releases the lock (P2).
+    if Pid::from_raw(run.pid.max(0)).is_some_and(platform::is_daemon_of) {
         return Ok(false);
     }
 

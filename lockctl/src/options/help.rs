@@ -60,8 +60,9 @@ Examples:
   lockctl release --pid $$ deploy/web || echo 'lock lost: check the deployment'";
 
 pub(crate) const HOLDS: &str = "\
-Only the innermost 'lockctl run' counts. The cluster must confirm that it still
-holds the lock, which needs the 'list' permission if there are access rules.
+Only the innermost 'lockctl run' counts, and not in its daemons. The cluster
+must confirm that it still holds the lock, which needs the 'list' permission if
+there are access rules. 'su -' and 'env -i' hide the run.
 
 Exit status:
   0   that run holds the lock exclusively

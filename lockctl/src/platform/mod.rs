@@ -9,6 +9,7 @@
 //! | `run`: end of the command if `lockctl` is killed | by the kernel and the watchdog | by the watchdog |
 //! | `run`: outage with `--outage-grace` | pauses the command | ends the command |
 //! | `run`: Ctrl-C | also stops the calling script | gives the status 130 |
+//! | `holds`: in a daemon of a run that still has the lock | fails | succeeds |
 //! | `acquire`: end of the process that `--pid` names | reported by the kernel | polled |
 //!
 //! `--cfg plumeria_portable` selects the fallback on Linux, too.

@@ -172,6 +172,11 @@ impl SignalSource {
     }
 }
 
+/// A run cannot adopt its orphans on these systems, so nothing shows that this process is one of its daemons.
+pub(crate) fn is_daemon_of(_run: Pid) -> bool {
+    false
+}
+
 /// The file name of a process's program. `ps` prints a path on macOS.
 pub(crate) fn program_name(pid: Pid) -> Option<String> {
     let output = Command::new(PS).args(["-o", "comm=", "-p", &pid.to_string()]).output().ok()?;

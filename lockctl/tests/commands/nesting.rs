@@ -116,3 +116,13 @@ fn holds_fails_with_the_variables_of_an_ended_run_while_another_run_has_the_lock
         assert_eq!(holds.expect("it runs").code(), Some(1), "{value}");
     }
 }
+
+#[test]
+#[cfg(not(plumeria_portable))]
+fn holds_fails_in_a_daemon_although_its_run_still_has_the_lock() {
+    let (server, _client) = Server::serving();
+    // The daemon asks once it has lost its parent, and so has become a child of the run.
+    let daemon = r#"until [ $(cut -d" " -f4 /proc/$$/stat) = $1 ]; do sleep 0.02; done; "$0" holds a; echo $?"#;
+    let (_run, lines) = outer(&server, "a", &format!(r#"setsid -f sh -c '{daemon}' "$0" $PPID; cat"#));
+    assert_eq!(lines.next().as_deref(), Some("1"));
+}

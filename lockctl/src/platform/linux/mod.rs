@@ -16,7 +16,7 @@ pub(crate) use self::command_processes::{adopt_orphans, check_visible, has_left_
 pub(crate) use self::descendants::{find, find_quickly};
 pub(crate) use self::namespaces::pid_namespace;
 pub(crate) use self::pause::{HAS_PAUSE, Signalled, can_pause, continue_all, pause};
-pub(crate) use self::process::program_name;
+pub(crate) use self::process::{is_daemon_of, program_name};
 pub(crate) use self::signals::{HAS_SENDERS, SignalSource, is_ignored};
 pub(crate) use self::sockets::{bind, connect};
 pub(crate) use self::watched::WatchedProcess;

@@ -6,7 +6,7 @@ use daemon::procfs::Stat;
 use nix::unistd::getsid;
 use rustix::io::Errno;
 use rustix::process::{
-    Pid, PidfdFlags, Signal, WaitId, WaitIdOptions, kill_process, pidfd_open, pidfd_send_signal, waitid,
+    Pid, PidfdFlags, Signal, WaitId, WaitIdOptions, getpid, kill_process, pidfd_open, pidfd_send_signal, waitid,
 };
 
 use super::read_lossy;
@@ -87,6 +87,17 @@ impl Process {
 /// The name of the program that a process executes, at most 15 bytes.
 pub(crate) fn program_name(pid: Pid) -> Option<String> {
     Some(read_lossy(format!("/proc/{pid}/comm")).ok()?.trim().to_owned())
+}
+
+/// Whether this process is known to belong to a daemon of the `lockctl run` with this id.
+///
+/// A run adopts its orphans, so a daemon's topmost process is a child of the run in another session. The run is no
+/// visible ancestor in a container or on another host.
+pub(crate) fn is_daemon_of(run: Pid) -> bool {
+    let read = |id| Process::read(id).ok().flatten();
+    let mut ancestors = std::iter::successors(read(getpid()), |it| read(it.parent?));
+    let Some(topmost) = ancestors.find(|it| it.parent == Some(run)) else { return false };
+    topmost.session != session_of(run)
 }
 
 /// The children of a process at present. There are none unless the kernel [`lists_children`].
