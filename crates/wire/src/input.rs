@@ -168,7 +168,9 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 /// The text is not a [`duration`], or has months or years. In that case, the error includes `calendar_advice`.
 pub fn period(text: &str, calendar_advice: &str) -> Result<Duration, String> {
     let mut units = text.split(|character: char| !character.is_alphabetic());
-    if units.any(|unit| unit == "M" || unit.starts_with("mo") || unit.starts_with('y')) {
+    // In ISO 8601, `M` can also mean minutes.
+    let is_iso = text.trim_start().starts_with('P');
+    if !is_iso && units.any(|unit| unit == "M" || unit.starts_with("mo") || unit.starts_with('y')) {
         return Err(format!(
             "months and years differ in length, so {calendar_advice}; otherwise use a period such as 15m (minutes), \
              1h, 1d or 7d"

@@ -154,7 +154,7 @@ impl Reports {
 
     /// A worker whose wrapper has failed looks like a daemon, so the user must learn of it.
     pub(super) fn daemons_after_failure(&self, daemons: &[Descendant]) {
-        say(&format!("the command failed, and its daemons keep running without the lock: {}", names(daemons)));
+        say(&format!("the run failed, and its daemons keep running without the lock: {}", names(daemons)));
     }
 
     /// Tells the user why the run counts as lost (status 76), with a remedy if an outage is the reason.
