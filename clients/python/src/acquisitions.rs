@@ -10,8 +10,7 @@
 //!
 //! No function here runs Python code, so no signal handler can interrupt an acquire or a release.
 
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use lock_binding::Mutex;
 use lock_client::Mode;
@@ -29,38 +28,6 @@ const LISTED_MAX: usize = 16;
 
 /// Orders the acquisitions and database snapshots of all threads and tasks.
 static CLOCK: AtomicU64 = AtomicU64::new(0);
-
-/// What a `Held` records about its acquisition.
-#[derive(Default)]
-pub(crate) struct Acquisition {
-    pub(crate) caller: AtomicU64,
-    /// The latest result of [`tick`] before the acquisition.
-    pub(crate) acquired_at: AtomicU64,
-    pub(crate) is_transferred: AtomicBool,
-    /// The transactions of the code that has released the lock. Set only after a statement.
-    pub(crate) transactions_at_release: OnceLock<Py<PyAny>>,
-    has_statement: AtomicBool,
-    /// A lost lock counts as held until the application releases it.
-    has_ended: AtomicBool,
-}
-
-impl Acquisition {
-    /// Call this in the context that releases the lock.
-    pub(crate) fn note_release(&self) {
-        self.has_ended.store(true, Ordering::Relaxed);
-        if !self.has_statement.load(Ordering::Relaxed) {
-            return;
-        }
-        if let Ok(transactions) = Python::attach(|py| Interpreter::get().transactions.call_method0(py, "get")) {
-            self.transactions_at_release.get_or_init(|| transactions);
-        }
-    }
-
-    pub(crate) fn note_transfer(&self) {
-        self.has_ended.store(true, Ordering::Relaxed);
-        self.is_transferred.store(true, Ordering::Relaxed);
-    }
-}
 
 /// The value of the context variable.
 #[pyclass(frozen, module = "plumeria._native")]

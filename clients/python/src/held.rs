@@ -8,7 +8,7 @@ use lock_binding::{self as binding, Error};
 use lock_client::Mode;
 use pyo3::prelude::*;
 
-use crate::acquisitions::Acquisition;
+use crate::acquisition_record::Acquisition;
 use crate::arguments::text;
 use crate::confirm;
 use crate::errors::{Class, exception, warn};

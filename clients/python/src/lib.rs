@@ -10,6 +10,7 @@
 //!   that only Python threads use is locked at a fork, and the interpreter can end at any time.
 
 mod acquire;
+mod acquisition_record;
 mod acquisitions;
 mod arguments;
 mod client;
