@@ -1,7 +1,7 @@
-//! The parts of `lock-binding` that the libraries do not reach.
+//! The parts of `plumeria::binding` that the libraries do not reach.
 
 use libtest_mimic::{Failed, Trial};
-use lock_binding::{Client, Options, Settings};
+use plumeria::binding::{Client, Options, Settings};
 use plumeria::testing::Cluster;
 
 pub(crate) fn trials() -> impl Iterator<Item = Trial> {

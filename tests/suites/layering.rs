@@ -40,9 +40,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("lock-journal", &["bug-switch", "lock-client"]),
     ("lockctl", &["daemon", "lock-client", "lock-http", "wire"]),
     ("plumeria", &["lock-client"]),
-    ("lock-binding", &["lock-client", "plumeria"]),
-    ("plumeria-node", &["lock-binding", "lock-client"]),
-    ("plumeria-python", &["lock-binding", "lock-client"]),
+    ("plumeria-node", &["lock-client", "plumeria"]),
+    ("plumeria-python", &["lock-client", "plumeria"]),
     ("yfs", &["bug-switch", "daemon", "lock-client", "lock-server", "rsm", "rsm-service", "wire"]),
     (
         "plumeria-tests",

@@ -8,10 +8,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use futures::{FutureExt, TryFutureExt};
-use lock_binding::{self as binding, Error, ErrorKind, Held, Job, PendingRevocation, Purpose, Request, Wait, Watch};
 use lock_client::blocking::thread_waker;
 use lock_client::{LockName, PermitSize, Ticket};
 use napi_derive::napi;
+use plumeria::binding::{self, Error, ErrorKind, Held, Job, PendingRevocation, Purpose, Request, Wait, Watch};
 
 use crate::errors::{Code, thrown};
 use crate::operations::{Operations, Pending};

@@ -1,6 +1,6 @@
 //! Errors as JavaScript gets them. `lib/errors.js` chooses their class by the code.
 
-use lock_binding::{Error, ErrorKind};
+use plumeria::binding::{Error, ErrorKind};
 
 /// The kind of an error. After a slash follows the cause of a loss, or `unavailable` if the error is that, too.
 /// After `unknown/` follows the ticket.

@@ -5,11 +5,11 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use futures::future::LocalBoxFuture;
 use futures::{FutureExt, TryFutureExt};
-use lock_binding::{Error, ErrorKind, Mutex};
 use napi::bindgen_prelude::{Function, ToNapiValue};
 use napi::threadsafe_function::{ThreadsafeFunction, ThreadsafeFunctionCallMode};
 use napi::{Env, Status, Unknown};
 use napi_derive::napi;
+use plumeria::binding::{Error, ErrorKind, Mutex};
 
 use crate::errors::{Code, thrown};
 use crate::table::{Key, Table};

@@ -2,10 +2,10 @@
 //!
 //! Tokens are numbers, because a cluster keeps them below 2^53.
 
-use lock_binding::{Edit, Error, Event, Held, Turn, Update, listener};
 use lock_client::{Mode, Revocation, WatchedHolder, WatchedLock};
 use napi::Either;
 use napi_derive::napi;
+use plumeria::binding::{Edit, Error, Event, Held, Turn, Update, listener};
 
 use crate::errors::message;
 use crate::table::{Key, Table};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use lock_binding::{Error, Options, Settings, between, duration, duration_between, every};
 use lock_client::{LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX, OUTAGE_GRACE_MAX, OUTAGE_GRACE_MIN, Period};
 use napi_derive::napi;
+use plumeria::binding::{Error, Options, Settings, between, duration, duration_between, every};
 
 /// The options, after JavaScript has checked their types. Times are in ms.
 #[napi(object, object_to_js = false)]

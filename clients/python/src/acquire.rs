@@ -23,8 +23,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::TryFutureExt;
-use lock_binding::{self as binding, Job, Purpose, Turn, Wait, between, duration, every};
 use lock_client::{LockName, Mode, Period};
+use plumeria::binding::{self, Job, Purpose, Turn, Wait, between, duration, every};
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 

@@ -12,8 +12,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use lock_binding::Mutex;
 use lock_client::Mode;
+use plumeria::binding::Mutex;
 use pyo3::intern;
 use pyo3::prelude::*;
 

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::TryFutureExt;
-use lock_binding::{Mutex, Options, ProcessLocal, Settings};
 use lock_client::LockName;
+use plumeria::binding::{Mutex, Options, ProcessLocal, Settings};
 use pyo3::prelude::*;
 
 use crate::arguments::text;
@@ -22,7 +22,7 @@ use crate::watch::{Watch, lock_row};
 /// The part of a client that its lock objects refer to.
 #[pyclass(frozen, subclass, weakref, module = "plumeria._native")]
 pub(crate) struct Client {
-    pub(crate) client: lock_binding::Client,
+    pub(crate) client: plumeria::binding::Client,
     pub(crate) holds: Mutex<Holds>,
     /// Semaphores have names of their own.
     pub(crate) permits: Mutex<Holds>,
@@ -73,7 +73,7 @@ impl Client {
         };
         let settings = Settings::with_credentials(&options, arguments.credentials.as_deref()).map_err(exception)?;
         let settings = settings.with_listener(arguments.listener.is_some());
-        let client = lock_binding::Client::new(settings);
+        let client = plumeria::binding::Client::new(settings);
         Ok(Client {
             client,
             holds: Mutex::default(),

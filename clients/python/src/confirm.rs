@@ -1,8 +1,8 @@
 //! Confirming a use that has an outage grace (C14).
 
 use futures::FutureExt;
-use lock_binding::Error;
 use lock_client::LockName;
+use plumeria::binding::Error;
 use pyo3::prelude::*;
 
 use crate::errors::exception;

@@ -2,7 +2,7 @@
 
 use futures::future::{BoxFuture, try_join_all};
 use futures::{FutureExt, TryFutureExt};
-use lock_binding::Error;
+use plumeria::binding::Error;
 use pyo3::prelude::*;
 
 use crate::confirm::begin;

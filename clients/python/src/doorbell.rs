@@ -9,7 +9,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::task::{Wake, Waker};
 
-use lock_binding::{Mutex, ProcessLocal};
+use plumeria::binding::{Mutex, ProcessLocal};
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 

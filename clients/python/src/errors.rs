@@ -1,6 +1,6 @@
 //! The exception classes of `plumeria.errors`.
 
-use lock_binding::{Error, ErrorKind};
+use plumeria::binding::{Error, ErrorKind};
 use pyo3::prelude::*;
 use pyo3::types::PyType;
 

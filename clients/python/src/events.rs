@@ -1,7 +1,7 @@
 //! The events of a client, for the log and for the program's listener.
 
-use lock_binding::listener::Event;
-use lock_binding::{self as binding, CurrentUses, ProcessLocal, Queue};
+use plumeria::binding::listener::Event;
+use plumeria::binding::{self, CurrentUses, ProcessLocal, Queue};
 use pyo3::prelude::*;
 
 use crate::operation::Operation;

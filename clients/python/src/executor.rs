@@ -7,8 +7,8 @@ use std::thread;
 use futures::channel::mpsc::{UnboundedSender, unbounded};
 use futures::future::{BoxFuture, RemoteHandle};
 use futures::{FutureExt, StreamExt};
-use lock_binding::{Mutex, ProcessLocal};
 use lock_client::blocking::block_on;
+use plumeria::binding::{Mutex, ProcessLocal};
 
 static SHARED: LazyLock<Mutex<ProcessLocal<Weak<Executor>>>> =
     LazyLock::new(|| Mutex::new(ProcessLocal::new(Weak::new())));

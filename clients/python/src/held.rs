@@ -4,8 +4,8 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 use futures::FutureExt;
-use lock_binding::{self as binding, Error};
 use lock_client::Mode;
+use plumeria::binding::{self, Error};
 use pyo3::prelude::*;
 
 use crate::acquisition_record::Acquisition;

@@ -47,7 +47,7 @@ impl Hold {
         self.unused.as_ref().unwrap_or(&self.held)
     }
 
-    pub(crate) fn lock(&self) -> &lock_binding::Held {
+    pub(crate) fn lock(&self) -> &plumeria::binding::Held {
         self.held.get().filled().expect("a hold has a lock")
     }
 

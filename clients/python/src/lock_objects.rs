@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use lock_binding::{self as binding, duration};
 use lock_client::{LockName, Mode, PermitSize, Ticket};
+use plumeria::binding::{self, duration};
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;

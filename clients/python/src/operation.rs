@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryFutureExt};
-use lock_binding::{Error, Mutex, ProcessLocal};
 use lock_client::blocking::thread_waker;
+use plumeria::binding::{Error, Mutex, ProcessLocal};
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;

@@ -70,7 +70,7 @@ impl Released {
         if self.sending.is_empty() { self.error.map_or(Ok(None), Err) } else { Ok(Some(self)) }
     }
 
-    fn locks(&self) -> impl Iterator<Item = &lock_binding::Held> {
+    fn locks(&self) -> impl Iterator<Item = &plumeria::binding::Held> {
         self.sending.iter().filter_map(|held| held.get().filled())
     }
 

@@ -5,8 +5,8 @@ use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lock_binding::{self as binding, Mutex, duration, outage_grace};
 use lock_client::{LockName, Mode, Ticket};
+use plumeria::binding::{self, Mutex, duration, outage_grace};
 use pyo3::prelude::*;
 
 use crate::client::Client;

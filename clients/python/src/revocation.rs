@@ -1,15 +1,15 @@
 //! The locks that wait for the program's revoke hook.
 
 use futures::FutureExt;
-use lock_binding::{Mutex, PendingRevocation, ProcessLocal};
 use lock_client::Mode;
+use plumeria::binding::{Mutex, PendingRevocation, ProcessLocal};
 use pyo3::prelude::*;
 
 use crate::operation::Operation;
 
 /// The queue of one client in one process. It does not keep the client alive.
 #[pyclass(frozen, module = "plumeria._native")]
-pub(crate) struct Revocations(pub(crate) ProcessLocal<lock_binding::Revocations>);
+pub(crate) struct Revocations(pub(crate) ProcessLocal<plumeria::binding::Revocations>);
 
 #[pymethods]
 impl Revocations {

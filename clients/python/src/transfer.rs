@@ -1,7 +1,7 @@
 //! Ending a hold with a transfer (C13).
 
-use lock_binding::duration;
 use lock_client::LockName;
+use plumeria::binding::duration;
 use pyo3::prelude::*;
 
 use crate::client::Client;

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::future::RemoteHandle;
 use futures::lock::Mutex;
-use lock_binding::{self as binding, Edit, Error, ProcessLocal, Update};
 use lock_client::{Mode, Waiter, WatchedHolder, WatchedLock};
+use plumeria::binding::{self, Edit, Error, ProcessLocal, Update};
 use pyo3::prelude::*;
 
 use crate::errors::Class;

@@ -30,6 +30,8 @@
 //! Locks are not reentrant. After `fork()`, the child must create its own client.
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
+pub mod binding;
 pub mod blocking;
 mod builder;
 mod client;

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, SystemTime};
 
+use crate::engine;
 use lock_client::Period;
 use lock_client::cores::period_of_call;
-use plumeria::engine;
 
-use crate::{Error, Held};
+use super::{Error, Held};
 
 /// A period drops fractions of a ms, and a time from a floating-point number can be a few ns short of a whole ms.
 const ROUNDING: Duration = Duration::from_micros(1);

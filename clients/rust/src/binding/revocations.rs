@@ -6,8 +6,8 @@
 use std::future::ready;
 use std::sync::{Arc, mpsc as blocking};
 
+use crate::engine::Hook;
 use lock_client::{FlushError, LockClient, Revocation};
-use plumeria::engine::Hook;
 use tokio::sync::{Mutex, mpsc};
 
 /// A lock that waits for the revoke hook. Dropping it counts as a failure of the hook.
@@ -38,7 +38,7 @@ impl Revocations {
 }
 
 /// Makes a queue, which ends when its hook and all sessions with that hook are dropped.
-pub(crate) fn queue() -> (Hook, Revocations) {
+pub(super) fn queue() -> (Hook, Revocations) {
     let (sender, receiver) = mpsc::unbounded_channel();
     let hook = move |session: &LockClient| {
         let sender = sender.clone();

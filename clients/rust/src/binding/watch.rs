@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use crate::engine::{Places, Step, Watching};
 use lock_client::{LockChange, LockEvent, LockName, Waiter, WatchedHolder, WatchedLock};
-use plumeria::engine::{Places, Step, Watching};
 use tokio::sync::Mutex;
 
-use crate::{Error, ErrorKind, ProcessLocal};
+use super::{Error, ErrorKind, ProcessLocal};
 
 /// What a watch reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl<T: Clone> Edit<T> {
 pub struct Watch(ProcessLocal<Arc<Mutex<Watching>>>);
 
 impl Watch {
-    pub(crate) fn new(watching: Watching) -> Self {
+    pub(super) fn new(watching: Watching) -> Self {
         Watch(ProcessLocal::new(Arc::new(Mutex::new(watching))))
     }
 

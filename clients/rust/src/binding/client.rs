@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crate::engine::{CurrentUses, Queue, Sessions, Watching};
+use crate::listener;
 use lock_client::{LockName, WatchedLock};
-use plumeria::engine::{CurrentUses, Queue, Sessions, Watching};
-use plumeria::listener;
 
-use crate::acquiring::Acquiring;
-use crate::revocations;
-use crate::{Error, Events, Held, Mutex, ProcessLocal, Purpose, Request, Revocations, Settings, State, Watch};
+use super::acquiring::Acquiring;
+use super::revocations;
+use super::{Error, Events, Held, Mutex, ProcessLocal, Purpose, Request, Revocations, Settings, State, Watch};
 
 /// A client. The other language must not fork while it is inside a method of this type.
 pub struct Client {
@@ -97,7 +97,7 @@ impl Client {
         self.sessions().end_grant(name, token)
     }
 
-    /// The calls that begin a use, with this outage grace. Check it with [`crate::outage_grace`] first.
+    /// The calls that begin a use, with this outage grace. Check it with [`super::outage_grace`] first.
     pub fn with_grace(&self, grace: Duration) -> Acquiring {
         Acquiring { sessions: self.sessions(), grace }
     }

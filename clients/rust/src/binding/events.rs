@@ -1,8 +1,8 @@
 //! The queue from which the other language takes the changes of the session, for its log (C9).
 
-use plumeria::engine::{Listener, Queue};
+use crate::engine::{Listener, Queue};
 
-use crate::{Event, EventKind};
+use super::{Event, EventKind};
 
 /// Most events that wait. A language that does not take them loses the oldest ones.
 const EVENTS_MAX: usize = 256;
@@ -29,7 +29,7 @@ impl Events {
         self.0.try_next()
     }
 
-    pub(crate) fn listener(&self) -> Listener {
+    pub(super) fn listener(&self) -> Listener {
         let queue = self.0.clone();
         Box::new(move |event| {
             let is_last = event.kind == EventKind::Closed;
@@ -40,7 +40,7 @@ impl Events {
         })
     }
 
-    pub(crate) fn end(&self) {
+    pub(super) fn end(&self) {
         self.0.end();
     }
 }

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::engine::{Sessions, WaitLimits};
 use lock_client::{LockName, PermitSize, Ticket};
-use plumeria::engine::{Sessions, WaitLimits};
 
-use crate::{Error, Held, Job, Purpose, Request, Turn, Wait};
+use super::{Error, Held, Job, Purpose, Request, Turn, Wait};
 
 /// One call of a client, with the outage grace of its use.
 pub struct Acquiring {
-    pub(crate) sessions: Arc<Sessions>,
-    pub(crate) grace: Duration,
+    pub(super) sessions: Arc<Sessions>,
+    pub(super) grace: Duration,
 }
 
 impl Acquiring {
