@@ -209,6 +209,7 @@ pub use crate::shell::locks::guard::{LockGuard, UpgradeError};
 pub use crate::shell::locks::tries::TRY_WAIT;
 pub use crate::shell::state::{SessionState, StateChange};
 pub use crate::shell::validity::Loss;
+pub use lock_protocol::out_of_range;
 #[doc(hidden)]
 pub use lock_protocol::reservation;
 pub use lock_protocol::{
@@ -227,8 +228,4 @@ pub use lock_protocol::{
     SCHEDULE_MAX_BYTES, Schedule, TIME_ZONE_MAX_BYTES, Usage,
 };
 pub use lock_protocol::{Level, ParkedLock, TRANSFER_MAX, Ticket, TicketError};
-#[doc(hidden)]
-pub use wire::{ClientSettings, Listener, Pem, TlsSource, credentials, input, secret};
 pub use wire::{Endpoint, EndpointError, Tls, TlsError, TlsFiles};
-#[doc(hidden)]
-pub use {lock_protocol::out_of_range, wire::readable};

@@ -25,7 +25,7 @@ pub enum Error {
     NotLocked(String),
     /// The journal or object name is empty or too long.
     #[error("the name {} must be 1 to 255 bytes long after escaping, not {bytes} (each byte other than a-z, 0-9, '-' \
-             and '_' is escaped as three bytes)", lock_client::input::quoted(.name))]
+             and '_' is escaped as three bytes)", wire::input::quoted(.name))]
     Name {
         /// The rejected name.
         name: String,

@@ -6,8 +6,8 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use clap::error::ErrorKind;
-use lock_client::input::variable;
 use tracing_subscriber::EnvFilter;
+use wire::input::variable;
 
 use crate::acquire::holder;
 use crate::cluster::expiry;

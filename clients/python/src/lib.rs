@@ -67,5 +67,5 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
 /// Returns a duration in the form that messages use.
 #[pyfunction]
 fn readable(seconds: f64) -> PyResult<String> {
-    plumeria::binding::duration("seconds", seconds).map(lock_client::readable).map_err(errors::exception)
+    plumeria::binding::duration("seconds", seconds).map(plumeria::binding::readable).map_err(errors::exception)
 }

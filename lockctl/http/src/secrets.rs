@@ -9,8 +9,9 @@ use std::time::SystemTime;
 
 use daemon::files;
 use hyper::header::HeaderValue;
-use lock_client::{Tls, input};
+use lock_client::Tls;
 use parking_lot::Mutex;
+use wire::input;
 
 use crate::https::Certificate;
 use crate::server::HEAD_MAX_BYTES;

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::http::{self, Limits, TlsSource};
-use lock_client::{Endpoint, Listener};
+use lock_client::Endpoint;
 use rustix::fs::Mode;
 use rustix::process::umask;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
+use wire::Listener;
 
 use crate::Backend;
 use crate::cluster::Cluster;
@@ -225,7 +226,7 @@ impl Running {
         self.service.decide(Sessions::stop);
         let counts = || self.service.look(Sessions::counts);
         if counts().busy > 0 && !limit.is_zero() {
-            let (busy, limit) = (counts().busy, lock_client::readable(limit));
+            let (busy, limit) = (counts().busy, wire::readable(limit));
             backend.say(&format!(
                 "waiting up to {limit} for sessions to release their locks ({busy} left); send the signal again to \
                  stop immediately"

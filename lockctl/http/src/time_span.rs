@@ -5,7 +5,7 @@ use std::time::Duration;
 use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
-use lock_client::input;
+use wire::input;
 
 /// Length of a span without a start.
 const DEFAULT_MS: u64 = 24 * 3600 * 1000;

@@ -11,9 +11,10 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use lock_client::{
     Activity, MemberStatus, QueryError, RetainedLocks, Role, Tls, ViewSummary, member_activity, member_kept,
-    member_status, readable,
+    member_status,
 };
 use tokio::time::{timeout, timeout_at};
+use wire::readable;
 
 use crate::cluster::status::{Cluster, Report, is_hidden, newest_view, report_of};
 use crate::cluster::unreachable::is_outdated;

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use lock_client::reservation::Reservation;
 use lock_client::{
     LockClient, LockName, PermitEntry, PermitSize, QueryError, SessionId, TRY_WAIT, WatchedHolder, WatchedLock,
-    readable,
 };
 use rustix::termios::isatty;
+use wire::readable;
 
 use crate::cluster::listings::{first_permits, lock_with_values};
 use crate::cluster::lock_pages::WAITERS_MAX;

@@ -1,8 +1,8 @@
 //! `lockctl credentials`: packs the settings of a client into one line.
 
-use lock_client::TlsSource;
-use lock_client::input::Endpoints;
 use serde_json::json;
+use wire::TlsSource;
+use wire::input::Endpoints;
 
 use crate::options::arguments::Common;
 use crate::options::variables::complete_with;

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use futures::TryFutureExt;
 use lock_client::reservation::Reservation;
-use lock_client::{FencingToken, ForceRelease, ForcedGrant, LockName, Operator, QueryError, readable};
+use lock_client::{FencingToken, ForceRelease, ForcedGrant, LockName, Operator, QueryError};
 use serde::Serialize;
+use wire::readable;
 
 use crate::cluster::change::Change;
 use crate::cluster::session::operator;

@@ -3,7 +3,8 @@
 use std::sync::Once;
 use std::time::{Duration, Instant};
 
-use lock_client::{ConnectionFault, Role, readable};
+use lock_client::{ConnectionFault, Role};
+use wire::readable;
 
 use crate::cluster::differences::rules_warnings;
 use crate::cluster::observer::gather;

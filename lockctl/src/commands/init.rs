@@ -10,7 +10,8 @@ use std::path::Path;
 use std::time::Instant;
 
 use futures::future::join_all;
-use lock_client::{Operator, Refusal, input};
+use lock_client::{Operator, Refusal};
+use wire::input;
 
 use crate::cluster::change::Change;
 use crate::cluster::observer::gather;

@@ -6,7 +6,8 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use lock_client::{Endpoint, MemberChange, Operator, QueryError, Refusal, Role, change_members, readable};
+use lock_client::{Endpoint, MemberChange, Operator, QueryError, Refusal, Role, change_members};
+use wire::readable;
 
 use crate::cluster::change::Change;
 use crate::cluster::observer::{gather, reason};

@@ -4,13 +4,13 @@ use std::ffi::OsStr;
 use std::time::Duration;
 
 use lock_client::history::{self, History, HistoryError, HistoryFilter, HistoryQuery};
-use lock_client::input::or_variable;
 use lock_client::{About, LockClient, Operator, Role, member_about};
 use lock_http::{Backend, MemberState, Overview, Server, Settings, StartError};
 use rustix::process::{Pid, Signal, getppid};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
+use wire::input::or_variable;
 
 use crate::cluster::observer::{Look, Observer, gather};
 use crate::cluster::session::{connect, operator};

@@ -11,9 +11,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use daemon::files::NewFile;
-use lock_client::{BackupError, BackupFailure, BackupHeader, Refusal, fetch_backup, input};
+use lock_client::{BackupError, BackupFailure, BackupHeader, Refusal, fetch_backup};
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
+use wire::input;
 
 use crate::cluster::observer::gather;
 use crate::cluster::unreachable::no_cluster;

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
-use lock_client::input::Endpoints;
 use lock_client::{Endpoint, LockName, Tls};
 use rustix::process::Pid;
+use wire::input::Endpoints;
 
 use crate::options::deployment::{self, Init, MembersCommand};
 use crate::options::help;

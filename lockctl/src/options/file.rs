@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use lock_client::input::{self, Endpoints, find_character, line_of, quoted, variable};
-use lock_client::secret::can_be_secret;
 use toml::de::{DeTable, DeValue};
+use wire::input::{self, Endpoints, find_character, line_of, quoted, variable};
+use wire::secret::can_be_secret;
 
 use crate::options::values::outage_grace;
 

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use lock_client::input::find_character;
 use lock_client::{LockName, LockValue, PermitSize};
 use rustix::process::Pid;
+use wire::input::find_character;
 
 use crate::options::values::{
     duration, holder, lease, lock_name, lock_value, max_hold, offset, outage_grace, period, process, units, wait,

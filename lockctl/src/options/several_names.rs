@@ -7,7 +7,7 @@
 use std::ffi::OsString;
 
 use clap::Parser;
-use lock_client::secret;
+use wire::secret;
 
 use crate::options::arguments::{Action, Arguments};
 use crate::output::text::shell_word;

@@ -5,11 +5,11 @@ use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 use std::time::Duration;
+use wire::{input, readable};
 
 use lock_client::reservation::{TERM_MAX, TERM_MIN, Term, check_holder};
 use lock_client::{
     Endpoint, LEASE_MAX, LEASE_MIN, LockName, LockValue, OUTAGE_GRACE_MAX, OUTAGE_GRACE_MIN, PERIOD_MAX, TRANSFER_MAX,
-    input, readable,
 };
 use rustix::process::Pid;
 

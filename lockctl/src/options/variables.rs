@@ -2,10 +2,11 @@
 
 use std::path::PathBuf;
 
-use lock_client::credentials::Credentials;
-use lock_client::input::{self, Endpoints, or_variable, path};
-use lock_client::secret::check_file;
-use lock_client::{ClientSettings, Pem, TlsError, TlsSource};
+use lock_client::TlsError;
+use wire::credentials::Credentials;
+use wire::input::{self, Endpoints, or_variable, path};
+use wire::secret::check_file;
+use wire::{ClientSettings, Pem, TlsSource};
 
 use crate::options::arguments::Common;
 use crate::options::file::{Settings, default_files};

@@ -3,7 +3,8 @@
 use std::fmt;
 
 use lock_client::cores::RefusalClass;
-use lock_client::{AcquireError, CloseError, ConnectError, OnceError, PermitError, PublishError, QueryError, secret};
+use lock_client::{AcquireError, CloseError, ConnectError, OnceError, PermitError, PublishError, QueryError};
+use wire::secret;
 
 use crate::output::text::one_line;
 

@@ -3,8 +3,9 @@
 use std::fmt::Write;
 use std::time::{Duration, UNIX_EPOCH};
 
-use lock_client::{LockValue, readable};
+use lock_client::LockValue;
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
+use wire::readable;
 
 /// Stands for the end of a text that does not fit.
 const ELLIPSIS: char = '…';

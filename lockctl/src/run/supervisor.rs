@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use lock_client::readable;
+use wire::readable;
 
 use crate::cluster::held_locks::HeldLocks;
 use crate::options::locking::Run;

@@ -10,8 +10,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use daemon::files::NewFile;
-use lock_client::{AcquireError, ClaimError, LockName, Ticket, TicketError, TransferError, input, secret};
+use lock_client::{AcquireError, ClaimError, LockName, Ticket, TicketError, TransferError};
 use serde_json::json;
+use wire::{input, secret};
 
 use crate::cluster::change::Change;
 use crate::cluster::held_locks::HeldLocks;

@@ -20,6 +20,8 @@ mod once;
 mod revocations;
 mod watch;
 
+pub use wire::readable;
+
 pub use crate::engine::{
     CurrentUses, Error, ErrorKind, Event, EventKind, Held, Job, Loss, Mutex, Options, ProcessLocal, Purpose, Queue,
     Request, Settings, State, Wait, duration, duration_between, outage_grace,

@@ -6,8 +6,9 @@ use std::time::Duration;
 use lock_client::cores::RefusalClass;
 use lock_client::{
     AcquireError, Cause, ClaimError, CloseError, ClusterIdentity, ConnectError, LockName, OnceError, PERIOD_MAX,
-    PeriodError, PublishError, QueryError, Ticket, TransferError, out_of_range, readable,
+    PeriodError, PublishError, QueryError, Ticket, TransferError, out_of_range,
 };
+use wire::readable;
 
 const OUTAGE_REMEDY: &str = "; set outage_grace to wait out outages";
 const CONNECT_REMEDY: &str = "check that the cluster is running, and that the endpoints (LOCK_ENDPOINTS) are correct";

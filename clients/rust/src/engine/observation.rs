@@ -167,7 +167,7 @@ impl Sessions {
         };
         let may_warn = self.long_waits.lock().admit_warning(name);
         if may_warn {
-            let message = format!("'{name}': still waiting after {}; {cause}", lock_client::readable(LONG_WAIT));
+            let message = format!("'{name}': still waiting after {}; {cause}", wire::readable(LONG_WAIT));
             self.reporter.report(EventKind::Blocked, message);
         }
         call.await

@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
-use lock_client::{AcquireError, CloseError, LockClient, SessionState, readable};
+use lock_client::{AcquireError, CloseError, LockClient, SessionState};
 use tokio::sync::watch;
+use wire::readable;
 
 use super::blocks::{Block, Blocks};
 use super::lost_blocks::FormerLocks;

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use lock_client::secret::check_file;
 use lock_client::{
-    Builder, CacheMode, ClientSettings, ClusterIdentity, LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX, LockClient, LockName,
-    Pem, TlsSource, out_of_range,
+    Builder, CacheMode, ClusterIdentity, LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX, LockClient, LockName, out_of_range,
 };
+use wire::secret::check_file;
+use wire::{ClientSettings, Pem, TlsSource};
 
 use super::Error;
 

@@ -12,9 +12,9 @@ use http_body_util::{BodyExt, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::header;
 use hyper::{HeaderMap, Request, StatusCode};
-use lock_client::readable;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
+use wire::readable;
 
 use crate::answers::{HttpAnswer, Problem, bad, file};
 use crate::feed::Feed;

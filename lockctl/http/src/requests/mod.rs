@@ -8,8 +8,9 @@ use std::time::Duration;
 use lock_client::history::{HistoryFilter, HistoryQuery, Order};
 use lock_client::{
     FencingToken, LEASE_MAX, LEASE_MIN, LOCK_SET_MAX, LockName, LockSetError, LockValue, Mode, PermitSize, Resource,
-    RunOutcome, Ticket, readable,
+    RunOutcome, Ticket,
 };
+use wire::readable;
 
 use self::parameters::{Parameters, required};
 use crate::service::TRY_WAIT;

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use lock_client::input;
 use serde_json::Value;
 use serde_json::value::RawValue;
+use wire::input;
 
 use crate::numbers::{id_or_token, whole_number};
 

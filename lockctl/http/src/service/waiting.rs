@@ -4,9 +4,10 @@ use std::time::{Duration, SystemTime};
 
 use futures::future::try_join_all;
 use lock_client::cores::{is_used_elsewhere, until_used_elsewhere, wait_before_run};
-use lock_client::{LockClient, Mode, QueryError, readable};
+use lock_client::{LockClient, Mode, QueryError};
 use serde::Serialize;
 use tokio::time::{Instant, timeout, timeout_at};
+use wire::readable;
 
 use super::{Service, TICK};
 use crate::listed::{HolderOf, ListedLock, ListedPermit};

@@ -9,7 +9,7 @@ use croner::Cron;
 use croner::parser::CronParser;
 use jiff::civil::DateTime;
 use lock_client::SCHEDULE_MAX_BYTES;
-use lock_client::input::find_character;
+use wire::input::find_character;
 
 const NICKNAMES: [(&str, &str); 7] = [
     ("@hourly", "0 * * * *"),

@@ -11,7 +11,8 @@
 
 use std::time::Duration;
 
-use lock_client::{lease_margin, readable};
+use lock_client::lease_margin;
+use wire::readable;
 
 /// Time between SIGKILL and the deadline. On a loaded machine, `lockctl` wakes up late and
 /// processes die slowly.
