@@ -28,7 +28,7 @@
 //! under their locks, and it differs from the contract of the other libraries in several ways:
 //!
 //! - A [`LockClient`] is a single session. Once that session is lost, its calls fail, its watches end,
-//!   and you must reconnect.
+//!   and you must reconnect. [`across_sessions`] repeats a call in a new session, as the libraries do.
 //! - It offers only manual guards. If a session resumes after its lease has run out, the client releases
 //!   the locks whose guards became invalid.
 //! - A new session rejects a different cluster, or lower tokens, only if it shares [`Builder::cluster`]
@@ -180,6 +180,7 @@ pub mod mutant;
 mod refusal_class;
 mod shell;
 
+pub use crate::api::across_sessions::{AttemptError, NoSession, OutageLimit, SessionSource, across_sessions};
 pub use crate::api::backup::{BackupFailure, fetch_backup};
 pub use crate::api::blocking;
 pub use crate::api::client::{LOCKS_MAX, Lock, LockClient};

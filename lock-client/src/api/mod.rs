@@ -2,6 +2,7 @@
 //!
 //! This directory uses `shell`, and `shell` uses `core`. No import points the other way.
 
+pub(crate) mod across_sessions;
 pub(crate) mod backup;
 pub mod blocking;
 mod claim;

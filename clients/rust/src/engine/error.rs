@@ -137,6 +137,10 @@ impl Error {
         self.kind == ErrorKind::Unavailable || self.is_outage
     }
 
+    pub(super) fn is_end_of_session(&self) -> bool {
+        matches!(self.kind, ErrorKind::Lost | ErrorKind::Closed)
+    }
+
     /// Returns whether the call timed out because a server or local holder reported the lock in use.
     pub fn is_in_use(&self) -> bool {
         self.is_timeout() && !self.is_outage

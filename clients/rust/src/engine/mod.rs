@@ -14,6 +14,7 @@
 
 mod acquire;
 mod blocks;
+mod calls;
 mod current_uses;
 mod error;
 mod guard;

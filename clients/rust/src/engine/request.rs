@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use lock_client::{
-    AcquireError, LOCK_SET_MAX, LockName, Mode, OUTAGE_GRACE_MAX, OUTAGE_GRACE_MIN, PermitError, TRANSFER_MAX, Ticket,
-    out_of_range,
+    AcquireError, LOCK_SET_MAX, LockName, Mode, OUTAGE_GRACE_MAX, OUTAGE_GRACE_MIN, OutageLimit, PermitError,
+    TRANSFER_MAX, Ticket, out_of_range,
 };
 
 use super::settings::DURATION_MAX;
@@ -101,6 +101,14 @@ impl WaitLimits {
     /// The time of a parked lock stands still during an outage, so a call without a timeout searches longer.
     pub(super) fn with_ticket(self) -> Self {
         if self.wait == Wait::Unlimited { WaitLimits { search: self.search.max(TRANSFER_MAX), ..self } } else { self }
+    }
+
+    pub(super) fn for_outages(self) -> OutageLimit {
+        match self.wait {
+            Wait::AtMost(limit) => OutageLimit::deadline(self.started, limit),
+            Wait::Try => OutageLimit::total(self.started, self.grace),
+            Wait::Unlimited => OutageLimit::each(self.search),
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! The sessions of one client in one process, one after the other.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
@@ -15,7 +15,7 @@ use super::observation::LongWaits;
 use super::session::Session;
 use super::status::Reporter;
 use super::timer::Timer;
-use super::{CurrentUses, Error, ErrorKind, EventKind, Listener, Mutex, Queue, Settings, State, Wait, WaitLimits};
+use super::{CurrentUses, Error, EventKind, Listener, Mutex, Queue, Settings, State};
 
 /// Longest wait of a close for running blocks. A shorter lease limits it, too.
 const BLOCKS_WAIT_MAX: Duration = Duration::from_secs(15);
@@ -35,10 +35,10 @@ enum Stage {
 
 /// A client in one process.
 pub struct Sessions {
-    settings: Arc<Settings>,
+    pub(super) settings: Arc<Settings>,
     stage: Mutex<Stage>,
     /// The last answer of each server in the current search for a primary.
-    answers: watch::Sender<String>,
+    pub(super) answers: watch::Sender<String>,
     /// True when the program has begun to close the client. No session is opened after that.
     is_closed: watch::Sender<bool>,
     /// `None` without a hook, and after the close.
@@ -158,7 +158,7 @@ impl Sessions {
         }
     }
 
-    fn report_outage(&self, error: &Error) {
+    pub(super) fn report_outage(&self, error: &Error) {
         if error.is_unavailable() {
             self.reporter.report(EventKind::Disconnected, format_args!("cannot open a session: {error}"));
         }
@@ -181,105 +181,6 @@ impl Sessions {
             Ok(Arc::new(session))
         };
         Ok(attempt.boxed().shared())
-    }
-
-    /// Calls `call` with the current session, and again with a new one if that session has ended.
-    pub(super) async fn call<T, F>(&self, call: impl Fn(Arc<Session>) -> F) -> Result<T, Error>
-    where
-        F: Future<Output = Result<T, Error>>,
-    {
-        self.call_within(WaitLimits::new(Wait::Unlimited, Duration::ZERO), call).await
-    }
-
-    /// Like [`Sessions::call`], but the caller's limits decide how long an outage may last (C6).
-    ///
-    /// A call without a timeout searches for a primary for the time `search`. A *try* does not wait for other holders.
-    /// Its *outage grace* is the time for which the program tolerates a cluster that does not answer.
-    pub(super) async fn call_within<T, F>(
-        &self,
-        limits: WaitLimits,
-        call: impl Fn(Arc<Session>) -> F,
-    ) -> Result<T, Error>
-    where
-        F: Future<Output = Result<T, Error>>,
-    {
-        let WaitLimits { wait, started, grace, search } = limits;
-        loop {
-            let session = if let Some(session) = self.current() {
-                self.check_not_closed()?;
-                session
-            } else {
-                // The boxes keep the future small for an open session.
-                match wait {
-                    Wait::AtMost(limit) => Box::pin(self.open_within(limit, started)).await?,
-                    Wait::Try => Box::pin(self.open_with_retries(search.saturating_sub(started.elapsed()))).await?,
-                    // The call may have waited long for its lock, so each search for a primary gets the full time.
-                    Wait::Unlimited => Box::pin(self.open_with_retries(search)).await?,
-                }
-            };
-
-            let error = match call(Arc::clone(&session)).await {
-                Ok(value) => return Ok(value),
-                Err(error) => error,
-            };
-            // Unless the program has closed the client, the call starts again in a new session.
-            if is_end_of_session(&error) {
-                self.check_not_closed()?;
-                self.forget(&session);
-                continue;
-            }
-
-            // A try fails if no primary answers. It is repeated until its outage grace is over.
-            let is_unanswered_try = wait == Wait::Try && error.kind() == ErrorKind::Unavailable;
-            if !is_unanswered_try || started.elapsed() >= grace {
-                return Err(error);
-            }
-        }
-    }
-
-    /// Whether a patient call searches again after this error.
-    fn may_search_on(&self, error: &Error) -> bool {
-        error.may_pass && !self.settings.has_connect_timeout
-    }
-
-    /// Opens a session. Searches for `limit`, or for the connect timeout if that is longer.
-    async fn open_with_retries(&self, limit: Duration) -> Result<Arc<Session>, Error> {
-        let (began, mut opened) = (Instant::now(), self.open().await);
-        while let Err(error) = &opened
-            && self.may_search_on(error)
-            && began.elapsed() < limit
-        {
-            match self.timer()?.within(limit.saturating_sub(began.elapsed()), self.open()).await {
-                Some(next) => opened = next,
-                None => {
-                    let message = format!("gave up after retrying for {}: {error}", readable(limit));
-                    return Err(error.clone().with_message(message));
-                }
-            }
-        }
-        opened
-    }
-
-    /// Opens a session before the timeout of a call that began at `started`.
-    async fn open_within(&self, limit: Duration, started: Instant) -> Result<Arc<Session>, Error> {
-        self.check_not_closed()?;
-        let mut failure = None;
-        while let Some(opened) = self.timer()?.within(limit.saturating_sub(started.elapsed()), self.open()).await {
-            match opened {
-                Err(error) if self.may_search_on(&error) => failure = Some(error.to_string()),
-                opened => return opened,
-            }
-        }
-        let timeout = Error::timeout(limit, "no primary is available", true);
-        let answers = self.answers.borrow().clone();
-        let timeout = match failure {
-            // It already says what to check.
-            Some(failure) => timeout.followed_by(failure),
-            None if answers.is_empty() => timeout.with_connect_remedy(),
-            None => timeout.followed_by(answers).with_connect_remedy(),
-        };
-        self.report_outage(&timeout);
-        Err(timeout)
     }
 
     /// Lets the next call open a new session, unless another caller has done that already.
@@ -382,8 +283,4 @@ fn unless_lost(ended: Result<(), CloseError>) -> Result<(), Error> {
 
 fn has_failed(attempt: &Attempt) -> bool {
     matches!(attempt.clone().now_or_never(), Some(Err(_)))
-}
-
-pub(super) fn is_end_of_session(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::Lost | ErrorKind::Closed)
 }

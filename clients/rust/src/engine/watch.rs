@@ -5,7 +5,6 @@ use std::sync::Arc;
 use lock_client::{LockEvent, LockName, SessionId, WatchEvent, WatchedLock, WatchedState};
 
 use super::session::Session;
-use super::sessions::is_end_of_session;
 use super::settings::check_length;
 use super::{Error, Sessions};
 
@@ -115,7 +114,7 @@ impl Watching {
         loop {
             if let Some((session, watch)) = &mut self.current {
                 let event = watch.next().await.map_err(Error::from);
-                if !event.as_ref().is_err_and(is_end_of_session) {
+                if !event.as_ref().is_err_and(Error::is_end_of_session) {
                     return event;
                 }
                 // The next call continues in a new session, unless a close has ended this one.

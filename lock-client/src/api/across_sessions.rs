@@ -1,0 +1,300 @@
+//! Decides what a call does across sessions: when it opens one, how long it waits out an outage, and when it starts
+//! again (C6). The `plumeria` crate, `lockctl` and the HTTP service all acquire through [`across_sessions`].
+
+use std::time::{Duration, Instant};
+
+use crate::{AcquireError, PermitError, QueryError};
+
+/// Runs `attempt` in the current session, and again until it succeeds or fails for good.
+///
+/// A lost session is replaced however often that happens, because the call has not had its answer yet. Only an outage
+/// counts against `limit`.
+///
+/// # Errors
+/// The error of the last attempt, or the source's [explanation](SessionSource::explain) of why it has no session.
+pub async fn across_sessions<S: SessionSource, T, F>(
+    source: &S,
+    limit: OutageLimit,
+    attempt: impl Fn(S::Session) -> F,
+) -> Result<T, S::Error>
+where
+    F: Future<Output = Result<T, AttemptError<S::Error>>>,
+{
+    loop {
+        let session = match source.current()? {
+            Some(session) => session,
+            // The box keeps the future small for an open session.
+            None => Box::pin(open(source, limit)).await?,
+        };
+        match attempt(session.clone()).await {
+            Ok(value) => return Ok(value),
+            Err(AttemptError::SessionEnded) => source.forget(&session),
+            Err(AttemptError::GrantLost) => {}
+            Err(AttemptError::Unanswered(_)) if !limit.left().is_zero() => source.on_outage(None),
+            Err(AttemptError::Unanswered(error) | AttemptError::Failed(error)) => return Err(error),
+        }
+    }
+}
+
+async fn open<S: SessionSource>(source: &S, limit: OutageLimit) -> Result<S::Session, S::Error> {
+    let began = Instant::now();
+    match search_repeatedly(source, limit).await {
+        Ok(session) => Ok(session),
+        Err(reason) => Err(source.explain(reason, began.elapsed()).await),
+    }
+}
+
+async fn search_repeatedly<S: SessionSource>(
+    source: &S,
+    limit: OutageLimit,
+) -> Result<S::Session, NoSession<S::OpenError>> {
+    let began = Instant::now();
+    let allowed = limit.left();
+    let left = || allowed.saturating_sub(began.elapsed());
+    let mut last = None;
+    loop {
+        // Even a call that does not wait out outages needs time to find the primary.
+        let opened = if last.is_none() && !limit.is_deadline {
+            source.open().await
+        } else {
+            match source.open_within(left()).await {
+                Some(opened) => opened,
+                None => return Err(NoSession::TimedOut { allowed, last }),
+            }
+        };
+
+        let error = match opened {
+            Ok(session) => return Ok(session),
+            Err(error) => error,
+        };
+        // After a deadline, the next round reports the timeout.
+        let has_time = limit.is_deadline || !left().is_zero();
+        if !has_time || !source.is_outage(&error).await {
+            return Err(NoSession::Failed(error));
+        }
+        source.on_outage(Some(&error));
+        last = Some(error);
+    }
+}
+
+/// Keeps the current session of [`across_sessions`], and opens the next one.
+pub trait SessionSource {
+    /// A handle to an open session, such as a [`LockClient`](crate::LockClient).
+    type Session: Clone;
+    /// Why one search for a primary has opened no session.
+    type OpenError;
+    /// The error of a call.
+    type Error;
+
+    /// Returns the open session, if there is one.
+    ///
+    /// # Errors
+    /// The source accepts no more calls.
+    fn current(&self) -> Result<Option<Self::Session>, Self::Error>;
+
+    /// Searches for a primary once, and makes the new session the current one.
+    fn open(&self) -> impl Future<Output = Result<Self::Session, Self::OpenError>>;
+
+    /// Like [`SessionSource::open`], but returns `None` after `limit`. By default, this needs a tokio runtime.
+    fn open_within(&self, limit: Duration) -> impl Future<Output = Option<Result<Self::Session, Self::OpenError>>> {
+        async move { tokio::time::timeout(limit, self.open()).await.ok() }
+    }
+
+    /// Returns whether the error can pass by itself, so that another search is worthwhile.
+    fn is_outage(&self, error: &Self::OpenError) -> impl Future<Output = bool>;
+
+    /// Called each time that the call continues despite an outage. `search` is `None` if it has a session.
+    fn on_outage(&self, _search: Option<&Self::OpenError>) {}
+
+    /// Drops a session that has ended, unless another one has already replaced it.
+    fn forget(&self, ended: &Self::Session);
+
+    /// Returns the error of a call that has got no session in the time `waited`.
+    fn explain(&self, reason: NoSession<Self::OpenError>, waited: Duration) -> impl Future<Output = Self::Error>;
+}
+
+/// How long a call waits for a primary.
+#[derive(Clone, Copy, Debug)]
+pub struct OutageLimit {
+    started: Instant,
+    /// Counts from `started`.
+    total: Duration,
+    /// Counts from the start of each outage.
+    each: Duration,
+    /// Whether even the first search ends at the limit.
+    is_deadline: bool,
+}
+
+impl OutageLimit {
+    /// The call gives up `limit` after `started`, even during its first search for a primary.
+    pub fn deadline(started: Instant, limit: Duration) -> Self {
+        OutageLimit { is_deadline: true, ..OutageLimit::total(started, limit) }
+    }
+
+    /// Like [`OutageLimit::deadline`], but the first search for a primary always gets its connect timeout.
+    pub fn total(started: Instant, limit: Duration) -> Self {
+        OutageLimit { started, total: limit, each: Duration::MAX, is_deadline: false }
+    }
+
+    /// Each outage gets the whole `limit`, so the time spent waiting for other holders does not count.
+    pub fn each(limit: Duration) -> Self {
+        OutageLimit { started: Instant::now(), total: Duration::MAX, each: limit, is_deadline: false }
+    }
+
+    /// Also stops waiting once `rest` has passed from now.
+    #[must_use]
+    pub fn at_most(self, rest: Duration) -> Self {
+        OutageLimit { total: self.total.min(self.started.elapsed().saturating_add(rest)), ..self }
+    }
+
+    /// Returns how long the call would wait out an outage that began now.
+    pub fn left(&self) -> Duration {
+        self.each.min(self.total.saturating_sub(self.started.elapsed()))
+    }
+}
+
+/// Why a call has got no session.
+#[derive(Debug)]
+pub enum NoSession<E> {
+    /// A search has failed, and there is no time or no reason for another.
+    Failed(E),
+    /// The limit has expired during a search.
+    TimedOut {
+        /// The time that all searches together had.
+        allowed: Duration,
+        /// The error of the previous search. It is `None` only with [`OutageLimit::deadline`].
+        last: Option<E>,
+    },
+}
+
+/// Why one attempt of a call has failed, which decides what [`across_sessions`] does next.
+#[derive(Debug)]
+pub enum AttemptError<E> {
+    /// The call starts again in a new session.
+    SessionEnded,
+    /// A grant was lost before the caller got it. The call starts again in the same session.
+    GrantLost,
+    /// No primary responded. The call starts again, or fails with this error if its limit has expired.
+    Unanswered(E),
+    /// The call fails with this error.
+    Failed(E),
+}
+
+impl<E: From<AcquireError>> From<AcquireError> for AttemptError<E> {
+    fn from(error: AcquireError) -> Self {
+        match error {
+            AcquireError::SessionLost | AcquireError::Closed => AttemptError::SessionEnded,
+            error => AttemptError::Failed(error.into()),
+        }
+    }
+}
+
+impl<E: From<AcquireError> + From<PermitError>> From<PermitError> for AttemptError<E> {
+    fn from(error: PermitError) -> Self {
+        match error {
+            PermitError::Acquire(error) => error.into(),
+            error => AttemptError::Failed(error.into()),
+        }
+    }
+}
+
+impl<E: From<QueryError>> From<QueryError> for AttemptError<E> {
+    fn from(error: QueryError) -> Self {
+        match error {
+            QueryError::NoPrimary { .. } => AttemptError::Unanswered(error.into()),
+            QueryError::Closed => AttemptError::SessionEnded,
+            error => AttemptError::Failed(error.into()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::{Cell, RefCell};
+    use std::collections::VecDeque;
+
+    use super::*;
+
+    const HOUR: Duration = Duration::from_secs(3600);
+    const OUTAGE: Result<u32, &str> = Err("outage");
+
+    /// Opens the sessions of a script. After its end, a search never finishes.
+    struct Scripted {
+        searches: RefCell<VecDeque<Result<u32, &'static str>>>,
+        current: Cell<Option<u32>>,
+    }
+
+    impl SessionSource for Scripted {
+        type Session = u32;
+        type OpenError = &'static str;
+        type Error = String;
+
+        fn current(&self) -> Result<Option<u32>, String> {
+            Ok(self.current.get())
+        }
+
+        async fn open(&self) -> Result<u32, &'static str> {
+            let Some(opened) = self.searches.borrow_mut().pop_front() else { return std::future::pending().await };
+            opened.inspect(|session| self.current.set(Some(*session)))
+        }
+
+        async fn is_outage(&self, error: &&'static str) -> bool {
+            *error == "outage"
+        }
+
+        fn forget(&self, _: &u32) {
+            self.current.set(None);
+        }
+
+        async fn explain(&self, reason: NoSession<&'static str>, _: Duration) -> String {
+            match reason {
+                NoSession::Failed(error) => error.to_owned(),
+                NoSession::TimedOut { last, .. } => format!("timed out after {last:?}"),
+            }
+        }
+    }
+
+    /// Makes a call whose attempts fail with these errors. The next attempt returns its session.
+    async fn call(
+        limit: OutageLimit,
+        searches: &[Result<u32, &'static str>],
+        failures: Vec<AttemptError<String>>,
+    ) -> Result<u32, String> {
+        let source = Scripted { searches: RefCell::new(searches.iter().copied().collect()), current: Cell::new(None) };
+        let failures = RefCell::new(VecDeque::from(failures));
+        across_sessions(&source, limit, |session| {
+            std::future::ready(failures.borrow_mut().pop_front().map_or(Ok(session), Err))
+        })
+        .await
+    }
+
+    #[tokio::test]
+    async fn c6_a_lost_session_or_grant_is_replaced_even_without_time_for_an_outage() {
+        let failures = vec![AttemptError::SessionEnded, AttemptError::GrantLost, AttemptError::SessionEnded];
+        assert_eq!(call(OutageLimit::each(Duration::ZERO), &[Ok(1), Ok(2), Ok(3)], failures).await, Ok(3));
+    }
+
+    #[tokio::test]
+    async fn c6_a_search_is_repeated_only_during_an_outage_and_within_the_limit() {
+        let patient = OutageLimit::each(HOUR);
+        assert_eq!(call(patient, &[OUTAGE, OUTAGE, Ok(1)], vec![]).await, Ok(1));
+        assert_eq!(call(patient, &[OUTAGE, Err("denied"), Ok(1)], vec![]).await, Err("denied".into()));
+        assert_eq!(call(patient.at_most(Duration::ZERO), &[OUTAGE, Ok(1)], vec![]).await, Err("outage".into()));
+    }
+
+    #[tokio::test]
+    async fn c6_a_deadline_also_ends_the_first_search() {
+        let expired = OutageLimit::deadline(Instant::now(), Duration::ZERO);
+        assert_eq!(call(expired, &[], vec![]).await, Err("timed out after None".into()));
+        assert_eq!(call(expired, &[OUTAGE], vec![]).await, Err(r#"timed out after Some("outage")"#.into()));
+    }
+
+    #[tokio::test]
+    async fn c6_an_unanswered_attempt_is_repeated_within_the_limit_and_a_failed_one_never() {
+        let limit = |total| OutageLimit::total(Instant::now(), total);
+        let unanswered = || vec![AttemptError::Unanswered("silent".to_owned())];
+        assert_eq!(call(limit(HOUR), &[Ok(1)], unanswered()).await, Ok(1));
+        assert_eq!(call(limit(Duration::ZERO), &[Ok(1)], unanswered()).await, Err("silent".into()));
+        assert_eq!(call(limit(HOUR), &[Ok(1)], vec![AttemptError::Failed("no".into())]).await, Err("no".into()));
+    }
+}
