@@ -7,24 +7,24 @@
 //! until the cluster answers or is known to be down. Otherwise a free lock would be reported as
 //! busy on a slow link.
 //!
-//! A request waits through an outage for its [search timeout](LockRequest::search_timeout). It returns its grants
+//! A request waits through an outage for as long as [`LockRequest::outage_limit`] allows. It returns its grants
 //! only under a fresh lease, so that a command never starts with a lease that is nearly over.
 
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use futures::future::{FutureExt, select_all};
 use lock_client::cores::{Hold, keep_claiming, until_used_elsewhere, unused};
 use lock_client::reservation::ReservationCall;
 use lock_client::{
-    AcquireError, CacheMode, ClaimError, LockClient, LockGuard, LockName, LockValue, Mode, Permit, PermitError,
-    PermitSize, PublishError, QueryError, TRANSFER_MAX, Ticket,
+    AcquireError, CacheMode, ClaimError, LockClient, LockGuard, LockName, LockValue, Mode, OutageLimit, Permit,
+    PermitError, PermitSize, PublishError, QueryError, TRANSFER_MAX, Ticket, across_sessions,
 };
 
 use crate::cluster::change::Change;
 use crate::cluster::first_free::try_any;
 use crate::cluster::held_locks::HeldLocks;
 use crate::cluster::nesting;
-use crate::cluster::session::{close, connect_patiently};
+use crate::cluster::session::{NotAcquired, Sessions};
 use crate::cluster::waiting::Waiting;
 use crate::options::arguments::Common;
 use crate::options::locking::LockOptions;
@@ -111,64 +111,16 @@ impl<'a> LockRequest<'a> {
         })
     }
 
-    /// Time for which the request may still wait for a primary, after it has already `waited` (C6).
-    fn search_timeout(&self, waited: Duration) -> Duration {
-        let timeout = match self.limit {
-            _ if self.must_claim => self.outage_grace.max(TRANSFER_MAX).saturating_sub(waited),
-            WaitLimit::None if self.ticket.is_some() => self.outage_grace.max(TRANSFER_MAX),
-            WaitLimit::For(limit) if !limit.is_zero() => limit.saturating_sub(waited),
-            WaitLimit::For(_) | WaitLimit::Try => self.outage_grace.saturating_sub(waited),
-            // Its wait for other holders does not count.
-            WaitLimit::None => self.outage_grace,
+    /// How long a request that began at `started` waits for a primary (C6).
+    fn outage_limit(&self, started: Instant) -> OutageLimit {
+        let limit = match self.limit {
+            _ if self.must_claim => OutageLimit::total(started, self.outage_grace.max(TRANSFER_MAX)),
+            WaitLimit::None if self.ticket.is_some() => OutageLimit::each(self.outage_grace.max(TRANSFER_MAX)),
+            WaitLimit::None => OutageLimit::each(self.outage_grace),
+            WaitLimit::For(limit) if !limit.is_zero() => OutageLimit::total(started, limit),
+            WaitLimit::For(_) | WaitLimit::Try => OutageLimit::total(started, self.outage_grace),
         };
-        self.period_end.map_or(timeout, |end| timeout.min(end.duration_since(SystemTime::now()).unwrap_or_default()))
-    }
-}
-
-pub(super) enum NotAcquired {
-    /// The request continues in a new session.
-    SessionLost,
-    /// The grant was lost before its use. The request continues in the same session.
-    Again,
-    /// No primary has answered. The request continues until its search timeout expires.
-    Unanswered(Failure),
-    /// The cluster says that others hold it.
-    InUse(Failure),
-    Failed(Failure),
-}
-
-impl NotAcquired {
-    /// For the failure with which [`Waiting`] ends a wait.
-    fn after_wait(failure: Failure) -> Self {
-        if failure.exit == exit::NOT_HAD { NotAcquired::InUse(failure) } else { NotAcquired::Unanswered(failure) }
-    }
-}
-
-impl From<QueryError> for NotAcquired {
-    fn from(error: QueryError) -> Self {
-        match error {
-            QueryError::NoPrimary { .. } => NotAcquired::Unanswered(error.into()),
-            QueryError::Closed => NotAcquired::SessionLost,
-            error => NotAcquired::Failed(error.into()),
-        }
-    }
-}
-
-impl From<PermitError> for NotAcquired {
-    fn from(error: PermitError) -> Self {
-        match error {
-            PermitError::Acquire(error) => error.into(),
-            error => NotAcquired::Failed(error.into()),
-        }
-    }
-}
-
-impl From<AcquireError> for NotAcquired {
-    fn from(error: AcquireError) -> Self {
-        match error {
-            AcquireError::SessionLost => NotAcquired::SessionLost,
-            error => NotAcquired::Failed(error.into()),
-        }
+        self.period_end.map_or(limit, |end| limit.at_most(end.duration_since(SystemTime::now()).unwrap_or_default()))
     }
 }
 
@@ -180,7 +132,7 @@ pub(crate) async fn acquire(
     interrupted: impl AsyncFnMut() -> Failure,
 ) -> Result<HeldLocks, Failure> {
     let attempt =
-        async |client: &LockClient, waiting: &mut Waiting<'_>| acquire_holds(client, request, common, waiting).await;
+        async |client: &LockClient, waiting: &Waiting<'_>| acquire_holds(client, request, common, waiting).await;
     let (client, (holds, is_claimed), waited) = in_session(request, common, interrupted, attempt).await?;
     let has_outage_grace = !request.outage_grace.is_zero();
     let held = HeldLocks { client, holds, has_outage_grace, is_claimed, waited };
@@ -194,7 +146,7 @@ pub(super) async fn acquire_holds(
     client: &LockClient,
     request: &LockRequest<'_>,
     common: &Common,
-    waiting: &mut Waiting<'_>,
+    waiting: &Waiting<'_>,
 ) -> Result<(Vec<Hold>, bool), NotAcquired> {
     // If an outer run holds the lock, the ticket is spent.
     let status = if request.must_claim { exit::LOST } else { exit::NOT_HAD };
@@ -205,7 +157,7 @@ pub(super) async fn acquire_holds(
             let mut permit = acquire_permit(client, name, size, request.limit, waiting).await?;
             permit.set_outage_grace(request.outage_grace);
             let is_fresh = is_fresh(client, permit.lost()).await;
-            if is_fresh { Ok((vec![Hold::Permit(Box::new(permit))], false)) } else { Err(NotAcquired::Again) }
+            if is_fresh { Ok((vec![Hold::Permit(Box::new(permit))], false)) } else { Err(NotAcquired::GrantLost) }
         }
         _ => {
             let (guards, is_claimed) = acquire_locks(client, request, waiting).await?;
@@ -220,43 +172,23 @@ pub(super) async fn in_session<T>(
     request: &LockRequest<'_>,
     common: &Common,
     mut interrupted: impl AsyncFnMut() -> Failure,
-    attempt: impl AsyncFn(&LockClient, &mut Waiting<'_>) -> Result<T, NotAcquired>,
+    attempt: impl AsyncFn(&LockClient, &Waiting<'_>) -> Result<T, NotAcquired>,
 ) -> Result<(LockClient, T, Duration), Failure> {
-    let mut waiting = Waiting::new(request);
-    let mut session = None;
-    loop {
-        let limit = request.search_timeout(waiting.elapsed());
-        let client = match session.take() {
-            Some(client) => client,
-            None => tokio::select! {
-                client = connect_patiently(common, request.lease, limit, |cause| waiting.show_outage(cause)) => client,
-                failure = interrupted() => Err(failure),
-            }
-            .inspect_err(|_| waiting.clear())?,
-        };
-        let acquired = tokio::select! {
-            acquired = attempt(&client, &mut waiting) => acquired,
-            failure = interrupted() => Err(NotAcquired::Failed(failure)),
-        };
-        waiting.clear();
-        match acquired {
-            Ok(acquired) => return Ok((client, acquired, waiting.elapsed())),
-            Err(NotAcquired::SessionLost) => client.abandon(),
-            Err(NotAcquired::Again) => session = Some(client),
-            Err(NotAcquired::Unanswered(_)) if !request.search_timeout(waiting.elapsed()).is_zero() => {
-                waiting.show_outage("");
-                session = Some(client);
-            }
-            Err(NotAcquired::InUse(failure)) if request.is_quiet => {
-                close(&client).await;
-                return Err(Failure::quiet(failure.exit));
-            }
-            Err(NotAcquired::Unanswered(failure) | NotAcquired::InUse(failure) | NotAcquired::Failed(failure)) => {
-                close(&client).await;
-                return Err(failure);
-            }
-        }
+    let (waiting, attempt) = (&Waiting::new(request), &attempt);
+    let sessions = Sessions::new(common, request.lease, |cause: &str| waiting.show_outage(cause));
+    let attempt = |client: LockClient| async move {
+        let acquired = attempt(&client, waiting).await?;
+        Ok((client, acquired, waiting.elapsed()))
+    };
+    let result = tokio::select! {
+        result = across_sessions(&sessions, request.outage_limit(waiting.since), attempt) => result,
+        failure = interrupted() => Err(failure),
+    };
+    waiting.clear();
+    if result.is_err() {
+        sessions.close().await;
     }
+    result
 }
 
 async fn acquire_permit(
@@ -264,22 +196,20 @@ async fn acquire_permit(
     name: &LockName,
     size: PermitSize,
     limit: WaitLimit,
-    waiting: &mut Waiting<'_>,
+    waiting: &Waiting<'_>,
 ) -> Result<Permit, NotAcquired> {
     let semaphore = client.semaphore(name.as_str(), size.limit())?.with_weight(size.weight())?;
     if limit == WaitLimit::Try {
         return match semaphore.try_acquire().await {
             Ok(Some(permit)) => Ok(permit),
-            Ok(None) => Err(NotAcquired::InUse(waiting.in_use(client).await)),
-            Err(PermitError::Acquire(AcquireError::Timeout { reason, .. })) => {
-                Err(NotAcquired::Unanswered(waiting.unanswered(reason)))
-            }
+            Ok(None) => Err(waiting.in_use(client).await),
+            Err(PermitError::Acquire(AcquireError::Timeout { reason, .. })) => Err(waiting.unanswered(reason)),
             Err(error) => Err(error.into()),
         };
     }
     tokio::select! {
         permit = semaphore.acquire() => Ok(permit?),
-        failure = waiting.report_until(client, limit.duration()) => Err(NotAcquired::after_wait(failure)),
+        failure = waiting.report_until(client, limit.duration()) => Err(failure),
     }
 }
 
@@ -288,7 +218,7 @@ async fn acquire_permit(
 pub(super) async fn acquire_locks(
     client: &LockClient,
     request: &LockRequest<'_>,
-    waiting: &mut Waiting<'_>,
+    waiting: &Waiting<'_>,
 ) -> Result<(Vec<LockGuard>, bool), NotAcquired> {
     // A reservation keeps a lock for a named holder, without a process. This call lets the acquire below borrow that
     // lock.
@@ -301,7 +231,7 @@ pub(super) async fn acquire_locks(
         Some(ticket) if request.must_claim => {
             // A claim waits only for the cluster, never for a holder. Its timeout is at least the length of a lease,
             // even if the request has used up its time to wait for a primary.
-            let limit = request.search_timeout(waiting.elapsed()).max(client.lease());
+            let limit = request.outage_limit(waiting.since).left().max(client.lease());
             (vec![claimed(ticket, client.claim_timeout(ticket, limit).await)?], true)
         }
         // The transfer may not have reached the cluster yet, so the claim is repeated. The ticket may also be spent, so
@@ -333,7 +263,7 @@ pub(super) async fn acquire_locks(
         let failure = Failure::new(exit::LOST, "the lock was claimed, but lost before the command started");
         return Err(NotAcquired::Failed(failure));
     }
-    Err(NotAcquired::Again)
+    Err(NotAcquired::GrantLost)
 }
 
 /// Waits until most of the lease is left. Returns false if the grant is `lost` first.
@@ -361,7 +291,7 @@ async fn publish(guard: &LockGuard, value: &LockValue) -> Result<(), NotAcquired
 async fn acquire_in(
     client: &LockClient,
     request: &LockRequest<'_>,
-    waiting: &mut Waiting<'_>,
+    waiting: &Waiting<'_>,
 ) -> Result<Vec<LockGuard>, NotAcquired> {
     // Two kinds of requests begin with tries: `--try` of one lock, and a request for any of several locks. If the
     // latter entered all queues at once, it would be granted each free lock, and keep it from others for a moment.
@@ -379,21 +309,21 @@ async fn acquire_in(
         match try_any(client, request.names, request.mode, tries_held, is_overdue).await {
             Ok(Some(guard)) => return Ok(vec![guard]),
             Err(AcquireError::Timeout { reason, .. }) if is_try => {
-                return Err(NotAcquired::Unanswered(waiting.unanswered(reason)));
+                return Err(waiting.unanswered(reason));
             }
             // A timeout means an outage. A request that may wait does so in the queues.
             Ok(None) | Err(AcquireError::Timeout { .. }) => {}
             Err(error) => return Err(error.into()),
         }
         if is_try {
-            return Err(NotAcquired::InUse(waiting.in_use(client).await));
+            return Err(waiting.in_use(client).await);
         }
     }
     let locks: Vec<_> = request.names.iter().map(|name| (name.as_str(), request.mode)).collect();
     tokio::select! {
         guards = acquire_all(client, request) => Ok(guards?),
-        () = until_used_elsewhere(client, &locks), if is_try => Err(NotAcquired::InUse(waiting.in_use(client).await)),
-        failure = waiting.report_until(client, request.limit.duration()) => Err(NotAcquired::after_wait(failure)),
+        () = until_used_elsewhere(client, &locks), if is_try => Err(waiting.in_use(client).await),
+        failure = waiting.report_until(client, request.limit.duration()) => Err(failure),
     }
 }
 

@@ -12,9 +12,9 @@ use lock_client::cores::{Hold, wait_before_run};
 use lock_client::{Holder, LockClient, LockName, Mark, OnceError, Period, Retry, Run, RunOutcome, RunRequest};
 
 use crate::cluster::held_locks::HeldLocks;
-use crate::cluster::lock_request::{LockRequest, NotAcquired, WaitLimit, acquire_locks, in_session, is_fresh};
+use crate::cluster::lock_request::{LockRequest, WaitLimit, acquire_locks, in_session, is_fresh};
 use crate::cluster::nesting;
-use crate::cluster::session::close;
+use crate::cluster::session::{NotAcquired, close};
 use crate::cluster::waiting::Waiting;
 use crate::options::arguments::Common;
 use crate::output::failure::{Failure, exit};
@@ -99,16 +99,16 @@ pub(crate) async fn begin(
 
     let period_end = UNIX_EPOCH.checked_add(Duration::from_millis(once.period.until_ms()));
     let request = &LockRequest { period_end, ..*request };
-    let attempt =
-        async |client: &LockClient, waiting: &mut Waiting<'_>| match nesting::enter(client, request, common).await {
-            Ok(()) => begin_in(client, once, *request, waiting).await,
-            Err(reason) if once.schedule.is_some() => Err(NotAcquired::Failed(Failure::new(exit::NOT_HAD, reason))),
-            // A job's command can call its own line again, which is a normal skip.
-            Err(reason) => match why_in_use(client, &request.names[0], once.period).await? {
-                skip if skip.exit(once.period) == exit::OK => Ok(Err(Skip::Nested(reason))),
-                _ => Err(NotAcquired::Failed(Failure::new(exit::NOT_HAD, reason))),
-            },
-        };
+    let attempt = async |client: &LockClient, waiting: &Waiting<'_>| match nesting::enter(client, request, common).await
+    {
+        Ok(()) => begin_in(client, once, *request, waiting).await,
+        Err(reason) if once.schedule.is_some() => Err(NotAcquired::Failed(Failure::new(exit::NOT_HAD, reason))),
+        // A job's command can call its own line again, which is a normal skip.
+        Err(reason) => match why_in_use(client, &request.names[0], once.period).await? {
+            skip if skip.exit(once.period) == exit::OK => Ok(Err(Skip::Nested(reason))),
+            _ => Err(NotAcquired::Failed(Failure::new(exit::NOT_HAD, reason))),
+        },
+    };
     match in_session(request, common, interrupted, attempt).await? {
         (client, Ok((run, previous)), waited) => {
             let (holds, has_outage_grace) = (vec![Hold::Run(Box::new(run))], !request.outage_grace.is_zero());
@@ -127,7 +127,7 @@ async fn begin_in(
     client: &LockClient,
     once: &RunRequest,
     mut request: LockRequest<'_>,
-    waiting: &mut Waiting<'_>,
+    waiting: &Waiting<'_>,
 ) -> Result<Result<(Run, Option<Mark>), Skip>, NotAcquired> {
     // The previous run only serves the warning about a changed schedule, so an error is ignored.
     let previous = client.latest_run(request.names[0].as_str()).await.ok().flatten();
@@ -138,7 +138,9 @@ async fn begin_in(
     let mut first_refusal = None;
     let guard = loop {
         let skip = match acquire_locks(client, &request, waiting).await {
-            Err(NotAcquired::InUse(_)) => why_in_use(client, &request.names[0], once.period).await?,
+            Err(NotAcquired::Failed(Failure { exit: exit::NOT_HAD, .. })) => {
+                why_in_use(client, &request.names[0], once.period).await?
+            }
             Err(error) => return Err(error),
             Ok((mut guards, _)) => break guards.remove(0),
         };

@@ -3,8 +3,8 @@
 use lock_client::LockClient;
 use lock_client::reservation::{ReservationAnswer, Reserved, Take};
 
-use crate::cluster::lock_request::{LockRequest, NotAcquired, acquire_holds, in_session};
-use crate::cluster::session::{client_name, close};
+use crate::cluster::lock_request::{LockRequest, acquire_holds, in_session};
+use crate::cluster::session::{NotAcquired, client_name, close};
 use crate::cluster::waiting::Waiting;
 use crate::cluster::{reservation_warnings, waiting_takes};
 use crate::options::arguments::Common;
@@ -21,7 +21,7 @@ pub(crate) async fn reserve(
     // `unreserve` finds the take by this name.
     let session_name = waiting_takes::name_prefix(&take.holder) + &client_name(common);
     let common = &Common { client_name: Some(session_name), ..common.clone() };
-    let attempt = async |client: &LockClient, waiting: &mut Waiting<'_>| {
+    let attempt = async |client: &LockClient, waiting: &Waiting<'_>| {
         let failure = match client.reserve_after(take, acquire_holds(client, request, common, waiting)).await?.0 {
             ReservationAnswer::Reserved(reserved) => return Ok(reserved),
             ReservationAnswer::LimitReached(limit) => Failure::new(exit::UNAVAILABLE, limit),
@@ -33,7 +33,7 @@ pub(crate) async fn reserve(
             _ => {
                 // An operator has taken the grant. The client may still have it cached.
                 close(client).await;
-                return Err(NotAcquired::SessionLost);
+                return Err(NotAcquired::SessionEnded);
             }
         };
         Err(NotAcquired::Failed(failure))

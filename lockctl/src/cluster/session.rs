@@ -1,8 +1,9 @@
 //! Connections of `lockctl` to the cluster, with and without a session.
 
-use std::time::{Duration, Instant};
+use std::cell::RefCell;
+use std::time::Duration;
 
-use lock_client::{Builder, ConnectError, LockClient, Operator};
+use lock_client::{AttemptError, Builder, ConnectError, LockClient, NoSession, Operator, SessionSource, Tried};
 use nix::unistd::{User, getuid};
 
 use crate::cluster::unreachable::{by_reason, lacks_certificate, no_cluster};
@@ -12,8 +13,6 @@ use crate::output::failure::Failure;
 
 /// Longest wait for the end of a session that holds no valid lock. After that it ends with its lease.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Shortest search that follows an earlier one. It is long enough to get an answer from each member.
-const SEARCH_MIN: Duration = Duration::from_millis(500);
 /// Begins the message of a search that has found no primary.
 const NO_SESSION: &str = "could not connect to the cluster";
 
@@ -33,30 +32,71 @@ pub(crate) async fn connect_with(
     explained(connected, NO_SESSION, common).await
 }
 
-/// Opens a session. During an outage, it repeats the search until `search_timeout` is over, unless the user has set a
-/// connect timeout. Before each further search, it calls `on_outage` with the members' answers.
-pub(crate) async fn connect_patiently(
-    common: &Common,
-    lease: Duration,
-    search_timeout: Duration,
-    mut on_outage: impl FnMut(&str),
-) -> Result<LockClient, Failure> {
-    let search_timeout = if common.given_connect_timeout.is_some() { Duration::ZERO } else { search_timeout };
-    let (began, mut limit) = (Instant::now(), common.connect_timeout());
-    loop {
-        let connected = builder(common, limit).name(client_name(common)).lease(lease).connect().await;
-        let is_outage = connected.as_ref().is_err_and(ConnectError::is_outage);
-        let Err(ConnectError::NoPrimary { tried, .. }) = connected else { return Ok(connected?) };
+/// Why one attempt of a request has failed. A lock that is in use is `Failed`, with the exit status `NOT_HAD`.
+pub(super) type NotAcquired = AttemptError<Failure>;
 
-        // Waiting helps only during an outage. It does not help if a member refuses this client or needs a certificate.
-        let left = search_timeout.saturating_sub(began.elapsed());
-        if left.is_zero() || !is_outage || lacks_certificate(common).await {
-            return explained(Err(ConnectError::NoPrimary { waited: began.elapsed(), tried }), NO_SESSION, common)
-                .await;
+/// The sessions of one request, one after the other.
+pub(super) struct Sessions<'a, F> {
+    common: &'a Common,
+    lease: Duration,
+    /// Gets the members' answers, if there are any.
+    on_outage: F,
+    current: RefCell<Option<LockClient>>,
+}
+
+impl<'a, F> Sessions<'a, F> {
+    pub(super) fn new(common: &'a Common, lease: Duration, on_outage: F) -> Self {
+        Sessions { common, lease, on_outage, current: RefCell::new(None) }
+    }
+
+    pub(super) async fn close(self) {
+        if let Some(client) = self.current.into_inner() {
+            close(&client).await;
         }
-        let tried: Vec<_> = tried.into_iter().map(|tried| (tried.endpoint.to_string(), tried.answer)).collect();
-        on_outage(&by_reason(&tried).join("; "));
-        limit = left.clamp(SEARCH_MIN, common.connect_timeout());
+    }
+}
+
+impl<F: Fn(&str)> SessionSource for Sessions<'_, F> {
+    type Session = LockClient;
+    type OpenError = ConnectError;
+    type Error = Failure;
+
+    fn current(&self) -> Result<Option<LockClient>, Failure> {
+        Ok(self.current.borrow().clone())
+    }
+
+    async fn open(&self) -> Result<LockClient, ConnectError> {
+        let builder = builder(self.common, self.common.connect_timeout());
+        let client = builder.name(client_name(self.common)).lease(self.lease).connect().await?;
+        self.current.replace(Some(client.clone()));
+        Ok(client)
+    }
+
+    async fn is_outage(&self, error: &ConnectError) -> bool {
+        error.is_outage() && self.common.given_connect_timeout.is_none() && !lacks_certificate(self.common).await
+    }
+
+    fn on_outage(&self, search: Option<&ConnectError>) {
+        let tried = if let Some(ConnectError::NoPrimary { tried, .. }) = search { answers(tried) } else { Vec::new() };
+        (self.on_outage)(&by_reason(&tried).join("; "));
+    }
+
+    fn forget(&self, ended: &LockClient) {
+        ended.abandon();
+        self.current.take();
+    }
+
+    async fn explain(&self, reason: NoSession<ConnectError>, waited: Duration) -> Failure {
+        let error = match reason {
+            NoSession::Failed(error) => error,
+            NoSession::TimedOut { last, .. } => last.expect("only a deadline ends the first search"),
+        };
+        match error {
+            ConnectError::NoPrimary { tried, .. } => {
+                no_cluster(NO_SESSION, waited, &answers(&tried), self.common).await
+            }
+            error => error.into(),
+        }
     }
 }
 
@@ -88,12 +128,14 @@ fn builder(common: &Common, limit: Duration) -> Builder {
 /// `what` begins the message if the search has found no primary.
 async fn explained<T>(connected: Result<T, ConnectError>, what: &str, common: &Common) -> Result<T, Failure> {
     match connected {
-        Err(ConnectError::NoPrimary { waited, tried }) => {
-            let tried: Vec<_> = tried.into_iter().map(|tried| (tried.endpoint.to_string(), tried.answer)).collect();
-            Err(no_cluster(what, waited, &tried, common).await)
-        }
+        Err(ConnectError::NoPrimary { waited, tried }) => Err(no_cluster(what, waited, &answers(&tried), common).await),
         connected => Ok(connected?),
     }
+}
+
+/// Pairs each member's address with its answer.
+fn answers(tried: &[Tried]) -> Vec<(String, String)> {
+    tried.iter().map(|tried| (tried.endpoint.to_string(), tried.answer.clone())).collect()
 }
 
 /// Ends a session. Returns whether the cluster confirmed it.

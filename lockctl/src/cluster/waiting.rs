@@ -2,6 +2,7 @@
 //!
 //! A *reservation* holds a lock or permit for a named holder, without a process.
 
+use std::cell::Cell;
 use std::io::stderr;
 use std::time::{Duration, Instant};
 
@@ -15,6 +16,7 @@ use wire::readable;
 use crate::cluster::listings::{first_permits, lock_with_values};
 use crate::cluster::lock_pages::WAITERS_MAX;
 use crate::cluster::lock_request::LockRequest;
+use crate::cluster::session::NotAcquired;
 use crate::output::failure::{Failure, SEE_STATUS, exit};
 use crate::output::messages;
 use crate::output::reservation::describe;
@@ -37,8 +39,9 @@ pub(crate) struct Waiting<'a> {
     /// Weight and limit of a request for a permit of a semaphore. `None` for a request for locks.
     permit: Option<PermitSize>,
     at_terminal: bool,
-    is_shown: bool,
-    since: Instant,
+    is_quiet: bool,
+    is_shown: Cell<bool>,
+    pub(super) since: Instant,
 }
 
 /// How the primary sees a request.
@@ -52,8 +55,9 @@ struct Queued {
 impl<'a> Waiting<'a> {
     pub(crate) fn new(request: &LockRequest<'a>) -> Self {
         let (names, permit, at_terminal) = (request.names, request.permit, isatty(stderr()));
-        let (takes_any, is_shown) = (request.takes_any && names.len() > 1, request.is_quiet && !at_terminal);
-        Waiting { names, takes_any, permit, at_terminal, is_shown, since: Instant::now() }
+        let (takes_any, is_quiet) = (request.takes_any && names.len() > 1, request.is_quiet);
+        let is_shown = Cell::new(is_quiet && !at_terminal);
+        Waiting { names, takes_any, permit, at_terminal, is_quiet, is_shown, since: Instant::now() }
     }
 
     /// Time since the request.
@@ -67,10 +71,10 @@ impl<'a> Waiting<'a> {
     /// - They are in use: two checks in a row have found the request in the queue. Between them, a
     ///   client that only caches a lock has time to release it.
     /// - The cluster does not answer: a check failed, or no two checks agreed in time.
-    pub(crate) async fn report_until(&mut self, client: &LockClient, limit: Option<Duration>) -> Failure {
+    pub(crate) async fn report_until(&self, client: &LockClient, limit: Option<Duration>) -> NotAcquired {
         let (began, mut was_queued) = (Instant::now(), false);
         loop {
-            if limit.is_none() && self.is_shown && !self.at_terminal {
+            if limit.is_none() && self.is_shown.get() && !self.at_terminal {
                 // Nothing more is written, so further checks would only put load on the cluster.
                 return std::future::pending().await;
             }
@@ -112,26 +116,29 @@ impl<'a> Waiting<'a> {
     }
 
     /// The failure for a lock that the cluster reports as in use.
-    pub(crate) async fn in_use(&self, client: &LockClient) -> Failure {
+    pub(crate) async fn in_use(&self, client: &LockClient) -> NotAcquired {
         let who = self.inspect(client).await.ok().and_then(|queued| queued.blocked_by);
         self.not_acquired(who.as_deref().unwrap_or("another client held it"))
     }
 
-    fn not_acquired(&self, who: &str) -> Failure {
+    fn not_acquired(&self, who: &str) -> NotAcquired {
+        if self.is_quiet {
+            return NotAcquired::Failed(Failure::quiet(exit::NOT_HAD));
+        }
         let waited = readable(self.elapsed());
         let what = if self.takes_any {
             format!("none of the locks {} was acquired", list(self.names))
         } else {
             format!("{} not acquired", self.subject("was", "were"))
         };
-        Failure::new(exit::NOT_HAD, format!("{what} within {waited}: {who}"))
+        NotAcquired::Failed(Failure::new(exit::NOT_HAD, format!("{what} within {waited}: {who}")))
     }
 
     /// The failure if the cluster has not said whether the locks are in use.
-    pub(crate) fn unanswered(&self, why: &str) -> Failure {
+    pub(crate) fn unanswered(&self, why: &str) -> NotAcquired {
         let (subject, waited) = (self.subject("is", "are"), readable(self.elapsed()));
-        Failure::new(exit::UNAVAILABLE, format!("could not determine within {waited} whether {subject} in use: {why}"))
-            .with_hint(SEE_STATUS.trim_start_matches("; "))
+        let line = format!("could not determine within {waited} whether {subject} in use: {why}");
+        NotAcquired::Unanswered(Failure::new(exit::UNAVAILABLE, line).with_hint(SEE_STATUS.trim_start_matches("; ")))
     }
 
     fn subject(&self, one: &str, several: &str) -> String {
@@ -185,25 +192,25 @@ impl<'a> Waiting<'a> {
     }
 
     /// Reports that the request waits for a primary. `cause` can be empty.
-    pub(crate) fn show_outage(&mut self, cause: &str) {
+    pub(crate) fn show_outage(&self, cause: &str) {
         self.show(&format!("the cluster is not responding{}{cause}", if cause.is_empty() { "" } else { ": " }));
     }
 
-    fn show(&mut self, state: &str) {
+    fn show(&self, state: &str) {
         let line = format!("waiting for {} ({}): {state}", self.wanted(), readable(self.elapsed()));
         let line = one_line(&line);
         if self.at_terminal {
             let line = cut(&format!("lockctl: {line}"), columns(stderr()) - 1);
             messages::write(format!("\r\x1b[K{line}"));
-        } else if !self.is_shown {
+        } else if !self.is_shown.get() {
             say(&line);
         }
-        self.is_shown = true;
+        self.is_shown.set(true);
     }
 
     /// Removes the report from the terminal.
-    pub(crate) fn clear(&mut self) {
-        if self.at_terminal && self.is_shown {
+    pub(crate) fn clear(&self) {
+        if self.at_terminal && self.is_shown.get() {
             messages::write("\r\x1b[K");
         }
     }

@@ -6,8 +6,8 @@ use std::time::{Duration, SystemTime};
 use futures::future::{FutureExt, Shared, try_join_all};
 use lock_client::cores::{Hold, Unused, unused, wait_before_run};
 use lock_client::{
-    AcquireError, ClaimError, LockClient, LockValue, Mode, OnceError, Period, PermitError, PermitSize, PublishError,
-    QueryError, Retry, RunOutcome, RunRequest, Ticket, TransferError,
+    AcquireError, AttemptError, ClaimError, LockClient, LockValue, Mode, OnceError, OutageLimit, Period, PermitError,
+    PermitSize, PublishError, QueryError, Retry, RunOutcome, RunRequest, Ticket, TransferError, across_sessions,
 };
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
@@ -140,10 +140,10 @@ impl Held {
             )));
         };
         let ended = if outcome == RunOutcome::Succeeded { run.succeeded().await } else { run.end(outcome).await };
-        match ended.map_err(Failure::from) {
+        match ended.map_err(failure_of_job) {
             Ok(()) => Ok(true),
-            Err(Failure::Again | Failure::SessionLost) => Ok(false),
-            Err(Failure::Refused(refusal)) => Err(refusal),
+            Err(Failure::GrantLost | Failure::SessionEnded) => Ok(false),
+            Err(Failure::Failed(refusal) | Failure::Unanswered(refusal)) => Err(refusal),
         }
     }
 }
@@ -178,31 +178,23 @@ impl Grant for Held {
 
 /// Acquires what a request wants. Waits without a limit, also for the cluster.
 pub(crate) async fn acquire(link: SessionLink, Wanted { items, kind }: Wanted) -> Result<Vec<Held>, Refusal> {
-    loop {
-        let client = link.client().await;
-        let name = items[0].name().as_str();
-        let acquired = match &kind {
-            GrantKind::Lock { mode, value } => locks(&client, &items, *mode, value.as_ref()).await,
-            GrantKind::Permit(size) => permit(&client, name, *size).await.map(|guard| vec![guard]),
-            GrantKind::Run { period, retry } => run(&client, name, *period, *retry).await.map(|guard| vec![guard]),
-            GrantKind::Claim { ticket, .. } => claim(&client, ticket).await.map(|guard| vec![guard]),
-        };
-        match acquired {
-            // Both lists are ordered by name.
-            Ok(guards) => {
-                // Otherwise a caller could begin its work directly after an outage, with a lease that is nearly over.
-                client.until_lease_is_fresh().await;
-                return Ok(items
-                    .into_iter()
-                    .zip(guards)
-                    .map(|(it, guard)| Held::new(it, &kind, guard, &link))
-                    .collect());
-            }
-            Err(Failure::Refused(refusal)) => return Err(refusal),
-            Err(Failure::SessionLost) => link.on_lost(client.session()),
-            Err(Failure::Again) => {}
-        }
-    }
+    let attempt = |client| acquire_in(client, &items, &kind);
+    let holds = across_sessions(&link, OutageLimit::each(Duration::MAX), attempt).await?;
+    // Both lists are ordered by name.
+    Ok(items.into_iter().zip(holds).map(|(item, hold)| Held::new(item, &kind, hold, &link)).collect())
+}
+
+async fn acquire_in(client: LockClient, items: &[Item], kind: &GrantKind) -> Result<Vec<Hold>, Failure> {
+    let name = items[0].name().as_str();
+    let holds = match kind {
+        GrantKind::Lock { mode, value } => locks(&client, items, *mode, value.as_ref()).await?,
+        GrantKind::Permit(size) => vec![permit(&client, name, *size).await?],
+        GrantKind::Run { period, retry } => vec![run(&client, name, *period, *retry).await?],
+        GrantKind::Claim { ticket, .. } => vec![claim(&client, ticket).await?],
+    };
+    // Otherwise a caller could begin its work directly after an outage, with a lease that is nearly over.
+    client.until_lease_is_fresh().await;
+    Ok(holds)
 }
 
 async fn locks(
@@ -217,12 +209,12 @@ async fn locks(
     };
     if let Some(value) = value {
         try_join_all(guards.iter().map(|guard| guard.publish(value.as_str()))).await.map_err(|error| match error {
-            PublishError::Limit(limit) => Failure::Refused(Refusal::Limit(limit)),
+            PublishError::Limit(limit) => Failure::Failed(Refusal::Limit(limit)),
             PublishError::Query(QueryError::Refused(reason) | QueryError::Denied(reason)) => {
-                Failure::Refused(Refusal::Denied(reason))
+                Failure::Failed(Refusal::Denied(reason))
             }
             // The locks are lost, or no primary answers.
-            _ => Failure::Again,
+            _ => Failure::GrantLost,
         })?;
     }
     Ok(guards.into_iter().map(Hold::Lock).collect())
@@ -235,8 +227,8 @@ pub(crate) async fn permit(client: &LockClient, name: &str, size: PermitSize) ->
 async fn claim(client: &LockClient, ticket: &Ticket) -> Result<Hold, Failure> {
     client.claim(ticket).await.map(Hold::Lock).map_err(|error| match error {
         ClaimError::Acquire(error) => error.into(),
-        ClaimError::Spent => Failure::Refused(Refusal::Spent),
-        error => Failure::Refused(Refusal::Conflict(error.to_string())),
+        ClaimError::Spent => Failure::Failed(Refusal::Spent),
+        error => Failure::Failed(Refusal::Conflict(error.to_string())),
     })
 }
 
@@ -252,14 +244,14 @@ async fn run(client: &LockClient, name: &str, period: Period, retry: bool) -> Re
     let skipped = if let Some(guard) = client.try_acquire(name, Mode::Exclusive).await? {
         // A lease that is nearly over must not use up the period.
         client.until_lease_is_fresh().await;
-        match guard.begin_run(&request).await? {
+        match guard.begin_run(&request).await.map_err(failure_of_job)? {
             Ok(run) => return Ok(Hold::Run(Box::new(run))),
             Err(mark) => Skipped::Done { mark },
         }
     } else {
         Skipped::Active { holder: holder_of_job(client, name).await }
     };
-    Err(Failure::Refused(Refusal::Skipped(Box::new(skipped))))
+    Err(Failure::Failed(Refusal::Skipped(Box::new(skipped))))
 }
 
 /// Returns the holder of a job's lock. It only explains a skip, so a failure leaves it out.
@@ -270,42 +262,33 @@ async fn holder_of_job(client: &LockClient, name: &str) -> Option<ListedHolder> 
 }
 
 /// Why one attempt has failed.
-pub(crate) enum Failure {
-    Refused(Refusal),
-    /// The next attempt needs a new cluster session.
-    SessionLost,
-    /// The locks were lost during the attempt.
-    Again,
+pub(crate) type Failure = AttemptError<Refusal>;
+
+fn failure_of_job(error: OnceError) -> Failure {
+    match error {
+        OnceError::Acquire(error) => error.into(),
+        OnceError::NotHeld => Failure::GrantLost,
+        OnceError::Limit(limit) => Failure::Failed(Refusal::Limit(limit)),
+        OnceError::Query(error) => Failure::Failed(error.into()),
+        error => Failure::Failed(Refusal::Unavailable(error.to_string())),
+    }
 }
 
-impl From<AcquireError> for Failure {
+impl From<AcquireError> for Refusal {
     fn from(error: AcquireError) -> Self {
         match error {
-            AcquireError::SessionLost | AcquireError::Closed => Failure::SessionLost,
-            AcquireError::Denied(reason) => Failure::Refused(Refusal::Denied(reason)),
-            AcquireError::Timeout { .. } => Failure::Refused(Refusal::Unavailable(error.to_string())),
-            error => Failure::Refused(Refusal::Limit(error.to_string())),
+            AcquireError::Denied(reason) => Refusal::Denied(reason),
+            AcquireError::Limit(_) | AcquireError::Name(_) | AcquireError::Set(_) => Refusal::Limit(error.to_string()),
+            error => Refusal::Unavailable(error.to_string()),
         }
     }
 }
 
-impl From<PermitError> for Failure {
+impl From<PermitError> for Refusal {
     fn from(error: PermitError) -> Self {
         match error {
             PermitError::Acquire(error) => error.into(),
-            error => Failure::Refused(Refusal::Unavailable(error.to_string())),
-        }
-    }
-}
-
-impl From<OnceError> for Failure {
-    fn from(error: OnceError) -> Self {
-        match error {
-            OnceError::Acquire(error) => error.into(),
-            OnceError::NotHeld => Failure::Again,
-            OnceError::Limit(limit) => Failure::Refused(Refusal::Limit(limit)),
-            OnceError::Query(error) => Failure::Refused(error.into()),
-            error => Failure::Refused(Refusal::Unavailable(error.to_string())),
+            error => Refusal::Unavailable(error.to_string()),
         }
     }
 }

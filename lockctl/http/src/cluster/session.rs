@@ -4,11 +4,12 @@
 //! The client library renews it until the task ends it. If the cluster ends it first, the caller's
 //! locks are lost, and its next acquire opens a new one.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use lock_client::{ConnectError, LockClient, RunOutcome, SessionId};
+use lock_client::{ConnectError, LockClient, NoSession, QueryError, RunOutcome, SessionSource};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
@@ -83,15 +84,37 @@ impl SessionLink {
         self.current()
     }
 
-    /// Asks for a new session instead of this one.
-    pub(super) fn on_lost(&self, lost: SessionId) {
-        if self.current().is_ok_and(|client| client.session() == lost) {
+    async fn lost(&self) {
+        self.state.subscribe().wait_for(Result::is_err).await.map(drop).unwrap_or_default();
+    }
+}
+
+/// The session's task does the searching, and never gives up. So a call only has to wait for it.
+impl SessionSource for SessionLink {
+    type Session = LockClient;
+    type OpenError = Infallible;
+    type Error = Refusal;
+
+    fn current(&self) -> Result<Option<LockClient>, Refusal> {
+        Ok(self.state.borrow().as_ref().ok().cloned())
+    }
+
+    async fn open(&self) -> Result<LockClient, Infallible> {
+        Ok(self.client().await)
+    }
+
+    async fn is_outage(&self, error: &Infallible) -> bool {
+        match *error {}
+    }
+
+    fn forget(&self, ended: &LockClient) {
+        if self.current().is_ok_and(|client| client.session() == ended.session()) {
             drop(self.state.send_replace(not_connected()));
         }
     }
 
-    async fn lost(&self) {
-        self.state.subscribe().wait_for(Result::is_err).await.map(drop).unwrap_or_default();
+    async fn explain(&self, _: NoSession<Infallible>, _: Duration) -> Refusal {
+        QueryError::Closed.into()
     }
 }
 

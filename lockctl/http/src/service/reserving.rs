@@ -134,8 +134,8 @@ impl From<QueryError> for Failed {
 impl From<Failure> for Failed {
     fn from(failure: Failure) -> Self {
         match failure {
-            Failure::Refused(refusal) => Failed::Refused(refusal),
-            Failure::SessionLost | Failure::Again => Failed::Outage,
+            Failure::Failed(refusal) => Failed::Refused(refusal),
+            Failure::SessionEnded | Failure::GrantLost | Failure::Unanswered(_) => Failed::Outage,
         }
     }
 }
