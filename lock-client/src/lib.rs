@@ -194,6 +194,7 @@ pub use crate::api::once::{Once, OnceError, Retry, Run, RunRequest};
 pub use crate::api::operator::Operator;
 pub use crate::api::releasing::Releasing;
 pub use crate::api::semaphores::{Permit, PermitError, Semaphore};
+pub use crate::api::wait::Wait;
 pub use crate::api::watch::{SemaphoreWatch, Watch};
 pub use crate::core::cache::uses::CacheMode;
 pub use crate::core::grace::{OUTAGE_GRACE_MAX, OUTAGE_GRACE_MIN};

@@ -15,7 +15,7 @@ use libtest_mimic::{Arguments, Trial};
 use lock_client::Mode::{Exclusive, Shared};
 use lock_client::blocking::block_on;
 use lock_client::{
-    AcquireError, CloseError, LockClient, OnceError, Period, PublishError, QueryError, Retry, UpgradeError,
+    AcquireError, CloseError, LockClient, OnceError, Period, PublishError, QueryError, Retry, UpgradeError, Wait,
 };
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
@@ -144,7 +144,7 @@ fn l29_every_call_on_an_inherited_client_fails_at_once() {
             block_on(client.acquire("l", Shared)).err(),
             block_on(client.try_acquire("l", Shared)).err(),
             block_on(client.acquire_all([("l", Shared)])).err(),
-            block_on(client.acquire_all_timeout([("l", Shared)], HOUR)).err(),
+            block_on(client.acquire_with(&[("l", Shared), ("m", Shared)], Wait::AtMost(HOUR))).err(),
             client.lock("m").err(),
             block_on(lock.acquire(Shared)).err(),
             block_on(lock.acquire_timeout(Shared, HOUR)).err(),
@@ -166,8 +166,8 @@ fn l29_every_call_on_an_inherited_client_fails_at_once() {
         client.on_lost(|| {});
         client.abandon();
         assert_eq!((client.session(), client.lease()), (session, HOUR));
-        assert!(client.is_inherited() && lock.is_inherited() && client.acquire_cached("l", Shared).is_none());
-        assert_eq!(block_on(lock.try_acquire_fast(Shared)).err(), Some(AcquireError::SessionLost));
+        assert!(client.is_inherited() && lock.is_inherited() && client.acquire_if_cached("l", Shared).is_none());
+        assert_eq!(block_on(client.acquire_with(&[("l", Shared)], Wait::Try)).err(), Some(AcquireError::SessionLost));
     });
     assert!(block_on(lock.acquire(Shared)).is_ok());
 }

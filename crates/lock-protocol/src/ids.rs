@@ -63,6 +63,12 @@ impl LockName {
 }
 
 /// A name hashes and compares like its text, so maps can be searched with a text.
+impl AsRef<str> for LockName {
+    fn as_ref(&self) -> &str {
+        &self.0
+    }
+}
+
 impl Borrow<str> for LockName {
     fn borrow(&self) -> &str {
         &self.0

@@ -162,26 +162,8 @@ impl LockClient {
         self.request(wanted.local(), mode).attempt().await
     }
 
-    /// Like [`LockClient::try_acquire`], but returns `None` as soon as this client has a local holder in a
-    /// conflicting mode. `try_acquire` gives that holder [`crate::TRY_WAIT`] to finish.
-    ///
-    /// # Errors
-    /// See [`LockClient::try_acquire`].
-    pub async fn try_acquire_fast(&self, name: impl AsRef<str>, mode: Mode) -> Result<Option<LockGuard>, AcquireError> {
-        let wanted = self.wanted(name.as_ref())?;
-        self.request(wanted.local(), mode).attempt_fast().await
-    }
-
-    /// Acquires the lock if it is cached and free, without waiting or contacting the server. From then on,
-    /// the client always caches this lock, within the limits of [`Builder::cache`].
-    pub fn acquire_cached(&self, name: impl AsRef<str>, mode: Mode) -> Option<LockGuard> {
-        let local = self.local(name.as_ref()).ok()?;
-        local.pin();
-        LockGuard::cached(&local, mode, self.cache_mode)
-    }
-
-    /// Like [`LockClient::acquire_cached`], but lets the client decide whether to keep caching the lock. Use
-    /// it as a fast path before another acquire call.
+    /// Acquires the lock if it is cached and free, without waiting or contacting the server. Use it as a fast path
+    /// before another acquire call.
     pub fn acquire_if_cached(&self, name: impl AsRef<str>, mode: Mode) -> Option<LockGuard> {
         if self.is_inherited() {
             return None;
@@ -319,14 +301,6 @@ impl Lock {
         self.client.request(&self.local, mode).attempt().await
     }
 
-    /// Like [`LockClient::try_acquire_fast`].
-    ///
-    /// # Errors
-    /// See [`AcquireError`].
-    pub async fn try_acquire_fast(&self, mode: Mode) -> Result<Option<LockGuard>, AcquireError> {
-        self.client.request(&self.local, mode).attempt_fast().await
-    }
-
     /// Like [`LockClient::acquire_timeout`].
     ///
     /// # Errors
@@ -335,16 +309,11 @@ impl Lock {
         self.client.request(&self.local, mode).within(timeout).await
     }
 
-    /// Like [`LockClient::acquire_cached`].
+    /// Like [`LockClient::acquire_if_cached`], but from then on the client always caches this lock, within the limits
+    /// of [`Builder::cache`].
     #[inline]
     pub fn acquire_cached(&self, mode: Mode) -> Option<LockGuard> {
         self.local.pin();
-        LockGuard::cached(&self.local, mode, self.client.cache_mode)
-    }
-
-    /// Like [`LockClient::acquire_if_cached`].
-    #[inline]
-    pub fn acquire_if_cached(&self, mode: Mode) -> Option<LockGuard> {
         LockGuard::cached(&self.local, mode, self.client.cache_mode)
     }
 

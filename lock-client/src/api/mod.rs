@@ -19,4 +19,5 @@ pub(crate) mod operator;
 pub(crate) mod releasing;
 pub(crate) mod semaphores;
 mod sets;
+pub(crate) mod wait;
 pub(crate) mod watch;

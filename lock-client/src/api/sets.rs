@@ -2,13 +2,12 @@
 
 use std::borrow::Borrow;
 use std::sync::Arc;
-use std::time::Duration;
 
 use lock_protocol::{LockName, LockSet, Mode};
 
 use crate::api::client::LockClient;
 use crate::error::AcquireError;
-use crate::shell::locks::acquire::{Wanted, with_timeout};
+use crate::shell::locks::acquire::Wanted;
 use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::local_lock::Cells;
 use crate::shell::locks::sets;
@@ -48,33 +47,6 @@ impl LockClient {
         let (_wanted, locals) = self.locals(locks)?;
         let acquire = sets::acquire_all(&self.parts().locks, locals, self.cache_mode);
         self.shared().confine(AcquireError::SessionLost, acquire).await
-    }
-
-    /// Like [`LockClient::acquire_all`], but waits at most `timeout`.
-    ///
-    /// # Errors
-    /// See [`AcquireError`].
-    pub async fn acquire_all_timeout<N: AsRef<str>>(
-        &self,
-        locks: impl IntoIterator<Item = impl Borrow<(N, Mode)>>,
-        timeout: Duration,
-    ) -> Result<Vec<LockGuard>, AcquireError> {
-        let (_wanted, locals) = self.locals(locks)?;
-        let (shared, locks) = (self.shared(), &self.parts().locks);
-        with_timeout(shared, &locals, timeout, sets::acquire_all(locks, Arc::clone(&locals), self.cache_mode)).await
-    }
-
-    /// Like [`LockClient::acquire_all`], but returns `None` if any lock is in use. Waits as long as
-    /// [`LockClient::try_acquire_fast`].
-    ///
-    /// # Errors
-    /// See [`LockClient::try_acquire`].
-    pub async fn try_acquire_all<N: AsRef<str>>(
-        &self,
-        locks: impl IntoIterator<Item = impl Borrow<(N, Mode)>>,
-    ) -> Result<Option<Vec<LockGuard>>, AcquireError> {
-        let (_wanted, locals) = self.locals(locks)?;
-        sets::attempt_all(&self.parts().locks, &locals, self.cache_mode).await
     }
 
     /// The first part of the result must be dropped after the second.

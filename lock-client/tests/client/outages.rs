@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use lock_client::Mode::Exclusive;
-use lock_client::{AcquireError, LockClient, Loss, Mode, SessionState};
+use lock_client::{AcquireError, LockClient, Loss, Mode, SessionState, Wait};
 use test_cluster::fake::Cluster;
 use test_cluster::wait::{soon, until};
 
@@ -28,7 +28,7 @@ async fn are_unavailable(client: &LockClient) -> [bool; 3] {
     let semaphore = client.semaphore("s", 1).expect("a semaphore");
     [
         is_unavailable(client.acquire_timeout("l", Exclusive, WAIT).await.expect_err("a timeout")),
-        is_unavailable(client.acquire_all_timeout(SET, WAIT).await.expect_err("a timeout")),
+        is_unavailable(client.acquire_with(&SET, Wait::AtMost(WAIT)).await.expect_err("a timeout")),
         semaphore.acquire_timeout(WAIT).await.expect_err("a timeout").is_unavailable(),
     ]
 }
@@ -93,15 +93,15 @@ async fn c6_a_try_of_several_locks_gets_all_or_none_and_fails_without_an_answer(
     let (holder, client) = (connect(&cluster).await, connect(&cluster).await);
     let guard = holder.acquire("l", Exclusive).await.expect("the lock");
     for client in [&holder, &client] {
-        assert!(client.try_acquire_all(SET).await.expect("an answer").is_none());
+        assert!(client.acquire_with(&SET, Wait::Try).await.is_err_and(|error| !error.is_unavailable()));
     }
     assert_eq!(cluster.control.holders("free"), 0);
     guard.release();
     until("the release", || cluster.control.holders("l") == 0).await;
-    assert_eq!(client.try_acquire_all(SET).await.expect("an answer").expect("both are free").len(), 2);
+    assert_eq!(client.acquire_with(&SET, Wait::Try).await.expect("both are free").len(), 2);
 
     cluster.control.way_ms.store(60_000, SeqCst);
-    let tried = client.try_acquire_all([("l", Exclusive), ("other", Exclusive)]).await;
+    let tried = client.acquire_with(&[("l", Exclusive), ("other", Exclusive)], Wait::Try).await;
     assert!(tried.is_err_and(|error| error.is_unavailable()));
 }
 

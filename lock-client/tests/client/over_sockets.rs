@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use lock_client::blocking::block_on;
-use lock_client::{AcquireError, ConnectError, LockClient, LockGuard, Mode, QueryError};
+use lock_client::{AcquireError, ConnectError, LockClient, LockGuard, Mode, QueryError, Wait};
 
 use Mode::{Exclusive, Shared};
 use test_cluster::fake::Cluster;
@@ -379,7 +379,7 @@ fn the_client_needs_no_runtime() {
     assert!(block_on(lock.try_acquire(Shared)).expect("an answer").is_some() && lock.acquire_cached(Shared).is_some());
     let set = vec![("l".to_owned(), Exclusive)];
     assert_eq!(block_on(two.acquire_all(&set)).expect("cached").len(), 1);
-    assert_eq!(block_on(two.acquire_all_timeout(set, Duration::from_secs(1))).expect("cached").len(), 1);
+    assert_eq!(block_on(two.acquire_with(&set, Wait::AtMost(Duration::from_secs(1)))).expect("cached").len(), 1);
     let (locks, _) = block_on(two.locks_page("", None, 1)).expect("an answer");
     assert_eq!((locks.len(), locks[0].holders[0].session), (1, two.session()));
     assert_eq!(flushed.load(Ordering::SeqCst), 1);
@@ -457,8 +457,8 @@ async fn a_lock_set_can_be_passed_by_value_or_by_reference() {
     had(client.acquire_all(&list).await);
     had(client.acquire_all(&[("a", Exclusive), ("b", Shared)]).await);
     had(client.acquire_all([("a", Exclusive), ("b", Shared)]).await);
-    had(client.acquire_all_timeout(list.iter().map(|(name, _)| (name, Shared)), within).await);
-    had(client.acquire_all_timeout(list, within).await);
+    had(client.acquire_all(list.iter().map(|(name, _)| (name, Shared))).await);
+    had(client.acquire_with(&list, Wait::AtMost(within)).await);
 }
 
 #[tokio::test]
@@ -466,20 +466,19 @@ async fn l18_a_fast_try_reports_a_conflicting_local_user_without_waiting() {
     use futures::FutureExt;
     let cluster = Cluster::start(1);
     let (client, other) = (connect(&cluster, 60_000).await, connect(&cluster, 60_000).await);
-    assert!(client.acquire_cached("l", Shared).is_none() && client.acquire_cached("", Shared).is_none());
-    let at_once = |mode| client.try_acquire_fast("l", mode).now_or_never().map(|tried| tried.map(|got| got.is_some()));
-    let writer =
-        soon("the lock", client.try_acquire_fast("l", Exclusive)).await.expect("an answer").expect("it is free");
-    assert_eq!([at_once(Shared), at_once(Exclusive)], [Some(Ok(false)), Some(Ok(false))]);
-    assert!(other.try_acquire_fast("l", Shared).await.expect("an answer").is_none());
+    assert!(client.acquire_if_cached("l", Shared).is_none() && client.acquire_if_cached("", Shared).is_none());
+    let try_lock = async |client: &LockClient, name, mode| client.acquire_with(&[(name, mode)], Wait::Try).await;
+    let is_in_use = |error: AcquireError| matches!(error, AcquireError::Timeout { .. }) && !error.is_unavailable();
+    let at_once = |name, mode| try_lock(&client, name, mode).now_or_never().expect("an answer without a wait");
+    let writer = soon("the lock", try_lock(&client, "l", Exclusive)).await.expect("it is free");
+    assert!(at_once("l", Shared).is_err_and(is_in_use) && at_once("l", Exclusive).is_err_and(is_in_use));
+    assert!(try_lock(&other, "l", Shared).await.is_err_and(is_in_use));
     drop(writer);
     drop(soon("the lock", client.acquire("m", Exclusive)).await.expect("the lock"));
-    let _reader = client.acquire_cached("m", Shared).expect("it is cached");
-    let lock = client.lock("m").expect("a name");
-    assert_matches!(lock.try_acquire_fast(Shared).now_or_never(), Some(Ok(Some(_))));
-    assert_matches!(lock.try_acquire_fast(Exclusive).now_or_never(), Some(Ok(None)));
+    let _reader = client.acquire_if_cached("m", Shared).expect("it is cached");
+    assert!(at_once("m", Shared).is_ok() && at_once("m", Exclusive).is_err_and(is_in_use));
     client.abandon();
-    assert_eq!(lock.try_acquire_fast(Exclusive).await.expect_err("it is closed"), AcquireError::Closed);
+    assert_eq!(try_lock(&client, "m", Exclusive).await.expect_err("it is closed"), AcquireError::Closed);
 }
 
 #[tokio::test]

@@ -115,12 +115,12 @@ async fn a_lock_that_the_program_asks_for_in_the_cache_stays_there_while_other_l
         let name = format!("moves/{round}");
         takes(&one, &name).await;
         takes(&two, &name).await;
-        assert!(two.acquire_cached(&name, Exclusive).is_none());
+        assert!(two.lock(&name).expect("a name").acquire_cached(Exclusive).is_none());
     }
     for round in 0..5 {
         let name = format!("pinned/{round}");
-        assert!(one.acquire_cached(&name, Exclusive).is_none());
+        assert!(one.lock(&name).expect("a name").acquire_cached(Exclusive).is_none());
         takes(&one, &name).await;
-        assert!(one.acquire_cached(&name, Exclusive).is_some());
+        assert!(one.lock(&name).expect("a name").acquire_cached(Exclusive).is_some());
     }
 }

@@ -17,7 +17,7 @@ use lock_client::cores::{Hold, keep_claiming, until_used_elsewhere, unused};
 use lock_client::reservation::ReservationCall;
 use lock_client::{
     AcquireError, CacheMode, ClaimError, LockClient, LockGuard, LockName, LockValue, Mode, OutageLimit, Permit,
-    PermitError, PermitSize, PublishError, QueryError, TRANSFER_MAX, Ticket, across_sessions,
+    PermitError, PermitSize, PublishError, QueryError, TRANSFER_MAX, Ticket, Wait, across_sessions,
 };
 
 use crate::cluster::change::Change;
@@ -29,25 +29,6 @@ use crate::cluster::waiting::Waiting;
 use crate::options::arguments::Common;
 use crate::options::locking::LockOptions;
 use crate::output::failure::{Failure, exit};
-
-/// How long to wait for the locks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WaitLimit {
-    None,
-    For(Duration),
-    /// Fail at once if a lock is in use.
-    Try,
-}
-
-impl WaitLimit {
-    fn duration(self) -> Option<Duration> {
-        match self {
-            WaitLimit::None => None,
-            WaitLimit::For(limit) => Some(limit),
-            WaitLimit::Try => Some(Duration::ZERO),
-        }
-    }
-}
 
 /// The locks that a command line asks for.
 #[derive(Clone, Copy, Debug)]
@@ -61,7 +42,7 @@ pub(crate) struct LockRequest<'a> {
     pub(crate) permit: Option<PermitSize>,
     pub(crate) lease: Duration,
     pub(crate) outage_grace: Duration,
-    pub(crate) limit: WaitLimit,
+    pub(crate) limit: Wait,
     /// End of the job's period. A call that waited longer for a primary could keep the next period from its run.
     pub(crate) period_end: Option<SystemTime>,
     /// Published with each lock.
@@ -98,9 +79,9 @@ impl<'a> LockRequest<'a> {
             lease: how.lease,
             outage_grace: Duration::ZERO,
             limit: match (how.try_only, how.wait) {
-                (true, _) => WaitLimit::Try,
-                (false, Some(limit)) => WaitLimit::For(limit),
-                (false, None) => WaitLimit::None,
+                (true, _) => Wait::Try,
+                (false, Some(limit)) => Wait::AtMost(limit),
+                (false, None) => Wait::Unlimited,
             },
             period_end: None,
             value: how.value.as_ref(),
@@ -115,10 +96,10 @@ impl<'a> LockRequest<'a> {
     fn outage_limit(&self, started: Instant) -> OutageLimit {
         let limit = match self.limit {
             _ if self.must_claim => OutageLimit::total(started, self.outage_grace.max(TRANSFER_MAX)),
-            WaitLimit::None if self.ticket.is_some() => OutageLimit::each(self.outage_grace.max(TRANSFER_MAX)),
-            WaitLimit::None => OutageLimit::each(self.outage_grace),
-            WaitLimit::For(limit) if !limit.is_zero() => OutageLimit::total(started, limit),
-            WaitLimit::For(_) | WaitLimit::Try => OutageLimit::total(started, self.outage_grace),
+            Wait::Unlimited if self.ticket.is_some() => OutageLimit::each(self.outage_grace.max(TRANSFER_MAX)),
+            Wait::Unlimited => OutageLimit::each(self.outage_grace),
+            Wait::AtMost(limit) if !limit.is_zero() => OutageLimit::total(started, limit),
+            Wait::AtMost(_) | Wait::Try => OutageLimit::total(started, self.outage_grace),
         };
         self.period_end.map_or(limit, |end| limit.at_most(end.duration_since(SystemTime::now()).unwrap_or_default()))
     }
@@ -195,11 +176,11 @@ async fn acquire_permit(
     client: &LockClient,
     name: &LockName,
     size: PermitSize,
-    limit: WaitLimit,
+    limit: Wait,
     waiting: &Waiting<'_>,
 ) -> Result<Permit, NotAcquired> {
     let semaphore = client.semaphore(name.as_str(), size.limit())?.with_weight(size.weight())?;
-    if limit == WaitLimit::Try {
+    if limit == Wait::Try {
         return match semaphore.try_acquire().await {
             Ok(Some(permit)) => Ok(permit),
             Ok(None) => Err(waiting.in_use(client).await),
@@ -209,7 +190,7 @@ async fn acquire_permit(
     }
     tokio::select! {
         permit = semaphore.acquire() => Ok(permit?),
-        failure = waiting.report_until(client, limit.duration()) => Err(failure),
+        failure = waiting.report_until(client, limit) => Err(failure),
     }
 }
 
@@ -296,12 +277,12 @@ async fn acquire_in(
     // Two kinds of requests begin with tries: `--try` of one lock, and a request for any of several locks. If the
     // latter entered all queues at once, it would be granted each free lock, and keep it from others for a moment.
     // `--try` for all of several locks enters the queues below, with a time limit of zero.
-    let is_try = request.limit == WaitLimit::Try;
+    let is_try = request.limit == Wait::Try;
     let tries_first = if request.names.len() == 1 { is_try } else { request.takes_any };
     if tries_first {
         // The tries run one by one, and stop at the time limit. That misses no free lock, because the request then
         // enters all queues below, even after its limit.
-        let is_overdue = || matches!(request.limit, WaitLimit::For(limit) if waiting.elapsed() >= limit);
+        let is_overdue = || matches!(request.limit, Wait::AtMost(limit) if waiting.elapsed() >= limit);
         // Only `--try` also tries the locks that have a holder. Such a try can enter the lock's queue and leave it.
         // A request that waits afterwards would be in no queue for a moment, so `lockctl unreserve` could miss it when
         // it looks for waiting requests.
@@ -323,7 +304,7 @@ async fn acquire_in(
     tokio::select! {
         guards = acquire_all(client, request) => Ok(guards?),
         () = until_used_elsewhere(client, &locks), if is_try => Err(waiting.in_use(client).await),
-        failure = waiting.report_until(client, request.limit.duration()) => Err(failure),
+        failure = waiting.report_until(client, request.limit) => Err(failure),
     }
 }
 
@@ -343,10 +324,7 @@ fn claimed(ticket: &Ticket, result: Result<LockGuard, ClaimError>) -> Result<Loc
 }
 
 async fn acquire_all(client: &LockClient, request: &LockRequest<'_>) -> Result<Vec<LockGuard>, AcquireError> {
-    if let [name] = request.names {
-        return Ok(vec![client.acquire(name.as_str(), request.mode).await?]);
-    }
-    if request.takes_any {
+    if request.takes_any && request.names.len() > 1 {
         // The drop of the other acquires leaves their queues. A grant that has already arrived must not stay cached,
         // or fail the try of another client.
         let client = client.with_cache_mode(CacheMode::Never);
@@ -354,7 +332,8 @@ async fn acquire_all(client: &LockClient, request: &LockRequest<'_>) -> Result<V
         let each = request.names.iter().map(|name| client.acquire(name.as_str(), request.mode).boxed_local());
         return Ok(vec![select_all(each).await.0?]);
     }
-    let mut guards = client.acquire_all(request.names.iter().map(|name| (name.as_str(), request.mode))).await?;
+    let locks: Vec<_> = request.names.iter().map(|name| (name, request.mode)).collect();
+    let mut guards = client.acquire_with(&locks, Wait::Unlimited).await?;
     guards.sort_by_key(|guard| request.names.iter().position(|name| name == guard.name()));
     Ok(guards)
 }

@@ -9,10 +9,10 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use lock_client::cores::{Hold, wait_before_run};
-use lock_client::{Holder, LockClient, LockName, Mark, OnceError, Period, Retry, Run, RunOutcome, RunRequest};
+use lock_client::{Holder, LockClient, LockName, Mark, OnceError, Period, Retry, Run, RunOutcome, RunRequest, Wait};
 
 use crate::cluster::held_locks::HeldLocks;
-use crate::cluster::lock_request::{LockRequest, WaitLimit, acquire_locks, in_session, is_fresh};
+use crate::cluster::lock_request::{LockRequest, acquire_locks, in_session, is_fresh};
 use crate::cluster::nesting;
 use crate::cluster::session::{NotAcquired, close};
 use crate::cluster::waiting::Waiting;
@@ -157,7 +157,7 @@ async fn begin_in(
         tracing::debug!("the lock's holder has not started the job yet");
         tokio::time::sleep(BEGIN_POLL).await;
         // The first attempt has used up the time that the user allows for a wait.
-        request.limit = WaitLimit::Try;
+        request.limit = Wait::Try;
     };
 
     let begun = guard.begin_run(once).await.map_err(|error| not_begun(once, error))?;
@@ -246,7 +246,7 @@ pub(crate) async fn record_failure(
     }
     let mut once = once.clone();
     once.retry = Retry::AfterFailure;
-    let request = LockRequest { limit: WaitLimit::Try, value: None, ..*request };
+    let request = LockRequest { limit: Wait::Try, value: None, ..*request };
     let held = match begin(&once, &request, common, &mut interrupted).await? {
         Ok((held, _)) => held,
         Err(skip) if skip.has_run_of(once.period) => return Ok(()),

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use lock_client::reservation::Reservation;
 use lock_client::{
-    LockClient, LockName, PermitEntry, PermitSize, QueryError, SessionId, TRY_WAIT, WatchedHolder, WatchedLock,
+    LockClient, LockName, PermitEntry, PermitSize, QueryError, SessionId, TRY_WAIT, Wait, WatchedHolder, WatchedLock,
 };
 use rustix::termios::isatty;
 use wire::readable;
@@ -65,13 +65,17 @@ impl<'a> Waiting<'a> {
         self.since.elapsed()
     }
 
-    /// Shows repeatedly who holds the locks. Without a `limit`, it never returns. After `limit`, it
-    /// returns why the locks were not acquired:
+    /// Shows repeatedly who holds the locks. When the `wait` is over, it returns why the locks were not acquired:
     ///
     /// - They are in use: two checks in a row have found the request in the queue. Between them, a
     ///   client that only caches a lock has time to release it.
     /// - The cluster does not answer: a check failed, or no two checks agreed in time.
-    pub(crate) async fn report_until(&self, client: &LockClient, limit: Option<Duration>) -> NotAcquired {
+    pub(crate) async fn report_until(&self, client: &LockClient, wait: Wait) -> NotAcquired {
+        let limit = match wait {
+            Wait::Unlimited => None,
+            Wait::AtMost(limit) => Some(limit),
+            Wait::Try => Some(Duration::ZERO),
+        };
         let (began, mut was_queued) = (Instant::now(), false);
         loop {
             if limit.is_none() && self.is_shown.get() && !self.at_terminal {

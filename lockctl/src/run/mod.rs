@@ -19,11 +19,11 @@ use std::pin::pin;
 use std::time::{Duration, Instant, SystemTime};
 
 use futures::FutureExt;
-use lock_client::{Holder, LOCK_SET_MAX, LockName, LockSetError, Period, RunOutcome, RunRequest};
+use lock_client::{Holder, LOCK_SET_MAX, LockName, LockSetError, Period, RunOutcome, RunRequest, Wait};
 use serde::Serialize;
 
 use crate::cluster::held_locks::HeldLocks;
-use crate::cluster::lock_request::{LockRequest, WaitLimit, acquire};
+use crate::cluster::lock_request::{LockRequest, acquire};
 use crate::cluster::nesting;
 use crate::cluster::period_request::{self, Skip};
 use crate::commands::marks::MarkJson;
@@ -64,8 +64,8 @@ fn check_and_run(options: &Run, common: &Common) -> Result<u8, Failure> {
         several_names::check(&std::env::args_os().collect::<Vec<_>>(), options.all).map_err(Failure::usage)?;
     }
     // Without `--wait`, a scheduled job is skipped if its lock is in use.
-    if once.is_some() && request.limit == WaitLimit::None {
-        request.limit = WaitLimit::Try;
+    if once.is_some() && request.limit == Wait::Unlimited {
+        request.limit = Wait::Try;
     }
     request.takes_any = !options.any.is_empty();
     request.ticket = ticket.as_ref();

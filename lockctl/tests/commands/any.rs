@@ -43,7 +43,7 @@ fn the_command_gets_the_first_free_lock_and_its_name() {
 #[test]
 fn a_try_prefers_a_lock_without_a_holder_and_takes_only_one_of_those_that_are_cached() {
     let (server, client) = Server::serving();
-    assert!(["a", "b"].iter().all(|name| client.acquire_cached(name, Mode::Exclusive).is_none()));
+    assert!(["a", "b"].iter().all(|name| client.acquire_if_cached(name, Mode::Exclusive).is_none()));
     drop(["a", "b"].map(|name| block_on(client.acquire(name, Mode::Exclusive)).expect("the lock")));
     assert_eq!(server.text(&words("run --try --any a --any b --any c -- printenv LOCK_NAME")), "c\n");
     let any = Job::spawn(&server, "--try --any a --any b");

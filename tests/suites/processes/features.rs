@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lock_client::{AcquireError, FencedStore, ForceRelease, LockClient, Mode, StaleToken, UpgradeError};
+use lock_client::{AcquireError, FencedStore, ForceRelease, LockClient, Mode, StaleToken, UpgradeError, Wait};
 use plumeria_tests::lab::{Cluster, Turn};
 
 const LEASE: Duration = Duration::from_secs(10);
@@ -128,7 +128,7 @@ fn a_waiting_set_holds_nothing_and_leaves_every_queue_when_it_is_dropped() {
         let (first, second) = (connect(&endpoints, "first").await, connect(&endpoints, "second").await);
         let held = first.acquire("a", Mode::Exclusive).await.expect("free");
         let set = [("a", Mode::Exclusive), ("b", Mode::Exclusive)];
-        let waited = second.acquire_all_timeout(set, Duration::from_millis(500)).await;
+        let waited = second.acquire_with(&set, Wait::AtMost(Duration::from_millis(500))).await;
         assert_matches!(waited, Err(AcquireError::Timeout { .. }));
         let other = first.acquire("b", Mode::Exclusive).await.expect("the lock is free");
         let entry = first.inspect("b").await.expect("an answer");

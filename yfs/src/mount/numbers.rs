@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use lock_client::{LOCK_SET_MAX, Mode};
+use lock_client::{LOCK_SET_MAX, Mode, Wait};
 use rustix::io::Errno;
 use tokio::sync::Mutex;
 
@@ -47,7 +47,7 @@ impl Numbers {
         let end = free.reserved.end.min(free.reserved.start + LOCK_SET_MAX as u64);
         let numbers: Vec<Ino> = (free.reserved.start..end).map(Ino).collect();
         let locks: Vec<_> = numbers.iter().map(|ino| (session.lock_name(*ino), Mode::Exclusive)).collect();
-        let guards = session.locks.acquire_all_timeout(locks, OPERATION_TIMEOUT).await;
+        let guards = session.locks.acquire_with(&locks, Wait::AtMost(OPERATION_TIMEOUT)).await;
         // The locks stay cached when the guards are dropped.
         drop(guards.map_err(|error| refused("new files", &error))?);
         free.reserved.start = end;

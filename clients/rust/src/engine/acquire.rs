@@ -14,11 +14,11 @@ use std::time::{Duration, Instant};
 use lock_client::cores::Hold;
 use lock_client::cores::{after_losses, end_grant, keep_claiming};
 use lock_client::{
-    AcquireError, ClaimError, FencingToken, LockClient, LockGuard, LockName, Mode, Permit, PermitError, PermitSize,
-    Ticket, WatchedLock,
+    ClaimError, FencingToken, LockClient, LockGuard, LockName, Mode, Permit, PermitError, PermitSize, Ticket,
+    WatchedLock,
 };
 
-use super::request::check_max_hold;
+use super::request::{check_max_hold, permit_error, wait_error};
 use super::session::Session;
 use super::{Error, ErrorKind, Held, Loss, Purpose, Request, Sessions, Wait, WaitLimits};
 use crate::listener::Kind;
@@ -114,8 +114,6 @@ impl Sessions {
                     self.passing(&session, &request.locks, acquire).await?
                 }
             };
-            // `None` means that a try has found a lock in use.
-            let guards = guards.ok_or_else(in_use)?;
 
             let mut uses = Vec::with_capacity(guards.len());
             for guard in guards {
@@ -160,8 +158,8 @@ impl Sessions {
         let locks = &[(LockName::new(name).map_err(Error::invalid)?, mode)];
         let limits = WaitLimits::new(wait, Duration::ZERO);
         let attempt = |session: Arc<Session>| async move {
-            let acquire = pin!(lock(session.caching(cache), name, mode, wait, limits.started));
-            self.passing(&session, locks, acquire).await.map_err(|error| wait.error(error))?.ok_or_else(in_use)
+            let acquire = pin!(self::locks(session.caching(cache), locks, wait, limits.started));
+            Ok(self.passing(&session, locks, acquire).await?.remove(0))
         };
         let call = pin!(self.call_within(limits, attempt));
         let guard = self.observe(locks, Kind::Lock, call, |_| &[]).await;
@@ -247,7 +245,7 @@ impl Sessions {
         let attempt = |session: Arc<Session>| async move {
             loop {
                 let permit = permit(&session.client, name, size, wait, started).await;
-                let permit = permit.map_err(|error| wait.permit_error(error))?;
+                let permit = permit.map_err(|error| permit_error(wait, error))?;
                 let permit = permit.ok_or_else(|| Error::new(ErrorKind::Timeout, "no permit is free"))?;
                 let held = self.hold(Hold::Permit(Box::new(permit)), &session, max_hold, grace)?;
                 if !has_missed_grace(&held) {
@@ -303,7 +301,7 @@ async fn claim_within(client: &LockClient, ticket: &Ticket, limits: &WaitLimits)
     };
     match claimed {
         Ok(guard) => Ok(guard),
-        Err(ClaimError::Acquire(error)) => Err(wait.error(error)),
+        Err(ClaimError::Acquire(error)) => Err(wait_error(wait, error)),
         Err(error) => Err(error.into()),
     }
 }
@@ -313,60 +311,25 @@ async fn claim_within(client: &LockClient, ticket: &Ticket, limits: &WaitLimits)
 async fn claim_or(
     client: &LockClient,
     ticket: Option<&Ticket>,
-    acquire: Pin<&mut impl Future<Output = Result<Option<Vec<LockGuard>>, Error>>>,
-) -> Result<(Option<Vec<LockGuard>>, bool), Error> {
+    acquire: Pin<&mut impl Future<Output = Result<Vec<LockGuard>, Error>>>,
+) -> Result<(Vec<LockGuard>, bool), Error> {
     let Some(ticket) = ticket else { return Ok((acquire.await?, false)) };
     tokio::select! {
         biased;
         // The box keeps the future small for an acquire without a ticket.
-        claimed = Box::pin(keep_claiming(client, ticket)) => Ok((Some(vec![claimed?]), true)),
+        claimed = Box::pin(keep_claiming(client, ticket)) => Ok((vec![claimed?], true)),
         guards = acquire => Ok((guards?, false)),
     }
 }
 
-/// Acquires one lock or a set. A timeout counts from `started`. Returns `None` if a try found a lock in use.
+/// Acquires one lock or a set. A timeout counts from `started`.
 async fn locks(
     client: &LockClient,
     locks: &[(LockName, Mode)],
     wait: Wait,
     started: Instant,
-) -> Result<Option<Vec<LockGuard>>, Error> {
-    if let [(name, mode)] = locks {
-        let guard = lock(client, name.as_str(), *mode, wait, started).await.map_err(|error| wait.error(error))?;
-        return Ok(guard.map(|guard| vec![guard]));
-    }
-
-    let set: Vec<_> = locks.iter().map(|(name, mode)| (name.as_str(), *mode)).collect();
-    // The boxes keep the future small for a single lock.
-    let acquired = match wait {
-        Wait::Try => Box::pin(client.try_acquire_all(&set)).await,
-        Wait::Unlimited => Box::pin(client.acquire_all(&set)).await.map(Some),
-        Wait::AtMost(limit) => {
-            Box::pin(client.acquire_all_timeout(&set, limit.saturating_sub(started.elapsed()))).await.map(Some)
-        }
-    };
-    acquired.map_err(|error| wait.error(error))
-}
-
-/// Returns `None` if a try found the lock in use.
-async fn lock(
-    client: &LockClient,
-    name: &str,
-    mode: Mode,
-    wait: Wait,
-    started: Instant,
-) -> Result<Option<LockGuard>, AcquireError> {
-    match wait {
-        Wait::Try => client.try_acquire_fast(name, mode).await,
-        Wait::Unlimited => client.acquire(name, mode).await.map(Some),
-        Wait::AtMost(limit) => {
-            client.acquire_timeout(name, mode, limit.saturating_sub(started.elapsed())).await.map(Some)
-        }
-    }
-}
-
-fn in_use() -> Error {
-    Error::new(ErrorKind::Timeout, "the lock is in use")
+) -> Result<Vec<LockGuard>, Error> {
+    client.acquire_with(locks, wait.since(started)).await.map_err(|error| wait_error(wait, error))
 }
 
 async fn permit(
@@ -377,9 +340,9 @@ async fn permit(
     started: Instant,
 ) -> Result<Option<Permit>, PermitError> {
     let semaphore = client.semaphore(name.as_str(), size.limit())?.with_weight(size.weight())?;
-    match wait {
+    match wait.since(started) {
         Wait::Try => semaphore.try_acquire().await,
         Wait::Unlimited => semaphore.acquire().await.map(Some),
-        Wait::AtMost(limit) => semaphore.acquire_timeout(limit.saturating_sub(started.elapsed())).await.map(Some),
+        Wait::AtMost(limit) => semaphore.acquire_timeout(limit).await.map(Some),
     }
 }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use lock_client::cores::{Hold, wait_before_run};
 use lock_client::{Holder, LockName, Mark, Mode, Once, OnceError, Period, Retry, RunRequest};
 
-use super::request::check_max_hold;
+use super::request::{check_max_hold, wait_error};
 use super::session::Session;
 use super::{Error, EventKind, Held, Purpose, Sessions, Wait, WaitLimits};
 use crate::listener::Kind;
@@ -148,7 +148,7 @@ impl Sessions {
         let passed_locks: &[_] = if may_pass { &lock } else { &[] };
         let answer = self.passing(&session, passed_locks, call).await;
         match answer {
-            Err(OnceError::Acquire(error)) => Err(Wait::Try.error(error)),
+            Err(OnceError::Acquire(error)) => Err(wait_error(Wait::Try, error)),
             answer => Ok((session, answer)),
         }
     }

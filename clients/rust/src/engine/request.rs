@@ -4,10 +4,9 @@ use std::time::{Duration, Instant};
 
 use lock_client::{
     AcquireError, LOCK_SET_MAX, LockName, Mode, OUTAGE_GRACE_MAX, OUTAGE_GRACE_MIN, OutageLimit, PermitError,
-    TRANSFER_MAX, Ticket, out_of_range,
+    TRANSFER_MAX, Ticket, Wait, out_of_range,
 };
 
-use super::settings::DURATION_MAX;
 use super::{Error, ErrorKind};
 
 /// What a program asks for.
@@ -70,17 +69,6 @@ impl Request {
     }
 }
 
-/// How long an acquire waits for a lock that is in use.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wait {
-    /// Until the lock is granted.
-    Unlimited,
-    /// At most this time, including the search for a primary.
-    AtMost(Duration),
-    /// Only until it is known that the lock is in use.
-    Try,
-}
-
 /// How long a call waits for other holders, and for the end of an outage (C6).
 #[derive(Clone, Copy, Debug)]
 pub struct WaitLimits {
@@ -132,36 +120,26 @@ pub(super) fn check_max_hold(max_hold: Option<Duration>) -> Result<(), Error> {
     Ok(())
 }
 
-impl Wait {
-    /// No timeout means no limit, and a timeout of 0 is a try.
-    pub fn of(timeout: Option<Duration>) -> Self {
-        match timeout {
-            None => Wait::Unlimited,
-            Some(Duration::ZERO) => Wait::Try,
-            Some(limit) => Wait::AtMost(limit.min(DURATION_MAX)),
+/// Converts the error of one attempt. A timeout names the whole wait, which can span sessions.
+pub(super) fn wait_error(wait: Wait, error: AcquireError) -> Error {
+    match (&error, wait) {
+        (AcquireError::Timeout { reason, .. }, Wait::AtMost(waited)) => {
+            Error::timeout(waited, reason, error.is_unavailable())
         }
+        (AcquireError::Timeout { .. }, _) if error.is_unavailable() => Error::new(ErrorKind::Unavailable, error),
+        (AcquireError::Timeout { .. }, _) => Error::new(ErrorKind::Timeout, "the lock is in use"),
+        _ => error.into(),
     }
+}
 
-    /// Converts the error of one attempt. A timeout names the whole wait, which can span sessions.
-    pub(crate) fn error(self, error: AcquireError) -> Error {
-        match (&error, self) {
-            (AcquireError::Timeout { reason, .. }, Wait::AtMost(waited)) => {
-                Error::timeout(waited, reason, error.is_unavailable())
-            }
-            (AcquireError::Timeout { .. }, _) => Error::new(ErrorKind::Unavailable, error),
-            _ => error.into(),
+/// Like [`wait_error`], with a message about a permit.
+pub(super) fn permit_error(wait: Wait, error: PermitError) -> Error {
+    match error {
+        PermitError::Acquire(timeout @ AcquireError::Timeout { waited, reason }) => {
+            let waited = if let Wait::AtMost(limit) = wait { limit } else { waited };
+            wait_error(wait, timeout).with_message(PermitError::Acquire(AcquireError::Timeout { waited, reason }))
         }
-    }
-
-    /// Like [`Wait::error`], with a message about a permit.
-    pub(crate) fn permit_error(self, error: PermitError) -> Error {
-        match error {
-            PermitError::Acquire(timeout @ AcquireError::Timeout { waited, reason }) => {
-                let waited = if let Wait::AtMost(limit) = self { limit } else { waited };
-                self.error(timeout).with_message(PermitError::Acquire(AcquireError::Timeout { waited, reason }))
-            }
-            PermitError::Acquire(error) => error.into(),
-            error => Error::new(ErrorKind::Other, error),
-        }
+        PermitError::Acquire(error) => error.into(),
+        error => Error::new(ErrorKind::Other, error),
     }
 }

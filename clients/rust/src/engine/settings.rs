@@ -4,15 +4,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use lock_client::{
-    Builder, CacheMode, ClusterIdentity, LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX, LockClient, LockName, out_of_range,
+    Builder, CacheMode, ClusterIdentity, LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX, LockClient, LockName, Wait, out_of_range,
 };
 use wire::secret::check_file;
 use wire::{ClientSettings, Pem, TlsSource};
 
 use super::Error;
-
-/// Longest timeout, 30 years. Longer ones are cut to it, so that no deadline overflows.
-pub(super) const DURATION_MAX: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
 
 /// Credentials with which the helpers for tests replace all variables. Their clusters have no TLS.
 pub(crate) const OF_TEST_CLUSTER: &str = "test-cluster";
@@ -121,7 +118,7 @@ pub fn duration(what: &str, seconds: f64) -> Result<Duration, Error> {
     if seconds.is_nan() || seconds < 0.0 {
         return Err(Error::invalid(format!("{what} must be 0 or more seconds, not {seconds}")));
     }
-    Ok(Duration::from_secs_f64(seconds.min(DURATION_MAX.as_secs_f64())))
+    Ok(Duration::from_secs_f64(seconds.min(Wait::TIMEOUT_MAX.as_secs_f64())))
 }
 
 /// Like [`duration`], for a time with limits.
@@ -131,7 +128,7 @@ pub fn duration(what: &str, seconds: f64) -> Result<Duration, Error> {
 pub fn duration_between(what: &str, seconds: f64, min: Duration, max: Duration) -> Result<Duration, Error> {
     let value = duration(what, seconds)?;
     if !(min..=max).contains(&value) {
-        // `value` may have been cut to `DURATION_MAX`. The message omits a value that equals `max`.
+        // `value` may have been cut to `Wait::TIMEOUT_MAX`. The message omits a value that equals `max`.
         let given = Duration::try_from_secs_f64(seconds).unwrap_or(max);
         return Err(Error::invalid(out_of_range(what, given, min, max)));
     }

@@ -7,7 +7,7 @@ use futures::future::{FutureExt, Shared, try_join_all};
 use lock_client::cores::{Hold, Unused, unused, wait_before_run};
 use lock_client::{
     AcquireError, AttemptError, ClaimError, LockClient, LockValue, Mode, OnceError, OutageLimit, Period, PermitError,
-    PermitSize, PublishError, QueryError, Retry, RunOutcome, RunRequest, Ticket, TransferError, across_sessions,
+    PermitSize, PublishError, QueryError, Retry, RunOutcome, RunRequest, Ticket, TransferError, Wait, across_sessions,
 };
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
@@ -203,10 +203,8 @@ async fn locks(
     mode: Mode,
     value: Option<&LockValue>,
 ) -> Result<Vec<Hold>, Failure> {
-    let guards = match items {
-        [item] => vec![client.acquire(item.name().as_str(), mode).await?],
-        items => client.acquire_all(items.iter().map(|item| (item.name().as_str(), mode)).collect::<Vec<_>>()).await?,
-    };
+    let locks: Vec<_> = items.iter().map(|item| (item.name(), mode)).collect();
+    let guards = client.acquire_with(&locks, Wait::Unlimited).await?;
     if let Some(value) = value {
         try_join_all(guards.iter().map(|guard| guard.publish(value.as_str()))).await.map_err(|error| match error {
             PublishError::Limit(limit) => Failure::Failed(Refusal::Limit(limit)),
