@@ -175,6 +175,7 @@ mod core;
 pub mod cores;
 mod error;
 mod fork;
+pub mod library;
 #[doc(hidden)]
 pub mod mutant;
 mod refusal_class;
@@ -187,6 +188,7 @@ pub use crate::api::client::{LOCKS_MAX, Lock, LockClient};
 pub use crate::api::connect::Builder;
 pub use crate::api::fenced::{FencedStore, StaleToken};
 pub use crate::api::history;
+pub use crate::api::hold::Hold;
 pub use crate::api::members::{
     change_members, check_connection, member_about, member_activity, member_kept, member_status,
 };
@@ -197,6 +199,7 @@ pub use crate::api::semaphores::{Permit, PermitError, Semaphore};
 pub use crate::api::wait::Wait;
 pub use crate::api::watch::{SemaphoreWatch, Watch};
 pub use crate::core::cache::uses::CacheMode;
+pub use crate::core::early_calls::{period_of_call, wait_before_run};
 pub use crate::core::grace::{OUTAGE_GRACE_MAX, OUTAGE_GRACE_MIN};
 pub use crate::core::permit_watch::{SemaphoreEntry, SemaphoreEvent};
 pub use crate::core::wait_graph::{ChainStep, Deadlock, WaitGraph, WaitLink};
@@ -205,15 +208,14 @@ pub use crate::error::{
     AcquireError, Cause, ClaimError, CloseError, ConnectError, ConnectionFault, FlushError, PublishError, QueryError,
     RecoveryError, TransferError, Tried,
 };
+pub use crate::refusal_class::RefusalClass;
 pub use crate::shell::connection::cluster::ClusterIdentity;
 pub use crate::shell::hooks::releaser::Revocation;
 pub use crate::shell::locks::guard::{LockGuard, UpgradeError};
 pub use crate::shell::locks::tries::TRY_WAIT;
+pub use crate::shell::locks::unused::Unused;
 pub use crate::shell::state::{SessionState, StateChange};
 pub use crate::shell::validity::Loss;
-pub use lock_protocol::out_of_range;
-#[doc(hidden)]
-pub use lock_protocol::reservation;
 pub use lock_protocol::{
     About, Listed, Listing, Mark, PERIOD_LEAD_MAX, PERIOD_MAX, Party, Period, PeriodError, PermitChange, PermitEntry,
     PermitEvent, PermitSize, PermitSizeError, Resource, SessionEntry, Share, WaitQueue, WaitsPosition,
@@ -229,5 +231,5 @@ pub use lock_protocol::{
     Amounts, DeletedMarks, Evicted, IdentityUse, Job, Nesting, OwnedSession, Page, Quota, ResourceUse, RunOutcome,
     SCHEDULE_MAX_BYTES, Schedule, TIME_ZONE_MAX_BYTES, Usage,
 };
-pub use lock_protocol::{Level, ParkedLock, TRANSFER_MAX, Ticket, TicketError};
+pub use lock_protocol::{Condition, Level, ParkedLock, TRANSFER_MAX, Ticket, TicketError, out_of_range, reservation};
 pub use wire::{Endpoint, EndpointError, Tls, TlsError, TlsFiles};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::{select_all, try_join_all};
 use futures::{FutureExt, TryFutureExt};
-use lock_client::cores::{LockId, RunningBlock, is_transferred};
+use lock_client::library::{LockId, RunningBlock, is_transferred};
 use lock_client::{LockGuard, LockName, Mode, Period, Releasing};
 
 use crate::engine::{Held, Sessions, transfer};

@@ -5,7 +5,7 @@ use std::future::poll_fn;
 use std::pin::pin;
 
 use lock_client::LockName;
-use lock_client::cores::LockId;
+use lock_client::library::LockId;
 
 use crate::engine::{Purpose, Sessions};
 use crate::{Form, Guard};

@@ -2,8 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use lock_client::cores::period_of_call;
-use lock_client::{Holder, LockName, Mark, Period};
+use lock_client::{Holder, LockName, Mark, Period, period_of_call};
 
 use crate::engine::{self, Turn};
 use crate::{Client, Error, Form, Guard, Warning, nesting};

@@ -5,6 +5,7 @@ use std::time::Duration;
 use lock_protocol::Ticket;
 
 use crate::api::client::LockClient;
+use crate::core::session::DEFAULT_LEASE;
 use crate::error::{AcquireError, ClaimError};
 use crate::shell::locks::acquire::{timed, timeout_reason};
 use crate::shell::locks::guard::LockGuard;
@@ -32,5 +33,24 @@ impl LockClient {
         let shared = self.shared();
         let claim = timed(shared, timeout, self.claim(ticket), || timeout_reason(shared, false));
         shared.confine(AcquireError::SessionLost, claim).await?
+    }
+
+    /// Claims the lock at once, and again as often as a waiting session renews, because the transfer can still be on
+    /// its way (C13). It has no timeout. Poll it before an ordinary acquire of the same lock, and drop the slower one.
+    ///
+    /// A ticket from before a restore is spent, so the call never ends for it.
+    ///
+    /// # Errors
+    /// Any [`ClaimError`] except `Spent`.
+    pub async fn keep_claiming(&self, ticket: &Ticket) -> Result<LockGuard, ClaimError> {
+        if ticket.may_precede(self.shared().calls.cluster_id()) {
+            return std::future::pending().await;
+        }
+        loop {
+            match self.claim(ticket).await {
+                Err(ClaimError::Spent) => self.shared().sleep(self.lease().min(DEFAULT_LEASE) / 5).await,
+                claimed => return claimed,
+            }
+        }
     }
 }

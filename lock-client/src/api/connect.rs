@@ -225,7 +225,6 @@ impl Builder {
     }
 
     /// Keeps the last answer of each server in `answers` while the client searches for a primary.
-    #[doc(hidden)]
     #[must_use]
     pub fn report_answers(mut self, answers: watch::Sender<String>) -> Self {
         self.answers = Some(answers);
@@ -363,7 +362,6 @@ impl LockClient {
     ///
     /// Directly after an outage, a grant can arrive before the renewal. A slow cluster never leaves
     /// three fifths, so the wait also ends when the lease has been in force for its whole length.
-    #[doc(hidden)]
     pub async fn until_lease_is_fresh(&self) {
         let (shared, mut in_force_for) = (self.shared(), Duration::ZERO);
         let lease = shared.lease_length();

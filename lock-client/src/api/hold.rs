@@ -68,7 +68,6 @@ impl Hold {
     }
 
     /// The cluster of its session, unless that session was dropped.
-    #[doc(hidden)]
     pub fn cluster(&self) -> Option<ClusterIdentity> {
         with_guard!(self, |guard| guard.cluster())
     }

@@ -19,5 +19,6 @@ pub(crate) mod operator;
 pub(crate) mod releasing;
 pub(crate) mod semaphores;
 mod sets;
+mod tries;
 pub(crate) mod wait;
 pub(crate) mod watch;

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
-use lock_client::cores::unused;
 use lock_client::{AcquireError, CacheMode, LockClient, LockGuard, LockName, Mode};
 
 use crate::cluster::listings::lock_with_values;
@@ -46,7 +45,7 @@ pub(super) async fn try_any(
     // Several of these tries can succeed. Only the first grant is used, and the others must not stay cached, or fail
     // the try of another client.
     let client = client.with_cache_mode(CacheMode::Never);
-    let _unused: Vec<_> = held.iter().map(|(name, _)| unused(&client, name.as_str())).collect();
+    let _unused: Vec<_> = held.iter().map(|(name, _)| client.mark_unused(name.as_str())).collect();
     let mut tries: FuturesUnordered<_> = held.iter().map(|(name, _)| client.try_acquire(name.as_str(), mode)).collect();
     while let Some(tried) = tries.next().await {
         if let Some(guard) = tried? {

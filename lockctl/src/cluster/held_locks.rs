@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use futures::future::{FutureExt, select_all, try_join_all};
-use lock_client::cores::{Hold, Unused};
-use lock_client::{LockClient, LockName, Loss, OUTAGE_GRACE_MAX, QueryError, Ticket, TransferError};
+use lock_client::{Hold, LockClient, LockName, Loss, OUTAGE_GRACE_MAX, QueryError, Ticket, TransferError, Unused};
 
 use crate::cluster::session::{CLOSE_TIMEOUT, close_within};
 

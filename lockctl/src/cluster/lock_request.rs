@@ -13,10 +13,9 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use futures::future::{FutureExt, select_all};
-use lock_client::cores::{Hold, keep_claiming, until_used_elsewhere, unused};
 use lock_client::reservation::ReservationCall;
 use lock_client::{
-    AcquireError, CacheMode, ClaimError, LockClient, LockGuard, LockName, LockValue, Mode, OutageLimit, Permit,
+    AcquireError, CacheMode, ClaimError, Hold, LockClient, LockGuard, LockName, LockValue, Mode, OutageLimit, Permit,
     PermitError, PermitSize, PublishError, QueryError, TRANSFER_MAX, Ticket, Wait, across_sessions,
 };
 
@@ -219,7 +218,7 @@ pub(super) async fn acquire_locks(
         // an ordinary acquire runs at the same time (C13 in docs/clients/contract.md).
         Some(ticket) => tokio::select! {
             biased;
-            guard = keep_claiming(client, ticket) => (vec![claimed(ticket, guard)?], true),
+            guard = client.keep_claiming(ticket) => (vec![claimed(ticket, guard)?], true),
             guards = acquire_in(client, request, waiting) => (guards?, false),
         },
         None => (acquire_in(client, request, waiting).await?, false),
@@ -303,7 +302,7 @@ async fn acquire_in(
     let locks: Vec<_> = request.names.iter().map(|name| (name.as_str(), request.mode)).collect();
     tokio::select! {
         guards = acquire_all(client, request) => Ok(guards?),
-        () = until_used_elsewhere(client, &locks), if is_try => Err(waiting.in_use(client).await),
+        () = client.until_used_elsewhere(&locks), if is_try => Err(waiting.in_use(client).await),
         failure = waiting.report_until(client, request.limit) => Err(failure),
     }
 }
@@ -328,7 +327,7 @@ async fn acquire_all(client: &LockClient, request: &LockRequest<'_>) -> Result<V
         // The drop of the other acquires leaves their queues. A grant that has already arrived must not stay cached,
         // or fail the try of another client.
         let client = client.with_cache_mode(CacheMode::Never);
-        let _unused: Vec<_> = request.names.iter().map(|name| unused(&client, name.as_str())).collect();
+        let _unused: Vec<_> = request.names.iter().map(|name| client.mark_unused(name.as_str())).collect();
         let each = request.names.iter().map(|name| client.acquire(name.as_str(), request.mode).boxed_local());
         return Ok(vec![select_all(each).await.0?]);
     }

@@ -8,8 +8,10 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use lock_client::cores::{Hold, wait_before_run};
-use lock_client::{Holder, LockClient, LockName, Mark, OnceError, Period, Retry, Run, RunOutcome, RunRequest, Wait};
+use lock_client::{
+    Hold, Holder, LockClient, LockName, Mark, OnceError, Period, Retry, Run, RunOutcome, RunRequest, Wait,
+    wait_before_run,
+};
 
 use crate::cluster::held_locks::HeldLocks;
 use crate::cluster::lock_request::{LockRequest, acquire_locks, in_session, is_fresh};
@@ -134,7 +136,7 @@ async fn begin_in(
     let previous = previous.map(|job| job.run).filter(|run| has_other_schedule(run, once.period));
 
     // If the period turns out to be done, no job runs, so another caller must not take the guard for an active run.
-    let unused = lock_client::cores::unused(client, request.names[0].as_str());
+    let unused = client.mark_unused(request.names[0].as_str());
     let mut first_refusal = None;
     let guard = loop {
         let skip = match acquire_locks(client, &request, waiting).await {

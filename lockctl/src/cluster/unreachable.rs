@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use lock_client::cores::RefusalClass;
-use lock_client::{ConnectionFault, check_connection};
+use lock_client::{ConnectionFault, RefusalClass, check_connection};
 use wire::balancer::{NO_OWN_PORT, may_be_own_port};
 use wire::readable;
 

@@ -2,8 +2,9 @@
 
 use std::fmt;
 
-use lock_client::cores::RefusalClass;
-use lock_client::{AcquireError, CloseError, ConnectError, OnceError, PermitError, PublishError, QueryError};
+use lock_client::{
+    AcquireError, CloseError, ConnectError, OnceError, PermitError, PublishError, QueryError, RefusalClass,
+};
 use wire::secret;
 
 use crate::output::text::one_line;

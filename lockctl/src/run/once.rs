@@ -2,8 +2,7 @@
 
 use std::time::SystemTime;
 
-use lock_client::cores::period_of_call;
-use lock_client::{Holder, LockName, Mark, Period, PeriodError, Retry, RunRequest};
+use lock_client::{Holder, LockName, Mark, Period, PeriodError, Retry, RunRequest, period_of_call};
 
 use crate::cluster::period_request::Skip;
 use crate::options::locking::Run;

@@ -4,8 +4,9 @@ use std::pin::pin;
 use std::time::{Duration, SystemTime};
 
 use futures::FutureExt;
-use lock_client::cores::Hold;
-use lock_client::{AcquireError, LockClient, LockGuard, Mode, Once, OnceError, Period, PermitError, QueryError, Retry};
+use lock_client::{
+    AcquireError, Hold, LockClient, LockGuard, Mode, Once, OnceError, Period, PermitError, QueryError, Retry,
+};
 
 /// A client library. `id` is the number of the call within the process.
 pub(super) trait Library {

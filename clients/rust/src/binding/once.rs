@@ -3,8 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use crate::engine;
-use lock_client::Period;
-use lock_client::cores::period_of_call;
+use lock_client::{Period, period_of_call};
 
 use super::{Error, Held};
 

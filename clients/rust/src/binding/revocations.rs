@@ -42,7 +42,7 @@ pub(super) fn queue() -> (Hook, Revocations) {
     let (sender, receiver) = mpsc::unbounded_channel();
     let hook = move |session: &LockClient| {
         let sender = sender.clone();
-        lock_client::cores::start_hooks_without_io(session);
+        lock_client::library::start_hooks_without_io(session);
         session.on_revoke(move |revocation| {
             let (flushed, answer) = blocking::channel();
             drop(sender.send(PendingRevocation { revocation, flushed }));

@@ -11,10 +11,9 @@ use std::pin::{Pin, pin};
 use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
-use lock_client::cores::Hold;
-use lock_client::cores::{after_losses, end_grant, keep_claiming};
+use lock_client::library::{after_losses, end_grant};
 use lock_client::{
-    ClaimError, FencingToken, LockClient, LockGuard, LockName, Mode, Permit, PermitError, PermitSize, Ticket,
+    ClaimError, FencingToken, Hold, LockClient, LockGuard, LockName, Mode, Permit, PermitError, PermitSize, Ticket,
     WatchedLock,
 };
 
@@ -317,7 +316,7 @@ async fn claim_or(
     tokio::select! {
         biased;
         // The box keeps the future small for an acquire without a ticket.
-        claimed = Box::pin(keep_claiming(client, ticket)) => Ok((vec![claimed?], true)),
+        claimed = Box::pin(client.keep_claiming(ticket)) => Ok((vec![claimed?], true)),
         guards = acquire => Ok((guards?, false)),
     }
 }

@@ -3,10 +3,9 @@
 use std::fmt;
 use std::time::Duration;
 
-use lock_client::cores::RefusalClass;
 use lock_client::{
     AcquireError, Cause, ClaimError, CloseError, ClusterIdentity, ConnectError, LockName, OnceError, PERIOD_MAX,
-    PeriodError, PublishError, QueryError, Ticket, TransferError, out_of_range,
+    PeriodError, PublishError, QueryError, RefusalClass, Ticket, TransferError, out_of_range,
 };
 use wire::readable;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use lock_client::cores::{Hold, fail_promptly, park};
-use lock_client::{LockGuard, TRANSFER_MAX, out_of_range};
+use lock_client::library::{fail_promptly, park};
+use lock_client::{Hold, LockGuard, TRANSFER_MAX, out_of_range};
 
 use super::Error;
 

@@ -8,7 +8,7 @@ use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use lock_client::cores::{BlockedLock, Pass, RunningBlock, after_losses, blocked_lock, blocked_locks};
+use lock_client::library::{BlockedLock, Pass, RunningBlock, after_losses, blocked_lock, blocked_locks};
 use lock_client::{LockName, Mode};
 
 use super::{Error, ErrorKind, EventKind, Mutex, Session, Sessions, Wait};

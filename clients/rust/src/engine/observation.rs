@@ -5,7 +5,7 @@ use std::pin::{Pin, pin};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use lock_client::cores::{has_lock, has_permit};
+use lock_client::library::{has_lock, has_permit};
 use lock_client::{LockClient, LockName, Mode, SessionState};
 use tracing::Instrument;
 use tracing::field::Empty;

@@ -10,8 +10,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use lock_client::cores::{Hold, wait_before_run};
-use lock_client::{Holder, LockName, Mark, Mode, Once, OnceError, Period, Retry, RunRequest};
+use lock_client::{Hold, Holder, LockName, Mark, Mode, Once, OnceError, Period, Retry, RunRequest, wait_before_run};
 
 use super::request::{check_max_hold, wait_error};
 use super::session::Session;

@@ -14,7 +14,6 @@ pub use lock_protocol::history::{
     BLOCKERS_MAX, Blocker, Ended, Gap, GapCause, HistoryFilter, HistoryPage, HistoryQuery, Kind, Order, Position,
     RECORDS_MAX, Record, RecordJson,
 };
-#[doc(hidden)]
 pub use lock_protocol::history::{Impact, Outage};
 use lock_protocol::{AuxiliaryAnswer, AuxiliaryCall, Refusal, SessionId, ViewSummary};
 use serde::ser::{Serialize, SerializeStruct, Serializer};
@@ -46,12 +45,10 @@ pub struct History {
     /// The intervals that no responding member covers, oldest first.
     pub gaps: Vec<Gap>,
     /// The latest 100 outages in the span, oldest first. Each is known to the member that ended it as primary.
-    #[doc(hidden)]
     pub outages: Vec<Outage>,
     /// Each member that returned no history, with its address and the reason.
     pub unanswered: Vec<String>,
     /// The name in the certificate of each session that has one.
-    #[doc(hidden)]
     pub identities: BTreeMap<SessionId, String>,
 }
 

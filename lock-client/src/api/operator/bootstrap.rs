@@ -11,7 +11,6 @@ impl Operator {
     ///
     /// # Errors
     /// As [`Operator::level_at`].
-    #[doc(hidden)]
     pub async fn may_bootstrap_at(member: &Endpoint, tls: Option<&Tls>) -> Result<bool, Refusal> {
         match ask(member, tls, AuxiliaryCall::MayBootstrap).await? {
             AuxiliaryAnswer::MayBootstrap(may) => Ok(may),
@@ -24,7 +23,6 @@ impl Operator {
     ///
     /// # Errors
     /// As [`Operator::level_at`]. Also [`Refusal::Invalid`] if the member has another code or none.
-    #[doc(hidden)]
     pub async fn allow_bootstrap_at(member: &Endpoint, tls: Option<&Tls>, code: &str) -> Result<(), Refusal> {
         match ask(member, tls, AuxiliaryCall::AllowBootstrap(code.to_owned())).await? {
             AuxiliaryAnswer::BootstrapAllowed => Ok(()),

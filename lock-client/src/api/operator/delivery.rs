@@ -16,7 +16,6 @@ tokio::task_local! {
 }
 
 /// What has become of the changes that a caller has requested.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Delivery {
     /// The last change may have reached a member and has no definite answer, so it may still take effect.
@@ -27,7 +26,6 @@ pub struct Delivery {
 
 impl Operator {
     /// Runs `calls`, and reports the delivery of the changes among them. They must come one after the other.
-    #[doc(hidden)]
     pub async fn track<T>(calls: impl Future<Output = T>) -> (T, Delivery) {
         DELIVERY.scope(Cell::default(), async { (calls.await, DELIVERY.with(Cell::get)) }).await
     }

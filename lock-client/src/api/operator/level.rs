@@ -20,7 +20,6 @@ impl Operator {
     ///
     /// # Errors
     /// As [`Operator::level_at`].
-    #[doc(hidden)]
     pub async fn preferred_primaries_at(member: &Endpoint, tls: Option<&Tls>) -> Result<Vec<u64>, Refusal> {
         match ask(member, tls, AuxiliaryCall::PreferredPrimaries).await? {
             AuxiliaryAnswer::PreferredPrimaries(ids) => Ok(ids),
@@ -32,7 +31,6 @@ impl Operator {
     ///
     /// # Errors
     /// As [`Operator::level_at`].
-    #[doc(hidden)]
     pub async fn forwards_at(member: &Endpoint, tls: Option<&Tls>) -> Result<bool, Refusal> {
         match ask(member, tls, AuxiliaryCall::Forwards).await? {
             AuxiliaryAnswer::Forwards(forwards) => Ok(forwards),

@@ -22,7 +22,6 @@ const CHECK_BACKOFF: u32 = 20;
 /// Longest interval after a slow check.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
-#[doc(hidden)]
 impl Operator {
     /// Makes the call, and repeats it after a failover. After [`QueryError::NoPrimary`], it may have taken effect.
     pub async fn reservation_call(&self, call: ReservationCall) -> Result<ReservationAnswer, QueryError> {
@@ -71,7 +70,6 @@ impl LockClient {
     /// `InUse` only if the grant was lost before it became a reservation.
     ///
     /// The session must serve only this take, and the caller must close it afterwards.
-    #[doc(hidden)]
     pub async fn reserve_after<Grant, E: From<QueryError>>(
         &self,
         take: &Take,

@@ -46,7 +46,6 @@ impl ClusterIdentity {
     /// Words for the report of a lost lease, if a member and this client have refused each other in TLS since the last
     /// renewal. They follow the advice on the grace period, because the cause can also be an outage and one outdated
     /// endpoint.
-    #[doc(hidden)]
     pub fn last_refusal(&self) -> Option<String> {
         lock_unless_forked(&self.0.refusal)?.clone()
     }

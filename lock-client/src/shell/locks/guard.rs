@@ -140,7 +140,6 @@ impl LockGuard {
     }
 
     /// The cluster of its session, unless that session was dropped.
-    #[doc(hidden)]
     pub fn cluster(&self) -> Option<ClusterIdentity> {
         self.local.context()?.shared.identity.get().cloned()
     }

@@ -4,10 +4,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use futures::future::{FutureExt, Shared, try_join_all};
-use lock_client::cores::{Hold, Unused, unused, wait_before_run};
 use lock_client::{
-    AcquireError, AttemptError, ClaimError, LockClient, LockValue, Mode, OnceError, OutageLimit, Period, PermitError,
-    PermitSize, PublishError, QueryError, Retry, RunOutcome, RunRequest, Ticket, TransferError, Wait, across_sessions,
+    AcquireError, AttemptError, ClaimError, Hold, LockClient, LockValue, Mode, OnceError, OutageLimit, Period,
+    PermitError, PermitSize, PublishError, QueryError, Retry, RunOutcome, RunRequest, Ticket, TransferError, Unused,
+    Wait, across_sessions, wait_before_run,
 };
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
@@ -238,7 +238,7 @@ async fn run(client: &LockClient, name: &str, period: Period, retry: bool) -> Re
     }
     let request = RunRequest::new(period, if retry { Retry::AfterFailure } else { Retry::Never });
     // If the period turns out to be done, no job runs, so another caller must not take the guard for an active run.
-    let _unused = unused(client, name);
+    let _unused = client.mark_unused(name);
     let skipped = if let Some(guard) = client.try_acquire(name, Mode::Exclusive).await? {
         // A lease that is nearly over must not use up the period.
         client.until_lease_is_fresh().await;

@@ -3,8 +3,7 @@
 use std::time::SystemTime;
 
 use hyper::StatusCode;
-use lock_client::TransferError;
-use lock_client::cores::period_of_call;
+use lock_client::{TransferError, period_of_call};
 use serde_json::json;
 
 use super::Api;

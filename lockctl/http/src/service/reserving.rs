@@ -3,10 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lock_client::cores::Hold;
-use lock_client::cores::RefusalClass;
 use lock_client::reservation::{ReservationAnswer, ReservationCall, Take};
-use lock_client::{LockClient, Mode, Operator, QueryError};
+use lock_client::{Hold, LockClient, Mode, Operator, QueryError, RefusalClass};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::waiting::REPORT_WAIT;

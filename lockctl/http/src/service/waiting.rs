@@ -3,8 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use futures::future::try_join_all;
-use lock_client::cores::{is_used_elsewhere, until_used_elsewhere, wait_before_run};
-use lock_client::{LockClient, Mode, QueryError};
+use lock_client::{LockClient, Mode, QueryError, wait_before_run};
 use serde::Serialize;
 use tokio::time::{Instant, timeout, timeout_at};
 use wire::readable;
@@ -115,7 +114,7 @@ impl Service {
             return Ok(None);
         };
         let is_new = self.decide(|sessions, now| sessions.is_new(now, key, sent, &request.wanted))?;
-        if !is_new || !is_used_elsewhere(&client, &locks).await {
+        if !is_new || !client.is_used_elsewhere(&locks).await {
             return Ok(None);
         }
         // If the holder has left meanwhile, or the cluster is slow, the try continues as usual.
@@ -132,7 +131,7 @@ impl Service {
         let (Some(locks), Some(link)) = (tried_locks(request), self.link(key)) else {
             return std::future::pending().await;
         };
-        until_used_elsewhere(&link.client().await, &locks).await;
+        link.client().await.until_used_elsewhere(&locks).await;
     }
 
     /// A lock is in use only if the cluster has put the session into its queue.

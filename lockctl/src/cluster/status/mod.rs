@@ -12,8 +12,7 @@ mod warnings;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use lock_client::cores::Condition;
-use lock_client::{MemberStatus, RetainedLocks, Role, ViewMember, ViewSummary};
+use lock_client::{Condition, MemberStatus, RetainedLocks, Role, ViewMember, ViewSummary};
 use serde::Serialize;
 
 use crate::cluster::level::Level;

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
-use lock_client::cores::{Hold, LockId, Receipt, RunningBlock};
-use lock_client::{LockGuard, LockName, Mode, Period, Releasing, lease_margin};
+use lock_client::library::{LockId, Receipt, RunningBlock};
+use lock_client::{Hold, LockGuard, LockName, Mode, Period, Releasing, lease_margin};
 
 use super::blocks::Blocks;
 use super::guard::{check_transfer, failed, publish, succeeded, transfer};
