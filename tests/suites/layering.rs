@@ -208,6 +208,16 @@ fn code_lines(directory: &str) -> Vec<(String, String)> {
 }
 
 #[test]
+fn no_product_uses_a_hidden_item_of_the_lock_client() {
+    let hidden = code_lines("lock-client/src").into_iter().filter(|(_, line)| line.contains("doc(hidden)"));
+    assert_eq!(hidden.count(), 2, "only the modules `cores` and `mutant` are hidden");
+    let products = ["clients/rust", "clients/python", "clients/node", "lockctl", "lockctl/http", "lock-journal", "yfs"];
+    for (location, line) in products.iter().flat_map(|product| code_lines(&format!("{product}/src"))) {
+        assert!(!line.contains("cores::") && !line.contains("lock_client::mutant"), "{location}");
+    }
+}
+
+#[test]
 fn cores_use_no_io_clock_thread_or_random_numbers() {
     for (location, line) in CORES.iter().flat_map(|directory| code_lines(directory)) {
         for word in FORBIDDEN {
