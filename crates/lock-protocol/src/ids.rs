@@ -62,13 +62,13 @@ impl LockName {
     }
 }
 
-/// A name hashes and compares like its text, so maps can be searched with a text.
 impl AsRef<str> for LockName {
     fn as_ref(&self) -> &str {
         &self.0
     }
 }
 
+/// A name hashes and compares like its text, so maps can be searched with a text.
 impl Borrow<str> for LockName {
     fn borrow(&self) -> &str {
         &self.0

@@ -1,14 +1,14 @@
 //! Decides what a call does across sessions: when it opens one, how long it waits out an outage, and when it starts
 //! again (C6). The `plumeria` crate, `lockctl` and the HTTP service all acquire through [`across_sessions`].
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use crate::{AcquireError, PermitError, QueryError};
 
 /// Runs `attempt` in the current session, and again until it succeeds or fails for good.
 ///
 /// A lost session is replaced however often that happens, because the call has not had its answer yet. Only an outage
-/// counts against `limit`.
+/// counts against `limit`. There is no pause between attempts, so each must do its own waiting.
 ///
 /// # Errors
 /// The error of the last attempt, or the source's [explanation](SessionSource::explain) of why it has no session.
@@ -95,7 +95,8 @@ pub trait SessionSource {
     /// Searches for a primary once, and makes the new session the current one.
     fn open(&self) -> impl Future<Output = Result<Self::Session, Self::OpenError>>;
 
-    /// Like [`SessionSource::open`], but returns `None` after `limit`. By default, this needs a tokio runtime.
+    /// Like [`SessionSource::open`], but ends after `limit`. By default, it then drops the search and returns `None`,
+    /// which needs a tokio runtime.
     fn open_within(&self, limit: Duration) -> impl Future<Output = Option<Result<Self::Session, Self::OpenError>>> {
         async move { tokio::time::timeout(limit, self.open()).await.ok() }
     }
@@ -121,6 +122,8 @@ pub struct OutageLimit {
     total: Duration,
     /// Counts from the start of each outage.
     each: Duration,
+    /// Unlike the other limits, it follows the wall clock.
+    end: Option<SystemTime>,
     /// Whether even the first search ends at the limit.
     is_deadline: bool,
 }
@@ -133,23 +136,25 @@ impl OutageLimit {
 
     /// Like [`OutageLimit::deadline`], but the first search for a primary always gets its connect timeout.
     pub fn total(started: Instant, limit: Duration) -> Self {
-        OutageLimit { started, total: limit, each: Duration::MAX, is_deadline: false }
+        OutageLimit { started, total: limit, each: Duration::MAX, end: None, is_deadline: false }
     }
 
-    /// Each outage gets the whole `limit`, so the time spent waiting for other holders does not count.
+    /// Opening each session gets the whole `limit`, so the time spent waiting for other holders does not count. While
+    /// the call has a session, any limit above zero lets it wait indefinitely.
     pub fn each(limit: Duration) -> Self {
-        OutageLimit { started: Instant::now(), total: Duration::MAX, each: limit, is_deadline: false }
+        OutageLimit { started: Instant::now(), total: Duration::MAX, each: limit, end: None, is_deadline: false }
     }
 
-    /// Also stops waiting once `rest` has passed from now.
+    /// Also stops waiting at `end`.
     #[must_use]
-    pub fn at_most(self, rest: Duration) -> Self {
-        OutageLimit { total: self.total.min(self.started.elapsed().saturating_add(rest)), ..self }
+    pub fn until(self, end: SystemTime) -> Self {
+        OutageLimit { end: Some(end), ..self }
     }
 
     /// Returns how long the call would wait out an outage that began now.
     pub fn left(&self) -> Duration {
-        self.each.min(self.total.saturating_sub(self.started.elapsed()))
+        let left = self.each.min(self.total.saturating_sub(self.started.elapsed()));
+        self.end.map_or(left, |end| left.min(end.duration_since(SystemTime::now()).unwrap_or_default()))
     }
 }
 
@@ -279,7 +284,7 @@ mod tests {
         let patient = OutageLimit::each(HOUR);
         assert_eq!(call(patient, &[OUTAGE, OUTAGE, Ok(1)], vec![]).await, Ok(1));
         assert_eq!(call(patient, &[OUTAGE, Err("denied"), Ok(1)], vec![]).await, Err("denied".into()));
-        assert_eq!(call(patient.at_most(Duration::ZERO), &[OUTAGE, Ok(1)], vec![]).await, Err("outage".into()));
+        assert_eq!(call(patient.until(SystemTime::UNIX_EPOCH), &[OUTAGE, Ok(1)], vec![]).await, Err("outage".into()));
     }
 
     #[tokio::test]

@@ -16,7 +16,7 @@ use crate::shell::locks::sets;
 pub enum Wait {
     /// Until the lock is granted.
     Unlimited,
-    /// At most this time, including the search for a primary.
+    /// At most this time.
     AtMost(Duration),
     /// Only until it is known that the lock is in use.
     Try,

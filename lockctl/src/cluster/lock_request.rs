@@ -100,7 +100,7 @@ impl<'a> LockRequest<'a> {
             Wait::AtMost(limit) if !limit.is_zero() => OutageLimit::total(started, limit),
             Wait::AtMost(_) | Wait::Try => OutageLimit::total(started, self.outage_grace),
         };
-        self.period_end.map_or(limit, |end| limit.at_most(end.duration_since(SystemTime::now()).unwrap_or_default()))
+        self.period_end.map_or(limit, |end| limit.until(end))
     }
 }
 
@@ -157,8 +157,9 @@ pub(super) async fn in_session<T>(
     let (waiting, attempt) = (&Waiting::new(request), &attempt);
     let sessions = Sessions::new(common, request.lease, |cause: &str| waiting.show_outage(cause));
     let attempt = |client: LockClient| async move {
-        let acquired = attempt(&client, waiting).await?;
-        Ok((client, acquired, waiting.elapsed()))
+        let acquired = attempt(&client, waiting).await;
+        waiting.clear();
+        Ok((client, acquired?, waiting.elapsed()))
     };
     let result = tokio::select! {
         result = across_sessions(&sessions, request.outage_limit(waiting.since), attempt) => result,

@@ -13,6 +13,8 @@ use crate::output::failure::Failure;
 
 /// Longest wait for the end of a session that holds no valid lock. After that it ends with its lease.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Shortest search that follows an earlier one. It is long enough to get an answer from each member.
+const SEARCH_MIN: Duration = Duration::from_millis(500);
 /// Begins the message of a search that has found no primary.
 const NO_SESSION: &str = "could not connect to the cluster";
 
@@ -49,6 +51,12 @@ impl<'a, F> Sessions<'a, F> {
         Sessions { common, lease, on_outage, current: RefCell::new(None) }
     }
 
+    async fn search(&self, limit: Duration) -> Result<LockClient, ConnectError> {
+        let client = builder(self.common, limit).name(client_name(self.common)).lease(self.lease).connect().await?;
+        self.current.replace(Some(client.clone()));
+        Ok(client)
+    }
+
     pub(super) async fn close(self) {
         if let Some(client) = self.current.into_inner() {
             close(&client).await;
@@ -66,10 +74,12 @@ impl<F: Fn(&str)> SessionSource for Sessions<'_, F> {
     }
 
     async fn open(&self) -> Result<LockClient, ConnectError> {
-        let builder = builder(self.common, self.common.connect_timeout());
-        let client = builder.name(client_name(self.common)).lease(self.lease).connect().await?;
-        self.current.replace(Some(client.clone()));
-        Ok(client)
+        self.search(self.common.connect_timeout()).await
+    }
+
+    /// A search that knows its limit asks all members once more before the end, and reports their latest answers.
+    async fn open_within(&self, limit: Duration) -> Option<Result<LockClient, ConnectError>> {
+        Some(self.search(limit.clamp(SEARCH_MIN, self.common.connect_timeout())).await)
     }
 
     async fn is_outage(&self, error: &ConnectError) -> bool {
@@ -89,7 +99,7 @@ impl<F: Fn(&str)> SessionSource for Sessions<'_, F> {
     async fn explain(&self, reason: NoSession<ConnectError>, waited: Duration) -> Failure {
         let error = match reason {
             NoSession::Failed(error) => error,
-            NoSession::TimedOut { last, .. } => last.expect("only a deadline ends the first search"),
+            NoSession::TimedOut { last, .. } => last.unwrap_or(ConnectError::NoPrimary { waited, tried: Vec::new() }),
         };
         match error {
             ConnectError::NoPrimary { tried, .. } => {
