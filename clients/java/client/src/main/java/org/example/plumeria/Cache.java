@@ -1,10 +1,8 @@
 package org.example.plumeria;
 
-import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Optional;
-import java.util.SequencedMap;
 import java.util.SequencedSet;
 import java.util.Set;
 import org.jspecify.annotations.Nullable;
@@ -12,20 +10,18 @@ import org.jspecify.annotations.Nullable;
 /** Decides which idle locks stay with the client (C1). Any decision is safe. */
 final class Cache {
     private static final long HOT_IDLE = 200 * Clerk.MS;
-    /** Time for which a lock is not hot after another client has asked for it. */
-    private static final long WANTED_TIME = 10 * Clerk.SECOND;
 
     private final Clerk clerk;
     private final SequencedSet<LocalLock> hot = new LinkedHashSet<>();
     private final SequencedSet<LocalLock> explicit = new LinkedHashSet<>();
     private final Heat heat = new Heat();
-    /** Monotonic times until which names are not hot, the earliest first. */
-    private final SequencedMap<String, Long> wantedUntil = new LinkedHashMap<>();
+    private final Trials trials;
 
     private long nextSweep;
 
     Cache(Clerk clerk) {
         this.clerk = clerk;
+        trials = new Trials(clerk.settings.cacheLocks());
     }
 
     /** Starts a use without a waiter if the lock is cached and free. Call it outside a step. */
@@ -63,19 +59,26 @@ final class Cache {
         return Optional.of(guard);
     }
 
-    /** Records that another client has asked for the lock. */
-    void onWanted(String name) {
-        wantedUntil.putLast(name, clerk.now + WANTED_TIME);
-        if (wantedUntil.size() > Heat.NAMES_MAX) {
-            wantedUntil.pollFirstEntry();
+    /** Ends the trial of the lock's grant, if it has one. */
+    void endTrial(LocalLock lock, boolean isReused) {
+        Grant grant = lock.grant;
+        if (grant == null || !grant.isOnTrial) {
+            return;
+        }
+        grant.isOnTrial = false;
+        if (isReused) {
+            trials.onWon(lock.name);
+        } else {
+            trials.onLost(lock.name);
         }
     }
 
     /** Decides after the first use of a grant whether the lock stays, and enters it if so. */
     boolean admits(LocalLock lock, Caching caching) {
         if (caching == Caching.HOT) {
-            boolean isHot = heat.onUse(lock.name, clerk.now, lock.heldGrant().waited);
-            if (!isHot || clerk.now < wantedUntil.getOrDefault(lock.name, 0L)) {
+            Grant grant = lock.heldGrant();
+            grant.isOnTrial = heat.onUse(lock.name, clerk.now, grant.waited) && trials.favours(lock.name, grant.token);
+            if (!grant.isOnTrial) {
                 return false;
             }
         }

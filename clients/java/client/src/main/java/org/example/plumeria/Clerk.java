@@ -74,10 +74,10 @@ final class Clerk {
 
     final PendingTries tries = new PendingTries(this);
     final Queries queries = new Queries(this);
-    final Cache cache = new Cache(this);
     final Blocks blocks = new Blocks(this);
     final Mistakes mistakes = new Mistakes(this);
     final LongWaits longWaits = new LongWaits(this);
+    final Cache cache;
     final Events events;
     final Hooks hooks;
     final Pace pace;
@@ -113,6 +113,7 @@ final class Clerk {
 
     Clerk(Settings settings) {
         this.settings = settings;
+        cache = new Cache(this);
         events = new Events(this);
         hooks = new Hooks(this, settings.onRevoke());
         pace = new Pace(settings.lease().toNanos());

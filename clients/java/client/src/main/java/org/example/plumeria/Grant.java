@@ -26,6 +26,8 @@ final class Grant {
     /** The caching under which it is in the cache, or null. */
     @Nullable
     Caching cachedAs;
+    /** It is cached as a hot lock, and has not been used since. */
+    boolean isOnTrial;
     /** The program has read its token (C3). */
     boolean isTokenRead;
     /** It goes back when its current users have stopped. Other shared users can still join them. */

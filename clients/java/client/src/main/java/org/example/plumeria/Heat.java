@@ -8,7 +8,7 @@ final class Heat {
     /** Repeats within a second that make the client hot. */
     private static final int HOT_REPEATS = 100;
     /** Most names that the client stores in one second. */
-    static final int NAMES_MAX = 16_384;
+    private static final int NAMES_MAX = 16_384;
 
     /** Number of the current second of the monotonic clock. */
     private long second;

@@ -141,6 +141,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     void onStarted(Caching caching) {
         users++;
         heldGrant().onStarted(caching);
+        clerk.cache.endTrial(this, true);
     }
 
     void onStopped() {
@@ -335,7 +336,6 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
 
     private void onWanted(Grant held) {
         held.onWanted(clerk.arrivals, clerk.now);
-        clerk.cache.onWanted(name);
         if (held.mode == Mode.SHARED) {
             clerk.yielding.add(this);
         }
@@ -387,6 +387,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     }
 
     private void drop() {
+        clerk.cache.endTrial(this, false);
         grant = null;
         clerk.cache.remove(this);
         clerk.yielding.remove(this);

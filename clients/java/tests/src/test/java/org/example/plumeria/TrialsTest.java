@@ -1,0 +1,49 @@
+package org.example.plumeria;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.util.stream.LongStream;
+import org.junit.jupiter.api.Test;
+
+class TrialsTest {
+    private final Trials trials = new Trials(2);
+
+    @Test
+    void seventeenLostTrialsStopMostCachingUntilTrialsAreWonAgain() {
+        lose(16);
+        assertEquals(6400, favoured("new"));
+        lose(1);
+        assertEquals(1500, favoured("new"), 100);
+        lose(100);
+        assertEquals(100, favoured("new"), 10);
+        for (int name = 0; name < 17; name++) {
+            trials.onWon("stays/" + name);
+        }
+        assertEquals(6400, favoured("new"));
+    }
+
+    @Test
+    void aWinnerGetsATrialUntilItLosesOneOrIsForgotten() {
+        trials.onWon("forgotten");
+        trials.onWon("loses");
+        trials.onWon("stays");
+        lose(100);
+        trials.onLost("loses");
+        assertEquals(6400, favoured("stays"));
+        assertTrue(favoured("forgotten") < 200 && favoured("loses") < 200);
+    }
+
+    private void lose(int count) {
+        for (int trial = 0; trial < count; trial++) {
+            trials.onLost("moves");
+        }
+    }
+
+    /** Counts the grants among 6,400 that would get a trial. */
+    private long favoured(String name) {
+        return LongStream.rangeClosed(1, 6400)
+                .filter(token -> trials.favours(name, token))
+                .count();
+    }
+}
