@@ -50,7 +50,7 @@ async fn search_repeatedly<S: SessionSource>(
 ) -> Result<S::Session, NoSession<S::OpenError>> {
     let began = Instant::now();
     let allowed = limit.left();
-    let left = || allowed.saturating_sub(began.elapsed());
+    let left = || limit.left().min(allowed.saturating_sub(began.elapsed()));
     let mut last = None;
     loop {
         // Even a call that does not wait out outages needs time to find the primary.
@@ -96,7 +96,7 @@ pub trait SessionSource {
     fn open(&self) -> impl Future<Output = Result<Self::Session, Self::OpenError>>;
 
     /// Like [`SessionSource::open`], but ends after `limit`. By default, it then drops the search and returns `None`,
-    /// which needs a tokio runtime.
+    /// which needs a tokio runtime. Only `None` ends the searches of an [`OutageLimit::deadline`].
     fn open_within(&self, limit: Duration) -> impl Future<Output = Option<Result<Self::Session, Self::OpenError>>> {
         async move { tokio::time::timeout(limit, self.open()).await.ok() }
     }

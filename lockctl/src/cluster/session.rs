@@ -79,7 +79,7 @@ impl<F: Fn(&str)> SessionSource for Sessions<'_, F> {
 
     /// A search that knows its limit asks all members once more before the end, and reports their latest answers.
     async fn open_within(&self, limit: Duration) -> Option<Result<LockClient, ConnectError>> {
-        Some(self.search(limit.clamp(SEARCH_MIN, self.common.connect_timeout())).await)
+        Some(self.search(limit.max(SEARCH_MIN).min(self.common.connect_timeout())).await)
     }
 
     async fn is_outage(&self, error: &ConnectError) -> bool {

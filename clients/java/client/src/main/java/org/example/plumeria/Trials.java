@@ -23,7 +23,7 @@ final class Trials {
     /** Whether this grant gets a trial. */
     boolean favours(String name, long token) {
         // The token serves as a random number from 0 to 1. Tokens can have a regular step, so they are hashed.
-        double random = (token * 0x9E3779B97F4A7C15L >>> 32) / 0x1p32;
+        double random = ((token * 0x9E3779B97F4A7C15L) >>> 32) / 0x1p32;
         return winners.contains(name) || score > 0.5 || random < Math.max(score * score, SHARE_MIN);
     }
 

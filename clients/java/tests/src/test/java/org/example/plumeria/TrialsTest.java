@@ -41,8 +41,8 @@ class TrialsTest {
     }
 
     /** Counts the grants among 6,400 that would get a trial. */
-    private long favoured(String name) {
-        return LongStream.rangeClosed(1, 6400)
+    private int favoured(String name) {
+        return (int) LongStream.rangeClosed(1, 6400)
                 .filter(token -> trials.favours(name, token))
                 .count();
     }
