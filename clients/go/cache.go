@@ -149,6 +149,11 @@ func (s *session) evict(order *list.List, idle time.Duration) {
 		s.cache.remove(l)
 		if g := l.grant; g != nil && l.users == 0 {
 			g.isSpent = true
+			if !g.isExplicit {
+				// The trial of a hot lock does not count as lost. A short rest does not show that a lock moves
+				// between clients.
+				g.isOnTrial = false
+			}
 			s.touch(l)
 		}
 	}

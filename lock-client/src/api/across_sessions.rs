@@ -50,6 +50,7 @@ async fn search_repeatedly<S: SessionSource>(
 ) -> Result<S::Session, NoSession<S::OpenError>> {
     let began = Instant::now();
     let allowed = limit.left();
+    // `allowed` is the time for this outage. The limit is read again, because the wall clock can jump past its end.
     let left = || limit.left().min(allowed.saturating_sub(began.elapsed()));
     let mut last = None;
     loop {

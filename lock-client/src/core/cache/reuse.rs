@@ -2,8 +2,9 @@
 //! any time.
 //!
 //! When the first use of a grant ends, the client either releases the lock or starts a *trial*. The
-//! next local use wins the trial, and a revoke or an eviction before that loses it. A lock that has
-//! won its last trial always gets another one. For the other locks, the client's [`Score`] decides.
+//! next local use wins the trial, and a revoke or an eviction before that loses it. A hot lock that
+//! merely cools has no result. A lock that has won its last trial always gets another one. For the other
+//! locks, the client's [`Score`] decides.
 //!
 //! A history per name alone would say nothing about new names, and hints from the primary would require it to remember
 //! the last holder of every free lock.
@@ -72,6 +73,11 @@ pub(super) struct Reuse {
 impl Reuse {
     pub(super) fn is_on_trial(self) -> bool {
         self.is_on_trial
+    }
+
+    /// Ends the trial without a result.
+    pub(super) fn cancel_trial(&mut self) {
+        self.is_on_trial = false;
     }
 
     #[inline]

@@ -84,6 +84,8 @@ impl<W> CachedLock<W> {
         if cold_ns > step.now_ns {
             return Some(cold_ns);
         }
+        // A rest does not show that locks move between clients, and keeping this one has delayed nobody.
+        self.reuse.cancel_trial();
         self.uncache(step);
         None
     }

@@ -28,6 +28,24 @@ fn a_cached_lock_is_acquired_again_without_a_request() {
 }
 
 #[test]
+fn c1_a_revoke_loses_a_trial_but_a_rest_does_not() {
+    let result_of = |end: fn(&mut Script)| {
+        let mut script = Script::cached(Exclusive, 5);
+        script.lock.begin_trial(FencingToken(5));
+        end(&mut script);
+        script.flushed(5);
+        assert_eq!(script.sent_texts(), ["release 5"]);
+        script.lock.take_trial_result()
+    };
+    let rest = |script: &mut Script| {
+        script.now_ns += crate::core::cache::uses::HOT_IDLE_NS;
+        script.step(|lock, step| lock.cool(FencingToken(5), step));
+    };
+    assert_eq!(result_of(|script| _ = script.revoke(5, None)), Some(false));
+    assert_eq!(result_of(rest), None);
+}
+
+#[test]
 pub(crate) fn l45_a_lock_is_in_use_only_under_a_valid_guard_that_conflicts() {
     let mut script = Script::cached(Exclusive, 5);
     let answers =

@@ -15,7 +15,7 @@ final class Cache {
     private final SequencedSet<LocalLock> hot = new LinkedHashSet<>();
     private final SequencedSet<LocalLock> explicit = new LinkedHashSet<>();
     private final Heat heat = new Heat();
-    private final Trials trials;
+    final Trials trials;
 
     private long nextSweep;
 
@@ -75,15 +75,15 @@ final class Cache {
 
     /** Decides after the first use of a grant whether the lock stays, and enters it if so. */
     boolean admits(LocalLock lock, Caching caching) {
+        if (caching == Caching.NEVER || clerk.settings.cacheLocks() == 0) {
+            return false;
+        }
         if (caching == Caching.HOT) {
             Grant grant = lock.heldGrant();
             grant.isOnTrial = heat.onUse(lock.name, clerk.now, grant.waited) && trials.favours(lock.name, grant.token);
             if (!grant.isOnTrial) {
                 return false;
             }
-        }
-        if (caching == Caching.NEVER || clerk.settings.cacheLocks() == 0) {
-            return false;
         }
         remove(lock);
         if (hot.size() + explicit.size() >= clerk.settings.cacheLocks()) {
@@ -130,6 +130,8 @@ final class Cache {
     private void evict(Set<LocalLock> locks, long idle) {
         for (LocalLock lock : locks) {
             if (lock.users == 0 && clerk.now - lock.usedAt >= idle) {
+                // A rest loses no trial, because it does not show that locks move between clients.
+                lock.heldGrant().isOnTrial = false;
                 lock.giveUp();
             }
         }

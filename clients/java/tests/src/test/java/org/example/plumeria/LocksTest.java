@@ -30,6 +30,7 @@ import java.util.concurrent.atomic.AtomicIntegerArray;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.locks.Lock;
 import java.util.concurrent.locks.ReadWriteLock;
+import java.util.stream.LongStream;
 import org.example.plumeria.junit.PlumeriaCluster;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
@@ -52,6 +53,41 @@ class LocksTest {
         for (Future<Integer> worker : workers) {
             assertTrue(get(worker) >= 5);
         }
+    }
+
+    @Test
+    void revokesStopTheCachingOfHotLocksButRestsDoNot(Plumeria client, Plumeria other) throws Exception {
+        Cache cache = client.clerk.cache;
+        for (int number = 0; number < 30; number++) {
+            useUntilCached(client, "rests/" + number);
+        }
+        waitUntil(() -> client.clerk.get(cache::isEmpty));
+        assertTrue(favoursAll(client));
+
+        AtomicInteger number = new AtomicInteger();
+        waitUntil(() -> {
+            String name = "moves/" + number.incrementAndGet();
+            useUntilCached(client, name);
+            other.request(name).use(guard -> {});
+            return !favoursAll(client);
+        });
+    }
+
+    /** Stops before the first use of the cached grant, which would win its trial. */
+    private static void useUntilCached(Plumeria client, String name) throws InterruptedException {
+        boolean isCached = false;
+        while (!isCached) {
+            client.request(name).use(guard -> {});
+            isCached = client.clerk.get(() -> {
+                LocalLock lock = client.clerk.locks.get(name);
+                return lock != null && lock.grant != null && lock.grant.isOnTrial;
+            });
+        }
+    }
+
+    private static boolean favoursAll(Plumeria client) {
+        return client.clerk.get(
+                () -> LongStream.range(1, 100).allMatch(token -> client.clerk.cache.trials.favours("new", token)));
     }
 
     private static int useAtRandom(Plumeria client, Random random, AtomicIntegerArray users) throws Exception {
