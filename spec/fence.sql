@@ -16,10 +16,11 @@
 -- 4. Mark the transaction, run the application's code, and check the mark.
 -- 5. Commit, also if the code only read. Roll back after any failure.
 --
--- To examine a block, read the activity of the transaction after setting the mark and after checking it. Report a block
--- that has not added to it. A strict client examines each block. Otherwise the library examines the first 100 blocks of
--- its process and then every 101st, because these statements are slow on a busy server. SQLite needs no examination,
--- because no other connection can write during the block. Neither do a revoke hook and a use that allows `no-table`.
+-- An examination reports a block that has added nothing to the activity of its transaction. In PostgreSQL, `examine`
+-- replaces `check`, and the fence's own activity is 0. In MySQL, read the activity after setting the mark and after
+-- checking it. A strict client examines each block. Otherwise the library examines the first 100 blocks of its process
+-- and then every 101st, because these statements are slow on a busy server. SQLite needs no examination, because no
+-- other connection can write during the block. Neither do a revoke hook and a use that allows `no-table`.
 --
 -- A line with "name:" begins a statement, and lists its parameters.
 
@@ -71,9 +72,14 @@ RETURNING name, seen, written, CAST(txid_current() AS TEXT) AS mark;
 -- It returns another mark or NULL in another transaction, and fails with SQLSTATE 25P02 in an aborted one.
 SELECT CAST(txid_current_if_assigned() AS TEXT) AS mark;
 
--- name: postgresql.activity
--- A statement locks each table that it uses. The objects of users have ids from 16384.
-SELECT COUNT(*) AS activity FROM pg_catalog.pg_locks WHERE pid = pg_backend_pid() AND relation >= 16384;
+-- name: postgresql.examine
+-- Like postgresql.check, and counts the transaction's locks other than the fence's own. A statement locks each table
+-- that it uses, and the objects of users have ids from 16384. A predicate lock can belong to an earlier transaction.
+SELECT CAST(txid_current_if_assigned() AS TEXT) AS mark, COUNT(*) AS activity
+FROM pg_catalog.pg_locks WHERE pid = pg_backend_pid() AND relation >= 16384
+    AND mode <> 'SIReadLock' AND NOT EXISTS (SELECT FROM pg_catalog.pg_class AS c
+        WHERE c.oid = relation AND (c.relkind IN ('i', 'I')
+            OR c.relname = 'plumeria_fences' AND mode = 'RowExclusiveLock'));
 
 -- name: mysql.find
 -- CREATE fails with error 1142 for lack of the privilege, even if the table exists. This tells whether it exists.

@@ -59,8 +59,8 @@ type options struct {
 	triesUntil time.Duration
 	// Time until the end of a job's period, if it is positive. A longer wait could block the next period.
 	periodLeft time.Duration
-	// Zero unless this is a job.
-	periodStart time.Time
+	// Nil unless this is a job.
+	looks *looks
 	// Nil unless the call fails if a lock or semaphore is in use.
 	try *pendingTry
 	// Nil without the option.
@@ -74,10 +74,12 @@ type options struct {
 	// Whether maxHold applies.
 	hasMaxHold bool
 	// See the fields of hold.
-	isBlock, isOfHook, isJob bool
+	isBlock, isOfHook bool
 	// The call cancels a ticket, so it is not a use.
 	isCancellation bool
 }
+
+func (o options) isJob() bool { return o.looks != nil }
 
 // with applies the program's options and the client's defaults.
 func (o options) with(c *Client, given []Option) options {
@@ -217,7 +219,7 @@ func (c *Client) acquire(ctx context.Context, wanted []wantedLock, o options) (*
 		}
 	}
 	// A job always needs a request.
-	if s := c.current.Load(); s != nil && len(wanted) == 1 && !o.isJob && ctx.Err() == nil {
+	if s := c.current.Load(); s != nil && len(wanted) == 1 && !o.isJob() && ctx.Err() == nil {
 		if guard := s.acquireCached(ctx, wanted[0], &o); guard != nil {
 			return guard, nil
 		}
@@ -229,7 +231,7 @@ func (c *Client) acquireUncached(ctx context.Context, wanted []wantedLock, o opt
 	ctx, cancel := o.limitWait(ctx)
 	defer cancel()
 	kind, names := KindLock, make([]string, len(wanted))
-	if o.isJob {
+	if o.isJob() {
 		kind = KindRun
 	}
 	for i, one := range wanted {
@@ -295,8 +297,8 @@ func checkPrefix(what, text string) error {
 
 // acquire claims the lock if secret is not nil. With the option [Ticket], it also waits for the lock.
 func (s *session) acquire(ctx context.Context, wanted []wantedLock, o options, g *gate, secret *wire.Secret) (*Guard, error) {
-	// A claim goes first, because only its outcome shows whether the ticket is valid.
-	if o.isTry && secret == nil {
+	// A claim goes first, because only its outcome shows whether the ticket is valid. A job skips for other reasons.
+	if o.isTry && secret == nil && !o.isJob() {
 		if err := s.askBeforeQueueing(ctx, wanted); err != nil {
 			return nil, err
 		}
@@ -351,6 +353,8 @@ func (s *session) take(ctx context.Context, wanted []wantedLock, o options, flus
 	for _, one := range wanted {
 		switch l := s.locks[one.name]; {
 		case l == nil:
+		case o.isJob() && !l.isHeldByRun():
+			// A job waits for any other local user.
 		case o.isTry && l.isUsedAgainst(one.mode) && !l.isHeldTentatively() && (s.isLive || l.hasSuspendedUser()):
 			s.successfulTries.Store(0)
 			return nil, heldInThisClient(one.name)
@@ -373,12 +377,13 @@ func (s *session) take(ctx context.Context, wanted []wantedLock, o options, flus
 	if o.try != nil {
 		o.try.finish = w.finish
 	}
+	if o.isJob() {
+		o.looks.begin(w)
+	}
 	w.join()
 	s.await(ctx, name, &w.wait, o.triesUntil, w.hasSeenUse, w.finish)
-	if o.isTry && w.err == nil {
-		s.successfulTries.Add(1)
-	} else if o.isTry {
-		s.successfulTries.Store(0)
+	if o.isTry && !o.isJob() {
+		s.countTry(w.err == nil)
 	}
 	return w.hold, w.explain(w.err)
 }

@@ -108,10 +108,7 @@ type result[T any] struct {
 }
 
 func callOnce[T any](ctx context.Context, k *link, kind callKind, build func(bool) wire.Call[T]) (answer T, err error) {
-	places := k.queries
-	if kind == fetchCall {
-		places = k.fetches
-	}
+	places := k.places(kind)
 	select {
 	case places <- struct{}{}:
 	case <-ctx.Done():
@@ -119,49 +116,91 @@ func callOnce[T any](ctx context.Context, k *link, kind callKind, build func(boo
 	case <-k.done:
 		return answer, errInterrupted
 	}
-	results, s := make(chan result[T], 1), k.session
+	s := k.session
 	s.enter()
 	// The connection may be a spare one by now.
 	if s.link != k {
 		s.mu.Unlock()
 		return answer, errInterrupted
 	}
-	sent := s.now.mono
-	if kind == queryCall {
-		k.calls = append(k.calls, &sent)
+	sent := sendCall(k, kind, build(len(places) == cap(places)))
+	s.mu.Unlock()
+	return sent.await(ctx)
+}
+
+func (k *link) places(kind callKind) chan struct{} {
+	if kind == fetchCall {
+		return k.fetches
 	}
-	id := send(k, build(len(places) == cap(places)), func(answer T, refusal *wire.Refusal) {
-		<-places
-		k.calls = without(k.calls, &sent)
-		results <- result[T]{answer, refusal}
+	return k.queries
+}
+
+// sendIfPossible sends a query without waiting for a link or a place. Otherwise it returns nil. It needs the mutex.
+func sendIfPossible[T any](s *session, c wire.Call[T]) *sentCall[T] {
+	if s.link == nil {
+		return nil
+	}
+	select {
+	case s.link.queries <- struct{}{}:
+		return sendCall(s.link, queryCall, c)
+	default:
+		return nil
+	}
+}
+
+// sentCall is a call of the program that has a place on its link.
+type sentCall[T any] struct {
+	link *link
+	kind callKind
+	id   uint64
+	// Monotonic time.
+	sent    time.Duration
+	results chan result[T]
+}
+
+// sendCall needs the mutex and a place.
+func sendCall[T any](k *link, kind callKind, call wire.Call[T]) *sentCall[T] {
+	c := &sentCall[T]{link: k, kind: kind, sent: k.session.now.mono, results: make(chan result[T], 1)}
+	if kind == queryCall {
+		k.calls = append(k.calls, &c.sent)
+	}
+	c.id = send(k, call, func(answer T, refusal *wire.Refusal) {
+		c.leavePlace()
+		c.results <- result[T]{answer, refusal}
 		if refusal != nil && finalError(refusal) == nil {
 			k.onRefusal(refusal)
 		}
 	})
-	s.mu.Unlock()
-	var got result[T]
+	return c
+}
+
+func (c *sentCall[T]) leavePlace() {
+	<-c.link.places(c.kind)
+	c.link.calls = without(c.link.calls, &c.sent)
+}
+
+// await cancels the call if ctx ends (C7). It may take the mutex.
+func (c *sentCall[T]) await(ctx context.Context) (answer T, err error) {
+	k, s := c.link, c.link.session
 	select {
-	case got = <-results:
+	case got := <-c.results:
+		if got.refusal != nil {
+			return answer, got.refusal
+		}
+		return got.answer, nil
 	case <-ctx.Done():
 		s.enter()
 		defer s.mu.Unlock()
-		// C7
-		if k.conn.Cancel(id) {
-			<-places
-			k.calls = without(k.calls, &sent)
-			if kind == queryCall && len(k.keepAlives) == 0 {
+		if k.conn.Cancel(c.id) {
+			c.leavePlace()
+			if c.kind == queryCall && len(k.keepAlives) == 0 {
 				// The server may be silent. A keep-alive finds that out in place of the call.
 				s.pace.lastKeepAlive = 0
 			}
 		}
-		return answer, errInterrupted
 	case <-k.done:
-		return answer, errInterrupted
 	}
-	if got.refusal != nil {
-		return answer, got.refusal
-	}
-	return got.answer, nil
+	return answer, errInterrupted
 }
 
 // sleep returns early if ctx ends.

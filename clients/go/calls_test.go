@@ -100,7 +100,7 @@ func TestC2AReleaseDoesNotWaitForTheHook(t *testing.T) {
 func TestC4OnlyAMajorityOfTheConfiguredAddressesNamesASuccessor(t *testing.T) {
 	cluster := func(id string) (read wire.Cluster) {
 		text := "PLUMERIA\x01\x00\x00" + id + string(make([]byte, 23)) + "\x04\x00\x0b\x00\x00\x00"
-		conn := must(wire.Dial(limited(t), new(net.Dialer).DialContext, answering(t, text), 0, nil))(t)
+		conn := must(wire.Dial(limited(t), new(net.Dialer).DialContext, answering(t, text), 0, nil, nil))(t)
 		defer conn.Close(errClosed)
 		return conn.Cluster
 	}

@@ -153,6 +153,7 @@ func (c *Client) open() error {
 	// A short job needs only the connection to the primary.
 	others, opener := newPool(c), newOpener(c)
 	defer others.close()
+	others.early = opener.sendEarly
 	conn, err := newSearch(others, opener.greet, nil, nil).run(ctx)
 	if err != nil {
 		return err

@@ -72,7 +72,7 @@ func (d *dial) run(ctx context.Context, p *pool, timeout time.Duration) (*wire.C
 	}
 	ctx, cancel := context.WithTimeout(ctx, max(timeout, welcomeTimeout(c.config.Lease)))
 	defer cancel()
-	conn, err := handshakeTurns.dial(ctx, connect, d, c.certificates.current(c.warn))
+	conn, err := handshakeTurns.dial(ctx, connect, d, c.certificates.current(c.warn), p.early)
 	if err != nil {
 		return nil, err
 	}

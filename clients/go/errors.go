@@ -60,7 +60,7 @@ type Error struct {
 
 	// The names of a set, which replace Name in the text.
 	set string
-	// The mark with which another call of the same job has answered this one, or nil.
+	// The mark that shows that a job's period is done, or nil.
 	done *Mark
 	// Error of the context that ended a search for the primary. It follows the kind in the text.
 	ended error

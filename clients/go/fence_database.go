@@ -116,17 +116,14 @@ func (d Database[Tx]) attempt(ctx context.Context, h *hold, work func(context.Co
 			fencedTransactions.Store(plain, nil)
 			defer fencedTransactions.Delete(plain)
 		}
-		run := func() error {
-			if err := work(ctx, handle); err != nil {
-				return err
-			}
-			return d.Dialect.checkMark(ctx, tx, mark)
+		// In PostgreSQL, the examination counts table locks, and a test's transaction can have them already.
+		_, isOfTest := d.Pool.(testhook.Savepoints)
+		if (!isOfTest || d.Dialect != PostgreSQL) && h.examinesNextBlock(d.Dialect) {
+			return h.examine(ctx, tx, d.Dialect, mark, func() error { return work(ctx, handle) })
+		} else if err := work(ctx, handle); err != nil {
+			return err
 		}
-		if _, isOfTest := d.Pool.(testhook.Savepoints); isOfTest && d.Dialect == PostgreSQL {
-			// The examination counts new table locks, and the test's transaction can have them already.
-			return run()
-		}
-		return h.examine(ctx, tx, d.Dialect, run)
+		return d.Dialect.checkMark(ctx, tx, mark)
 	})
 }
 

@@ -28,6 +28,12 @@ func (r *route) checkCluster(cluster wire.Cluster) error {
 	return nil
 }
 
+func (r *route) hasCluster() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.cluster != wire.Cluster{}
+}
+
 // errSmallerTokens marks an error that the library must not retry, because each new session raises the counter.
 var errSmallerTokens = errors.New("the cluster has lost data")
 

@@ -16,9 +16,12 @@ const (
 // lock is a session's state of one name. The session's mutex guards it.
 //
 // Users, answers and notices only record facts. Then settle decides what follows from all facts, and
-// nextRequest what the server must be asked. A lock has at most one unanswered request (L13), and
+// nextRequest what the server must be asked. A lock has at most one pending request (L13), and
 // notices take effect only while it has none. So the order in which answers and notices arrive does
 // not matter. The only exception is a forced release, which ends the guards at once (L23).
+//
+// A plain release does not count as pending, and an acquire may follow it at once. If that acquire
+// overtakes it, the server reports the old grant as already held, and the client never uses such a grant.
 //
 // To flush is to run the revoke hook, if there is one, and then to release or downgrade the grant.
 type lock struct {
@@ -48,10 +51,12 @@ type lock struct {
 	place place
 	// Token of a grant that the client has stopped using and must release, or 0.
 	toRelease uint64
-	// Greatest token that the server has confirmed as released.
+	// Greatest token that the server has confirmed as released, or whose plain release was sent.
 	released  uint64
 	isPending bool
-	sending   outboxEntry
+	// Whether a plain release has no answer.
+	isReleasing bool
+	sending     outboxEntry
 
 	// Latest notices that have not taken effect. Their tokens are 0 if there are none.
 	granted, revoked, unconfirmed wire.Notice
@@ -185,7 +190,7 @@ func (l *lock) isLeaving() bool {
 
 // isBlank reports whether the session neither holds nor requests the lock.
 func (l *lock) isBlank() bool {
-	return l.grant == nil && l.place.number == 0 && l.toRelease == 0 && !l.isPending
+	return l.grant == nil && l.place.number == 0 && l.toRelease == 0 && !l.isPending && !l.isReleasing
 }
 
 // onNotice records a notice.
@@ -220,7 +225,7 @@ func (l *lock) onForced(token uint64) {
 	}
 }
 
-// takeNotices applies the recorded notices. The lock must have no unanswered request.
+// takeNotices applies the recorded notices. The lock must have no pending request.
 func (l *lock) takeNotices() {
 	if l.place.number != 0 && l.granted.Acquire == l.place.number {
 		l.onGranted(l.place, l.granted.Token, l.granted.OthersWaiting)

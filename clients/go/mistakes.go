@@ -85,30 +85,25 @@ func makeRoom[T any](names map[string]T, limit int) {
 	}
 }
 
-// examine runs the program's work and the check of the mark. It reports work that has not used the transaction.
-func (h *hold) examine(ctx context.Context, tx Transaction, dialect Dialect, run func() error) error {
+func (h *hold) examinesNextBlock(dialect Dialect) bool {
 	if dialect == SQLite || h.allowed&allowsNoTable != 0 {
-		return run()
+		return false
 	}
-	number, isStrict := fencedBlocks.Add(1), h.session.config.Strict
-	isSampled := number <= examinedFirst || number%examinedInterval == 0
-	if !isStrict && !isSampled {
-		return run()
+	number := fencedBlocks.Add(1)
+	return h.session.config.Strict || number <= examinedFirst || number%examinedInterval == 0
+}
+
+// examine runs the program's work and the check of the mark. It reports work that has not used the transaction.
+func (h *hold) examine(ctx context.Context, tx Transaction, dialect Dialect, mark string, work func() error) error {
+	examine := examineInMySQL
+	if dialect == PostgreSQL {
+		examine = examineInPostgreSQL
 	}
-	before, err := dialect.activity(ctx, tx)
-	if err != nil {
-		return err
-	} else if err := run(); err != nil {
-		return err
-	}
-	if dialect == MySQL {
-		before += 2
-	}
-	after, err := dialect.activity(ctx, tx)
+	isUsed, err := examine(ctx, tx, mark, work)
 	switch {
-	case err != nil || after != before:
+	case err != nil || isUsed:
 		return err
-	case isStrict:
+	case h.session.config.Strict:
 		return &Error{Name: h.name, Kind: ErrUnsafeTransaction, Reason: unusedTransaction}
 	case h.session.client.warned.mayWarn(h.name):
 		h.session.client.warn("plumeria: '%s': %s", h.name, unusedTransaction)
@@ -116,10 +111,36 @@ func (h *hold) examine(ctx context.Context, tx Transaction, dialect Dialect, run
 	return nil
 }
 
-func (d Dialect) activity(ctx context.Context, tx Transaction) (count int64, err error) {
-	if d == PostgreSQL {
-		err = tx.Query(ctx, postgresqlActivity, nil, &count)
-	} else if err = tx.Query(ctx, mysqlActivity, nil, new(any), &count); errors.Is(err, sql.ErrNoRows) {
+func examineInPostgreSQL(ctx context.Context, tx Transaction, mark string, work func() error) (isUsed bool, err error) {
+	if err := work(); err != nil {
+		return false, err
+	}
+	var current sql.NullString
+	var activity int64
+	if err := tx.Query(ctx, postgresqlExamine, nil, &current, &activity); err != nil {
+		return false, err
+	} else if current.String != mark {
+		return false, errMarkGone
+	}
+	return activity > 0, nil
+}
+
+func examineInMySQL(ctx context.Context, tx Transaction, mark string, work func() error) (isUsed bool, err error) {
+	before, err := activityInMySQL(ctx, tx)
+	if err != nil {
+		return false, err
+	} else if err := work(); err != nil {
+		return false, err
+	} else if err := MySQL.checkMark(ctx, tx, mark); err != nil {
+		return false, err
+	}
+	after, err := activityInMySQL(ctx, tx)
+	// MySQL also counts the check of the mark and the second query of the activity.
+	return after != before+2, err
+}
+
+func activityInMySQL(ctx context.Context, tx Transaction) (count int64, err error) {
+	if err = tx.Query(ctx, mysqlActivity, nil, new(any), &count); errors.Is(err, sql.ErrNoRows) {
 		// A proxy can hide the counter.
 		err = nil
 	}

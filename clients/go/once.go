@@ -49,7 +49,7 @@ type Once struct {
 	// Period is the period that the call counts towards.
 	Period Period
 	// Done describes the run that marked this period or a later one. If the job was skipped and Done is nil, another
-	// run is still active.
+	// run is still active, or something else keeps the job's lock.
 	Done *Mark
 }
 
@@ -72,7 +72,8 @@ type Mark struct {
 }
 
 // RunOnce runs job unless another caller has already started it in the current period, or is still running it. At most
-// one caller starts the job in each period. Skipping the job is not an error.
+// one caller starts the job in each period. Skipping the job is not an error. The call never waits for another run, but
+// up to 5 s for any other holder of the job's lock.
 //
 // Schedulers can tick slightly early, so a call in the last second of a period (or its last tenth, if that is shorter)
 // waits for the next period and counts towards it.
@@ -156,8 +157,7 @@ func (c *Client) runJob(ctx context.Context, job Job, work func(context.Context,
 	if err := job.Period.check(); err != nil {
 		return once, err
 	}
-	o := options{isTry: true, isBlock: true, isJob: true, maxHold: job.MaxHold, hasMaxHold: job.MaxHold != 0}
-	o.periodStart = job.Period.Start
+	o := options{isTry: true, isBlock: true, maxHold: job.MaxHold, hasMaxHold: job.MaxHold != 0}
 	o.periodLeft = job.Period.End.Sub(time.Unix(0, int64(c.config.clock().wall)))
 	for _, option := range given {
 		switch option.(type) {
@@ -167,6 +167,9 @@ func (c *Client) runJob(ctx context.Context, job Job, work func(context.Context,
 			return once, invalid("a job accepts only the options OutageGrace, MaxHold and Allow, not %T", option)
 		}
 	}
+	looking, stopLooking := context.WithCancel(c.context)
+	defer stopLooking()
+	o.looks = &looks{period: job.Period, ctx: looking}
 	guard, err := c.acquireOne(ctx, job.Name, []Option{NeverCache}, o)
 	if errors.Is(err, ErrInUse) && !errors.Is(err, context.DeadlineExceeded) {
 		if skip, isOwn := errors.AsType[*Error](err); isOwn {
@@ -185,14 +188,13 @@ func (c *Client) runJob(ctx context.Context, job Job, work func(context.Context,
 			err = withLoss(ctx, err, loss)
 		}
 	}()
-	guard.isJob = true
-	record := runRecord{guard: guard, job: job, started: time.Unix(0, int64(c.config.clock().wall))}
-	if once.Done, err = record.begin(ctx); err != nil {
-		return once, err
-	}
-	if once.Done != nil {
-		guard.onFoundDone(*once.Done)
+	if once.Done = o.looks.awaitFirst(ctx); once.Done != nil {
 		return once, nil
+	}
+	stopLooking()
+	record := runRecord{guard: guard, job: job, started: time.Unix(0, int64(c.config.clock().wall))}
+	if once.Done, err = record.begin(ctx); err != nil || once.Done != nil {
+		return once, err
 	}
 	// This also reports a panic as a failure.
 	defer record.fail()
@@ -269,8 +271,8 @@ func (r *runRecord) begin(ctx context.Context) (done *Mark, err error) {
 			Reason: "the primary neither began nor rejected the run; this is a bug, so please report it"}
 	}
 	r.isOpen = true
-	if taken := answer.Taken; taken != nil {
-		return &Mark{Process(taken.Process), Period{taken.From, taken.Until}, taken.Started, taken.Token}, nil
+	if answer.Taken != nil {
+		return markOf(answer.Taken), nil
 	}
 	return nil, r.guard.writeError(*answer)
 }

@@ -22,11 +22,13 @@ type opener struct {
 	request wire.Session
 	// When the nonce was first sent. It is nil if the next request needs a new nonce.
 	first *instant
+	// The requests that were sent with a hello, until a greeting takes them.
+	early map[*wire.Conn]sentOpen
 	// The results of the greetings that have succeeded.
 	results map[*wire.Conn]opened
 }
 
-// opened is a new session that is attached to a connection.
+// opened is a new session.
 type opened struct {
 	session uint64
 	nonce   wire.Uint128
@@ -35,7 +37,7 @@ type opened struct {
 
 func newOpener(c *Client) *opener {
 	host, _ := os.Hostname()
-	return &opener{client: c, results: map[*wire.Conn]opened{}, request: wire.Session{
+	return &opener{client: c, early: map[*wire.Conn]sentOpen{}, results: map[*wire.Conn]opened{}, request: wire.Session{
 		Lease: c.config.Lease, LockDelay: c.config.LockDelay,
 		Client: cut(c.config.Name), Host: cut(host), PID: uint32(os.Getpid()),
 	}}
@@ -54,10 +56,40 @@ func (o *opener) nextRequest() (request wire.Session, first instant) {
 	return o.request, *o.first
 }
 
-func (o *opener) discardNonce() {
+// sentOpen is a request for a session that is under way.
+type sentOpen struct {
+	nonce wire.Uint128
+	first instant
+	await func(context.Context) (wire.Opened, error)
+}
+
+func (o *opener) send(conn *wire.Conn) sentOpen {
+	request, first := o.nextRequest()
+	return sentOpen{request.Nonce, first, wire.Start(conn, wire.Open(request))}
+}
+
+// sendEarly saves the round trip of the welcome. A client that has a cluster must see the welcome first, so that it
+// opens no session in another one (C4).
+func (o *opener) sendEarly(conn *wire.Conn) {
+	if o.client.route.hasCluster() {
+		return
+	}
+	sent := o.send(conn)
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.first = nil
+	o.early[conn] = sent
+}
+
+// takeEarlyOrSend returns the request whose answer the next greeting on this connection awaits.
+func (o *opener) takeEarlyOrSend(conn *wire.Conn) sentOpen {
+	o.mu.Lock()
+	sent, isSent := o.early[conn]
+	delete(o.early, conn)
+	o.mu.Unlock()
+	if isSent {
+		return sent
+	}
+	return o.send(conn)
 }
 
 // greet succeeds on a connection to the primary.
@@ -78,8 +110,8 @@ func (o *opener) openedOn(conn *wire.Conn) opened {
 }
 
 func (o *opener) open(ctx context.Context, conn *wire.Conn) (opened, error) {
-	request, first := o.nextRequest()
-	answer, err := wire.Do(ctx, conn, wire.Open(request))
+	sent := o.takeEarlyOrSend(conn)
+	answer, err := sent.await(ctx)
 	if refusal, ok := errors.AsType[*wire.Refusal](err); ok && finalError(refusal) != nil {
 		return opened{}, final{refused(ErrDenied, refusal)}
 	} else if err != nil {
@@ -89,14 +121,7 @@ func (o *opener) open(ctx context.Context, conn *wire.Conn) (opened, error) {
 		return opened{}, fmt.Errorf("the primary granted an invalid lease of %v; please report this bug",
 			readable(answer.Lease))
 	}
-	alive, err := wire.Do(ctx, conn, wire.Attach(answer.Session, request.Nonce))
-	if err != nil {
-		return opened{}, err
-	} else if !alive {
-		o.discardNonce()
-		return opened{}, errors.New("opening the session took longer than its lease")
-	}
-	own := opened{answer.Session, request.Nonce, lease{length: answer.Lease, start: first}}
+	own := opened{answer.Session, sent.nonce, lease{length: answer.Lease, start: sent.first}}
 	err = o.client.renewIfLate(ctx, conn, own.session, &own.lease)
 	return own, err
 }

@@ -49,10 +49,22 @@ func (s *session) skipsFirstQuestion(wanted []wantedLock) bool {
 	return s.refusesUsers != nil || s.successfulTries.Load() >= successesToSkip
 }
 
+func (s *session) countTry(hasSucceeded bool) {
+	if hasSucceeded {
+		s.successfulTries.Add(1)
+	} else {
+		s.successfulTries.Store(0)
+	}
+}
+
 // beginAsking makes a queued try ask until its wait is over, because the lock can pass to an earlier waiter, and a
 // holder can begin to use it. Each lock of a set can call it.
 func (w *waiter) beginAsking() {
-	if w.stopAsking != nil {
+	if w.options.isJob() {
+		// Its looks ask the questions.
+		close(w.queued)
+		return
+	} else if w.stopAsking != nil {
 		return
 	}
 	s, wanted := w.session, w.wanted()

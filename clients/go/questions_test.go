@@ -108,7 +108,7 @@ func TestL45AJobUsesItsLockOnlyWhileItsWorkRuns(t *testing.T) {
 		return failure
 	})
 	equal(t, errors.Is(err, failure), true)
-	equal(t, fmt.Sprint(<-answers, <-answers, <-answers), "false true false")
+	equal(t, fmt.Sprint(<-answers, <-answers, <-answers, <-answers), "false false true false")
 }
 
 func TestL45ALockIsNotInUseWhileItsRevokeHookRuns(t *testing.T) {

@@ -18,6 +18,12 @@ func (l *lock) nextRequest() *request {
 func (l *lock) nextStep() (func(*lock) *request, priority) {
 	switch w := l.front(); {
 	case l.isPending:
+	case l.isReleasing:
+		// A lock set could overtake the release and end its grant, and the other requests are too rare to hurry.
+		isIdle := l.toRelease == 0 && l.grant == nil && l.place.number == 0 && !l.hasClaims
+		if isIdle && w != nil && !w.isSet() {
+			return (*lock).acquire, asking
+		}
 	case l.toRelease != 0:
 		return (*lock).release, freeing
 	case l.grant != nil:
@@ -152,6 +158,8 @@ func (l *lock) release() *request {
 	if w := l.front(); w != nil && !w.isSet() && l.grant == nil && l.place.number == 0 {
 		mode = w.wants[0].mode
 		command.Requeues, command.Mode = true, mode.wire()
+	} else if command.Token > l.forced {
+		return l.releasePlainly(command)
 	}
 	return l.ask(command, func(number uint64, outcome wire.Outcome) {
 		if outcome.Kind == wire.LimitReached || outcome.Kind == wire.Denied {
@@ -163,6 +171,19 @@ func (l *lock) release() *request {
 		if outcome.Kind == wire.Released && outcome.Requeued != nil {
 			l.onAcquire(place{number: number, mode: mode}, *outcome.Requeued)
 		}
+	})
+}
+
+// releasePlainly lets the next acquire follow without waiting for the answer, which cannot be a refusal (L13).
+func (l *lock) releasePlainly(command wire.Command) *request {
+	command.Name = l.name
+	l.isPending, l.isReleasing = false, true
+	l.onReleased(command.Token)
+	return l.session.outbox.number(command, func(uint64, wire.Outcome) {
+		l.isReleasing = false
+		// An acquire that has overtaken the release may have reported the grant again.
+		l.onReleased(command.Token)
+		l.session.settle(l)
 	})
 }
 

@@ -1,7 +1,5 @@
 package plumeria
 
-import "time"
-
 // A pending try fails as soon as its own client gives out a conflicting guard, however briefly the winner holds it.
 // Otherwise simultaneous tries would win in turn, and a double click would do its work twice.
 
@@ -10,9 +8,8 @@ import "time"
 type pendingTry struct {
 	targets []tryTarget
 	// For a permit, the total weight of other permits beside which it still fits.
-	room int
-	// For a job, the start of its period. Otherwise it is zero.
-	periodStart time.Time
+	room  int
+	isJob bool
 	// Why the try has failed, or nil.
 	err error
 	// Ends the try's wait in a session. Nil until it has begun one.
@@ -30,7 +27,7 @@ type tryTarget struct {
 type pendingTries map[tryTarget]map[*pendingTry]struct{}
 
 func tryOfLocks(wanted []wantedLock, o options) *pendingTry {
-	try := &pendingTry{periodStart: o.periodStart}
+	try := &pendingTry{isJob: o.isJob()}
 	for _, one := range wanted {
 		try.targets = append(try.targets, tryTarget{name: one.name, mode: one.mode})
 	}
@@ -76,8 +73,6 @@ func (all pendingTries) fail(try *pendingTry, err error) {
 	}
 }
 
-func (try *pendingTry) isJob() bool { return !try.periodStart.IsZero() }
-
 // hasFailed reports whether this is a try that its own client has ended. The receiver can be nil.
 func (try *pendingTry) hasFailed() bool { return try != nil && try.err != nil }
 
@@ -87,7 +82,7 @@ func (s *session) beginUse(h *hold, o options) {
 	if o.try != nil {
 		s.tries.remove(o.try)
 	}
-	h.isTentative = o.isJob || o.isCancellation
+	h.isTentative = o.isJob() || o.isCancellation
 	if !h.isTentative {
 		s.failTriesAgainst(h)
 	}
@@ -111,7 +106,7 @@ func (s *session) failTriesAgainst(h *hold) {
 // failTriesOfLock spares a pending job unless the winner is a run, because its period could otherwise have no run.
 func (s *session) failTriesOfLock(winner *hold, name string, mode Mode) {
 	for try := range s.tries[tryTarget{name: name, mode: mode}] {
-		if winner.isJob || !try.isJob() {
+		if winner.isJob || !try.isJob {
 			s.tries.fail(try, heldInThisClient(name))
 		}
 	}
@@ -143,26 +138,17 @@ func (s *session) failTriesOfSemaphore(name string) {
 // isHeldTentatively reports whether the lock's only user may never reach the program, so that tries must wait for it.
 func (l *lock) isHeldTentatively() bool { return l.latestUser != nil && l.latestUser.isTentative }
 
+// isHeldByRun reports whether the lock's user is a run of its job, which the cluster has confirmed.
+func (l *lock) isHeldByRun() bool {
+	return l.latestUser != nil && l.latestUser.isJob && !l.latestUser.isTentative
+}
+
 // onRunConfirmed gives a job's guard to the program. It takes the mutex.
 func (h *hold) onRunConfirmed() {
 	s := h.session
 	s.enter()
 	defer s.mu.Unlock()
-	h.isTentative = false
+	h.isTentative, h.isJob = false, true
 	s.failTriesAgainst(h)
-	s.settle()
-}
-
-// onFoundDone passes a job's mark to the pending calls of that job whose periods it also covers. If each of them
-// acquired the lock to see for itself, frequent calls would build up a queue. It takes the mutex.
-func (h *hold) onFoundDone(mark Mark) {
-	s := h.session
-	s.enter()
-	defer s.mu.Unlock()
-	for try := range s.tries[tryTarget{name: h.name, mode: Exclusive}] {
-		if try.isJob() && try.periodStart.UnixMilli() < mark.Period.End.UnixMilli() {
-			s.tries.fail(try, &Error{Name: h.name, Kind: ErrInUse, done: new(mark)})
-		}
-	}
 	s.settle()
 }

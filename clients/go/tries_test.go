@@ -163,29 +163,40 @@ func TestAPendingJobStillRunsAfterABriefGuard(t *testing.T) {
 func TestSimultaneousJobsAllFindTheirPeriodDone(t *testing.T) {
 	c, period := commonCluster(t), Period{time.Now().Add(-time.Hour), time.Now()}
 	must(runNothing(t, c.connect(t, Config{}), period))(t)
-	for _, call := range simultaneously(t, c, func(client *Client) (JobResult, error) {
-		return runNothing(t, client, period)
-	}) {
+	client := c.connect(t, Config{})
+	var calls []*future[JobResult]
+	for range 100 {
+		calls = append(calls, start(func() (JobResult, error) { return runNothing(t, client, period) }))
+	}
+	for _, call := range calls {
 		equal(t, must(call.get())(t).Done != nil, true)
 	}
 }
 
-func TestAJobThatIsOnlyBeingCheckedFailsNoTry(t *testing.T) {
+func TestAJobThatIsOnlyBeingCheckedFailsNoOtherJob(t *testing.T) {
 	name, n, now := t.Name(), new(network), time.Now()
 	client := commonCluster(t).connect(t, Config{Dial: n.dial})
-	done, due := Period{now.Add(-time.Hour), now}, Period{now, now.Add(time.Hour)}
+	earlier, done, due := Period{now.Add(-2 * time.Hour), now}, Period{now.Add(-time.Hour), now}, Period{now, now.Add(time.Hour)}
 	must(runNothing(t, client, done))(t)
 
-	arrived, resume := holdBack(t, n, beginRunCall)
-	first := start(func() (JobResult, error) { return runNothing(t, client, done) })
-	<-arrived
-	same := start(func() (JobResult, error) { return runNothing(t, client, done) })
+	_, resume := holdBack(t, n, submitCall)
+	first := start(func() (JobResult, error) { return runNothing(t, client, earlier) })
+	untilLocalWaiters(t, client, name, 1)
 	next := start(func() (JobResult, error) { return runNothing(t, client, due) })
 	untilLocalWaiters(t, client, name, 2)
-	same.isPendingFor(t, 3*tryWait)
 	resume()
 
 	equal(t, must(first.get())(t).Done != nil, true)
-	equal(t, must(same.get())(t).Done != nil, true)
 	equal(t, must(next.get())(t).Ran, true)
+}
+
+func TestAJobWaitsForALocalHolderThatIsNoRun(t *testing.T) {
+	client := commonCluster(t).connect(t, Config{})
+	guard := must(client.Acquire(limited(t), t.Name()))(t)
+	job := start(func() (JobResult, error) {
+		return runNothing(t, client, Period{time.Now().Add(-time.Hour), time.Now()})
+	})
+	job.isPendingFor(t, 3*tryWait)
+	check(t, guard.Release())
+	equal(t, must(job.get())(t).Ran, true)
 }

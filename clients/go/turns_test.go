@@ -42,7 +42,7 @@ func TestL32HandshakesThatWaitForTheNetworkHoldNoTurn(t *testing.T) {
 	for count := 1; count <= 20; count++ {
 		check(t, all.awaitStart(ctx, &all.arriving, time.Time{}))
 		dials = append(dials, start(func() (*wire.Conn, error) {
-			return all.dial(ctx, q.dial, &dial{endpoint: "hangs:1"}, &tls.Config{ServerName: "member"})
+			return all.dial(ctx, q.dial, &dial{endpoint: "hangs:1"}, &tls.Config{ServerName: "member"}, nil)
 		}))
 		socket := q.at(t, "hangs:1", count)[count-1]
 		must(socket.Read(make([]byte, 1)))(t)

@@ -31,6 +31,8 @@ type waiter struct {
 	claim *claim
 	// Ends the questions of a queued try. Nil until they begin.
 	stopAsking context.CancelFunc
+	// Closed when the lock is known to be in use. Nil unless this is a job.
+	queued chan struct{}
 	wait
 }
 

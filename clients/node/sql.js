@@ -87,7 +87,7 @@ function* fencedSteps(session, claims, work, onBegin) {
   if (claims.some(checkLock)) throw new Suspended();
   yield* setMark(session);
   onBegin();
-  return yield* examined(session, claims.map(({ held }) => held), checked(session, mark, () => session.call(work)));
+  return yield* examined(session, claims.map(({ held }) => held), (check) => checked(session, mark, () => session.call(work), check));
 }
 
 /**
@@ -108,7 +108,7 @@ function* hasTransaction(session, mark) {
   }
   try {
     yield* setMark(session);
-    yield* checked(session, mark, () => {});
+    yield* checked(session, mark, () => {}, SQL[session.dialect].check);
     return true;
   } catch (error) {
     if (error instanceof UnsafeTransactionError) return false;
@@ -126,18 +126,19 @@ function* setMark({ dialect, run }) {
 }
 
 /**
- * Runs the block, and checks that the marked transaction is still open.
+ * Runs the block, and checks that the marked transaction is still open. Returns the result and the rows of the check.
  * @param {Session} session
  * @param {unknown} mark
  * @param {() => unknown} block
+ * @param {string} check
  * @returns {Steps}
  */
-function* checked({ dialect, run }, mark, block) {
+function* checked({ dialect, run }, mark, block, check) {
   try {
     const result = yield block();
-    const rows = yield run(SQL[dialect].check);
+    const rows = yield run(check);
     if (dialect === 'postgresql' && rows[0].mark !== mark) throw unsafe('ended');
-    return result;
+    return { result, rows };
   } catch (error) {
     throw explained(error);
   }

@@ -186,6 +186,7 @@ pub use crate::api::backup::{BackupFailure, fetch_backup};
 pub use crate::api::blocking;
 pub use crate::api::client::{LOCKS_MAX, Lock, LockClient};
 pub use crate::api::connect::Builder;
+pub use crate::api::due::{Due, JOB_WAIT};
 pub use crate::api::fenced::{FencedStore, StaleToken};
 pub use crate::api::history;
 pub use crate::api::hold::Hold;

@@ -18,8 +18,8 @@ bug_switch::known_bugs! {
         RevokeAnyToken = "revoke-any-token",
         /// L12: the client ignores a revoke of a grant that it does not know.
         IgnoresUnknownGrant = "ignores-unknown-grant",
-        /// L13: the client asks for a lock while its release is unanswered.
-        AcquireDuringRelease = "acquire-during-release",
+        /// L13: the client uses the grant that an acquire finds when it has overtaken a release.
+        UsesAlreadyHeld = "uses-already-held",
         /// L10: guards that died become valid again when the lease is renewed.
         ResumeRevivesGuards = "resume-revives-guards",
         /// L11: the client never repeats a queued acquire.
@@ -85,7 +85,7 @@ mod tests {
         (Mutant::AnyStamp, lease::l2_a_lease_counts_from_the_sending_of_the_stamp_that_was_answered),
         (Mutant::RevokeAnyToken, lock::a_late_notice_about_an_earlier_grant_changes_nothing),
         (Mutant::IgnoresUnknownGrant, lock::l12_a_revoke_of_an_unknown_grant_is_answered_with_a_release),
-        (Mutant::AcquireDuringRelease, lock::l13_a_user_that_arrives_during_a_release_waits_for_its_answer),
+        (Mutant::UsesAlreadyHeld, lock::l13_an_acquire_that_overtakes_its_release_does_not_get_the_old_token),
         (Mutant::ResumeRevivesGuards, session::l10_guards_that_died_with_the_lease_stay_dead_when_the_lease_is_renewed),
         (Mutant::NeverAsksAgain, session::waits::l11_an_acquire_that_the_list_lacks_is_repeated_until_it_has_an_answer),
         (Mutant::ReusesNumbers, session::request_numbers_continue_after_a_broken_connection),

@@ -22,30 +22,42 @@ const nextWarnings = new Map();
  * Runs the program's callback and the check of the mark, and returns the callback's result.
  * @param {Session} session
  * @param {{ name: string }[]} locks
- * @param {Steps} block
+ * @param {(check: string) => Steps} checked Runs the callback and then this check. Returns the result and the check's rows.
  * @returns {Steps}
  */
-function* examined({ dialect, run, isInTest }, locks, block) {
-  if (locks.some(mayUseNoTable)) return yield* block;
-
+function* examined({ dialect, run, isInTest }, locks, checked) {
   const [held] = locks;
   const reporter = Reflect.get(held, REPORTER);
-  blocks++;
-  const isSampled = blocks <= FIRST || blocks % INTERVAL === 0;
-  // In SQLite, no other connection can write during the block.
-  if (dialect === 'sqlite') return yield* block;
-  // PostgreSQL counts a table only once, and the test may have used it.
-  if (isInTest && dialect === 'postgresql') return yield* block;
-  if (!isSampled && !reporter?.isStrict) return yield* block;
+  if (locks.some(mayUseNoTable) || !selectsNextBlock(dialect, isInTest, reporter?.isStrict)) {
+    return (yield* checked(SQL[dialect].check)).result;
+  }
 
-  const before = countIn(yield run(SQL[dialect].activity));
-  const result = yield* block;
-  const after = countIn(yield run(SQL[dialect].activity));
+  if (dialect === 'postgresql') {
+    const { result, rows } = yield* checked(SQL.postgresql.examine);
+    if (Number(rows[0].activity) === 0) reportUnused(held.name, reporter);
+    return result;
+  }
 
+  const before = countIn(yield run(SQL.mysql.activity));
+  const { result } = yield* checked(SQL.mysql.check);
+  const after = countIn(yield run(SQL.mysql.activity));
   // MySQL also counts the check of the mark and the second query of the activity.
-  const ownStatements = dialect === 'mysql' ? 2 : 0;
-  if (after === before + ownStatements) reportUnused(held.name, reporter);
+  if (after === before + 2) reportUnused(held.name, reporter);
   return result;
+}
+
+/**
+ * @param {Session['dialect']} dialect
+ * @param {boolean | undefined} isInTest
+ * @param {boolean | undefined} isStrict
+ */
+function selectsNextBlock(dialect, isInTest, isStrict) {
+  blocks++;
+  // In SQLite, no other connection can write during the block.
+  if (dialect === 'sqlite') return false;
+  // PostgreSQL counts a table only once, and the test may have used it.
+  if (isInTest && dialect === 'postgresql') return false;
+  return isStrict || blocks <= FIRST || blocks % INTERVAL === 0;
 }
 
 /** @param {object} held */

@@ -26,7 +26,11 @@ module.exports = {
         written = GREATEST(f.written, excluded.written)
       RETURNING name, seen, written, CAST(txid_current() AS TEXT) AS mark`,
     check: `SELECT CAST(txid_current_if_assigned() AS TEXT) AS mark`,
-    activity: `SELECT COUNT(*) AS activity FROM pg_catalog.pg_locks WHERE pid = pg_backend_pid() AND relation >= 16384`,
+    examine: `SELECT CAST(txid_current_if_assigned() AS TEXT) AS mark, COUNT(*) AS activity
+      FROM pg_catalog.pg_locks WHERE pid = pg_backend_pid() AND relation >= 16384
+          AND mode <> 'SIReadLock' AND NOT EXISTS (SELECT FROM pg_catalog.pg_class AS c
+              WHERE c.oid = relation AND (c.relkind IN ('i', 'I')
+                  OR c.relname = 'plumeria_fences' AND mode = 'RowExclusiveLock'))`,
   },
   mysql: {
     find: `SELECT COUNT(*) AS found FROM information_schema.tables

@@ -3,9 +3,17 @@
 import itertools
 
 from plumeria import _sql_statements as sql
-from plumeria._mistakes import NO_TABLE, report_transaction
+from plumeria._mistakes import NO_TABLE, UnsafeTransaction, report_transaction
 from plumeria._native import Revocation
-from plumeria._sql_fence import Claim, Dialect, Steps
+from plumeria._sql_fence import (
+    ENDED,
+    Claim,
+    Dialect,
+    Passage,
+    Steps,
+    explaining_abort,
+    has_mark,
+)
 
 # Unless its client is strict, a block is examined only among the first ones of the
 # process, and then once in each interval.
@@ -28,15 +36,35 @@ def before_block(dialect: Dialect, claims: list[Claim]) -> Steps[int | None]:
     if not (is_sampled or _is_strict(claims)):
         return None
 
+    if dialect == "postgresql":
+        return 0
     # MySQL also counts the check of the mark and the second query of the activity.
-    own_statements = 2 if dialect == "mysql" else 0
-    activity = yield from _activity(dialect)
-    return activity + own_statements
+    return (yield from _mysql_activity()) + 2
 
 
-def after_block(dialect: Dialect, claims: list[Claim], idle: int | None) -> Steps[None]:
-    """Reports a block that has done nothing. `idle` is from `before_block`."""
-    if idle is not None and idle == (yield from _activity(dialect)):
+def after_block(
+    dialect: Dialect, passage: Passage, claims: list[Claim], idle: int | None
+) -> Steps[None]:
+    """Raises if the block has ended the transaction, and reports if it did nothing.
+
+    `idle` is from `before_block`.
+    """
+    activity = None
+    if idle is not None and dialect == "postgresql":
+        with explaining_abort():
+            found = yield sql.POSTGRESQL_EXAMINE, {}
+        [(mark, activity)] = found.rows
+        is_open = mark == passage.mark
+    else:
+        is_open = yield from has_mark(dialect, passage)
+    if not is_open:
+        raise UnsafeTransaction(ENDED)
+
+    if idle is None:
+        return
+    if activity is None:
+        activity = yield from _mysql_activity()
+    if int(activity) == idle:
         report_transaction(NO_TABLE, _UNUSED, claims[0].name, _is_strict(claims))
 
 
@@ -50,8 +78,7 @@ def _is_strict(claims: list[Claim]) -> bool:
     return any(getattr(claim.held, "_is_strict", False) for claim in claims)
 
 
-def _activity(dialect: Dialect) -> Steps[int]:
-    statement = sql.MYSQL_ACTIVITY if dialect == "mysql" else sql.POSTGRESQL_ACTIVITY
-    found = yield statement, {}
+def _mysql_activity() -> Steps[int]:
+    found = yield sql.MYSQL_ACTIVITY, {}
     # A proxy can hide the counter.
     return int(found.rows[0][-1]) if found.rows else 0

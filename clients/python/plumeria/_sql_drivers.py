@@ -111,10 +111,8 @@ class Database:
     def before_block(self, passage: Passage) -> None:
         self.perform(steps.mark(self.dialect))
 
-    def after_block(self, passage: Passage) -> None:
-        """Raises if the program's block has ended the transaction."""
-        if not self.perform(steps.has_mark(self.dialect, passage)):
-            raise UnsafeTransaction(steps.ENDED)
+    def after_block(self) -> None:
+        """Lets a framework finish the program's block before the mark is checked."""
 
 
 class _Driver(Database):

@@ -343,18 +343,28 @@ def mark(dialect: Dialect) -> Steps[None]:
 
 def has_mark(dialect: Dialect, passage: Passage) -> Steps[bool]:
     """Whether the marked transaction is still open. Raises if it cannot commit."""
-    try:
-        if dialect == "postgresql":
+    if dialect == "postgresql":
+        with explaining_abort():
             found = yield sql.POSTGRESQL_CHECK, {}
-            return found.rows == [(passage.mark,)]
+        return found.rows == [(passage.mark,)]
+    try:
         yield sql.SAVEPOINT_CHECK, {}
     except Exception as error:
-        if _has_code(error, _IN_FAILED_TRANSACTION):
-            raise UnsafeTransaction(ABORTED) from error
         if _has_code(error, _NO_SUCH_SAVEPOINT) or "no such savepoint" in str(error):
             return False
         raise
     return True
+
+
+@contextlib.contextmanager
+def explaining_abort() -> Iterator[None]:
+    """Explains PostgreSQL's refusal of a statement that follows a failed one."""
+    try:
+        yield
+    except Exception as error:
+        if _has_code(error, _IN_FAILED_TRANSACTION):
+            raise UnsafeTransaction(ABORTED) from error
+        raise
 
 
 def is_open_in_mysql() -> Steps[bool]:

@@ -66,10 +66,9 @@ class Django(Database):
                 raise UnsafeTransaction(_ENCLOSED_IN_DJANGO) from error
             yield
 
-    def after_block(self, passage: Passage) -> None:
+    def after_block(self) -> None:
         if self.connection.needs_rollback:
             raise UnsafeTransaction(_MARKED_FOR_ROLLBACK)
-        super().after_block(passage)
 
 
 class Alchemy(Database):
@@ -184,12 +183,11 @@ class Alchemy(Database):
             raise UnsafeTransaction(_AUTOCOMMIT)
         super().before_block(passage)
 
-    def after_block(self, passage: Passage) -> None:
+    def after_block(self) -> None:
         if not self.begun.is_active:
             raise UnsafeTransaction(ENDED)
         for session in self.sessions():
             session.flush()
-        super().after_block(passage)
 
 
 def _only_bind(session: Any) -> Any:

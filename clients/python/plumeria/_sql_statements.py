@@ -32,9 +32,12 @@ RETURNING name, seen, written, CAST(txid_current() AS TEXT) AS mark"""
 
 POSTGRESQL_CHECK = "SELECT CAST(txid_current_if_assigned() AS TEXT) AS mark"
 
-POSTGRESQL_ACTIVITY = """\
-SELECT COUNT(*) AS activity FROM pg_catalog.pg_locks
-WHERE pid = pg_backend_pid() AND relation >= 16384"""
+POSTGRESQL_EXAMINE = """\
+SELECT CAST(txid_current_if_assigned() AS TEXT) AS mark, COUNT(*) AS activity
+FROM pg_catalog.pg_locks WHERE pid = pg_backend_pid() AND relation >= 16384
+    AND mode <> 'SIReadLock' AND NOT EXISTS (SELECT FROM pg_catalog.pg_class AS c
+        WHERE c.oid = relation AND (c.relkind IN ('i', 'I')
+            OR c.relname = 'plumeria_fences' AND mode = 'RowExclusiveLock'))"""
 
 MYSQL_FIND = """\
 SELECT COUNT(*) AS found FROM information_schema.tables

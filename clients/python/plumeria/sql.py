@@ -193,8 +193,8 @@ def _block(connection: object, claims: list[steps.Claim]) -> Iterator[Any]:
         if not (database.is_in_test and database.dialect == "postgresql"):
             idle = database.perform(activity.before_block(database.dialect, claims))
         yield database.handle
-        database.after_block(passage)
-        database.perform(activity.after_block(database.dialect, claims, idle))
+        database.after_block()
+        database.perform(activity.after_block(database.dialect, passage, claims, idle))
 
 
 @contextlib.asynccontextmanager
@@ -228,9 +228,7 @@ async def _async_block(
         # The gate is closed, but must still admit the fence's own last statements.
         gate.checker = asyncio.current_task()
         try:
-            if not await database.perform(steps.has_mark(dialect, passage)):
-                raise UnsafeTransaction(steps.ENDED)
-            await database.perform(activity.after_block(dialect, claims, idle))
+            await database.perform(activity.after_block(dialect, passage, claims, idle))
         finally:
             gate.checker = None
 

@@ -105,7 +105,8 @@ pub enum Outcome<T> {
 }
 
 impl Client {
-    /// Runs a job unless any host has already run it in this period. Never waits for another run.
+    /// Runs a job unless any host has already run it in this period. It never waits for another run, but up to
+    /// 5 s for any other holder of the job's lock.
     ///
     /// The job is a critical section, as in [`Client::with_lock`], and the cluster records whether it
     /// returns `Ok` or `Err`. A job that panics, is cancelled or exceeds its maximum hold time counts as

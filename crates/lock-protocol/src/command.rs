@@ -14,7 +14,7 @@ pub const SUBMISSION_MAX_REQUESTS: usize = 256;
 
 /// An operation on one lock, lock set or permit. Variants are only added at the end.
 ///
-/// For each lock, a session has at most one unanswered command, apart from `Cancel` (L13).
+/// For each lock, a session has at most one unanswered command, with the exceptions of L13.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// Acquires the lock or joins the end of its queue. If the session holds the lock already, the

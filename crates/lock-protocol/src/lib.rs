@@ -70,7 +70,9 @@
 //!   releases a revoked grant that it does not know.
 //!   (`lock-server/src/core/machine/requests.rs`)
 //! - **L13, one request.** A session has at most one unanswered request for each lock, apart from a
-//!   cancel and the release of a grant that the client does not know. (`lock-client/src/core/cache/mod.rs`)
+//!   cancel, the release of a grant that the client does not know, and the acquire of a single lock
+//!   behind its plain release. That acquire can overtake the release, so the client never uses a grant
+//!   that `AlreadyHeld` reports. (`lock-client/src/core/cache/mod.rs`)
 //! - **L14, fair turns.** After a revoke the client serves only local users that already wait, at
 //!   most 16 of them. (`lock-client/src/core/cache/mod.rs`)
 //! - **L15, upgrade.** An upgrade succeeds at once or changes nothing, so no session waits for an
@@ -110,7 +112,8 @@
 //! - **L29, fork.** A session belongs to the process that opened it. In a forked child its guards are
 //!   invalid, its calls fail at once, and its drops do nothing. (`lock-client/src/fork.rs`)
 //! - **L30, attach.** A session proves its nonce on each connection before it sends a request there, and its
-//!   notices go to the connection that did so last. (`lock-server/src/shell/edge/sessions.rs`)
+//!   notices go to the connection that did so last. Only on the connection that has opened the session may
+//!   requests accompany that proof. (`lock-server/src/shell/edge/sessions.rs`)
 //! - **L31, shared connection.** An answer renews or ends only the session that it names.
 //!   (`lock-client/src/core/clerk/mod.rs`)
 //! - **L32, spread.** A client that loses its primary waits for a random part of the time that this primary

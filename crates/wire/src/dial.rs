@@ -89,11 +89,15 @@ pub async fn dial(
     hello: &Hello,
     timeout: Duration,
 ) -> Result<(Connection, u128, u64), DialError> {
-    Dial { tls, hello, timeout, patience: None }.endpoint(look_up::of_this_process(), endpoint).await
+    Dial { tls, hello, first_frames: &Vec::new, timeout, patience: None }
+        .endpoint(look_up::of_this_process(), endpoint)
+        .await
 }
 
 /// Like [`dial`], but once it has connected, it waits up to `limit` for the welcome. So it keeps its place in the queue
 /// of a slow member. If the host has several addresses, the next one is dialled after `timeout`, beside the earlier ones.
+///
+/// Each hello is followed by the bytes that `first_frames` returns at that moment, which saves a round trip.
 ///
 /// # Errors
 /// See [`DialError`].
@@ -101,10 +105,13 @@ pub async fn dial_patiently(
     tls: Option<(&Tls, Expected)>,
     endpoint: &Endpoint,
     hello: &Hello,
+    first_frames: &(dyn Fn() -> Vec<u8> + Sync),
     timeout: Duration,
     limit: Duration,
 ) -> Result<(Connection, u128, u64), DialError> {
-    Dial { tls, hello, timeout, patience: Some(limit) }.endpoint(look_up::of_this_process(), endpoint).await
+    Dial { tls, hello, first_frames, timeout, patience: Some(limit) }
+        .endpoint(look_up::of_this_process(), endpoint)
+        .await
 }
 
 /// Connects to the first address of the endpoint that accepts, and sends nothing.
@@ -131,6 +138,7 @@ type Dialled = (Connection, u128, u64);
 struct Dial<'a> {
     tls: Option<(&'a Tls, Expected)>,
     hello: &'a Hello,
+    first_frames: &'a (dyn Fn() -> Vec<u8> + Sync),
     timeout: Duration,
     /// Longest time from the connect to the welcome. Without it, each of these round trips has `timeout`.
     patience: Option<Duration>,
@@ -200,9 +208,9 @@ impl Dial<'_> {
     async fn greet(&self, socket: Socket) -> Result<Dialled, DialError> {
         let Some(limit) = self.patience else {
             let connection = self.step(self.secure(socket)).await??;
-            return self.step(exchange(connection, *self.hello)).await?;
+            return self.step(exchange(connection, *self.hello, (self.first_frames)())).await?;
         };
-        let both = async { exchange(self.secure(socket).await?, *self.hello).await };
+        let both = async { exchange(self.secure(socket).await?, *self.hello, (self.first_frames)()).await };
         tokio::time::timeout(limit, Box::pin(both)).await.map_err(|_| DialError::Timeout(limit))?
     }
 
@@ -217,10 +225,10 @@ impl Dial<'_> {
     }
 }
 
-async fn exchange(mut connection: Connection, hello: Hello) -> Result<Dialled, DialError> {
+async fn exchange(mut connection: Connection, hello: Hello, first_frames: Vec<u8>) -> Result<Dialled, DialError> {
     let has_tls = connection.has_tls();
     let frames = async {
-        hello.write(&mut connection).await?;
+        hello.write(&mut connection, &first_frames).await?;
         Welcome::read(&mut connection).await
     };
     match frames.await.map_err(|error| hello_error(error, hello.role, has_tls))? {
@@ -358,7 +366,9 @@ mod tests {
     /// Returns the id of the member that answers at a name.
     async fn answering(hosts: &LookUps, role: Role) -> Result<u64, DialError> {
         let hello = Hello { role, cluster: 0, sender: 0, secret: 0 };
-        let dialled = Dial { tls: None, hello: &hello, timeout: TIMEOUT, patience: None }.host(hosts, NAME).await;
+        let dialled = Dial { tls: None, hello: &hello, first_frames: &Vec::new, timeout: TIMEOUT, patience: None }
+            .host(hosts, NAME)
+            .await;
         dialled.map(|(_, _, member)| member)
     }
 
@@ -397,7 +407,8 @@ mod tests {
         let (slow, mute) = (bind().await, bind().await);
         let hosts = resolving_to(&[&slow, &mute].map(|listener| listener.address().expect("it has one")));
         let hello = Hello::wanting(0, []);
-        let dial = Dial { tls: None, hello: &hello, timeout: TIMEOUT, patience: Some(100 * TIMEOUT) };
+        let dial =
+            Dial { tls: None, hello: &hello, first_frames: &Vec::new, timeout: TIMEOUT, patience: Some(100 * TIMEOUT) };
         let members = async {
             let _unanswered = mute.accept().await.expect("the second dial");
             welcome_all(slow, 1).await;

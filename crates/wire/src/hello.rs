@@ -128,14 +128,16 @@ pub enum HelloError {
 }
 
 impl Hello {
-    pub(crate) async fn write<W: AsyncWrite + Unpin>(&self, to: &mut W) -> io::Result<()> {
-        let mut frame = Vec::with_capacity(HELLO_BYTES);
+    /// Writes the hello, and `following` in the same packet.
+    pub(crate) async fn write<W: AsyncWrite + Unpin>(&self, to: &mut W, following: &[u8]) -> io::Result<()> {
+        let mut frame = Vec::with_capacity(HELLO_BYTES + following.len());
         frame.extend_from_slice(MAGIC);
         frame.extend_from_slice(&VERSION.to_le_bytes());
         frame.push(self.role as u8);
         frame.extend_from_slice(&self.cluster.to_le_bytes());
         frame.extend_from_slice(&self.sender.to_le_bytes());
         frame.extend_from_slice(&self.secret.to_le_bytes());
+        frame.extend_from_slice(following);
         to.write_all(&frame).await?;
         to.flush().await
     }
@@ -243,7 +245,7 @@ mod tests {
         runtime().block_on(async {
             let (mut a, mut b) = tokio::io::duplex(256);
             let hello = Hello { role: Role::Peer, cluster: 7 << 100, sender: 42, secret: u128::MAX };
-            hello.write(&mut a).await.expect("written");
+            hello.write(&mut a, &[]).await.expect("written");
             assert_eq!(Hello::read(&mut b).await.expect("read"), hello);
             for welcome in [Welcome::Accepted { cluster: 9, member: 3 }, Welcome::Refused("wrong cluster".into())] {
                 for allows_spares in [false, true] {

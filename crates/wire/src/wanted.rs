@@ -171,7 +171,7 @@ mod tests {
 
     fn plain_hello(hello: Hello) -> Vec<u8> {
         let mut bytes = Vec::new();
-        hello.write(&mut bytes).now_or_never().expect("it does not wait").expect("written");
+        hello.write(&mut bytes, &[]).now_or_never().expect("it does not wait").expect("written");
         bytes
     }
 

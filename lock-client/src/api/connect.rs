@@ -255,8 +255,13 @@ impl Builder {
         let connect = async {
             loop {
                 let (answer, connected) = oneshot::channel();
-                let (opening, options, answers) = (self.opening(), self.options(), self.answers.clone());
-                let search = Search { opening, options, started, limit: self.connect_timeout, answers };
+                let search = Search {
+                    opening: Arc::new(self.opening().into()),
+                    options: self.options(),
+                    started,
+                    limit: self.connect_timeout,
+                    answers: self.answers.clone(),
+                };
                 let is_first = link.join(Join { search, start: self.start(Arc::clone(&link), answer) })?;
                 match connected.await {
                     Ok(connected) => return Ok(with_fresh_lease(connected?).await),

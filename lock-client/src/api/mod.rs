@@ -8,6 +8,7 @@ pub mod blocking;
 mod claim;
 pub(crate) mod client;
 pub(crate) mod connect;
+pub(crate) mod due;
 pub(crate) mod fenced;
 pub mod history;
 pub(crate) mod hold;

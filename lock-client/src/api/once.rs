@@ -9,13 +9,13 @@ use lock_protocol::{
 };
 
 use crate::api::client::LockClient;
+use crate::api::due::Due;
 use crate::api::releasing::Releasing;
 use crate::error::{AcquireError, QueryError};
 use crate::shell::connection::dial::context;
 use crate::shell::connection::line::Service;
 use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::pending_tries::ActiveRun;
-use crate::shell::locks::unused::Unused;
 use crate::shell::shared::Shared;
 use crate::shell::sync::atomic::Ordering;
 
@@ -78,8 +78,8 @@ pub enum Once {
     Run(Run),
     /// The job has already run in this period or a later one.
     Done(Mark),
-    /// Another run is still active, possibly from an earlier period. The holder is `None` if the client lacks
-    /// permission to list it, or if the run has just ended.
+    /// Another run is still active, possibly from an earlier period, or something else keeps the job's lock. The
+    /// holder is `None` if the client lacks permission to list it, or if it has just left.
     Active(Option<Holder>),
 }
 
@@ -115,7 +115,8 @@ pub enum OnceError {
 
 impl LockClient {
     /// Decides whether the caller should run a job in this period. Among callers with the same name and period, at most
-    /// one gets [`Once::Run`], unless `retry` allows more. Never waits for another run.
+    /// one gets [`Once::Run`], unless `retry` allows more. It never waits for another run, but up to
+    /// [`JOB_WAIT`](crate::JOB_WAIT) for any other holder of the lock.
     ///
     /// ```no_run
     /// # async fn example(client: lock_client::LockClient) -> Result<(), Box<dyn std::error::Error>> {
@@ -147,18 +148,18 @@ impl LockClient {
     /// See [`OnceError`]. The caller must not run the job.
     pub async fn run_once_with(&self, name: impl AsRef<str>, request: RunRequest) -> Result<Once, OnceError> {
         let name = name.as_ref();
-        // If the period is already done, no job runs, so another caller must not take this guard for an active run.
-        let wanted = self.wanted(name)?;
-        let unused = Unused::new(wanted.local());
-        while let Some(mut guard) = self.request(wanted.local(), Mode::Exclusive).attempt_for_job().await? {
+        loop {
+            let (mut guard, _unused) = match self.acquire_if_due(name, request.period, Duration::ZERO).await? {
+                Due::Maybe { guard, unused, .. } => (guard, unused),
+                Due::Done(mark) => return Ok(Once::Done(mark)),
+                Due::Busy { holder, .. } => return Ok(Once::Active(holder)),
+            };
             guard.set_outage_grace(request.grace);
             // The lease can run out between the grant and this step.
             if request.grace.is_zero() || !guard.is_lost() {
                 return Ok(guard.begin_run(&request).await?.map_or_else(Once::Done, Once::Run));
             }
         }
-        drop(unused);
-        Ok(Once::Active(self.inspect(name).await.ok().and_then(|lock| lock.holders.into_iter().next())))
     }
 
     /// Returns a job's latest run. This requires only the `acquire` permission for the name, but without `list`, the
@@ -241,7 +242,7 @@ impl Run {
 }
 
 impl LockGuard {
-    /// Performs the second step of [`LockClient::run_once_with`], if you acquired the exclusive lock yourself. Returns
+    /// Performs the second step of [`LockClient::run_once_with`], after [`LockClient::acquire_if_due`]. Returns
     /// the run, or the existing mark if that ends after this period starts. During an outage, the call retries until
     /// the guard is lost.
     ///

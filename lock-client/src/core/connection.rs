@@ -218,7 +218,8 @@ impl Connection {
     }
 
     pub(crate) fn on_sent(&mut self, session: SessionId, call: CallKey, now_ns: u64) {
-        debug_assert!(self.has_room() && self.is_primary, "a call needs room and an attached session (L30)");
+        let knows_owner = self.is_primary || self.origin == Origin::Open;
+        debug_assert!(self.has_room() && knows_owner, "a call needs room and a known session (L30)");
         self.calls.insert((session, call), now_ns);
     }
 

@@ -6,12 +6,12 @@
 //! ever.
 //!
 //! Several submissions may be in flight, and the server may execute them in any order. That is
-//! harmless for requests about different locks. Two requests about one lock are never in two
-//! submissions at once ([`Outbox::take`] ensures that), and within one submission they have the
-//! order of their numbers. The repetition of a queued acquire is an exception. It is harmless,
-//! because the server does not execute it again.
+//! harmless for requests about different locks. A request therefore waits while another one about
+//! its lock is in flight ([`Outbox::take`] ensures that), and within one submission they have the
+//! order of their numbers. There are two harmless exceptions. The server does not execute the
+//! repetition of a queued acquire again, and a plain acquire that overtakes a release changes nothing (L13).
 //!
-//! At most one acquire, release, downgrade or upgrade and one cancel of a lock are unanswered.
+//! At most one acquire, downgrade or upgrade, one release and one cancel of a lock are unanswered.
 //! Releases of grants that the client does not use can be added. So the outbox has few requests for
 //! each lock.
 //!
@@ -20,7 +20,7 @@
 //! take only the multiples of [`SPACING`], and a later release takes the first gap that is still ahead.
 //! Under any load, acquires keep their share of the numbers.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasherDefault, DefaultHasher};
 
 use lock_protocol::{
@@ -40,6 +40,9 @@ const BACKLOG: usize = 32;
 const SPACING: u64 = 4;
 /// Most repeated acquires in a batch.
 const REPEATS_MAX: usize = 48;
+
+/// The hasher has constant keys, because a core has no randomness. The size of the batches limits the collisions.
+type NameCounts = HashMap<LockName, u32, BuildHasherDefault<DefaultHasher>>;
 
 /// Identifies a batch, for its answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -74,8 +77,8 @@ pub struct Outbox {
     /// A wait for the write of a release has expired, and no batch was answered since.
     is_stalled: bool,
     batches: BTreeMap<BatchId, Vec<RequestNumber>>,
-    /// The hasher has constant keys, because a core has no randomness. The size of the batches limits the collisions.
-    names_in_flight: HashSet<LockName, BuildHasherDefault<DefaultHasher>>,
+    /// How many requests in batches name each lock.
+    names_in_flight: NameCounts,
     /// Queued acquires. Their numbers may be below the floor.
     pub(crate) queued: QueuedAcquires,
     pub(crate) tickets: Tickets,
@@ -100,7 +103,7 @@ impl Outbox {
             written: BTreeSet::new(),
             is_stalled: false,
             batches: BTreeMap::new(),
-            names_in_flight: HashSet::default(),
+            names_in_flight: HashMap::default(),
             queued: QueuedAcquires::default(),
             tickets: Tickets::default(),
         }
@@ -192,8 +195,8 @@ impl Outbox {
         self.unsent.iter().take(2 * BACKLOG).filter_map(|number| self.unanswered.get(number)).any(frees)
     }
 
-    /// Takes the next batch: first repetitions of queued acquires, then unsent requests. It leaves out requests about
-    /// locks that occur in an unanswered batch, and requests beyond the window. Returns `None` if nothing is left.
+    /// Takes the next batch: first repetitions of queued acquires, then unsent requests. It leaves out requests that
+    /// must wait for an unanswered batch, and requests beyond the window. Returns `None` if nothing is left.
     pub fn take(&mut self) -> Option<Batch> {
         let floor = self.floor();
         let mut requests: Vec<_> = std::iter::from_fn(|| self.queued.next_due()).take(REPEATS_MAX).collect();
@@ -210,7 +213,9 @@ impl Outbox {
             self.unsent.remove(number);
             self.doubtful.remove(number);
             self.gaps_from = self.gaps_from.max(number.0 + 1);
-            self.names_in_flight.extend(command.names().cloned());
+            for name in command.names() {
+                *self.names_in_flight.entry(name.clone()).or_default() += 1;
+            }
             numbers.push(*number);
         }
 
@@ -230,8 +235,9 @@ impl Outbox {
             let Some(command) = self.unanswered.get(number) else { continue };
 
             // This batch could overtake the earlier request about the same lock.
-            let is_in_flight = command.names().any(|name| self.names_in_flight.contains(name));
-            if is_in_flight && !mutant::is(Mutant::AcquireDuringRelease) {
+            let is_in_flight = command.names().any(|name| self.names_in_flight.contains_key(name));
+            let may_overtake = matches!(command, Command::Acquire { .. }) && !self.tickets.uses.contains_key(number);
+            if is_in_flight && !may_overtake {
                 continue;
             }
             requests.push(Request { number: *number, command: command.clone() });
@@ -262,9 +268,7 @@ impl Outbox {
         for number in self.batches.remove(&id).unwrap_or_default() {
             self.written.remove(&number);
             if let Some(command) = self.unanswered.remove(&number) {
-                for name in command.names() {
-                    self.names_in_flight.remove(name);
-                }
+                end_flight(&mut self.names_in_flight, &command);
             }
         }
     }
@@ -304,9 +308,7 @@ impl Outbox {
     pub fn on_unanswered(&mut self, id: BatchId) {
         for number in self.batches.remove(&id).unwrap_or_default() {
             if let Some(command) = self.unanswered.get(&number) {
-                for name in command.names() {
-                    self.names_in_flight.remove(name);
-                }
+                end_flight(&mut self.names_in_flight, command);
                 self.unsent.insert(number);
                 self.doubtful.insert(number);
             }
@@ -321,6 +323,15 @@ impl Outbox {
         }
         if mutant::is(Mutant::ReusesNumbers) {
             self.next_number = self.next_number.saturating_sub(8).max(1);
+        }
+    }
+}
+
+fn end_flight(names_in_flight: &mut NameCounts, command: &Command) {
+    for name in command.names() {
+        match names_in_flight.get_mut(name) {
+            Some(count @ 2..) => *count -= 1,
+            _ => drop(names_in_flight.remove(name)),
         }
     }
 }
@@ -374,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn two_requests_about_one_lock_are_never_in_two_submissions_at_once() {
+    fn a_request_waits_while_another_one_about_its_lock_is_in_flight() {
         let mut outbox = Outbox::new();
         outbox.send(acquire("a"));
         let first = outbox.take().expect("there is something to send");
@@ -387,6 +398,21 @@ mod tests {
         assert_eq!(outbox.floor(), RequestNumber(2));
         outbox.on_answered(second.id);
         assert_eq!(outbox.floor(), RequestNumber(2));
+    }
+
+    #[test]
+    fn l13_an_acquire_follows_a_release_at_once_and_the_next_request_waits_for_both() {
+        let mut outbox = Outbox::new();
+        let name = LockName::new("a").expect("a name");
+        outbox.send(Command::Release { name, token: lock_protocol::FencingToken(5), requeue: None });
+        let release = outbox.take().expect("there is something to send");
+        let number = outbox.send(acquire("a"));
+        let early = outbox.take().expect("there is something to send");
+        outbox.send(cancel("a", number));
+        outbox.on_answered(early.id);
+        assert!(outbox.take().is_none());
+        outbox.on_answered(release.id);
+        assert_eq!(numbers(&outbox.take().expect("there is something to send")), [3]);
     }
 
     #[test]

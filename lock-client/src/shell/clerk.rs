@@ -169,7 +169,7 @@ async fn run(
     let connection = Connection::new(found, Arc::clone(&link.cluster), Arc::clone(&context.calls));
     let timer = Box::pin(tokio::time::sleep(Duration::ZERO));
     let mut task = ClerkTask { state, context, connection, timer, runtime, served: BTreeMap::new() };
-    task.begin(start, Ok(opened));
+    task.begin(start, Ok(opened), |core, parts, nonce| core.add_first(Clocks::now().boot_ns, parts, nonce));
     let (mut opens, mut event) = (FuturesUnordered::new(), None);
     loop {
         let ended = task.turn(event.take(), &link.cluster);
@@ -184,8 +184,8 @@ async fn run(
         tokio::select! {
             biased;
             next = task.connection.event() => event = Some(next),
-            Some((opened, start)) = opens.next() => task.begin(start, opened),
-            Some(mut join) = joins.recv() => {
+            Some((opened, start)) = opens.next() => task.begin(start, opened, Clerk::add),
+            Some(join) = joins.recv() => {
                 let calls = Arc::clone(&task.context.calls);
                 opens.push(async move { (join.search.run_on(&calls).await, join.start) });
             }
@@ -227,10 +227,15 @@ struct ClerkTask {
 }
 
 impl ClerkTask {
-    fn begin(&mut self, start: Start, opened: Result<OpenedSession, ConnectError>) {
+    fn begin(
+        &mut self,
+        start: Start,
+        opened: Result<OpenedSession, ConnectError>,
+        add: impl FnOnce(&mut Clerk<SessionParts>, Arc<SessionParts>, u128),
+    ) {
         let nonce = opened.as_ref().map_or(0, |(_, nonce)| *nonce);
         if let Some(served) = start(opened.map(|(session, _)| (session, &self.context, Arc::clone(&self.runtime)))) {
-            unpoisoned(self.state.lock()).core.add(Arc::clone(&served.parts), nonce);
+            add(&mut unpoisoned(self.state.lock()).core, Arc::clone(&served.parts), nonce);
             self.served.insert(served.parts.shared.session_id(), served);
         }
     }

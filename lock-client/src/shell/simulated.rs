@@ -169,7 +169,7 @@ impl SimulatedClient {
             parts.releaser.on_revoke(&parts.locks.context, Arc::new(|_| async { Ok(()) }.boxed()));
         }
         let mut clerk = Clerk::new(now, peer, addresses);
-        clerk.add(Arc::clone(&parts), nonce);
+        clerk.add_first(now.boot_ns, Arc::clone(&parts), nonce);
         let jobs = work.into_queue();
         SimulatedClient { parts, context, clerk, jobs, cache_mode: CacheMode::Explicit, has_event: false }
     }

@@ -29,14 +29,22 @@ const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// Observers at the same time. The service keeps a list of locks for each of them.
 pub(crate) const OBSERVERS_MAX: usize = 100;
 
+/// What an observer follows.
+pub(crate) struct Followed {
+    pub(crate) names: Names,
+    pub(crate) of_semaphores: bool,
+    /// Without waiters, the observer gets an event only when the holders change.
+    pub(crate) has_waiters: bool,
+}
+
 /// The events for one observer, which has one of the [`OBSERVERS_MAX`] permits.
 pub(crate) fn follow(
     cluster: Arc<Cluster>,
-    (names, of_semaphores): (Names, bool),
+    followed: Followed,
     permit: OwnedSemaphorePermit,
 ) -> impl Stream<Item = String> + Send + 'static {
     let contact = Contact::Awaited(Instant::now() + cluster.lease - lease_margin(cluster.lease));
-    let events = Events { cluster, names, of_semaphores, source: None, contact, _permit: permit };
+    let events = Events { cluster, followed, source: None, contact, _permit: permit };
     unfold(events, async |mut events| Some((events.next().await, events)))
 }
 
@@ -54,8 +62,7 @@ enum Contact {
 
 struct Events {
     cluster: Arc<Cluster>,
-    names: Names,
-    of_semaphores: bool,
+    followed: Followed,
     source: Option<Source>,
     contact: Contact,
     _permit: OwnedSemaphorePermit,
@@ -84,11 +91,11 @@ impl Events {
             }
             let Some(source) = &mut self.source else {
                 let Some(reader) = self.wait_for_connection().await else { return self.silent() };
-                self.source = Some(Source::new(&reader, &self.names, self.of_semaphores));
+                self.source = Some(Source::new(&reader, &self.followed));
                 continue;
             };
 
-            let event = match source.next(&self.cluster, &self.names).await {
+            let event = match source.next(&self.cluster, &self.followed).await {
                 Ok(news) => self.on_news(news),
                 Err(error) => self.on_watch_failed(error).await,
             };
@@ -160,24 +167,24 @@ enum News {
 }
 
 impl Source {
-    fn new(reader: &Operator, names: &Names, of_semaphores: bool) -> Self {
-        if of_semaphores {
+    fn new(reader: &Operator, Followed { names, of_semaphores, .. }: &Followed) -> Self {
+        if *of_semaphores {
             return Source::Semaphores(reader.watch_semaphores(names.prefix()), BTreeMap::new());
         }
         let exact = if let Names::Exact(name) = names { reader.watch_exact(name.as_str()).ok() } else { None };
         Source::Locks(exact.unwrap_or_else(|| reader.watch(names.prefix())), WatchedState::default())
     }
 
-    async fn next(&mut self, cluster: &Cluster, names: &Names) -> Result<News, QueryError> {
+    async fn next(&mut self, cluster: &Cluster, followed: &Followed) -> Result<News, QueryError> {
         Ok(match self {
-            Source::Locks(watch, state) => of_locks(watch.next().await?, state, cluster),
-            Source::Semaphores(watch, state) => of_semaphores(watch.next().await?, state, names),
+            Source::Locks(watch, state) => of_locks(watch.next().await?, state, cluster, followed.has_waiters),
+            Source::Semaphores(watch, state) => of_semaphores(watch.next().await?, state, followed),
         })
     }
 }
 
-fn of_locks(next: WatchEvent, state: &mut WatchedState, cluster: &Cluster) -> News {
-    let list = |lock| ListedLock::new(lock, |session| cluster.is_caller(session));
+fn of_locks(next: WatchEvent, state: &mut WatchedState, cluster: &Cluster, has_waiters: bool) -> News {
+    let list = |lock| ListedLock::new(lock, |session| cluster.is_caller(session)).with_waiters(has_waiters);
     match next {
         WatchEvent::State(current) => {
             *state = current;
@@ -185,7 +192,14 @@ fn of_locks(next: WatchEvent, state: &mut WatchedState, cluster: &Cluster) -> Ne
             News::State(event("state", &json!({ "op": state.op, "locks": locks })))
         }
         WatchEvent::Change(change) => {
+            let holders = |state: &WatchedState| {
+                state.locks.get(&change.name).map(|lock| lock.holders.clone()).unwrap_or_default()
+            };
+            let before = (!has_waiters).then(|| holders(state));
             state.apply(&change);
+            if before.is_some_and(|before| before == holders(state)) {
+                return News::Other;
+            }
             let lock = list(state.locks.get(&change.name).cloned().unwrap_or_else(|| WatchedLock::free(change.name)));
             News::Change(event("lock", &json!({ "op": change.op, "lock": lock })))
         }
@@ -195,23 +209,30 @@ fn of_locks(next: WatchEvent, state: &mut WatchedState, cluster: &Cluster) -> Ne
     }
 }
 
-fn of_semaphores(next: SemaphoreEvent, state: &mut BTreeMap<LockName, SemaphoreEntry>, names: &Names) -> News {
+fn of_semaphores(next: SemaphoreEvent, state: &mut BTreeMap<LockName, SemaphoreEntry>, followed: &Followed) -> News {
+    let names = &followed.names;
+    let list = |semaphore| ListedSemaphore::from(semaphore).with_waiters(followed.has_waiters);
     match next {
         SemaphoreEvent::State { op, semaphores } => {
             *state =
                 semaphores.into_iter().filter(|it| names.admits(&it.name)).map(|it| (it.name.clone(), it)).collect();
-            let semaphores: Vec<ListedSemaphore> = state.values().cloned().map(Into::into).collect();
+            let semaphores: Vec<_> = state.values().cloned().map(list).collect();
             News::State(event("state", &json!({ "op": op, "semaphores": semaphores })))
         }
         SemaphoreEvent::Change(change) if names.admits(&change.permit.name) => {
             let name = change.permit.name.clone();
             let mut semaphore = state.remove(&name).unwrap_or_else(|| listed::unused(name.clone()));
+            let holders_before = semaphore.holders.len();
             listed::apply(&mut semaphore, change.permit, change.change.is_end());
-            let data = json!({ "op": change.op, "semaphore": ListedSemaphore::from(semaphore.clone()) });
+            let news = if followed.has_waiters || semaphore.holders.len() != holders_before {
+                News::Change(event("semaphore", &json!({ "op": change.op, "semaphore": list(semaphore.clone()) })))
+            } else {
+                News::Other
+            };
             if semaphore.holders.len() + semaphore.waiters.len() > 0 {
                 state.insert(name, semaphore);
             }
-            News::Change(event("semaphore", &data))
+            news
         }
         SemaphoreEvent::Silent => News::Silent,
         SemaphoreEvent::Resumed => News::Resumed,

@@ -47,7 +47,8 @@ impl ListedHolder {
 pub(crate) struct ListedLock {
     name: LockName,
     holders: Vec<ListedHolder>,
-    waiters: Vec<Waiter>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    waiters: Option<Vec<Waiter>>,
 }
 
 /// A holder with the name of its lock.
@@ -62,7 +63,12 @@ impl ListedLock {
     /// `is_caller` selects the sessions of this service's callers.
     pub(crate) fn new(lock: WatchedLock, is_caller: impl Fn(SessionId) -> bool) -> Self {
         let list = |held| ListedHolder { usage: Usage::of(&held, &is_caller), holder: held.holder, value: held.value };
-        ListedLock { name: lock.name, holders: lock.holders.into_iter().map(list).collect(), waiters: lock.waiters }
+        let holders = lock.holders.into_iter().map(list).collect();
+        ListedLock { name: lock.name, holders, waiters: Some(lock.waiters) }
+    }
+
+    pub(crate) fn with_waiters(self, has_waiters: bool) -> Self {
+        ListedLock { waiters: self.waiters.filter(|_| has_waiters), ..self }
     }
 
     pub(crate) fn into_holders(self) -> impl Iterator<Item = HolderOf> {
@@ -99,7 +105,14 @@ pub(crate) struct ListedSemaphore {
     /// Sum of the weights of the holders.
     used: u64,
     holders: Vec<ListedPermit>,
-    waiters: Vec<ListedPermit>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    waiters: Option<Vec<ListedPermit>>,
+}
+
+impl ListedSemaphore {
+    pub(crate) fn with_waiters(self, has_waiters: bool) -> Self {
+        ListedSemaphore { waiters: self.waiters.filter(|_| has_waiters), ..self }
+    }
 }
 
 impl From<SemaphoreEntry> for ListedSemaphore {
@@ -109,7 +122,7 @@ impl From<SemaphoreEntry> for ListedSemaphore {
             used: entry.used(),
             name: entry.name,
             holders: list(entry.holders),
-            waiters: list(entry.waiters),
+            waiters: Some(list(entry.waiters)),
         }
     }
 }

@@ -77,11 +77,7 @@ impl<'a> LockRequest<'a> {
             mode: if how.shared { Mode::Shared } else { Mode::Exclusive },
             lease: how.lease,
             outage_grace: Duration::ZERO,
-            limit: match (how.try_only, how.wait) {
-                (true, _) => Wait::Try,
-                (false, Some(limit)) => Wait::AtMost(limit),
-                (false, None) => Wait::Unlimited,
-            },
+            limit: if how.try_only { Wait::Try } else { Wait::of(how.wait) },
             period_end: None,
             value: how.value.as_ref(),
             holder: how.holder.as_deref(),
@@ -97,8 +93,8 @@ impl<'a> LockRequest<'a> {
             _ if self.must_claim => OutageLimit::total(started, self.outage_grace.max(TRANSFER_MAX)),
             Wait::Unlimited if self.ticket.is_some() => OutageLimit::each(self.outage_grace.max(TRANSFER_MAX)),
             Wait::Unlimited => OutageLimit::each(self.outage_grace),
-            Wait::AtMost(limit) if !limit.is_zero() => OutageLimit::total(started, limit),
-            Wait::AtMost(_) | Wait::Try => OutageLimit::total(started, self.outage_grace),
+            Wait::AtMost(limit) => OutageLimit::total(started, limit),
+            Wait::Try => OutageLimit::total(started, self.outage_grace),
         };
         self.period_end.map_or(limit, |end| limit.until(end))
     }
@@ -196,18 +192,12 @@ async fn acquire_permit(
 
 /// Acquires the locks of the request, publishes its value, and waits for a fresh lease. Also returns whether a ticket
 /// has obtained them. A ticket claims a lock that its previous holder has transferred.
-pub(super) async fn acquire_locks(
+async fn acquire_locks(
     client: &LockClient,
     request: &LockRequest<'_>,
     waiting: &Waiting<'_>,
 ) -> Result<(Vec<LockGuard>, bool), NotAcquired> {
-    // A reservation keeps a lock for a named holder, without a process. This call lets the acquire below borrow that
-    // lock.
-    if let Some(holder) = request.holder {
-        let borrow = ReservationCall::Borrow { session: client.session(), holder: holder.to_owned() };
-        client.operator().reservation_call(borrow).await?;
-    }
-
+    borrow(client, request).await?;
     let (mut guards, is_claimed) = match request.ticket {
         Some(ticket) if request.must_claim => {
             // A claim waits only for the cluster, never for a holder. Its timeout is at least the length of a lease,
@@ -245,6 +235,15 @@ pub(super) async fn acquire_locks(
         return Err(NotAcquired::Failed(failure));
     }
     Err(NotAcquired::GrantLost)
+}
+
+/// Lets the next acquire borrow the lock from a reservation, which keeps it for a named holder without a process.
+pub(super) async fn borrow(client: &LockClient, request: &LockRequest<'_>) -> Result<(), NotAcquired> {
+    if let Some(holder) = request.holder {
+        let borrow = ReservationCall::Borrow { session: client.session(), holder: holder.to_owned() };
+        client.operator().reservation_call(borrow).await?;
+    }
+    Ok(())
 }
 
 /// Waits until most of the lease is left. Returns false if the grant is `lost` first.

@@ -6,27 +6,21 @@
 //! A run holds the exclusive lock of the job's name, so two runs never overlap. Only the holder
 //! checks and sets the mark, so two runs never both find a period free.
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use lock_client::{
-    Hold, Holder, LockClient, LockName, Mark, OnceError, Period, Retry, Run, RunOutcome, RunRequest, Wait,
-    wait_before_run,
+    AcquireError, Due, Hold, Holder, JOB_WAIT, Job, LockClient, Mark, OnceError, Period, Retry, Run, RunOutcome,
+    RunRequest, Unused, Wait, wait_before_run,
 };
 
 use crate::cluster::held_locks::HeldLocks;
-use crate::cluster::lock_request::{LockRequest, acquire_locks, in_session, is_fresh};
+use crate::cluster::lock_request::{LockRequest, borrow, in_session, is_fresh};
 use crate::cluster::nesting;
 use crate::cluster::session::{NotAcquired, close};
 use crate::cluster::waiting::Waiting;
 use crate::options::arguments::Common;
 use crate::output::failure::{Failure, exit};
 use crate::output::say;
-
-/// Time that a new holder of the lock has to begin its run. Until then, a host that was a moment
-/// faster looks like a program that is no run of the job.
-const BEGIN_MAX: Duration = Duration::from_secs(5);
-/// Time between two looks at such a holder.
-const BEGIN_POLL: Duration = Duration::from_millis(100);
 
 /// Why a run is skipped. A holder is unknown if it has just left or may not be listed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,24 +40,23 @@ pub(crate) enum Skip {
 }
 
 impl Skip {
+    /// The skip of a call that has found the job's lock in use.
+    fn behind(latest: Option<Job>, holder: Option<Holder>, period: Period) -> Self {
+        let Some(job) = latest else { return Skip::Held { holder, is_unreported: true } };
+        let is_active = job.outcome == RunOutcome::Running;
+        if job.is_marked && period.from_ms() < job.run.period.until_ms() {
+            return Skip::Done { mark: job.run, is_active };
+        }
+        if is_active {
+            return Skip::Active { run: job.run, holder };
+        }
+        // The cluster reports a missed start only if it knows the job's schedule.
+        Skip::Held { holder, is_unreported: job.schedule.is_none() }
+    }
+
     /// Whether exactly this period has its run. Every other skip needs the attention of a user.
     pub(crate) fn has_run_of(&self, period: Period) -> bool {
         matches!(self, Skip::Done { mark: run, .. } | Skip::Active { run, .. } if run.period == period)
-    }
-
-    /// `None` if the skip is final. Otherwise the holder may soon begin a run or leave, and has had at least
-    /// the returned time for that.
-    fn undecided_for(&self, once: &RunRequest) -> Option<Duration> {
-        let is_undecided = match self {
-            Skip::Held { holder: Some(holder), .. } => return Some(Duration::from_millis(holder.since_ms)),
-            Skip::Held { holder: None, .. } => true,
-            // Without `--retry-failed`, only `record_failure` begins a run that leaves the period unmarked.
-            Skip::Active { run, .. } => run.period == once.period && once.retry == Retry::Never,
-            // The holder can be a faster host that is about to replace this mark.
-            Skip::Done { mark, is_active } => !is_active && has_other_schedule(mark, once.period),
-            Skip::Nested(_) => false,
-        };
-        is_undecided.then_some(Duration::ZERO)
     }
 
     /// The exit status. It is 0 only if another run explains the skip, or the cluster reports the missed start.
@@ -83,14 +76,30 @@ fn has_other_schedule(run: &Mark, period: Period) -> bool {
     run.period != period && period.from_ms() < run.period.until_ms() && run.period.from_ms() < period.until_ms()
 }
 
-/// Acquires the lock of the job and the period, or says why the run is skipped. The locks come with the
-/// previous run, if that had another schedule.
+/// A run that has begun.
+pub(crate) struct Start {
+    pub(crate) held: HeldLocks,
+    /// The previous run, if that had another schedule.
+    pub(crate) previous: Option<Mark>,
+    /// Until this is dropped, other callers wait for the lock instead of taking this for an active run.
+    unused: Unused,
+}
+
+impl Start {
+    /// Call this if the command really starts.
+    pub(crate) fn into_use(self) -> HeldLocks {
+        drop(self.unused);
+        self.held
+    }
+}
+
+/// Acquires the lock of the job and the period, or says why the run is skipped.
 pub(crate) async fn begin(
     once: &RunRequest,
     request: &LockRequest<'_>,
     common: &Common,
     mut interrupted: impl AsyncFnMut() -> Failure,
-) -> Result<Result<(HeldLocks, Option<Mark>), Skip>, Failure> {
+) -> Result<Result<Start, Skip>, Failure> {
     // This comes before the request, so that it uses up none of the time of `--wait`.
     while let Some(wait) = wait_before_run(once.period, SystemTime::now()) {
         tokio::select! {
@@ -103,18 +112,24 @@ pub(crate) async fn begin(
     let request = &LockRequest { period_end, ..*request };
     let attempt = async |client: &LockClient, waiting: &Waiting<'_>| match nesting::enter(client, request, common).await
     {
-        Ok(()) => begin_in(client, once, *request, waiting).await,
+        Ok(()) => begin_in(client, once, request, waiting).await,
         Err(reason) if once.schedule.is_some() => Err(NotAcquired::Failed(Failure::new(exit::NOT_HAD, reason))),
         // A job's command can call its own line again, which is a normal skip.
-        Err(reason) => match why_in_use(client, &request.names[0], once.period).await? {
-            skip if skip.exit(once.period) == exit::OK => Ok(Err(Skip::Nested(reason))),
-            _ => Err(NotAcquired::Failed(Failure::new(exit::NOT_HAD, reason))),
-        },
+        Err(reason) => {
+            let latest = client.latest_run(request.names[0].as_str()).await?;
+            if Skip::behind(latest, None, once.period).exit(once.period) == exit::OK {
+                Ok(Err(Skip::Nested(reason)))
+            } else {
+                Err(NotAcquired::Failed(Failure::new(exit::NOT_HAD, reason)))
+            }
+        }
     };
     match in_session(request, common, interrupted, attempt).await? {
-        (client, Ok((run, previous)), waited) => {
-            let (holds, has_outage_grace) = (vec![Hold::Run(Box::new(run))], !request.outage_grace.is_zero());
-            Ok(Ok((HeldLocks { client, holds, has_outage_grace, is_claimed: false, waited }, previous)))
+        (client, Ok((run, previous, unused)), waited) => {
+            let holds = vec![Hold::Run(Box::new(run))];
+            let has_outage_grace = !request.outage_grace.is_zero();
+            let held = HeldLocks { client, holds, has_outage_grace, is_claimed: false, waited };
+            Ok(Ok(Start { held, previous, unused }))
         }
         (client, Err(skip), _) => {
             close(&client).await;
@@ -128,70 +143,49 @@ pub(crate) async fn begin(
 async fn begin_in(
     client: &LockClient,
     once: &RunRequest,
-    mut request: LockRequest<'_>,
+    request: &LockRequest<'_>,
     waiting: &Waiting<'_>,
-) -> Result<Result<(Run, Option<Mark>), Skip>, NotAcquired> {
-    // The previous run only serves the warning about a changed schedule, so an error is ignored.
-    let previous = client.latest_run(request.names[0].as_str()).await.ok().flatten();
-    let previous = previous.map(|job| job.run).filter(|run| has_other_schedule(run, once.period));
-
-    // If the period turns out to be done, no job runs, so another caller must not take the guard for an active run.
-    let unused = client.mark_unused(request.names[0].as_str());
-    let mut first_refusal = None;
-    let guard = loop {
-        let skip = match acquire_locks(client, &request, waiting).await {
-            Err(NotAcquired::Failed(Failure { exit: exit::NOT_HAD, .. })) => {
-                why_in_use(client, &request.names[0], once.period).await?
-            }
-            Err(error) => return Err(error),
-            Ok((mut guards, _)) => break guards.remove(0),
-        };
-
-        // Skipping at once can be wrong. The holder may be a faster host that has not begun its run yet, so the skip
-        // would be reported as a problem. Or it may leave without running the job, as in `record_failure`, so the
-        // period would lose its run. Such a holder gets `BEGIN_MAX` to begin or leave.
-        let Some(held_for) = skip.undecided_for(once) else { return Ok(Err(skip)) };
-        // `held_for` alone would not end the loop: it is zero for an unknown holder, and restarts with each new one.
-        let retried_for = first_refusal.get_or_insert_with(Instant::now).elapsed();
-        if held_for >= BEGIN_MAX || retried_for >= BEGIN_MAX {
-            return Ok(Err(skip));
-        }
-        tracing::debug!("the lock's holder has not started the job yet");
-        tokio::time::sleep(BEGIN_POLL).await;
-        // The first attempt has used up the time that the user allows for a wait.
-        request.limit = Wait::Try;
+) -> Result<Result<(Run, Option<Mark>, Unused), Skip>, NotAcquired> {
+    borrow(client, request).await?;
+    let (mut guard, unused, latest) = match acquire_if_due(client, once.period, request, waiting).await? {
+        Due::Maybe { guard, unused, latest } => (guard, unused, latest),
+        Due::Done(mark) => return Ok(Err(Skip::Done { mark, is_active: false })),
+        Due::Busy { latest, holder } => return Ok(Err(Skip::behind(latest?, holder, once.period))),
     };
+    let previous = latest.map(|job| job.run).filter(|run| has_other_schedule(run, once.period));
 
-    let begun = guard.begin_run(once).await.map_err(|error| not_begun(once, error))?;
-    drop(unused);
-    match begun {
+    // A lease that is nearly over must not use up the period.
+    guard.set_outage_grace(request.outage_grace);
+    if !is_fresh(client, guard.lost()).await {
+        return Err(NotAcquired::GrantLost);
+    }
+    match guard.begin_run(once).await.map_err(|error| not_begun(once, error))? {
         // An earlier run's mark ends after the start of this period, so the period counts as done.
         Err(mark) => Ok(Err(Skip::Done { mark, is_active: false })),
         // An outage can have delayed this answer, and the command must not start with a lease that is nearly over.
-        Ok(run) if is_fresh(client, run.guard().lost()).await => Ok(Ok((run, previous))),
+        Ok(run) if is_fresh(client, run.guard().lost()).await => Ok(Ok((run, previous, unused))),
         Ok(_) => Err(not_begun(once, OnceError::NotHeld)),
     }
 }
 
-/// Returns why this call is skipped, after it has found the job's lock in use.
-async fn why_in_use(client: &LockClient, name: &LockName, period: Period) -> Result<Skip, NotAcquired> {
-    let (lock, latest) = tokio::join!(client.inspect(name.as_str()), client.latest_run(name.as_str()));
-    // The access rules may hide the holder, so an error only leaves it unknown.
-    let holder = match lock {
-        Ok(lock) => lock.holders.into_iter().find(|holder| holder.session != client.session()),
-        Err(_) => None,
+async fn acquire_if_due(
+    client: &LockClient,
+    period: Period,
+    request: &LockRequest<'_>,
+    waiting: &Waiting<'_>,
+) -> Result<Due, NotAcquired> {
+    let wait = match request.limit.since(waiting.since) {
+        Wait::AtMost(left) => left,
+        Wait::Unlimited | Wait::Try => Duration::ZERO,
     };
-
-    let Some(job) = latest? else { return Ok(Skip::Held { holder, is_unreported: true }) };
-    let is_active = job.outcome == RunOutcome::Running;
-    if job.is_marked && period.from_ms() < job.run.period.until_ms() {
-        return Ok(Skip::Done { mark: job.run, is_active });
-    }
-    if is_active {
-        return Ok(Skip::Active { run: job.run, holder });
-    }
-    // The cluster reports a missed start only if it knows the job's schedule.
-    Ok(Skip::Held { holder, is_unreported: job.schedule.is_none() })
+    let due = tokio::select! {
+        due = client.acquire_if_due(request.names[0].as_str(), period, wait) => due,
+        failure = waiting.report_until(client, Wait::Unlimited), if !wait.is_zero() => return Err(failure),
+    };
+    due.map_err(|error| match error {
+        AcquireError::Timeout { reason, .. } => waiting.unanswered(reason),
+        error => error.into(),
+    })
 }
 
 fn not_begun(once: &RunRequest, error: OnceError) -> NotAcquired {
@@ -243,14 +237,15 @@ pub(crate) async fn record_failure(
 ) -> Result<(), Failure> {
     // Hosts that have the command go first, because some clients skip their run if the lock is in use.
     tokio::select! {
-        () = tokio::time::sleep(BEGIN_MAX) => {}
+        () = tokio::time::sleep(JOB_WAIT) => {}
         failure = interrupted() => return Err(failure),
     }
     let mut once = once.clone();
     once.retry = Retry::AfterFailure;
-    let request = LockRequest { limit: Wait::Try, value: None, ..*request };
-    let held = match begin(&once, &request, common, &mut interrupted).await? {
-        Ok((held, _)) => held,
+    let request = LockRequest { limit: Wait::Try, ..*request };
+    // No job runs, so the lock stays marked as unused.
+    let Start { held, unused: _unused, .. } = match begin(&once, &request, common, &mut interrupted).await? {
+        Ok(start) => start,
         Err(skip) if skip.has_run_of(once.period) => return Ok(()),
         Err(_) => {
             return Err(Failure::new(
@@ -260,8 +255,6 @@ pub(crate) async fn record_failure(
             ));
         }
     };
-    // No job runs, so another caller must not take this guard for an active run.
-    let _unused = held.mark_unused();
     let recorded = async {
         let ended = end(&held, RunOutcome::Failed { status: Some(status.into()) }).await;
         held.release().await;
@@ -279,21 +272,12 @@ mod tests {
     use crate::cluster::lock_pages::examples::mark;
 
     #[test]
-    fn a_call_looks_again_only_if_the_holder_may_soon_leave_and_fails_for_a_run_of_another_schedule() {
+    fn a_skip_fails_only_for_a_run_of_another_schedule() {
         let hour = mark("job").period;
         let part = Period::new(hour.from_ms() + 1, hour.until_ms()).expect("a period");
         let done = |is_active| Skip::Done { mark: mark("job"), is_active };
-        let active = || Skip::Active { run: mark("job"), holder: None };
-        for (skip, period, retry, expected) in [
-            (done(false), hour, Retry::Never, (false, 0)),
-            (done(false), part, Retry::Never, (true, 78)),
-            (done(true), part, Retry::Never, (false, 78)),
-            (active(), hour, Retry::Never, (true, 0)),
-            (active(), hour, Retry::AfterFailure, (false, 0)),
-            (active(), part, Retry::AfterFailure, (false, 78)),
-        ] {
-            let looks_again = skip.undecided_for(&RunRequest::new(period, retry)).is_some();
-            assert_eq!((looks_again, skip.exit(period)), expected, "{skip:?} for {period:?}");
+        for skip in [done(false), done(true), Skip::Active { run: mark("job"), holder: None }] {
+            assert_eq!((skip.exit(hour), skip.exit(part)), (0, 78), "{skip:?}");
         }
     }
 }

@@ -90,11 +90,12 @@ async fn print_as_table(options: &Locks, client: &Operator) -> Result<(), Failur
     }
 
     // In the table, a dead session that retains a lock looks like any other holder.
-    let dead = dead_sessions::among(dead_sessions::all(client).await?, |session| holders.contains(&session));
+    let (dead, permits) = tokio::join!(dead_sessions::all(client), first_permits(client, &options.prefix));
+    let dead = dead_sessions::among(dead?, |session| holders.contains(&session));
     print(&dead_sessions::text(&dead, layout))?;
 
     // The permits are read only for the hint below, so an error is ignored.
-    let (permits, _) = first_permits(client, &options.prefix).await.unwrap_or_default();
+    let (permits, _) = permits.unwrap_or_default();
     if !permits.is_empty() {
         say("semaphores are also in use; run 'lockctl semaphores' to list them");
     }
@@ -204,20 +205,25 @@ pub(super) struct Named {
 
 impl Named {
     pub(super) async fn read(name: &LockName, client: &Operator) -> Result<Self, Failure> {
-        let lock = lock_with_values(client, name).await?;
-        let QueryAnswer::Forced(forced) = client.query(Query::Forced { name: name.clone() }).await? else {
+        // Each read is a commit, but reads that arrive together share one.
+        let (lock, forced, dead, entry, jobs, reservations) = tokio::try_join!(
+            lock_with_values(client, name),
+            client.query(Query::Forced { name: name.clone() }),
+            dead_sessions::all(client),
+            client.inspect_semaphore(name.as_str()),
+            JobState::page(client, name.as_str(), None),
+            client.reservations_of(name),
+        )?;
+        let QueryAnswer::Forced(forced) = forced else {
             return Err(Failure::new(
                 exit::UNAVAILABLE,
                 "the cluster sent an unexpected response; check that lockctl and the members run compatible versions",
             ));
         };
         let is_holder = |session: SessionId| lock.holders.iter().any(|held| held.holder.session == session);
-        let dead = dead_sessions::among(dead_sessions::all(client).await?, is_holder);
-        let entry = client.inspect_semaphore(name.as_str()).await?;
+        let dead = dead_sessions::among(dead, is_holder);
         let semaphore = if entry.holders.is_empty() && entry.waiters.is_empty() { None } else { Some(entry) };
-        let jobs = JobState::page(client, name.as_str(), None).await?;
         let job = jobs.entries.into_iter().find(|state| state.job.run.name == *name);
-        let reservations = client.reservations_of(name).await?;
         Ok(Named { parked: client.parked(&lock).await?, reservations, lock, forced, dead, semaphore, job })
     }
 

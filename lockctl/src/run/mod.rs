@@ -63,7 +63,7 @@ fn check_and_run(options: &Run, common: &Common) -> Result<u8, Failure> {
     if options.names.len() > 1 && options.any.is_empty() {
         several_names::check(&std::env::args_os().collect::<Vec<_>>(), options.all).map_err(Failure::usage)?;
     }
-    // Without `--wait`, a scheduled job is skipped if its lock is in use.
+    // Without `--wait`, a scheduled job does not wait for another run.
     if once.is_some() && request.limit == Wait::Unlimited {
         request.limit = Wait::Try;
     }
@@ -129,12 +129,11 @@ async fn run_locked(
     let mut held = match once {
         None => acquire(request, common, interrupted).await?,
         Some(once) => match period_request::begin(once, request, common, interrupted).await? {
-            Ok((held, previous)) => {
-                // `previous` is the job's previous run. It is set only if that run had another schedule.
-                if let Some(previous) = previous {
-                    say(&once::schedule_changed(&previous, once.period));
+            Ok(start) => {
+                if let Some(previous) = &start.previous {
+                    say(&once::schedule_changed(previous, once.period));
                 }
-                held
+                start.into_use()
             }
             Err(skip) => return Ok(report_skip(options, once.period, &skip, asked.elapsed(), common)),
         },

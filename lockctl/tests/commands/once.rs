@@ -282,13 +282,11 @@ fn a_quiet_call_fails_for_a_holder_without_a_run_and_for_a_mark_of_another_lengt
 fn a_quiet_call_gives_a_faster_host_time_to_begin_its_run() {
     let ((server, client), today) = (Server::serving(), Today::new());
     let faster = block_on(client.acquire("report", Mode::Exclusive)).expect("it is free");
-    let line = format!("run --verbose --quiet {} report -- false", today.options());
+    let line = format!("run --quiet {} report -- false", today.options());
     let mut call = lockctl(&server.endpoint, &line.split(' ').collect::<Vec<_>>());
-    let mut call = call.stderr(Stdio::piped()).spawn().expect("it starts");
-    let log = program::Lines::of(call.stderr.take());
-    let mut log = std::iter::from_fn(|| log.next());
-    assert!(log.any(|line| line.contains("has not started the job")));
+    let call = call.stderr(Stdio::piped()).spawn().expect("it starts");
+    until("it waits", || !block_on(client.inspect("report")).expect("an answer").waiters.is_empty());
     mark(&faster, today.from_s);
-    assert_eq!(log.find(|line| line.contains("skipped")), None);
-    assert!(call.wait().expect("it ends").success());
+    let call = call.wait_with_output().expect("it ends");
+    assert!(call.status.success() && call.stderr.is_empty(), "{call:?}");
 }

@@ -54,10 +54,12 @@ type Conn struct {
 	spare []byte
 }
 
-func (c *Conn) start() {
-	c.done, c.unanswered = make(chan struct{}), map[uint64]func(*decoder){}
-	go func() { c.Close(c.read()) }()
+func newConn(endpoint string, socket net.Conn) *Conn {
+	return &Conn{Endpoint: endpoint, socket: socket, stream: socket, done: make(chan struct{}),
+		unanswered: map[uint64]func(*decoder){}}
 }
+
+func (c *Conn) start() { go func() { c.Close(c.read()) }() }
 
 // Send starts a call and does not block. The connection's goroutine calls answered, unless the
 // connection ends or the call is cancelled first.
@@ -107,7 +109,10 @@ func (c *Conn) CancelAll() {
 }
 
 // Do makes a call and waits for its answer. A refusal is an error of the type *Refusal.
-func Do[T any](ctx context.Context, c *Conn, call Call[T]) (T, error) {
+func Do[T any](ctx context.Context, c *Conn, call Call[T]) (T, error) { return Start(c, call)(ctx) }
+
+// Start is like Do, but returns the function that waits.
+func Start[T any](c *Conn, call Call[T]) func(context.Context) (T, error) {
 	var result, nothing T
 	errs := make(chan error, 1)
 	Send(c, call, func(answer T, refusal *Refusal) {
@@ -116,19 +121,21 @@ func Do[T any](ctx context.Context, c *Conn, call Call[T]) (T, error) {
 		}
 		close(errs)
 	})
-	select {
-	case err := <-errs:
-		return result, err
-	case <-ctx.Done():
-		return nothing, ctx.Err()
-	case <-c.done:
-	}
-	// A member can close the connection directly after its answer.
-	select {
-	case err := <-errs:
-		return result, err
-	default:
-		return nothing, c.Err()
+	return func(ctx context.Context) (T, error) {
+		select {
+		case err := <-errs:
+			return result, err
+		case <-ctx.Done():
+			return nothing, ctx.Err()
+		case <-c.done:
+		}
+		// A member can close the connection directly after its answer.
+		select {
+		case err := <-errs:
+			return result, err
+		default:
+			return nothing, c.Err()
+		}
 	}
 }
 

@@ -10,7 +10,8 @@ import (
 // piped returns a connection and the member's end of it.
 func piped(t *testing.T) (*Conn, net.Conn) {
 	near, far := net.Pipe()
-	c := &Conn{socket: near, stream: near, reader: bufio.NewReader(near)}
+	c := newConn("", near)
+	c.reader = bufio.NewReader(near)
 	c.start()
 	t.Cleanup(func() { c.Close(net.ErrClosed) })
 	return c, far

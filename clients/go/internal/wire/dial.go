@@ -59,9 +59,10 @@ type Unwelcome struct {
 func (u *Unwelcome) Error() string { return u.Cause.Error() }
 func (u *Unwelcome) Unwrap() error { return u.Cause }
 
-// Dial connects to HOST:PORT or unix:PATH and exchanges the first frames. config is nil without TLS.
+// Dial connects to HOST:PORT or unix:PATH and exchanges the first frames. config is nil without TLS. Unless early is
+// nil, it can start calls, which are then written together with the hello.
 func Dial(ctx context.Context, dial func(context.Context, string, string) (net.Conn, error), endpoint string,
-	wanted MemberSet, config *tls.Config) (*Conn, error) {
+	wanted MemberSet, config *tls.Config, early func(*Conn)) (*Conn, error) {
 	network, address := "tcp", endpoint
 	if path, ok := strings.CutPrefix(endpoint, "unix:"); ok {
 		network, address = "unix", path
@@ -75,9 +76,9 @@ func Dial(ctx context.Context, dial func(context.Context, string, string) (net.C
 	} else if err != nil {
 		return nil, err
 	}
-	c := &Conn{Endpoint: endpoint, socket: socket, stream: socket}
+	c := newConn(endpoint, socket)
 	greeted := make(chan error, 1)
-	go func() { greeted <- c.greet(wanted, config) }()
+	go func() { greeted <- c.greet(wanted, config, early) }()
 	select {
 	case err = <-greeted:
 	case <-ctx.Done():
@@ -91,7 +92,7 @@ func Dial(ctx context.Context, dial func(context.Context, string, string) (net.C
 	return c, nil
 }
 
-func (c *Conn) greet(wanted MemberSet, config *tls.Config) (err error) {
+func (c *Conn) greet(wanted MemberSet, config *tls.Config, early func(*Conn)) (err error) {
 	if config != nil {
 		stream := tls.Client(c.socket, wanted.offerIn(config))
 		if err := stream.Handshake(); err != nil {
@@ -100,7 +101,7 @@ func (c *Conn) greet(wanted MemberSet, config *tls.Config) (err error) {
 		c.stream = stream
 	}
 	c.reader = bufio.NewReaderSize(countedStream{c}, readBufferBytes)
-	if _, err = c.stream.Write(hello(wanted)); err == nil {
+	if _, err = c.stream.Write(append(hello(wanted), c.earlyFrames(early)...)); err == nil {
 		c.Welcome, err = readWelcome(c.reader)
 	}
 	// In TLS 1.3, a refusal of the client's certificate arrives with the first read.
@@ -113,6 +114,16 @@ func (c *Conn) greet(wanted MemberSet, config *tls.Config) (err error) {
 		return fmt.Errorf("%w; %s", err, passThrough)
 	}
 	return err
+}
+
+// earlyFrames returns the calls that early starts. No other goroutine uses the connection yet.
+func (c *Conn) earlyFrames(early func(*Conn)) (frames []byte) {
+	if early != nil {
+		c.isWriting = true
+		early(c)
+		frames, c.unwritten, c.isWriting = c.unwritten, nil, false
+	}
+	return frames
 }
 
 // readError is a failed read. It replaces "EOF" by what that means for a connection.

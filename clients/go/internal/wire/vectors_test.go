@@ -16,7 +16,7 @@ const id, session, token = 300, 7, 1<<53 - 1
 var (
 	nonce    = Uint128{High: 0xfedc_ba98_7654_3210, Low: 0x0123_4567_89ab_cdef}
 	process  = Process{session, "indexer", "höst", 70_000}
-	holder   = Party{Process: process, Mode: Exclusive, Token: token}
+	holder   = Party{Process: process, Mode: Exclusive, Token: token, HeldFor: time.Second}
 	waiter   = Party{Process: process, Mode: Shared}
 	position = Position{math.MaxUint64, 128}
 	waits    = Waits{math.MaxUint64, 130, []uint64{5, 128}}
@@ -136,7 +136,7 @@ var answers = map[string]any{
 	"set_mark/taken":    Written{Taken: &Mark{process, from, until, started, token}},
 	"set_mark/not_held": Written{IsNotHeld: true},
 	"set_mark/limit":    Written{Limit: "full"},
-	"read_locks": Page{200, []Lock{{"a/2", []Party{{process, Exclusive, token, "10.0.0.7:80"}, holder}, []Party{waiter}}},
+	"read_locks": Page{200, []Lock{{"a/2", []Party{{process, Exclusive, token, "10.0.0.7:80", time.Second}, holder}, []Party{waiter}}},
 		true, &position},
 	"read_locks/none": Page{Op: 200},
 	"fetch_changes": Changes{[]Event{

@@ -19,12 +19,12 @@ type Party struct {
 	Mode  Mode
 	Token uint64
 	Value string
+	// Time since a holder's grant.
+	HeldFor time.Duration
 }
 
 func readHolder(d *decoder) Party {
-	holder := Party{Process: readProcess(d), Mode: readMode(d), Token: d.uint()}
-	d.milliseconds()
-	return holder
+	return Party{Process: readProcess(d), Mode: readMode(d), Token: d.uint(), HeldFor: d.milliseconds()}
 }
 
 func readWaiter(d *decoder) Party {

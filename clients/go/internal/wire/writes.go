@@ -68,18 +68,19 @@ func SetMark(w Write, from, until, started time.Time) Call[Written] {
 		e.uint(uint64(started.UnixMilli()))
 		e.bool(false) // It stores the mark, and does not only check it.
 	}
-	decode := func(d *decoder) Written {
-		switch d.variant("Marked", 4) {
-		case 1:
-			return Written{Taken: readMark(d)}
-		case 2:
-			return Written{IsNotHeld: true}
-		case 3:
-			return readLimit(d)
-		}
-		return Written{}
+	return Call[Written]{method: methodSetMark, encode: encode, decode: readMarked}
+}
+
+func readMarked(d *decoder) Written {
+	switch d.variant("Marked", 4) {
+	case 1:
+		return Written{Taken: readMark(d)}
+	case 2:
+		return Written{IsNotHeld: true}
+	case 3:
+		return readLimit(d)
 	}
-	return Call[Written]{method: methodSetMark, encode: encode, decode: decode}
+	return Written{}
 }
 
 func readMark(d *decoder) *Mark {
@@ -98,24 +99,48 @@ func BeginRun(w Write, from, until, started time.Time, marksOnSuccess bool) Call
 		e.bool(true) // It reports its end.
 	}
 	decode := func(d *decoder) *Written {
-		if !d.bool() {
-			return nil
-		}
-		written := mark.decode(d)
-		if d.bool() {
-			skipJob(d)
-		}
-		return &written
+		written, _ := readBegun(d)
+		return written
 	}
 	return Call[*Written]{method: methodBeginRun, encode: encode, decode: decode}
 }
 
-// Variants of the outcome of a run, and their number.
-const runSucceeded, runFailed, runOutcomeCount = 1, 2, 5
+// Job is a job's latest run.
+type Job struct {
+	Run *Mark
+	// Whether the run's period counts as done, and whether the run still holds its lock.
+	IsMarked, IsRunning bool
+}
 
-func skipJob(d *decoder) {
-	_, _ = readMark(d), d.bool()
-	if d.variant("RunOutcome", runOutcomeCount) == runFailed && d.bool() {
+// LatestRun is a BeginRun without a grant, which stores nothing. The answer is nil if the job has no run.
+func LatestRun(session uint64, name string) Call[*Job] {
+	attempt := BeginRun(Write{Session: session, Name: name}, time.UnixMilli(0), time.UnixMilli(1), time.UnixMilli(0), false)
+	decode := func(d *decoder) *Job {
+		_, latest := readBegun(d)
+		return latest
+	}
+	return Call[*Job]{method: methodBeginRun, encode: attempt.encode, decode: decode}
+}
+
+func readBegun(d *decoder) (written *Written, latest *Job) {
+	if !d.bool() {
+		return nil, nil
+	}
+	written = new(readMarked(d))
+	if d.bool() {
+		latest = readJob(d)
+	}
+	return written, latest
+}
+
+// Variants of the outcome of a run, and their number.
+const runRunning, runSucceeded, runFailed, runOutcomeCount = 0, 1, 2, 5
+
+func readJob(d *decoder) *Job {
+	job := &Job{Run: readMark(d), IsMarked: d.bool()}
+	outcome := d.variant("RunOutcome", runOutcomeCount)
+	job.IsRunning = outcome == runRunning
+	if outcome == runFailed && d.bool() {
 		d.uint32()
 	}
 	if d.bool() {
@@ -124,6 +149,7 @@ func skipJob(d *decoder) {
 	if d.bool() {
 		_, _, _ = d.string(), d.string(), d.time()
 	}
+	return job
 }
 
 // EndRun reports the outcome of the run that began with this write. The answer says whether it is stored.

@@ -1,6 +1,6 @@
 //! Jobs that run once per period.
 //!
-//! A run takes the job's lock without waiting. The cluster *marks* the period, so that no other client runs the job in
+//! A run holds the job's lock. The cluster *marks* the period, so that no other client runs the job in
 //! it. A *stale critical section* is code of this client that still runs after losing its lock. It can be an earlier
 //! run of the job, so a new run must not begin beside it (C11). `grace` is the outage grace: how long a use tolerates
 //! an outage.
@@ -131,7 +131,7 @@ impl Sessions {
         let lock = [(job.name.clone(), Mode::Exclusive)];
         let may_pass = purpose.passes_lost_blocks();
         if !may_pass {
-            // A job does not wait, so a stale critical section counts as a run that is still active.
+            // A stale critical section counts as a run that is still active.
             let warning = std::sync::Once::new();
             let is_excluded = self.after_lost_blocks(&lock, Wait::Try, Instant::now(), &warning).await.is_err();
             if is_excluded {

@@ -20,7 +20,7 @@ pub(crate) use examination::Examination;
 pub use holders::Fenceable;
 use holders::sealed::{Claim, Claims};
 pub use statements::CREATE_TABLE;
-use statements::{ACTIVITY, CHECK, RAISE};
+use statements::{CHECK, EXAMINE, RAISE};
 #[cfg(feature = "sqlx")]
 pub use with_sqlx::{create_table, create_table_in, fenced, fenced_with};
 
@@ -115,17 +115,18 @@ async fn transact<A: Adapter, C, T, E: From<Error> + From<A::Error>>(
     // client, which is meant for tests, examines all of them. A use that allows `Warning::NoTable` is never examined.
     let examination = held.examination();
     let is_examined = examination.selects_next_block();
-    let activity_before = if is_examined { adapter.value(&mut transaction, activity_query()).await? } else { None };
 
     let result = OPEN_POOLS.scope(open, work(lend(&mut transaction))).await?;
 
-    check_still_open::<A, E>(adapter, &mut transaction, &mark).await?;
-    if activity_before.is_some() {
-        let activity_after = adapter.value(&mut transaction, activity_query()).await?;
-        if activity_after == activity_before {
-            // This is an error for a strict client, and otherwise a warning.
-            examination.report(&claims[0].name)?;
-        }
+    let check = if is_examined {
+        // An adapter reads only one column.
+        format!("SELECT mark || ' ' || activity FROM ({EXAMINE}) AS examined")
+    } else {
+        CHECK.to_owned()
+    };
+    if check_still_open::<A, E>(adapter, &mut transaction, &mark, check).await? == "0" {
+        // This is an error for a strict client, and otherwise a warning.
+        examination.report(&claims[0].name)?;
     }
     adapter.commit(transaction).await?;
     Ok(result)
@@ -168,22 +169,22 @@ async fn begin_fenced<A: Adapter, E: From<Error> + From<A::Error>>(
 }
 
 /// Checks that the work has neither ended the transaction with this mark, nor ignored a statement that aborted it.
+/// Returns the word that follows the mark in the result of `check`, if any.
 async fn check_still_open<A: Adapter, E: From<Error> + From<A::Error>>(
     adapter: &A,
     transaction: &mut A::Transaction,
     mark: &str,
-) -> Result<(), E> {
-    match adapter.value(transaction, CHECK.to_owned()).await {
-        Ok(Some(current_mark)) if current_mark == mark => Ok(()),
-        Ok(_) => Err(Error::invalid(ENDED).into()),
+    check: String,
+) -> Result<String, E> {
+    match adapter.value(transaction, check).await {
+        Ok(text) => {
+            let text = text.unwrap_or_default();
+            let (current_mark, rest) = text.split_once(' ').unwrap_or((&text, ""));
+            if current_mark == mark { Ok(rest.to_owned()) } else { Err(Error::invalid(ENDED).into()) }
+        }
         Err(error) if has_state::<A>(&error, &[IN_FAILED_TRANSACTION]) => Err(Error::invalid(ABORTED).into()),
         Err(error) => Err(error.into()),
     }
-}
-
-/// The statement that returns the *activity* of a transaction: the number of its locks on the tables of users.
-fn activity_query() -> String {
-    format!("SELECT CAST(activity AS TEXT) FROM ({ACTIVITY}) AS counted")
 }
 
 /// Locks the row of each claim, and raises it to the claim's token. The outer error is that of the database. The inner

@@ -28,5 +28,9 @@ ON CONFLICT (name, slot) DO UPDATE SET seen = GREATEST(f.seen, excluded.seen),
     written = GREATEST(f.written, excluded.written)
 RETURNING name, seen, written, CAST(txid_current() AS TEXT) AS mark";
 pub(super) const CHECK: &str = "SELECT CAST(txid_current_if_assigned() AS TEXT) AS mark";
-pub(super) const ACTIVITY: &str =
-    "SELECT COUNT(*) AS activity FROM pg_catalog.pg_locks WHERE pid = pg_backend_pid() AND relation >= 16384";
+pub(super) const EXAMINE: &str = "
+SELECT CAST(txid_current_if_assigned() AS TEXT) AS mark, COUNT(*) AS activity
+FROM pg_catalog.pg_locks WHERE pid = pg_backend_pid() AND relation >= 16384
+    AND mode <> 'SIReadLock' AND NOT EXISTS (SELECT FROM pg_catalog.pg_class AS c
+        WHERE c.oid = relation AND (c.relkind IN ('i', 'I')
+            OR c.relname = 'plumeria_fences' AND mode = 'RowExclusiveLock'))";

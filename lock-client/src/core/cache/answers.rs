@@ -38,6 +38,7 @@ impl<W> CachedLock<W> {
     /// Takes in the answer to a request, or to a queued acquire that was repeated. An answer counts only if the
     /// state waits for its number, so a late or repeated one changes nothing (L13).
     pub fn on_outcome(&mut self, answered: RequestNumber, outcome: Outcome, step: &mut Step<'_, W>) {
+        self.passed_release.take_if(|release| *release == answered);
         match self.state.clone() {
             State::Asking { number, mode, .. } if number == answered => self.on_acquire(number, mode, outcome, step),
             State::Claiming(claim) if claim.number == answered => self.on_claim(claim, outcome, step),
@@ -95,9 +96,11 @@ impl<W> CachedLock<W> {
 
     /// The server has put this acquire into the lock's queue.
     fn on_queued(&mut self, number: RequestNumber, mode: Mode, step: &mut Step<'_, W>) {
+        let is_first_answer = self.queued().is_none();
         self.state = State::Asking { number, mode, queued: true };
-        // A revoke has overtaken this answer, so the server has probably granted the acquire since.
-        if self.remembered.is_some() {
+        // A revoke has overtaken this answer, so the server has probably granted the acquire since. If the repetition
+        // is queued too, the revoke was about an earlier grant.
+        if is_first_answer && self.remembered.is_some() {
             step.outbox.ask_again(number, self.name.clone(), mode);
         }
     }
@@ -106,9 +109,9 @@ impl<W> CachedLock<W> {
         match outcome {
             Outcome::Granted { token, others_waiting } => self.granted(token, mode, others_waiting, step),
             Outcome::Queued => self.on_queued(number, mode, step),
-            // The session has a grant that the client does not know. The client does not use this
-            // grant. It releases the grant and asks for a new one.
-            Outcome::AlreadyHeld { token, mode } if mutant::is(Mutant::AcquireDuringRelease) => {
+            // The acquire has overtaken a release, or the session has a grant that the client does not know. The client
+            // does not use this grant. It releases the grant and asks for a new one.
+            Outcome::AlreadyHeld { token, mode } if mutant::is(Mutant::UsesAlreadyHeld) => {
                 self.granted(token, mode, false, step);
             }
             Outcome::AlreadyHeld { token, .. } => {

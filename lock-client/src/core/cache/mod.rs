@@ -12,7 +12,8 @@
 //!   After a revoke it *yields*: it serves only some of the users that waited before.
 //! - **Flushing**: The revoke hook runs. After it, the client releases or downgrades the lock.
 //! - **Releasing**: The server has not confirmed the release. If local waiters need the lock, the
-//!   same request asks for it again, and Asking or Held follows. Otherwise Unknown follows.
+//!   same request asks for it again, and Asking or Held follows. A user that arrives after the release
+//!   was sent leads to Asking at once. Otherwise Unknown follows.
 //! - **Downgrading** and **Upgrading**: The server has not answered the change of the mode.
 //! - **Forced**: An operator ended the grant. The client releases it when its last user has
 //!   stopped.
@@ -22,9 +23,12 @@
 //! # Why it is correct
 //!
 //! - **One request at a time (L13).** The client sends a request about the lock only if it has no
-//!   unanswered one. There are two exceptions: a `Cancel`, which is sent only from Asking, and the
-//!   release of a grant that the client does not use. An answer counts only if the state waits for
-//!   its number. So late, repeated and reordered answers change nothing.
+//!   unanswered one. The exceptions are a `Cancel`, which is sent only from Asking, the release of a
+//!   grant that the client does not use, and an acquire behind a plain release. An answer counts only
+//!   if the state waits for its number. So late, repeated and reordered answers change nothing.
+//! - **A new guard never gets a released token.** An acquire can overtake the release before it. The
+//!   server then answers `AlreadyHeld`, and the client never uses a grant from that answer. A release
+//!   that arrives late names its token, so it cannot end a later grant.
 //! - **Users get the lock only while Held.** The lock enters this state when the server grants the
 //!   current acquire or answers a change of the mode. It leaves the state before the client sends a
 //!   release. So no late answer or notice can revive a grant that the client has released.
@@ -173,6 +177,8 @@ pub struct CachedLock<W> {
     assembling: Option<SetId>,
     /// The user that waits for an upgrade. It counts as a user.
     upgrader: Option<Upgrader<W>>,
+    /// An unanswered release that an acquire has followed. Its user may still wait for it to be written (C2).
+    passed_release: Option<RequestNumber>,
     /// A revoke of a grant that may be on its way to the client.
     remembered: Option<(FencingToken, Option<Mode>)>,
     /// Greatest fencing token of a grant that an operator ended, or 0. Guards of this grant and of
@@ -209,6 +215,7 @@ impl<W> CachedLock<W> {
             next_waiter: 0,
             assembling: None,
             upgrader: None,
+            passed_release: None,
             remembered: None,
             forced: FencingToken(0),
             published: FencingToken(0),
@@ -342,8 +349,7 @@ impl<W> CachedLock<W> {
                 self.state = State::Unknown;
                 self.ask(step);
             }
-            State::Releasing { .. } if mutant::is(Mutant::AcquireDuringRelease) => self.ask(step),
-            State::Releasing { number, token, requeue: None } => self.add_acquire_to_release(number, token, step),
+            State::Releasing { number, token, requeue: None } => self.ask_during_release(number, token, step),
             State::Asking { number, mode, queued } if !self.is_asked_for(mode) => {
                 self.cancel_acquire(number, queued, step)
             }
@@ -355,9 +361,9 @@ impl<W> CachedLock<W> {
         }
     }
 
-    /// If a user wants the lock again and its release was not sent yet, replaces that release. One request then
-    /// releases the lock and asks for it again.
-    fn add_acquire_to_release(&mut self, release: RequestNumber, token: FencingToken, step: &mut Step<'_, W>) {
+    /// Asks for the lock again if a user wants it, without waiting for the answer to its release. If that release was
+    /// not sent yet, one request does both.
+    fn ask_during_release(&mut self, release: RequestNumber, token: FencingToken, step: &mut Step<'_, W>) {
         let Some(mode) = self.wanted_mode() else { return };
         // A transfer carries no acquire, so that its refusal concerns no waiter.
         let is_transfer = step.outbox.tickets.uses.contains_key(&release);
@@ -367,7 +373,12 @@ impl<W> CachedLock<W> {
 
         let is_withdrawn = step.outbox.withdraw(release);
         if is_withdrawn {
-            self.release(token, Some(mode), step);
+            return self.release(token, Some(mode), step);
+        }
+        // The confirmation of a forced release is rare, so it keeps the simple order.
+        if token > self.forced {
+            self.passed_release = Some(release);
+            self.ask(step);
         }
     }
 
@@ -435,7 +446,7 @@ impl<W> CachedLock<W> {
         !self.waiters.is_empty() && !self.is_deserted() && !is_too_much
     }
 
-    /// Requests the lock for the first waiter, if there is one. The client has no grant and no unanswered request.
+    /// Requests the lock for the first waiter, if there is one. The client has no grant and awaits no answer.
     fn ask(&mut self, step: &mut Step<'_, W>) {
         self.remembered = None;
         if let Some(set) = self.front_set() {

@@ -33,7 +33,7 @@ impl<W> CachedLock<W> {
     pub fn releasing(&self) -> Option<RequestNumber> {
         match self.state {
             State::Releasing { number, .. } => Some(number),
-            _ => None,
+            _ => self.passed_release,
         }
     }
 

@@ -5,8 +5,8 @@
 //!
 //! # Invariants
 //!
-//! - **A session sends nothing on a connection before the server has attached it (L30).** So the
-//!   server knows the owner of each request, and where to send the notices that follow from it.
+//! - **A session sends nothing on a connection before the server has opened or attached it there (L30).** So the
+//!   server knows the owner of each request. It resends the notices that it could not deliver before the attach.
 //! - **An answer changes only the session that it names (L31).** Sessions share the connection, the
 //!   search for the primary and the messages with keep-alives. They share no lease.
 //! - **The clients of a failed primary do not dial at once (L32).** They have spare connections, and otherwise each
@@ -90,6 +90,16 @@ impl<L: SharedSession> Clerk<L> {
             fruitless_moves: 0,
             due: Vec::new(),
             effects: Vec::new(),
+        }
+    }
+
+    /// Like [`Clerk::add`], for the session that has opened the clerk's connection. The server already knows its owner,
+    /// so its requests need not wait for the attach.
+    pub(crate) fn add_first(&mut self, now_ns: u64, locks: Arc<L>, nonce: u128) {
+        let session = locks.session().id();
+        self.add(locks, nonce);
+        if let (Some(entry), Some(connection)) = (self.sessions.wake(session), &self.connection) {
+            entry.exchange = Some(Exchange::new(&*entry.locks, now_ns, connection));
         }
     }
 

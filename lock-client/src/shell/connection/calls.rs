@@ -36,8 +36,7 @@ pub(crate) struct Calls {
     pub(super) cluster_id: Mutex<u128>,
     /// The primary, while the client is connected to it.
     pub(crate) server: watch::Sender<Option<Server>>,
-    /// The clerk has left a server, and has no new primary yet. Unlike `server`, it is false while the
-    /// first session is being attached.
+    /// The clerk has left a server, and has no new primary yet. Unlike `server`, it can be read without a lock.
     is_disconnected: AtomicBool,
     /// Permits for queries, at most [`QUESTIONS_MAX`].
     pub(crate) questions: Semaphore,

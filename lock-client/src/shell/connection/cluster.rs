@@ -1,17 +1,18 @@
 //! Keeps a client with its cluster (C4). Each connection for sessions comes from [`Cluster::dial`].
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use futures::future::{join, join_all};
-use lock_protocol::{SessionId, ViewSummary};
+use lock_protocol::{OpenWith, SessionId, ViewSummary};
 use wire::route::{Cause, Tried};
 use wire::{DialError, Endpoint, Expected, Hello, Tls};
 
 use crate::core::addresses::Addresses;
 use crate::core::cluster::{Fingerprint, replacement};
 use crate::shell::connection::dial::{Connected, SLOW_DIAL_TIMEOUT, dial_service};
+use crate::shell::connection::line::Line;
 use crate::shell::platform;
 use crate::shell::sync::unpoisoned;
 
@@ -94,6 +95,9 @@ fn lock_unless_forked<T>(mutex: &Mutex<T>) -> Option<MutexGuard<'_, T>> {
     (0..LOCK_ATTEMPTS).find_map(|_| mutex.try_lock().inspect_err(|_| std::thread::yield_now()).ok())
 }
 
+/// Returns the request for a session that a dial sends with its hello. The lease counts from this call (L3).
+pub(crate) type EarlyOpen = Arc<dyn Fn() -> OpenWith + Send + Sync>;
+
 /// How a client reaches its cluster.
 #[derive(Debug)]
 pub(crate) struct Cluster {
@@ -131,11 +135,17 @@ impl Cluster {
         &self,
         endpoint: &Endpoint,
         wanted: Vec<u64>,
+        early_open: Option<EarlyOpen>,
         timeout: Duration,
         limit: Duration,
     ) -> Result<Connected, DialError> {
         let tls = self.tls.as_ref().map(|tls| (tls, Expected::AnyMember));
-        let dialled = wire::dial_patiently(tls, endpoint, &Hello::wanting(0, wanted), timeout, limit).await;
+        // A client that has a cluster must see the welcome first, so that it opens no session in another one (C4).
+        let early_open = early_open.filter(|_| self.identity.id().is_none());
+        // All addresses of the endpoint get the same request, because any of them may be the one that answers.
+        let sent = OnceLock::new();
+        let frames = || early_open.as_deref().map_or_else(Vec::new, |open| Line::first_frame(sent.get_or_init(open)));
+        let dialled = wire::dial_patiently(tls, endpoint, &Hello::wanting(0, wanted), &frames, timeout, limit).await;
         // If the lease runs out later, its report names this failure as a possible cause.
         if let Err(error) = &dialled
             && Cause::from(error) == Cause::TlsMismatch
@@ -143,7 +153,7 @@ impl Cluster {
             let caveat = "check the TLS settings, since a grace period will not help if all members reject this client";
             self.identity.set_refusal(Some(format!("{caveat} (last rejection: {endpoint}: {error})")));
         }
-        let connected = Connected::new(endpoint, dialled?);
+        let connected = Connected::new(endpoint, dialled?, sent.get().map(|sent| sent.open.nonce));
 
         self.move_if_replaced(endpoint, connected.cluster).await;
         self.check(connected.cluster).map_err(DialError::Refused)?;

@@ -49,10 +49,18 @@ pub(crate) struct Connected {
 }
 
 impl Connected {
-    /// Takes the result of a dial of this address.
-    pub(super) fn new(endpoint: &Endpoint, (connection, cluster, member): (wire::Connection, u128, u64)) -> Self {
+    /// Takes the result of a dial of this address. `early_nonce` is set if the dial has sent [`Line::first_frame`].
+    pub(super) fn new(
+        endpoint: &Endpoint,
+        (connection, cluster, member): (wire::Connection, u128, u64),
+        early_nonce: Option<u128>,
+    ) -> Self {
         let peer = Peer { endpoint: endpoint.clone(), member, allows_spares: connection.allows_spares() };
-        Connected::with_reader(peer, cluster, Line::new(connection))
+        let line = Line::new(connection);
+        if let Some(nonce) = early_nonce {
+            line.expect_early_answer(nonce);
+        }
+        Connected::with_reader(peer, cluster, line)
     }
 
     /// The same connection after [`Line::cancel_all`].
@@ -113,5 +121,5 @@ pub(crate) async fn dial_service(
 ) -> Result<Connected, wire::DialError> {
     let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
     let tls = tls.map(|tls| (tls, Expected::AnyMember));
-    Ok(Connected::new(endpoint, wire::dial(tls, endpoint, &hello, timeout).await?))
+    Ok(Connected::new(endpoint, wire::dial(tls, endpoint, &hello, timeout).await?, None))
 }

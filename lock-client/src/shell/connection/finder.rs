@@ -14,7 +14,7 @@ use crate::core::pool::{Pool, PoolEffect, PoolEvent, SocketId};
 use crate::core::search::{Rejection, Search};
 use crate::core::session::nanoseconds;
 use crate::error::{ConnectError, list};
-use crate::shell::connection::cluster::Cluster;
+use crate::shell::connection::cluster::{Cluster, EarlyOpen};
 use crate::shell::connection::dial::{Connected, SLOW_DIAL_TIMEOUT};
 use crate::shell::connection::line::Service;
 use crate::shell::connection::pool::{Happened, Sockets};
@@ -63,6 +63,11 @@ impl<T: 'static> Finder<T> {
             unanswered,
             answers: None,
         })
+    }
+
+    /// Lets each dial send an open without waiting for the welcome. The greeting then takes its answer.
+    pub(super) fn open_early(&mut self, open: EarlyOpen) {
+        self.sockets.early_open = Some(open);
     }
 
     /// Searches until a server answers the greeting. Pass the verdict to [`Finder::on_rejection`] or

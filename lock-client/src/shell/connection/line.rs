@@ -20,7 +20,7 @@ use std::{fmt, io};
 use futures::{SinkExt, StreamExt};
 use lock_protocol::{AuxiliaryAnswer, AuxiliaryCall, Extended, TicketUse};
 use lock_protocol::{Command, LockServiceClient, LockServiceRequest, LockServiceResponse};
-use lock_protocol::{Refusal, RequestNumber, SessionId, Submission};
+use lock_protocol::{OpenWith, Opened, Refusal, RequestNumber, SessionId, Submission};
 use tarpc::client::RpcError;
 use tarpc::client::stub::Stub;
 use tarpc::context::Context as CallContext;
@@ -29,10 +29,12 @@ use tokio::sync::oneshot;
 
 use crate::core::clerk::ClerkEvent;
 use crate::core::outbox::BatchId;
+use crate::shell::connection::dial::context;
 use crate::shell::sync::unpoisoned;
 
 /// Deadline that the server gets. It must never expire: each call has its own timeout.
 pub(super) const CALL_DEADLINE: Duration = Duration::from_secs(3600);
+const FIRST_ID: u64 = 0;
 
 /// The calls of the lock service on a line.
 #[derive(Clone, Debug)]
@@ -52,6 +54,18 @@ impl Service {
             Extended::Auxiliary(answer) => Ok(answer),
             Extended::Base(_) => Err(wrong_answer()),
         }
+    }
+
+    /// Takes the nonce of the open that was sent with the hello, and the future of its answer.
+    pub(super) fn take_early_open(&self) -> Option<(u128, impl Answer<Opened> + use<>)> {
+        let (nonce, answer) = self.line.with_open(|open| open.early_open.take())??;
+        let answer = async {
+            match answer.await.map_err(|_| RpcError::Shutdown)?? {
+                Extended::Base(LockServiceResponse::OpenWith(answer)) => Ok(answer),
+                _ => Err(wrong_answer()),
+            }
+        };
+        Some((nonce, answer))
     }
 }
 
@@ -90,6 +104,8 @@ struct Open {
     calls: BTreeMap<u64, Caller>,
     /// The releases in the write buffer (C2).
     unwritten: Vec<(SessionId, RequestNumber)>,
+    /// See [`Service::take_early_open`].
+    early_open: Option<(u128, oneshot::Receiver<Result<AnyResponse, ServerError>>)>,
 }
 
 enum Caller {
@@ -102,8 +118,38 @@ impl Line {
         let (transport, reader) = (wire::transport(connection), Waker::noop().clone());
         let mut untraced = CallContext::current();
         untraced.trace_context = Default::default();
-        let open = Open { transport, reader, untraced, next_id: 0, calls: BTreeMap::new(), unwritten: Vec::new() };
+        let open = Open {
+            transport,
+            reader,
+            untraced,
+            next_id: FIRST_ID,
+            calls: BTreeMap::new(),
+            unwritten: Vec::new(),
+            early_open: None,
+        };
         Line(Arc::new(Mutex::new(Some(open))))
+    }
+
+    /// Encodes an open as the first call of a line that does not exist yet.
+    pub(super) fn first_frame(open: &OpenWith) -> Vec<u8> {
+        let message: AnyRequest = Extended::Base(LockServiceRequest::OpenWith { open: open.clone() });
+        let mut frame = Default::default();
+        // Only a frame that is too large fails, and the builder limits the texts in it.
+        drop(wire::add_frame(
+            &mut frame,
+            &ClientMessage::Request(Request { context: context(), id: FIRST_ID, message }),
+        ));
+        frame.to_vec()
+    }
+
+    /// Registers the call of [`Line::first_frame`]. This must come before any other use of the line.
+    pub(super) fn expect_early_answer(&self, nonce: u128) {
+        let (future, answer) = oneshot::channel();
+        self.with_open(|open| {
+            open.calls.insert(FIRST_ID, Caller::Future(future));
+            open.next_id = FIRST_ID + 1;
+            open.early_open = Some((nonce, answer));
+        });
     }
 
     /// Adds a submission to the write buffer. Its answer is an event.

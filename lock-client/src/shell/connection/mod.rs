@@ -46,8 +46,9 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// An open connection. `program` gets the server while that is the primary.
+    /// A connection that has just opened a session. `program` gets the server while that is the primary.
     pub(crate) fn new(connected: Connected, cluster: Arc<Cluster>, program: Arc<Calls>) -> Self {
+        program.set_server(Some(connected.server.clone()));
         let mut connection = Connection {
             endpoint: connected.server.endpoint.clone(),
             spares: Sockets::new(Arc::clone(&cluster)),

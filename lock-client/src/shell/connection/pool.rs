@@ -9,7 +9,7 @@ use wire::{DialError, Endpoint};
 
 use crate::core::addresses::Peer;
 use crate::core::pool::{PoolEffect, PoolEvent, SocketId};
-use crate::shell::connection::cluster::Cluster;
+use crate::shell::connection::cluster::{Cluster, EarlyOpen};
 use crate::shell::connection::descriptors;
 use crate::shell::connection::dial::{Connected, broke, context};
 use crate::shell::connection::line::Service;
@@ -21,6 +21,8 @@ pub(crate) struct Sockets<T> {
     open: BTreeMap<SocketId, Open<T>>,
     /// Connections that were closed for their descriptors, until that is reported.
     given_up: Vec<SocketId>,
+    /// Set only during the search for a session.
+    pub(super) early_open: Option<EarlyOpen>,
 }
 
 struct Open<T> {
@@ -37,18 +39,20 @@ pub(crate) enum Happened<T> {
 
 impl<T: 'static> Sockets<T> {
     pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
-        Sockets { cluster, dials: BTreeMap::new(), open: BTreeMap::new(), given_up: Vec::new() }
+        Sockets { cluster, dials: BTreeMap::new(), open: BTreeMap::new(), given_up: Vec::new(), early_open: None }
     }
 
     pub(crate) fn carry_out(&mut self, effect: PoolEffect) {
         match effect {
             PoolEffect::Dial { socket, endpoint, wanted, timeout, limit } => {
-                let (cluster, to) = (Arc::clone(&self.cluster), endpoint.clone());
+                let cluster = Arc::clone(&self.cluster);
+                let to = endpoint.clone();
+                let early_open = self.early_open.clone();
                 let dial = async move {
                     if !wanted.is_empty() && !descriptors::take() {
                         return Err(DialError::Refused(descriptors::SHORT.to_owned()));
                     }
-                    cluster.dial(&to, wanted, timeout, limit).await
+                    cluster.dial(&to, wanted, early_open, timeout, limit).await
                 };
                 self.dials.insert(socket, (endpoint, dial.boxed()));
             }

@@ -2,9 +2,10 @@
 //!
 //! [`Opening`] decides what each answer means, and a [`Finder`] whom to ask.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use futures::FutureExt;
 use lock_protocol::{OpenWith, Opened, Refusal, SessionOptions};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -17,10 +18,11 @@ use crate::core::search::{Named, Rejection};
 use crate::core::session::Session;
 use crate::error::ConnectError;
 use crate::shell::connection::calls::Calls;
-use crate::shell::connection::cluster::Cluster;
+use crate::shell::connection::cluster::{Cluster, EarlyOpen};
 use crate::shell::connection::dial::{Connected, Server, broke, context};
 use crate::shell::connection::finder::Finder;
 use crate::shell::connection::line::Service;
+use crate::shell::sync::unpoisoned;
 
 /// The report on a server that does not answer.
 const UNANSWERED: &str = "the member did not respond to the request for a session";
@@ -29,7 +31,8 @@ const OPEN_PAUSE: Duration = Duration::from_millis(50);
 
 /// The search for a primary.
 pub(crate) struct Search {
-    pub(crate) opening: Opening,
+    /// Shared with the dials, which send an open with their hello.
+    pub(crate) opening: Arc<Mutex<Opening>>,
     pub(crate) options: SessionOptions,
     pub(crate) started: Instant,
     /// Longest time of the search.
@@ -52,6 +55,7 @@ impl Search {
     ) -> Result<(OpenedSession, Connected, Addresses), ConnectError> {
         let mut finder = Finder::new(cluster, None, (self.started, self.limit), UNANSWERED)?;
         finder.answers = self.answers.take();
+        finder.open_early(self.transmitter());
         loop {
             let (socket, answered) = finder.next_answer(|service| self.open(service)).await?;
             let connected = finder.connected(socket);
@@ -75,7 +79,7 @@ impl Search {
     }
 
     /// Opens the session on the connection of a clerk, which searches for the primary.
-    pub(crate) async fn run_on(&mut self, calls: &Calls) -> Result<OpenedSession, ConnectError> {
+    pub(crate) async fn run_on(&self, calls: &Calls) -> Result<OpenedSession, ConnectError> {
         let (mut primary, mut last) = (calls.server.subscribe(), None);
         let left = self.limit.saturating_sub(self.started.elapsed());
         let attempts = async {
@@ -101,25 +105,33 @@ impl Search {
         opened.unwrap_or_else(|_| Err(ConnectError::NoPrimary { waited: self.started.elapsed(), tried }))
     }
 
-    /// Sends an open. Without options, it uses the shorter message.
-    fn open(&mut self, service: Service) -> impl Future<Output = Result<Answered, String>> + use<> {
-        let (open, options) = (self.opening.transmit(Clocks::now(), rand::random()), self.options.clone());
-        async move {
-            let nonce = open.nonce;
-            let answer = if options == SessionOptions::default() {
-                service.open(context(), open).await
-            } else {
-                service.open_with(context(), OpenWith { open, options }).await
-            };
-            Ok((nonce, answer.map_err(broke)?))
-        }
+    fn transmitter(&self) -> EarlyOpen {
+        let opening = Arc::clone(&self.opening);
+        let options = self.options.clone();
+        Arc::new(move || {
+            let open = unpoisoned(opening.lock()).transmit(Clocks::now(), rand::random());
+            OpenWith { open, options: options.clone() }
+        })
     }
 
-    fn on_answer(&mut self, (nonce, answer): Answered) -> OpenStep {
+    /// Sends an open, unless the dial has already sent one.
+    fn open(&self, service: Service) -> impl Future<Output = Result<Answered, String>> + use<> {
+        let (nonce, answer) = match service.take_early_open() {
+            Some((nonce, answer)) => (nonce, answer.boxed()),
+            None => {
+                let request = self.transmitter()();
+                (request.open.nonce, async move { service.open_with(context(), request).await }.boxed())
+            }
+        };
+        async move { Ok((nonce, answer.await.map_err(broke)?)) }
+    }
+
+    fn on_answer(&self, (nonce, answer): Answered) -> OpenStep {
+        let mut opening = unpoisoned(self.opening.lock());
         // An open continues while the client asks other servers, and the nonce can change meanwhile.
-        if !self.opening.has_nonce(nonce) {
+        if !opening.has_nonce(nonce) {
             return OpenStep::Anew { answer: "the member responded too late to the request for a session".to_owned() };
         }
-        self.opening.on_answer(answer, Clocks::now())
+        opening.on_answer(answer, Clocks::now())
     }
 }

@@ -5,6 +5,7 @@
 //!
 //! The first question only delays a try that succeeds, so a session whose tries keep succeeding skips it.
 
+use std::future::pending;
 use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -61,14 +62,25 @@ impl Acquire<'_> {
         Ok(guard.inspect(LockGuard::count_win))
     }
 
-    /// Like [`Acquire::attempt`], but does not wait for a local run of this job. The guard is no win yet, because the
-    /// job may be done.
-    pub(crate) async fn attempt_for_job(self) -> Result<Option<LockGuard>, AcquireError> {
+    /// Waits in the queue until the lock has been in use for `patience`, but not for a local run of this job. The guard
+    /// is no win yet, because the job may be done.
+    pub(crate) async fn attempt_for_job(self, patience: Duration) -> Result<Option<LockGuard>, AcquireError> {
         if let Some(guard) = self.cached() {
             return Ok(Some(guard));
         }
         let set = self.as_set();
-        pending_tries::unless_run_locally(self.locks, &set, attempt(self.locks, &set, self.wait())).await
+        let acquire = async {
+            wait_for_first_questions(&set).await;
+            unless_in_use(self.locks, &set, self.wait(), pending(), patience).await
+        };
+        pending_tries::unless_run_locally(self.locks, &set, acquire).await
+    }
+
+    /// Waits until the lock is reported as in use, and then asks once whether another session really uses it.
+    pub(crate) async fn is_queued_behind_user(self) -> bool {
+        let set = self.as_set();
+        until_reported_in_use(self.locks, &set).await;
+        is_used_elsewhere(&self.locks.shared, &set).await
     }
 }
 
@@ -80,7 +92,6 @@ pub(super) async fn attempt<T>(
 ) -> Result<Option<T>, AcquireError> {
     let shared = &*locks.shared;
     let tried = async {
-        let asked = Instant::now();
         let mut first = Box::pin(is_used_elsewhere(shared, locals));
         let first_answer = if !expects_success(locks)
             && let Some(_begun) = begin_first_question(locals)
@@ -100,18 +111,31 @@ pub(super) async fn attempt<T>(
                 until_used_elsewhere(locks, locals).await;
             }
         });
-        let timer = pin!(stays_in_use(locks, locals));
-        match select(pin!(acquire), select(answer, timer)).await {
-            Either::Left((acquired, _)) => acquired.map(Some),
-            Either::Right((Either::Right((false, _)), _)) if !has_local_user(shared, locals) => {
-                Err(AcquireError::Timeout { waited: asked.elapsed(), reason: timeout_reason(shared, false) })
-            }
-            Either::Right(_) => Ok(None),
-        }
+        unless_in_use(locks, locals, acquire, answer, TRY_WAIT).await
     };
     let outcome = shared.confine(AcquireError::SessionLost, tried).await?;
     count_try(locks, outcome.is_some());
     Ok(outcome)
+}
+
+/// Runs an acquire until `known_in_use` resolves, or until one of the locks has been in use for `patience`.
+async fn unless_in_use<T>(
+    locks: &Locks,
+    locals: &LocalLocks,
+    acquire: impl Future<Output = Result<T, AcquireError>>,
+    known_in_use: impl Future<Output = ()> + Unpin,
+    patience: Duration,
+) -> Result<Option<T>, AcquireError> {
+    let shared = &*locks.shared;
+    let asked = Instant::now();
+    let timer = pin!(stays_in_use(locks, locals, patience));
+    match select(pin!(acquire), select(known_in_use, timer)).await {
+        Either::Left((acquired, _)) => acquired.map(Some),
+        Either::Right((Either::Right((false, _)), _)) if !has_local_user(shared, locals) => {
+            Err(AcquireError::Timeout { waited: asked.elapsed(), reason: timeout_reason(shared, false) })
+        }
+        Either::Right(_) => Ok(None),
+    }
 }
 
 fn expects_success(locks: &Locks) -> bool {
@@ -170,9 +194,9 @@ async fn is_used_elsewhere(shared: &Shared, locals: &LocalLocks) -> bool {
     shared.calls.is_in_use(shared.session_id(), set.expect("one lock, or the locks of a set")).await
 }
 
-/// Returns true once one of the locks has been in use for [`TRY_WAIT`], or false if that is still unknown after
+/// Returns true once one of the locks has been in use for `patience`, or false if that is still unknown after
 /// [`REPORT_WAIT_MAX`].
-async fn stays_in_use(locks: &Locks, locals: &LocalLocks) -> bool {
+async fn stays_in_use(locks: &Locks, locals: &LocalLocks, patience: Duration) -> bool {
     let shared = &*locks.shared;
     let deadline = Instant::now() + shared.timeout(REPORT_WAIT_MAX);
     let time_left = || deadline.saturating_duration_since(Instant::now());
@@ -183,7 +207,7 @@ async fn stays_in_use(locks: &Locks, locals: &LocalLocks) -> bool {
         }
         let had_primary = outage(shared).is_none();
         let round_trip_max = shared.timeout(ROUND_TRIP_MAX);
-        shared.sleep(TRY_WAIT + asked.elapsed().min(round_trip_max)).await;
+        shared.sleep(patience + asked.elapsed().min(round_trip_max)).await;
         // The user may have stopped meanwhile, so that the lock depends on another answer.
         if !is_reported_in_use(locks, locals, time_left().max(round_trip_max)).await {
             return false;

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use futures::future::{FutureExt, Shared, try_join_all};
 use lock_client::{
-    AcquireError, AttemptError, ClaimError, Hold, LockClient, LockValue, Mode, OnceError, OutageLimit, Period,
+    AcquireError, AttemptError, ClaimError, Due, Hold, LockClient, LockValue, Mode, OnceError, OutageLimit, Period,
     PermitError, PermitSize, PublishError, QueryError, Retry, RunOutcome, RunRequest, Ticket, TransferError, Unused,
     Wait, across_sessions, wait_before_run,
 };
@@ -230,33 +230,30 @@ async fn claim(client: &LockClient, ticket: &Ticket) -> Result<Hold, Failure> {
     })
 }
 
-/// Acquires the lock of a job without waiting, and begins its run. Fails with [`Refusal::Skipped`] if the period has
-/// had its run, or if the lock is in use.
+/// Acquires the lock of a job, and begins its run. Fails with [`Refusal::Skipped`] if the period has had its run, or if
+/// the lock stays in use.
 async fn run(client: &LockClient, name: &str, period: Period, retry: bool) -> Result<Hold, Failure> {
     while let Some(wait) = wait_before_run(period, SystemTime::now()) {
         sleep(wait).await;
     }
     let request = RunRequest::new(period, if retry { Retry::AfterFailure } else { Retry::Never });
-    // If the period turns out to be done, no job runs, so another caller must not take the guard for an active run.
-    let _unused = client.mark_unused(name);
-    let skipped = if let Some(guard) = client.try_acquire(name, Mode::Exclusive).await? {
-        // A lease that is nearly over must not use up the period.
-        client.until_lease_is_fresh().await;
-        match guard.begin_run(&request).await.map_err(failure_of_job)? {
-            Ok(run) => return Ok(Hold::Run(Box::new(run))),
-            Err(mark) => Skipped::Done { mark },
+    let skipped = match client.acquire_if_due(name, period, Duration::ZERO).await? {
+        Due::Maybe { guard, unused: _unused, .. } => {
+            // A lease that is nearly over must not use up the period.
+            client.until_lease_is_fresh().await;
+            match guard.begin_run(&request).await.map_err(failure_of_job)? {
+                Ok(run) => return Ok(Hold::Run(Box::new(run))),
+                Err(mark) => Skipped::Done { mark },
+            }
         }
-    } else {
-        Skipped::Active { holder: holder_of_job(client, name).await }
+        Due::Done(mark) => Skipped::Done { mark },
+        Due::Busy { holder: None, .. } => Skipped::Active { holder: None },
+        Due::Busy { holder: Some(holder), .. } => {
+            let value = values_of(&client.operator(), name).await.remove(&holder.token);
+            Skipped::Active { holder: Some(ListedHolder::of_job(holder, value)) }
+        }
     };
     Err(Failure::Failed(Refusal::Skipped(Box::new(skipped))))
-}
-
-/// Returns the holder of a job's lock. It only explains a skip, so a failure leaves it out.
-async fn holder_of_job(client: &LockClient, name: &str) -> Option<ListedHolder> {
-    let holder = client.inspect(name).await.ok()?.holders.into_iter().next()?;
-    let value = values_of(&client.operator(), name).await.remove(&holder.token);
-    Some(ListedHolder::of_job(holder, value))
 }
 
 /// Why one attempt has failed.

@@ -13,6 +13,7 @@ use lock_client::{
 use wire::readable;
 
 use self::parameters::{Parameters, required};
+use crate::events::Followed;
 use crate::service::TRY_WAIT;
 use crate::sessions::{GrantKind, Item, NewSession, SessionKey, Wanted};
 use crate::time_span;
@@ -267,10 +268,13 @@ impl Input<'_> {
         page(&self.with(&["prefix", "name", "after", "limit"])?)
     }
 
-    /// The names to follow, and whether they are names of semaphores.
-    pub(crate) fn events(self) -> Result<(Names, bool), String> {
-        let given = self.with(&["prefix", "name", "kind"])?;
-        Ok((names(&given)?, is_semaphore(&given)?))
+    pub(crate) fn events(self) -> Result<Followed, String> {
+        let given = self.with(&["prefix", "name", "kind", "waiters"])?;
+        Ok(Followed {
+            names: names(&given)?,
+            of_semaphores: is_semaphore(&given)?,
+            has_waiters: given.flag("waiters")?.unwrap_or(true),
+        })
     }
 
     pub(crate) fn search(self) -> Result<Search, String> {

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use futures::future::try_join_all;
-use lock_client::{LockClient, Mode, QueryError, wait_before_run};
+use lock_client::{JOB_WAIT, LockClient, Mode, QueryError, wait_before_run};
 use serde::Serialize;
 use tokio::time::{Instant, timeout, timeout_at};
 use wire::readable;
@@ -58,7 +58,7 @@ impl Service {
 
         let mut caller = WaitingCaller { service: self, request, id: None };
         let mut next_report = Instant::now() + time_to_period(request) + request.wait.unwrap_or(TRY_WAIT);
-        let end = next_report + REPORT_WAIT;
+        let end = next_report + job_wait(request) + REPORT_WAIT;
         let mut report = Report { answer: Err(unanswered()), is_final: false };
         let mut has_reported = false;
         loop {
@@ -196,6 +196,11 @@ async fn report_permits(client: &LockClient, item: &Item) -> Result<Report, Quer
 fn time_to_period(request: &Acquire) -> Duration {
     let GrantKind::Run { period, .. } = request.wanted.kind else { return Duration::ZERO };
     wait_before_run(period, SystemTime::now()).unwrap_or_default()
+}
+
+/// How long a request for a run may wait for a holder that is no run. Zero for all other requests.
+fn job_wait(request: &Acquire) -> Duration {
+    if matches!(request.wanted.kind, GrantKind::Run { .. }) { JOB_WAIT } else { Duration::ZERO }
 }
 
 fn unanswered() -> Refusal {

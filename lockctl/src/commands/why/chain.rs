@@ -101,7 +101,14 @@ impl<'a> Chain<'a> {
         let shown = steps.chain(self.blockers.iter().take(PARTIES_MAX).map(|(held, _)| *held));
 
         let names: BTreeSet<_> = shown.clone().map(Resource::name).collect();
-        let reservations = try_join_all(names.into_iter().map(|name| client.reservations_of(name))).await?;
+        // Only a lock can have a value or be parked. A parked lock was transferred, and waits until a deadline for the
+        // receiver to claim it.
+        let locks: BTreeSet<_> = shown.filter(|held| matches!(held, Resource::Lock(_))).collect();
+        let (reservations, locks) = tokio::try_join!(
+            try_join_all(names.into_iter().map(|name| client.reservations_of(name))),
+            try_join_all(locks.iter().map(|lock| lock_with_values(client, lock.name()))),
+        )?;
+
         self.reservations.clear();
         for reservation in reservations.into_iter().flatten() {
             // A reservation holds its lock in a session with its own id, unless a borrower has the lock.
@@ -109,10 +116,6 @@ impl<'a> Chain<'a> {
             self.reservations.insert(holding_session, reservation);
         }
 
-        // Only a lock can have a value or be parked. A parked lock was transferred, and waits until a deadline for the
-        // receiver to claim it.
-        let locks: BTreeSet<_> = shown.filter(|held| matches!(held, Resource::Lock(_))).collect();
-        let locks = try_join_all(locks.iter().map(|lock| lock_with_values(client, lock.name()))).await?;
         for lock in locks {
             if let Some(parked) = client.parked(&lock).await? {
                 self.parked.insert(parked.session, parked);

@@ -48,11 +48,14 @@ async fn list(client: &Operator, prefix: &str, is_json: bool) -> Result<(), Fail
 }
 
 async fn explain(client: &Operator, name: &LockName, prefix: &str, is_json: bool) -> Result<(), Failure> {
-    let (graph, layout) = (visible_graph(client, name, prefix).await?, layout(false));
+    // Reads that arrive together share a commit, so the holders are read before it is known that they are needed.
+    let (graph, holders) = tokio::join!(visible_graph(client, name, prefix), holders(client, name));
+    let graph = graph?;
+    let layout = layout(false);
     let (mut chain, mut title, mut runs) = (Chain::new(&graph, name), String::new(), Vec::new());
     // A job can be stuck although it has its own lock.
     if chain.is_empty() && !graph.queues().is_empty() {
-        chain = Chain::of_sessions(&graph, name, holders(client, name).await?);
+        chain = Chain::of_sessions(&graph, name, holders?);
         title = format!("the holder of {} is itself waiting:", quoted(name.as_str()));
     }
     if chain.is_empty() {
@@ -85,7 +88,7 @@ async fn explain(client: &Operator, name: &LockName, prefix: &str, is_json: bool
 
 /// The sessions that hold the lock or a permit with this name.
 async fn holders(client: &Operator, name: &LockName) -> Result<Vec<SessionId>, QueryError> {
-    let (lock, semaphore) = (lock_with_values(client, name).await?, client.inspect_semaphore(name.as_str()).await?);
+    let (lock, semaphore) = tokio::try_join!(lock_with_values(client, name), client.inspect_semaphore(name.as_str()))?;
     let of_lock = lock.holders.iter().map(|held| held.holder.session);
     Ok(of_lock.chain(semaphore.holders.iter().map(|permit| permit.session)).collect())
 }

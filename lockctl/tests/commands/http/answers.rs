@@ -76,6 +76,25 @@ fn events_tell_the_state_and_then_each_change() {
 }
 
 #[test]
+fn events_without_waiters_are_sent_only_when_the_holders_change() {
+    let server = Server::start();
+    let service = Service::start(&server.endpoint);
+    for (kind, path) in [("lock", "/v1/locks?name=leader"), ("semaphore", "/v1/semaphores?name=leader&limit=1")] {
+        let [first, second] = ["first", "second"].map(|name| service.open(name, 60_000));
+        assert_eq!(service.of(&first, "POST", &format!("{path}&wait=20s")).0, 200);
+        let mut events = Events::follow(&service, &format!("kind={kind}&name=leader&waiters=false"));
+        let list = format!("{kind}s");
+        assert_eq!(events.next("state")[&list][0].get("waiters"), None);
+
+        let _waits = service.wait_in_background(&second, path);
+        until("it waits", || service.waiters(&list, "leader") == ["second"]);
+        assert_eq!(service.of(&first, "DELETE", "/v1/session").0, 200);
+        let next = events.next(kind);
+        assert!(next[kind].get("waiters").is_none() && next[kind]["holders"][0]["client"] != "first", "{next}");
+    }
+}
+
+#[test]
 fn events_report_that_the_cluster_is_silent_and_that_it_answers_again() {
     let server = Server::start();
     let service = Service::start_with(&server.endpoint, "127.0.0.1:0", &["--lease", "4s"]);

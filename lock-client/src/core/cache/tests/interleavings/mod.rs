@@ -1,8 +1,9 @@
 //! Three clients and a model of the server. Messages are delivered, repeated, reordered and lost at
 //! random.
 //!
-//! Safety: two clients never have users that conflict. Liveness: when no more messages are lost and
-//! every user leaves, every waiter has been served, and client and server agree about the lock.
+//! Safety: two clients never have users that conflict, and no user gets a token whose release was sent.
+//! Liveness: when no more messages are lost and every user leaves, every waiter has been served, and
+//! client and server agree about the lock.
 
 mod server;
 
@@ -37,6 +38,8 @@ struct Client {
     flushing: Option<FencingToken>,
     live: bool,
     connection: Connection,
+    /// Greatest token whose release was sent.
+    released: FencingToken,
     served: usize,
     left: usize,
     /// The mode in which each set wants the lock.
@@ -50,6 +53,8 @@ struct World {
     messages: Vec<Message>,
     now_ns: u64,
     asked: usize,
+    /// Number of acquires that have arrived before the release of their client's grant.
+    overtaking: usize,
 }
 
 impl Client {
@@ -74,6 +79,7 @@ impl World {
             flushing: None,
             live: true,
             connection: 0,
+            released: FencingToken(0),
             served: 0,
             left: 0,
             sets: BTreeMap::new(),
@@ -85,6 +91,7 @@ impl World {
             messages: Vec::new(),
             now_ns: 0,
             asked: 0,
+            overtaking: 0,
         }
     }
 
@@ -97,6 +104,7 @@ impl World {
         for effect in effects {
             match effect {
                 Effect::Serve { waiter, guard } => {
+                    assert!(guard.token > client.released, "L13: a user gets a released token");
                     client.served += 1;
                     client.waiting.retain(|(_, waiting)| *waiting != waiter);
                     client.users.push((guard.mode, guard.term, guard.token));
@@ -185,6 +193,16 @@ impl World {
         }
     }
 
+    /// One turn of a loop on the lock, which sends an acquire behind a release.
+    fn release_and_ask_again(&mut self, at: usize) {
+        let Some((_, term, token)) = self.clients[at].users.pop() else { return };
+        self.step(at, |lock, step| lock.end_uncached(term, token, step));
+        self.finish_flush(at);
+        self.send(at);
+        self.ask(at);
+        self.send(at);
+    }
+
     fn finish_flush(&mut self, at: usize) {
         if let Some(token) = self.clients[at].flushing.take() {
             self.step(at, |lock, step| lock.on_flushed(token, step));
@@ -193,6 +211,11 @@ impl World {
 
     fn send(&mut self, at: usize) {
         if let Some(batch) = self.clients[at].outbox.take() {
+            for request in &batch.requests {
+                if let Command::Release { token, .. } = request.command {
+                    self.clients[at].released = self.clients[at].released.max(token);
+                }
+            }
             let connection = self.clients[at].connection;
             self.messages.push(Message::Batch(at, connection, batch.id, batch.requests));
         }
@@ -212,6 +235,7 @@ impl World {
             Message::Answer(at, id, answers) => {
                 self.clients[at].outbox.on_answered(id);
                 for (number, outcome) in answers {
+                    self.overtaking += usize::from(matches!(outcome, Outcome::AlreadyHeld { .. }));
                     self.step(at, |lock, step| lock.on_outcome(number, outcome, step));
                 }
             }
@@ -273,6 +297,7 @@ impl World {
                 let which = self.random.index(self.server.holders.len());
                 self.server.force(which);
             }
+            97.. => self.release_and_ask_again(at),
             roll if !self.messages.is_empty() => {
                 let which = self.random.index(self.messages.len());
                 match (&self.messages[which], roll) {
@@ -334,11 +359,14 @@ impl World {
 
 #[test]
 fn users_never_conflict_and_every_waiter_is_served_in_the_end() {
+    let mut overtaking = 0;
     for seed in 1..=SEEDS {
         let mut world = World::new(seed);
         for _ in 0..STEPS {
             world.random_step();
         }
         world.come_to_rest(seed);
+        overtaking += world.overtaking;
     }
+    assert!(overtaking >= 50, "only {overtaking} acquires have overtaken a release");
 }

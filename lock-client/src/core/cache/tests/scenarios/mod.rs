@@ -202,10 +202,10 @@ pub(crate) fn l12_a_revoke_of_an_unknown_grant_is_answered_with_a_release() {
     assert!(script.revoke(7, None));
     let (number, text) = script.sent_one();
     assert_eq!(text, "release 7");
-    script.wait('a', Shared);
     script.revoke(7, None);
     assert!(script.sent().is_empty(), "one at a time");
     script.outcome(number, Outcome::NotHeld);
+    script.wait('a', Shared);
     assert_eq!(script.sent_one().1, "acquire shared");
 }
 
@@ -241,17 +241,51 @@ fn l12_a_revoke_while_an_acquire_is_queued_makes_the_client_repeat_the_acquire_a
 }
 
 #[test]
-pub(crate) fn l13_a_user_that_arrives_during_a_release_waits_for_its_answer() {
-    let mut script = Script::cached(Exclusive, 5);
-    script.revoke(5, None);
-    script.flush();
-    script.flushed(5);
-    let (number, _) = script.sent_one();
+fn l13_a_user_that_arrives_during_a_release_asks_at_once() {
+    let (mut script, release) = releasing(5);
     script.wait('b', Exclusive);
     assert_eq!(script.lock.start_cached(Exclusive, 0, 9), None);
-    assert!(script.sent().is_empty() && script.served().is_empty());
-    script.outcome(number, released(None));
+    let (acquire, text) = script.sent_one();
+    assert_eq!((text.as_str(), script.lock.releasing()), ("acquire exclusive", Some(RequestNumber(release))));
+    script.outcome(acquire, granted(6, false));
+    assert_eq!(script.served(), ['b']);
+    script.outcome(release, released(None));
+    assert!(script.sent().is_empty() && script.lock.releasing().is_none());
+}
+
+/// A lock whose release has been sent, and the number of that request.
+fn releasing(token: u64) -> (Script, u64) {
+    let mut script = Script::cached(Exclusive, token);
+    script.revoke(token, None);
+    script.flush();
+    script.flushed(token);
+    let (number, _) = script.sent_one();
+    (script, number)
+}
+
+#[test]
+pub(crate) fn l13_an_acquire_that_overtakes_its_release_does_not_get_the_old_token() {
+    let (mut script, release) = releasing(5);
+    script.wait('b', Exclusive);
+    let (acquire, _) = script.sent_one();
+    script.outcome(acquire, Outcome::AlreadyHeld { token: FencingToken(5), mode: Exclusive });
+    assert!(script.served().is_empty());
+    script.outcome(release, released(None));
+    let (again, _) = script.sent_one();
+    script.outcome(again, Outcome::NotHeld);
     assert_eq!(script.sent_one().1, "acquire exclusive");
+}
+
+#[test]
+fn l13_a_late_revoke_of_the_released_grant_repeats_the_next_acquire_only_once() {
+    let (mut script, _) = releasing(5);
+    script.wait('b', Exclusive);
+    let (acquire, _) = script.sent_one();
+    script.revoke(5, None);
+    script.outcome(acquire, Outcome::Queued);
+    assert_eq!(script.sent_one().0, acquire);
+    script.outcome(acquire, Outcome::Queued);
+    assert!(script.sent().is_empty());
 }
 
 #[test]

@@ -8,6 +8,7 @@ import java.net.UnixDomainSocketAddress;
 import java.nio.channels.UnsupportedAddressTypeException;
 import java.util.Arrays;
 import java.util.List;
+import java.util.function.Function;
 import org.example.plumeria.wire.Connection;
 import org.example.plumeria.wire.Endpoint;
 import org.example.plumeria.wire.MemberSet;
@@ -26,6 +27,9 @@ final class Dial {
 
     /** Whether it waits for a name server. The JDK has no timeout for that, and no way to cancel it. */
     volatile boolean isResolving;
+
+    /** Returns the frames that follow the hello. */
+    volatile Function<Connection, byte[]> early = _ -> new byte[0];
 
     private volatile @Nullable Connection opening;
     private volatile boolean isCancelled;
@@ -54,7 +58,7 @@ final class Dial {
                 }
                 within(connection, timeout, connection::connect);
                 boolean isLast = address.equals(addresses.getLast());
-                within(connection, isLast ? welcomeTimeout : timeout, () -> connection.greet(tls, wanted));
+                within(connection, isLast ? welcomeTimeout : timeout, () -> connection.greet(tls, wanted, early));
                 return connection;
             } catch (IOException e) {
                 failure = e;

@@ -253,10 +253,9 @@ public final class Fence {
         FenceAttempts.onWorkBegins();
         try {
             T result = new FenceGate(connection, hold.name()).run(work);
-            if (!db.hasMark(mark)) {
+            if (!mistakes.afterBlock(db, hold.name(), mark, activityIfUnused)) {
                 throw new FenceException(hold.name(), ENDED);
             }
-            mistakes.afterBlock(db, hold.name(), activityIfUnused);
             db.checkNotReplayed();
             return result;
         } catch (SQLException | RuntimeException e) {

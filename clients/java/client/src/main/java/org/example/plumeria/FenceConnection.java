@@ -6,6 +6,7 @@ import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.SQLRecoverableException;
 import java.sql.Statement;
+import java.util.OptionalLong;
 import org.jspecify.annotations.Nullable;
 
 /** A JDBC connection, with the handling of transactions that differs between the databases. */
@@ -104,13 +105,22 @@ final class FenceConnection {
         }
     }
 
-    /** Returns 0 if a proxy hides the counter. SQLite has none. */
-    long activity() throws SQLException {
-        boolean isMysql = dialect == Dialect.MYSQL;
+    /** Like {@link #hasMark}, but returns the activity of the transaction, or nothing if it has ended. */
+    OptionalLong examine(String id) throws SQLException {
+        if (dialect != Dialect.POSTGRESQL) {
+            return hasMark(id) ? OptionalLong.of(mysqlActivity()) : OptionalLong.empty();
+        }
+        try (PreparedStatement query = prepare(FenceSql.POSTGRESQL_EXAMINE);
+                ResultSet row = query.executeQuery()) {
+            return row.next() && id.equals(row.getString(1)) ? OptionalLong.of(row.getLong(2)) : OptionalLong.empty();
+        }
+    }
+
+    /** Returns 0 if a proxy hides the counter. */
+    long mysqlActivity() throws SQLException {
         try (Statement statement = connection.createStatement();
-                ResultSet row =
-                        statement.executeQuery(isMysql ? FenceSql.MYSQL_ACTIVITY : FenceSql.POSTGRESQL_ACTIVITY)) {
-            return row.next() ? row.getLong(isMysql ? 2 : 1) : 0;
+                ResultSet row = statement.executeQuery(FenceSql.MYSQL_ACTIVITY)) {
+            return row.next() ? row.getLong(2) : 0;
         }
     }
 

@@ -45,8 +45,12 @@ final class FenceSql {
 
     static final String MYSQL_ACTIVITY = "SHOW SESSION STATUS LIKE 'Questions'";
 
-    static final String POSTGRESQL_ACTIVITY =
-            "SELECT COUNT(*) AS activity FROM pg_catalog.pg_locks WHERE pid = pg_backend_pid() AND relation >= 16384";
+    static final String POSTGRESQL_EXAMINE = """
+            SELECT CAST(txid_current_if_assigned() AS TEXT) AS mark, COUNT(*) AS activity
+            FROM pg_catalog.pg_locks WHERE pid = pg_backend_pid() AND relation >= 16384
+                AND mode <> 'SIReadLock' AND NOT EXISTS (SELECT FROM pg_catalog.pg_class AS c
+                    WHERE c.oid = relation AND (c.relkind IN ('i', 'I')
+                        OR c.relname = 'plumeria_fences' AND mode = 'RowExclusiveLock'))""";
 
     static final String MYSQL_LOCK = """
             INSERT INTO plumeria_fences (name, slot, seen, written, uses) VALUES (?, ?, 0, 0, 0)

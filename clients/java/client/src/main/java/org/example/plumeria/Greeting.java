@@ -15,8 +15,9 @@ final class Greeting {
 
     record Rejected(Refusal refusal, Lead lead) implements Answer {}
 
+    final Opener opener;
+
     private final @Nullable Session session;
-    private final Opener opener;
 
     Greeting(Clerk clerk) {
         session = clerk.session;

@@ -44,6 +44,8 @@ final class HoldState {
     volatile boolean isUnused;
     /** Whether the application may never get the hold, because its job or task is not yet known to be due. */
     boolean isTentative;
+    /** Whether the cluster has confirmed this as a run of a job or task. */
+    boolean isRun;
 
     /** Why the hold is lost, or null. */
     volatile @Nullable Loss loss;

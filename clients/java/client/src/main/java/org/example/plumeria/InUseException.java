@@ -1,14 +1,8 @@
 package org.example.plumeria;
 
-import org.example.plumeria.wire.Answers;
-import org.jspecify.annotations.Nullable;
-
 /** Thrown when the timeout expires while the lock is in use, according to a member or to this client itself. */
 public final class InUseException extends PlumeriaException {
     private static final long serialVersionUID = 1;
-
-    /** The mark with which another call of the same job has answered this one, or null. */
-    transient Answers.@Nullable Mark done;
 
     /**
      * Creates the exception, for example to throw from a mock.

@@ -119,9 +119,8 @@ final class Inquiry {
         if (timer != null) {
             timer.cancel();
         }
-        if (link != null && link.isCurrent()) {
-            link.cancel(callId);
-            clerk.writer.wake();
+        if (link != null) {
+            link.cancelIfCurrent(callId);
         }
         link = null;
     }

@@ -176,7 +176,8 @@ public final class Job {
     }
 
     /**
-     * Runs the work on this thread, unless the job has already run in this period or another run is active.
+     * Runs the work on this thread, unless the job has already run in this period or another run is active. The call
+     * never waits for another run, but up to 5 s for any other holder of the job's lock.
      *
      * @param <E> the exception type that the work throws
      * @param work the work to run
@@ -288,22 +289,24 @@ public final class Job {
         Duration left = Duration.between(Instant.now(), end);
         // A program can choose a past period on purpose.
         LockRequest request = left.isNegative() && periods == Periods.CHOSEN ? lock : lock.within(left);
+        Looks looks = new Looks(client.clerk, name, start, end);
         Guard guard;
         try {
-            guard = request.asJob(start).await(Duration.ZERO, use);
+            guard = request.asJob(looks).await(Duration.ZERO, use);
         } catch (InUseException e) {
-            return e.done != null ? skippedFor(e.done) : new Turn(Turn.Status.ACTIVE, activeRun(), null);
+            Answers.Mark done = looks.done;
+            return done != null ? skippedFor(done) : new Turn(Turn.Status.ACTIVE, activeRun(), null);
         }
         boolean runs = false;
         try {
+            Answers.Mark seen = looks.awaitFirst();
             Run run = new Run(guard, start, end, retries);
-            Answers.Mark other = run.begin();
+            Answers.Mark other = seen != null ? seen : run.begin();
             Turn turn = other == null ? new Turn(Turn.Status.RUNS, null, run) : skippedFor(other);
             if (other == null) {
                 guard.state.onRunConfirmed();
                 runs = true;
             } else {
-                client.clerk.step(() -> client.clerk.tries.onFoundDone(name, other));
                 guard.state.reportNoRun(null);
             }
             return turn;
@@ -328,9 +331,8 @@ public final class Job {
     }
 
     private Turn skippedFor(Answers.Mark mark) {
-        boolean isSame = mark.fromMs() == start.toEpochMilli() && mark.untilMs() == end.toEpochMilli();
         // Two regular periods of one job are equal or do not overlap. Chosen periods can overlap on purpose.
-        if (periods == Periods.REGULAR && !isSame && mark.fromMs() < end.toEpochMilli()) {
+        if (periods == Periods.REGULAR && !mark.isFor(start, end) && mark.fromMs() < end.toEpochMilli()) {
             String cause =
                     "' was skipped, because a run with another period or offset already covers the current period; ";
             String remedy = "give each job its own name, or run 'lockctl delete-mark' after changing the schedule";

@@ -79,7 +79,7 @@ final class Link {
     // Monotonic times.
     private long lastKeepAlive;
     private long busyUntil;
-    private long noticeDue = Long.MAX_VALUE;
+    private long noticeDue;
 
     Link(Clerk clerk, Session session, Connection connection, boolean isReconnect) {
         this.clerk = clerk;
@@ -89,6 +89,8 @@ final class Link {
         lateness = new Lateness(clerk, this, isReconnect);
         // A new primary is busy, so it gets a renewal only when one is due.
         lastKeepAlive = isReconnect && clerk.isLive ? session.lease.startMono() : Long.MIN_VALUE;
+        // A new session attaches with its first calls. The member has just opened it, so requests need not wait (L30).
+        noticeDue = isReconnect ? Long.MAX_VALUE : Long.MIN_VALUE;
     }
 
     void begin() {
@@ -276,6 +278,13 @@ final class Link {
         }
     }
 
+    void cancelIfCurrent(long id) {
+        if (isCurrent() && pending.containsKey(id)) {
+            cancel(id);
+            clerk.writer.wake();
+        }
+    }
+
     private @Nullable Pending<?> forget(long id) {
         awaited.remove(id);
         keepAlives.remove(id);
@@ -427,20 +436,24 @@ final class Link {
         }
         waits.onTick();
         if (clerk.now >= noticeDue) {
-            attachAgain();
+            sendAttach();
         }
         lateness.onTick();
     }
 
     /** Call it if the session may have been attached to another connection, which would then have got its notices. */
     void reclaimNotices() {
-        attachAgain();
+        sendAttach();
         waits.onNoticesLost();
     }
 
-    private void attachAgain() {
+    private void sendAttach() {
         noticeDue = Long.MAX_VALUE;
-        send(Call.attach(session.id, session.nonce), true, this::onAttached, this::onRefusal);
+        send(Call.attach(session.id, session.nonce), true, this::onAttached, refusal -> {
+            noticeDue = clerk.now + BUSY_PAUSE;
+            clerk.ticker.plan();
+            onRefusal(refusal);
+        });
     }
 
     private void onAttached(boolean isAlive) {

@@ -19,8 +19,11 @@ import org.jspecify.annotations.Nullable;
  * The client's state of one name.
  *
  * <p>Users, answers and notices only record facts, and {@link #settle} decides what follows. A lock has at most one
- * unanswered request (L13), and notices take effect only while it has none. So the order in which answers and
+ * pending request (L13), and notices take effect only while it has none. So the order in which answers and
  * notices arrive does not matter. Only a forced release ends the guards at once (L23).
+ *
+ * <p>A plain release does not count as pending, and an acquire may follow it at once. If that acquire overtakes it, the
+ * primary reports the old grant as already held, and the client never uses such a grant.
  */
 final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     /** An acquire that waits in the primary's queue. */
@@ -71,9 +74,11 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     private Due due = Due.NONE;
     /** Token of a grant that must be released, or 0. */
     private long toRelease;
-    /** Greatest tokens that the primary has confirmed as released, and that an operator has ended. */
+    /** Token of an unanswered plain release, or 0. */
+    private long releasing;
+    /** Greatest token that the primary has confirmed as released, or whose plain release was sent. */
     private long released;
-
+    /** Greatest token that an operator has ended. */
     private long forced;
     /** Token of a forced release that the client has not confirmed, or 0. */
     private long unconfirmed;
@@ -106,11 +111,11 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
 
     /** Whether the session neither holds nor requests the lock. */
     boolean isBlank() {
-        return grant == null && place == null && toRelease == 0 && !isPending;
+        return grant == null && place == null && toRelease == 0 && releasing == 0 && !isPending;
     }
 
     boolean isReleasing(long token) {
-        return toRelease == token;
+        return toRelease == token || releasing == token;
     }
 
     boolean isReleaseDue() {
@@ -124,6 +129,10 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     /** Whether the only user may never reach the application, so that tries must wait for it. */
     boolean isHeldTentatively() {
         return users > 0 && !isInHook && grant != null && grant.lastUser != null && grant.lastUser.isTentative;
+    }
+
+    boolean isHeldByRun() {
+        return users > 0 && grant != null && grant.lastUser != null && grant.lastUser.isRun;
     }
 
     /** Whether the grant and its users allow a further user. */
@@ -201,7 +210,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         waiters.forEach(waiter -> waiter.number = 0);
         place = null;
         granted = revoked = null;
-        toRelease = released = forced = unconfirmed = 0;
+        toRelease = releasing = released = forced = unconfirmed = 0;
         isPending = false;
         due = Due.NONE;
         clerk.touch(this);
@@ -290,7 +299,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         return first != null && first.isSet() && first.isKnownInUse;
     }
 
-    /** Applies the recorded notices. The lock must have no unanswered request. */
+    /** Applies the recorded notices. The lock must have no pending request. */
     private void takeNotices() {
         if (place != null && granted != null && granted.acquire() == place.number()) {
             onGranted(place, granted.token(), granted.flag());
@@ -410,6 +419,12 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         if (isPending) {
             return Step.NONE;
         }
+        Step step = neededStep();
+        // A lock set could overtake a release and end its grant, and the other requests are too rare to hurry.
+        return releasing == 0 || step == Step.ACQUIRE ? step : Step.NONE;
+    }
+
+    private Step neededStep() {
         if (toRelease != 0) {
             return Step.RELEASE;
         }
@@ -501,6 +516,9 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         long token = toRelease;
         LockWaiter first = front();
         Mode next = first != null && !first.isSet() && grant == null && place == null ? first.mode(this) : null;
+        if (next == null && token > forced) {
+            return askPlainRelease(outbox, token);
+        }
         return outbox.number(
                 next == null
                         ? Command.release(name, token)
@@ -514,11 +532,28 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
                 }));
     }
 
+    /** Lets the next acquire follow without waiting for the answer, which cannot be a refusal (L13). */
+    private Outbox.Entry askPlainRelease(Outbox outbox, long token) {
+        isPending = false;
+        releasing = token;
+        onReleased(token);
+        return outbox.number(Command.release(name, token), (number, outcome) -> {
+            releasing = 0;
+            // An acquire that has overtaken the release may have reported the grant again.
+            onReleased(token);
+            clerk.touch(this);
+        });
+    }
+
     void onRelease(long token, Outcome outcome) {
         if (!outcome.isRefusal()) {
-            released = Math.max(released, token);
-            toRelease = toRelease == token ? 0 : toRelease;
+            onReleased(token);
         }
+    }
+
+    private void onReleased(long token) {
+        released = Math.max(released, token);
+        toRelease = toRelease == token ? 0 : toRelease;
     }
 
     /** Adds what each outcome needs. A refusal fails all waiters. */

@@ -1,7 +1,6 @@
 package org.example.plumeria;
 
 import java.time.Duration;
-import java.time.Instant;
 import java.util.Objects;
 import java.util.SortedMap;
 import java.util.TreeMap;
@@ -21,7 +20,7 @@ public final class LockRequest extends Request<Guard> {
     private final @Nullable Duration maxHold;
     private final @Nullable Presented ticket;
     /** Null unless this is a job. */
-    private @Nullable Instant periodStart;
+    private @Nullable Looks looks;
 
     /** A ticket, and whether the request waits for the lock if the ticket is spent. */
     record Presented(Ticket content, boolean waits) {}
@@ -163,10 +162,10 @@ public final class LockRequest extends Request<Guard> {
         return request;
     }
 
-    /** Returns the request of a job whose period has this start. */
-    LockRequest asJob(Instant start) {
+    /** Returns the request of one call of a job. */
+    LockRequest asJob(Looks looks) {
         LockRequest request = as(Listener.Kind.RUN);
-        request.periodStart = start;
+        request.looks = looks;
         return request;
     }
 
@@ -182,7 +181,7 @@ public final class LockRequest extends Request<Guard> {
         Waiter<Guard> waiter = ticket == null
                 ? new LockWaiter(clerk, locks, caching, maxHold)
                 : new Claim(clerk, locks, caching, maxHold, ticket.content(), ticket.waits());
-        waiter.periodStart = periodStart;
+        waiter.looks = looks;
         return waiter;
     }
 

@@ -84,7 +84,9 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
                 && lost.stream().anyMatch(block -> block.runner == Thread.currentThread());
         enqueue();
         // A task needs no questions, because it fails as soon as it is queued.
-        if (isTry && use != Use.TASK && !result.isDone()) {
+        if (looks != null && !result.isDone()) {
+            looks.begin(this);
+        } else if (isTry && use != Use.TASK && !result.isDone()) {
             inquiry = new Inquiry(this);
             if (asksBeforeAcquire()) {
                 inquiry.askBeforeAcquire();
@@ -147,11 +149,16 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
             lock.uninformed.add(this);
             clerk.touch(lock);
         }
-        if (isTry && locks.stream().anyMatch(lock -> lock.isUsedAgainst(mode(lock)) && !lock.isHeldTentatively())) {
+        if (isTry && locks.stream().anyMatch(this::hasUserThatFailsTry)) {
             fail(inUse());
         } else {
             clerk.blocks.excludeIfNeeded(this);
         }
+    }
+
+    /** A job waits for any local user other than a run. */
+    private boolean hasUserThatFailsTry(LocalLock lock) {
+        return lock.isUsedAgainst(mode(lock)) && !lock.isHeldTentatively() && (looks == null || lock.isHeldByRun());
     }
 
     /** Whether this is a manual acquire, or a block that counts as nested in a lost one. */
@@ -195,6 +202,9 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
         if (inquiry != null && !isKnownInUse) {
             inquiry.onQueued();
         }
+        if (looks != null && !isKnownInUse) {
+            looks.onQueued();
+        }
         super.onInUse();
         if (use == Use.TASK && !locks.get(0).isInHook) {
             fail(inUse());
@@ -205,6 +215,9 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
     void leave() {
         if (inquiry != null) {
             inquiry.end();
+        }
+        if (looks != null) {
+            looks.end(result.failure() == null);
         }
         clerk.blocks.forget(this);
         for (LocalLock lock : locks) {

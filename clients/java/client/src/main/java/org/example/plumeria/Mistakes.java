@@ -3,6 +3,7 @@ package org.example.plumeria;
 import java.lang.System.Logger.Level;
 import java.sql.SQLException;
 import java.util.LinkedHashMap;
+import java.util.OptionalLong;
 import java.util.SequencedMap;
 import java.util.ServiceLoader;
 import java.util.concurrent.atomic.AtomicLong;
@@ -79,14 +80,23 @@ final class Mistakes {
         } else if (db.dialect == Dialect.POSTGRESQL && PROBE != null && PROBE.isOfTest()) {
             return -1; // The activity does not count a table that the test has used before.
         }
-        return db.activity() + (db.dialect == Dialect.MYSQL ? 2 : 0);
+        // MySQL also counts the check of the mark and the second query of the activity.
+        return db.dialect == Dialect.MYSQL ? db.mysqlActivity() + 2 : 0;
     }
 
-    /** Takes the result of {@link #beforeBlock}. */
-    void afterBlock(FenceConnection db, String name, long idle) throws SQLException {
-        if (idle < 0 || db.activity() != idle) {
-            return;
+    /** Takes the result of {@link #beforeBlock}. Returns whether the marked transaction is still open. */
+    boolean afterBlock(FenceConnection db, String name, String mark, long idle) throws SQLException {
+        if (idle < 0) {
+            return db.hasMark(mark);
         }
+        OptionalLong activity = db.examine(mark);
+        if (activity.isPresent() && activity.getAsLong() == idle) {
+            reportUnusedTransaction(name);
+        }
+        return activity.isPresent();
+    }
+
+    private void reportUnusedTransaction(String name) {
         // The check has false alarms, and examines only some blocks, so it must not fail an application in production.
         if (clerk.settings.isStrict()) {
             throw new FenceException(name, UNUSED);

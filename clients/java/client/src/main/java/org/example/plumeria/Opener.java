@@ -8,6 +8,8 @@ import java.net.ProtocolException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.Map;
+import java.util.concurrent.ConcurrentHashMap;
 import org.example.plumeria.wire.Answers.Opened;
 import org.example.plumeria.wire.Call;
 import org.example.plumeria.wire.Connection;
@@ -22,10 +24,18 @@ final class Opener {
     /** A nonce, and the lease from its first transmission (L3). */
     private record Opening(BigInteger nonce, Lease lease) {}
 
+    private record Sent(Opening opening, Call<Opened> call, long id) {
+        byte[] frame() {
+            return call.frame(id);
+        }
+    }
+
     private final Clerk clerk;
     private final Settings settings;
     /** The greatest token before the search. A late attempt must not compare the new session with its own tokens. */
     private final long seen;
+    /** The requests that were sent with a hello, until a greeting takes them. */
+    private final Map<Connection, Sent> early = new ConcurrentHashMap<>();
 
     private @Nullable Opening opening;
     /** Why the client has refused its last new session, or null. */
@@ -38,33 +48,54 @@ final class Opener {
         seen = clerk.greatestToken;
     }
 
-    /** Returns a new session that is attached to this connection. */
+    /** Returns a new session, which its first link attaches. */
     Session open(Connection connection) throws IOException {
         // Each attempt raises the cluster's counter, so attempts without a caller would soon hide the loss.
         String refused = regression;
         if (refused != null && !clerk.get(this::hasCaller)) {
             throw new IOException(refused);
         }
-        String host = hostName();
-        Opening own = nextOpening();
-        Opened opened = connection.ask(Call.open(
-                own.nonce,
-                settings.lease().toMillis(),
-                settings.name(),
-                host,
-                ProcessHandle.current().pid(),
-                settings.lockDelay().toMillis()));
+        Sent sent = early.remove(connection);
+        // Any other call on the connection has skipped the early answer.
+        if (sent == null || !connection.isLatestCall(sent.id)) {
+            sent = prepare(connection);
+            connection.write(sent.frame());
+        }
+        Opened opened = connection.awaitAnswer(sent.call, sent.id);
         if (opened.leaseMs() != settings.lease().toMillis()) {
             throw new ProtocolException("the primary granted a lease of "
                     + Durations.readable(Duration.ofMillis(opened.leaseMs())) + " instead of "
                     + Durations.readable(settings.lease()) + "; please report this bug");
         }
-        if (!connection.ask(Call.attach(opened.session(), own.nonce))) {
-            discardNonce();
-            throw new Refusal(Refusal.Kind.SESSION_GONE, "");
-        }
         refuseSmallerTokens(connection, opened.session());
-        return new Session(opened.session(), own.nonce, connection.cluster(), own.lease);
+        return new Session(opened.session(), sent.opening.nonce, connection.cluster(), sent.opening.lease);
+    }
+
+    /**
+     * Returns the request for a session, so that it can be sent without waiting for the welcome. A client that has a
+     * cluster must see the welcome first, so that it opens no session in another one (C4).
+     */
+    byte[] earlyFrames(Connection connection) {
+        if (!clerk.keeper.route.cluster.equals(Connection.NO_CLUSTER)) {
+            return new byte[0];
+        }
+        Sent sent = prepare(connection);
+        early.keySet().removeIf(earlier -> !earlier.isOpen());
+        early.put(connection, sent);
+        return sent.frame();
+    }
+
+    private Sent prepare(Connection connection) {
+        String host = hostName();
+        Opening own = nextOpening();
+        Call<Opened> call = Call.open(
+                own.nonce,
+                settings.lease().toMillis(),
+                settings.name(),
+                host,
+                ProcessHandle.current().pid(),
+                settings.lockDelay().toMillis());
+        return new Sent(own, call, connection.nextId());
     }
 
     private boolean hasCaller() {

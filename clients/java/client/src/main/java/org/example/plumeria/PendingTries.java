@@ -5,7 +5,6 @@ import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
-import org.example.plumeria.wire.Answers;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -43,7 +42,7 @@ final class PendingTries {
 
     /** Call it when the application is certain to get the hold. */
     void onGivenOut(HoldState hold) {
-        boolean isRun = hold.isTentative;
+        hold.isRun = hold.isTentative;
         hold.isTentative = false;
         if (tries.isEmpty()) {
             return;
@@ -52,9 +51,9 @@ final class PendingTries {
             failTriesOfSemaphore(hold.name);
         }
         for (LocalLock lock : hold.locks) {
-            failTriesOfLock(lock.name, Mode.EXCLUSIVE, isRun);
+            failTriesOfLock(lock.name, Mode.EXCLUSIVE, hold.isRun);
             if (hold.mode(lock) == Mode.EXCLUSIVE) {
-                failTriesOfLock(lock.name, Mode.SHARED, isRun);
+                failTriesOfLock(lock.name, Mode.SHARED, hold.isRun);
             }
         }
     }
@@ -81,20 +80,6 @@ final class PendingTries {
         for (Waiter<?> waiter : pending) {
             if (waiter instanceof PermitWaiter permit && !permit.fitsBeside(taken)) {
                 permit.fail(permit.inUse());
-            }
-        }
-    }
-
-    /**
-     * Passes a job's mark to the pending calls of that job whose periods it also covers. If each of them acquired the
-     * lock to see for itself, frequent calls would build up a queue.
-     */
-    void onFoundDone(String name, Answers.Mark mark) {
-        for (Waiter<?> waiter : of(name, Mode.EXCLUSIVE)) {
-            if (waiter.periodStart != null && waiter.periodStart.toEpochMilli() < mark.untilMs()) {
-                InUseException skip = new InUseException(name);
-                skip.done = mark;
-                waiter.fail(skip);
             }
         }
     }

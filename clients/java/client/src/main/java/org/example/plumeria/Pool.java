@@ -44,7 +44,10 @@ final class Pool {
 
     /** Starts a dial whose result goes to the keeper. The timeout limits the TCP connect. */
     Dial dial(Endpoint endpoint, MemberSet wanted, long timeout) {
-        Dial dial = new Dial(endpoint, wanted);
+        return start(new Dial(endpoint, wanted), timeout);
+    }
+
+    Dial start(Dial dial, long timeout) {
         dials.add(dial);
         long began = clerk.now;
         long welcomeTimeout = Math.max(timeout, clerk.pace.welcomeTimeout());

@@ -5,6 +5,7 @@ import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Set;
 import java.util.function.Function;
+import java.util.function.Supplier;
 import org.example.plumeria.wire.Call;
 import org.example.plumeria.wire.Refusal;
 
@@ -27,6 +28,11 @@ final class Queries {
 
     /** Cancelling the promise frees the call's place in the member (C7). */
     <T> Promise<T> start(String name, Call<T> call, boolean isFetch) {
+        return start(name, () -> call, isFetch);
+    }
+
+    /** Makes the call each time that it is sent, when the client has a session. */
+    <T> Promise<T> start(String name, Supplier<Call<T>> call, boolean isFetch) {
         Query<T> query = new Query<>(name, call, isFetch);
         unsent.add(query);
         query.answer.onDone(query::end);
@@ -67,12 +73,12 @@ final class Queries {
 
     private final class Query<T> {
         final String name;
-        final Call<T> call;
+        final Supplier<Call<T>> call;
         final boolean isFetch;
         final Promise<T> answer = new Promise<>();
         long id;
 
-        Query(String name, Call<T> call, boolean isFetch) {
+        Query(String name, Supplier<Call<T>> call, boolean isFetch) {
             this.name = name;
             this.call = call;
             this.isFetch = isFetch;
@@ -81,7 +87,7 @@ final class Queries {
         void send(Link link) {
             sent.add(this);
             fetches += isFetch ? 1 : 0;
-            id = link.send(call, !isFetch, answer::complete, refusal -> onRefusal(link, refusal));
+            id = link.send(call.get(), !isFetch, answer::complete, refusal -> onRefusal(link, refusal));
         }
 
         private void onRefusal(Link link, Refusal refusal) {

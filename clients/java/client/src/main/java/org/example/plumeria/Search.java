@@ -185,7 +185,9 @@ final class Search {
     private void dial(Endpoint endpoint) {
         makeRoom(endpoint);
         choice.tried.add(endpoint);
-        step = new DialStep(clerk.now, pool.dial(endpoint, MemberSet.ANY, dialTimeout()), null);
+        Dial dial = new Dial(endpoint, MemberSet.ANY);
+        dial.early = greeting.opener::earlyFrames;
+        step = new DialStep(clerk.now, pool.start(dial, dialTimeout()), null);
         nextRound = Math.min(clerk.now + pause(rounds + 1), endOf(step));
     }
 

@@ -14,7 +14,7 @@ public final class Turn implements AutoCloseable {
         RUNS,
         /** Another call has already marked this period or a later one. */
         DONE,
-        /** Another run is still active. */
+        /** Another run is still active, or something else keeps the job's lock. */
         ACTIVE
     }
 

@@ -1,7 +1,6 @@
 package org.example.plumeria;
 
 import java.time.Duration;
-import java.time.Instant;
 import java.util.Collection;
 import java.util.List;
 import java.util.Objects;
@@ -49,7 +48,7 @@ abstract class Waiter<T extends Hold> {
     boolean isForRun;
     /** Null unless this is a job. */
     @Nullable
-    Instant periodStart;
+    Looks looks;
 
     boolean isTry;
     /** Whether the caller has set a timeout. That of a try is zero. */
@@ -141,7 +140,8 @@ abstract class Waiter<T extends Hold> {
     void onInUse() {
         if (!isKnownInUse && isTry && !result.isDone()) {
             // The other client's release takes as long as this client's request.
-            expireAfter(TRY_WAIT + Math.min(clerk.now - began, clerk.pace.timeout(Clerk.SECOND)));
+            long patience = looks == null ? TRY_WAIT : Looks.JOB_WAIT;
+            expireAfter(patience + Math.min(clerk.now - began, clerk.pace.timeout(Clerk.SECOND)));
         } else if (isOverdue && !result.isDone()) {
             expireAfter(0);
         }

@@ -55,7 +55,7 @@ final class FakeMember implements AutoCloseable {
     Connection connection(long member, Endpoint endpoint, byte... afterRevision) throws Exception {
         Future<Socket> welcomed = inThread(() -> welcome(member, 11, afterRevision));
         Connection connection = new Connection(endpoint, listener.getLocalSocketAddress());
-        connection.connect().greet(null, MemberSet.ANY);
+        connection.connect().greet(null, MemberSet.ANY, _ -> new byte[0]);
         get(welcomed);
         return connection;
     }

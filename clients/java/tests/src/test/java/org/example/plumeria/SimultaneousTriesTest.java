@@ -226,17 +226,13 @@ class SimultaneousTriesTest {
 
     @Test
     void aPendingJobStillRunsAfterABriefGuard() throws Exception {
-        // On a loaded host, the guard can outlast the job's wait.
-        waitUntil(() -> {
-            String name = "brief/" + System.nanoTime();
-            CompletableFuture<Boolean> resumed = holdBack(Relay.SUBMIT);
-            Future<Void> brief = client.request(name).acquireAsync().thenAccept(Guard::close);
-            Future<Turn.Status> job = inThread(() -> run(pastJob(name)));
-            awaitWaiters(2);
-            resumed.complete(true);
-            get(brief);
-            return get(job) == Turn.Status.RUNS;
-        });
+        CompletableFuture<Boolean> resumed = holdBack(Relay.SUBMIT);
+        Future<Void> brief = client.request("brief").acquireAsync().thenAccept(Guard::close);
+        Future<Turn.Status> job = inThread(() -> run(pastJob("brief")));
+        awaitWaiters(2);
+        resumed.complete(true);
+        get(brief);
+        assertEquals(Turn.Status.RUNS, get(job));
     }
 
     @Test
@@ -246,21 +242,26 @@ class SimultaneousTriesTest {
     }
 
     @Test
-    void aJobThatIsOnlyBeingCheckedFailsNoTry() throws Exception {
-        Job done = pastJob("checked");
-        assertEquals(Turn.Status.RUNS, run(done));
+    void aJobThatIsOnlyBeingCheckedFailsNoOtherJob() throws Exception {
+        assertEquals(Turn.Status.RUNS, run(pastJob("checked")));
 
-        CompletableFuture<Boolean> resumed = holdBack(Relay.BEGIN_RUN);
-        Future<Turn.Status> first = inThread(() -> run(done));
-        waitUntil(() -> relay.count(Relay.BEGIN_RUN) == 2);
-        Future<Turn.Status> same = inThread(() -> run(done));
+        CompletableFuture<Boolean> resumed = holdBack(Relay.SUBMIT);
+        Future<Turn.Status> earlier = inThread(() -> run(client.job("checked", now.minus(Duration.ofHours(2)), now)));
+        awaitWaiters(1);
         Future<Turn.Status> next = inThread(() -> run(client.job("checked", now, now.plus(Duration.ofHours(1)))));
         awaitWaiters(2);
-        assertThrows(TimeoutException.class, () -> same.get(300, TimeUnit.MILLISECONDS));
         resumed.complete(true);
 
-        assertEquals(Turn.Status.DONE, get(first));
-        assertEquals(Turn.Status.DONE, get(same));
+        assertEquals(Turn.Status.DONE, get(earlier));
         assertEquals(Turn.Status.RUNS, get(next));
+    }
+
+    @Test
+    void aJobWaitsForALocalHolderThatIsNoRun() throws Exception {
+        Guard guard = client.request("held").acquire();
+        Future<Turn.Status> job = inThread(() -> run(pastJob("held")));
+        assertThrows(TimeoutException.class, () -> job.get(300, TimeUnit.MILLISECONDS));
+        guard.close();
+        assertEquals(Turn.Status.RUNS, get(job));
     }
 }

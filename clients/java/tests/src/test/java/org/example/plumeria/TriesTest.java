@@ -177,7 +177,7 @@ class TriesTest {
             Job job = job(holder, "job");
             job.runOnce(guard -> answers.add("work " + saysYes(holder, "job")));
             assertEquals(Turn.Status.DONE, job.runOnce(guard -> {}).status());
-            assertEquals(List.of("check false", "work true", "report false", "check false"), answers);
+            assertEquals(List.of("check false", "check false", "work true", "report false", "check false"), answers);
         }
     }
 

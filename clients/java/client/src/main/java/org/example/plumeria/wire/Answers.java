@@ -1,9 +1,11 @@
 package org.example.plumeria.wire;
 
 import java.net.ProtocolException;
+import java.time.Instant;
 import java.util.Collections;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.TreeMap;
 import org.jspecify.annotations.Nullable;
 
@@ -126,21 +128,52 @@ public final class Answers {
             if (variant != 1) {
                 return new Written(variant != 2, variant == 3 ? in.text() : null, null);
             }
-            return new Written(true, null, readMark(in));
+            return new Written(true, null, Mark.read(in));
         }
 
         static Written readBegun(Decoder in) throws ProtocolException {
             Written marked = readMarked(in);
             if (in.flag()) {
-                skipJob(in);
+                Job.read(in);
             }
             return marked;
         }
+    }
 
-        private static void skipJob(Decoder in) throws ProtocolException {
-            readMark(in);
-            in.flag();
-            if (in.variant(5) == Call.RunOutcome.FAILED.variant) {
+    /** The marked period of a job in ms since 1970, and the run that has marked it. */
+    public record Mark(long fromMs, long untilMs, Party by) {
+        static Mark read(Decoder in) throws ProtocolException {
+            in.text();
+            long fromMs = in.number();
+            long untilMs = in.number();
+            in.number();
+            Party by = new Party(in.number(), in.text(), in.text(), in.number(), true, in.number(), 0, null);
+            return new Mark(fromMs, untilMs, by);
+        }
+
+        public boolean isFor(Instant start, Instant end) {
+            return fromMs == start.toEpochMilli() && untilMs == end.toEpochMilli();
+        }
+    }
+
+    /** A job's latest run, whether its period counts as done, and whether it still holds its lock. */
+    public record Job(Mark run, boolean isMarked, boolean isRunning) {
+        private static final int RUNNING = 0;
+
+        /** Reads the answer to a call that begins a run. */
+        static Optional<Job> readLatest(Decoder in) throws ProtocolException {
+            if (!in.flag()) {
+                return Optional.empty();
+            }
+            Written.readMarked(in);
+            return Optional.ofNullable(in.optional(Job::read));
+        }
+
+        static Job read(Decoder in) throws ProtocolException {
+            Mark run = Mark.read(in);
+            boolean isMarked = in.flag();
+            int outcome = in.variant(5);
+            if (outcome == Call.RunOutcome.FAILED.variant) {
                 in.optional(Decoder::number);
             }
             in.optional(Decoder::number);
@@ -149,20 +182,9 @@ public final class Answers {
                 in.text();
                 in.number();
             }
-        }
-
-        private static Mark readMark(Decoder in) throws ProtocolException {
-            in.text();
-            long fromMs = in.number();
-            long untilMs = in.number();
-            in.number();
-            Party by = new Party(in.number(), in.text(), in.text(), in.number(), true, in.number(), null);
-            return new Mark(fromMs, untilMs, by);
+            return new Job(run, isMarked, outcome == RUNNING);
         }
     }
-
-    /** The marked period of a job in ms since 1970, and the run that has marked it. */
-    public record Mark(long fromMs, long untilMs, Party by) {}
 
     /** A holder, a waiter, or the run that has set a mark. */
     public record Party(
@@ -172,20 +194,20 @@ public final class Answers {
             long pid,
             boolean isExclusive,
             long token,
+            long sinceMs,
             @Nullable String value) {
         static Party read(Decoder in, boolean hasToken, boolean hasValue) throws ProtocolException {
             Party party = new Party(
-                    in.number(), in.text(), in.text(), in.number(), in.flag(), hasToken ? in.number() : 0, null);
-            in.number();
+                    in.number(), in.text(), in.text(), in.number(), in.flag(), hasToken ? in.number() : 0, in.number(), null);
             return party.with(party.isExclusive, hasValue ? in.optional(Decoder::text) : null);
         }
 
         static Party of(long session, long token, @Nullable String value) {
-            return new Party(session, "", "", 0, false, token, value);
+            return new Party(session, "", "", 0, false, token, 0, value);
         }
 
         public Party with(boolean isExclusive, @Nullable String value) {
-            return new Party(session, client, host, pid, isExclusive, token, value);
+            return new Party(session, client, host, pid, isExclusive, token, sinceMs, value);
         }
     }
 

@@ -22,6 +22,7 @@ import java.nio.channels.SocketChannel;
 import java.util.Arrays;
 import java.util.Objects;
 import java.util.UUID;
+import java.util.function.Function;
 import javax.net.ssl.SSLException;
 import javax.net.ssl.SSLSocket;
 import org.jspecify.annotations.Nullable;
@@ -76,8 +77,8 @@ public final class Connection {
         return channel.isOpen();
     }
 
-    /** Exchanges the hello and the welcome. */
-    public void greet(@Nullable Tls tls, MemberSet wanted) throws IOException {
+    /** Exchanges the hello and the welcome. The frames that {@code early} returns are written with the hello. */
+    public void greet(@Nullable Tls tls, MemberSet wanted, Function<Connection, byte[]> early) throws IOException {
         InputStream input = Channels.newInputStream(channel);
         out = Channels.newOutputStream(channel);
         if (address instanceof InetSocketAddress) {
@@ -93,10 +94,12 @@ public final class Connection {
             out = secured.getOutputStream();
         }
         in = new DataInputStream(new BufferedInputStream(new TimedInput(input)));
-        ByteBuffer hello = ByteBuffer.allocate(HELLO_BYTES).order(ByteOrder.LITTLE_ENDIAN);
+        byte[] frames = early.apply(this);
+        ByteBuffer hello = ByteBuffer.allocate(HELLO_BYTES + frames.length).order(ByteOrder.LITTLE_ENDIAN);
         write(hello.put(START)
                 .put((byte) 2)
                 .putLong(WANTED_OFFSET, wanted.bits())
+                .put(HELLO_BYTES, frames)
                 .array());
         readWelcome(tls != null);
     }
@@ -155,10 +158,19 @@ public final class Connection {
         return ++lastId;
     }
 
-    /** Makes a call, and skips the responses to earlier calls that were cancelled too late. */
+    public boolean isLatestCall(long id) {
+        return id == lastId;
+    }
+
+    /** Makes a call and waits for its answer. */
     public <T> T ask(Call<T> call) throws IOException {
         long id = nextId();
         write(call.frame(id));
+        return awaitAnswer(call, id);
+    }
+
+    /** Skips the responses to earlier calls, which were cancelled too late or are not needed. */
+    public <T> T awaitAnswer(Call<T> call, long id) throws IOException {
         while (true) {
             awaitResponse();
             Decoder response = takeResponse();

@@ -49,9 +49,9 @@ class VectorsTest {
     private static final byte[] SECRET = HexFormat.of().parseHex("f0f1f2f3f4f5f6f7f8f9fafbfcfdfeff");
     private static final Call.Write WRITE = new Call.Write(7, "a", TOKEN, 3);
     private static final Position POSITION = new Position(-1, 128);
-    private static final Party HOLDER = new Party(7, "indexer", "höst", 70000, true, TOKEN, null);
-    private static final Mark MARK = new Mark(1_800_000_000_000L, 1_800_003_600_000L, HOLDER);
-    private static final Party WAITER = new Party(7, "indexer", "höst", 70000, false, 0, null);
+    private static final Party HOLDER = new Party(7, "indexer", "höst", 70000, true, TOKEN, 1000, null);
+    private static final Mark MARK = new Mark(1_800_000_000_000L, 1_800_003_600_000L, new Party(7, "indexer", "höst", 70000, true, TOKEN, 0, null));
+    private static final Party WAITER = new Party(7, "indexer", "höst", 70000, false, 0, 1000, null);
     private static final Map<String, Call<?>> CALLS = Map.ofEntries(
             Map.entry("open_with", Call.open(NONCE, 15000, "indexer", "höst", 70000, 200)),
             Map.entry("attach", Call.attach(7, NONCE)),
@@ -276,7 +276,7 @@ class VectorsTest {
                 new Thread(member).start();
                 Connection connection = new Connection(new Endpoint("member", 1), server.getLocalSocketAddress());
                 try {
-                    connection.connect().greet(null, MemberSet.ANY);
+                    connection.connect().greet(null, MemberSet.ANY, _ -> new byte[0]);
                     connection.awaitResponse();
                     connection.takeResponse().number();
                     answered++;

@@ -1,0 +1,169 @@
+package org.example.plumeria;
+
+import java.time.Instant;
+import java.util.List;
+import java.util.Objects;
+import java.util.Optional;
+import org.example.plumeria.wire.Answers;
+import org.example.plumeria.wire.Call;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * The looks with which one call of a job learns that it need not wait for the job's lock (L35).
+ *
+ * <p>Most callers only learn that their period is done. So a caller looks at the job's latest run while it requests the
+ * lock, and leaves the queue once it knows enough. A look can only make a caller skip: the right to run always comes
+ * from {@link Run#begin}.
+ *
+ * <p>A busy lock alone is no reason to skip. Its holder may be another caller that is about to find the period done, or
+ * a program that is no run of the job, and the period would then lose its run.
+ */
+final class Looks {
+    /** How long a job that is due waits for its lock, if the holder is not running the job. */
+    static final long JOB_WAIT = 5 * Clerk.SECOND;
+    /** The pause between two looks doubles from the first of these to the second. */
+    private static final long PAUSE_MIN = 10 * Clerk.MS;
+
+    private static final long PAUSE_MAX = 500 * Clerk.MS;
+
+    /** The mark that shows that the period is done, or null. */
+    volatile Answers.@Nullable Mark done;
+
+    private final Clerk clerk;
+    private final String name;
+    private final Instant start;
+    private final Instant end;
+    /** Completes after the first look, even if that has failed. */
+    private final Promise<Boolean> hasLooked = new Promise<>();
+
+    private @Nullable LockWaiter waiter;
+    private boolean isRunning;
+    private boolean isQueued;
+    private boolean isOver;
+    private int pauses;
+    /** Cancels the call or pause that is under way. */
+    private Runnable cancel = () -> {};
+
+    Looks(Clerk clerk, String name, Instant start, Instant end) {
+        this.clerk = clerk;
+        this.name = name;
+        this.start = start;
+        this.end = end;
+    }
+
+    /** Call it in the step in which the waiter arrives, so that the first look shares a commit with its acquire. */
+    void begin(LockWaiter waiter) {
+        this.waiter = waiter;
+        look();
+    }
+
+    /** Call it once, when the waiter begins to wait for a holder or an earlier waiter. */
+    void onQueued() {
+        isQueued = true;
+        if (hasLooked.isDone()) {
+            askHolder();
+        }
+    }
+
+    /** Call it outside a step, when the caller has the lock. Returns {@link #done}. */
+    Answers.@Nullable Mark awaitFirst() throws InterruptedException {
+        try {
+            if (!hasLooked.isDone()) {
+                hasLooked.await(clerk.get(clerk::answerTimeout));
+            }
+            return done;
+        } finally {
+            clerk.step(() -> end(false));
+        }
+    }
+
+    /** The wait is over. If it has succeeded, the first look continues. */
+    void end(boolean isAcquired) {
+        isOver = true;
+        if (!isAcquired || hasLooked.isDone()) {
+            cancel.run();
+        }
+    }
+
+    private void look() {
+        Promise<Optional<Answers.Job>> answer =
+                clerk.queries.start(name, () -> Call.latestRun(clerk.openSession().id, name), false);
+        cancel = answer::cancel;
+        // The acquire reports any error.
+        answer.onDone(() -> onLook(answer.failure() == null ? answer.get().orElse(null) : null));
+    }
+
+    private void onLook(Answers.@Nullable Job latest) {
+        isRunning = latest != null && latest.isRunning();
+        // Only the cluster may judge a mark of any other period, because the job's schedule can have changed.
+        if (latest != null && latest.isMarked() && !isRunning && latest.run().isFor(start, end)) {
+            done = latest.run();
+            skip();
+        }
+        hasLooked.complete(true);
+        if (isQueued) {
+            askHolder();
+        }
+    }
+
+    /**
+     * Only the holder knows whether it has finished. The cluster calls a run "running" until its release arrives, and
+     * cannot tell a cached lock from a used one.
+     */
+    private void askHolder() {
+        if (isOver) {
+            return;
+        }
+        Link link = clerk.link;
+        if (link == null || !clerk.isServed() || !link.acceptsQuestion()) {
+            pause();
+            return;
+        }
+        Call<Boolean> question = Call.isInUse(
+                clerk.openSession().id, Objects.requireNonNull(waiter).wanted());
+        long id = link.sendQuestion(question, this::onAnswer);
+        cancel = () -> link.cancelIfCurrent(id);
+    }
+
+    private void onAnswer(boolean isInUse) {
+        if (!isInUse) {
+            pause();
+        } else if (isRunning) {
+            skip();
+        } else {
+            Promise<Answers.Page> answer = clerk.queries.start(name, Call.readLocks(name, null, 1, false), false);
+            cancel = answer::cancel;
+            // The access rules may hide the holder.
+            answer.onDone(() -> onLocks(answer.failure() == null ? answer.get().rows() : List.of()));
+        }
+    }
+
+    private void onLocks(List<Answers.Row> rows) {
+        boolean isHeldForLong = rows.stream()
+                .filter(row -> row.name().equals(name))
+                .flatMap(row -> row.holders().stream())
+                .anyMatch(holder -> holder.sinceMs() >= JOB_WAIT / Clerk.MS);
+        if (isHeldForLong) {
+            skip();
+        } else {
+            pause();
+        }
+    }
+
+    private void pause() {
+        if (isOver) {
+            return;
+        }
+        Timer timer = clerk.after(Pace.doubled(PAUSE_MIN, pauses++, PAUSE_MAX), () -> {
+            // A timer that is due can run after its cancellation.
+            if (!isOver) {
+                look();
+            }
+        });
+        cancel = timer::cancel;
+    }
+
+    private void skip() {
+        Objects.requireNonNull(waiter).fail(new InUseException(name));
+    }
+}

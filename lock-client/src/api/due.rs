@@ -1,0 +1,164 @@
+//! Decides whether a caller needs a job's lock at all, and how long it waits for it (L35).
+//!
+//! Most callers only learn that their period is done. So a caller *looks* at the job's latest run while it requests
+//! the lock, and leaves the queue once it knows enough. A look can only make a caller skip: the right to run always
+//! comes from [`LockGuard::begin_run`].
+//!
+//! A busy lock alone is no reason to skip. Its holder may be another caller that is about to find the period done, or
+//! a program that is no run of the job, and the period would then lose its run.
+
+use std::pin::pin;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use futures::FutureExt;
+use futures::future::{Either, join, select};
+use lock_protocol::{Holder, Job, Mark, Mode, Period, RunOutcome};
+
+use crate::api::client::LockClient;
+use crate::error::{AcquireError, QueryError};
+use crate::shell::locks::acquire::Acquire;
+use crate::shell::locks::guard::LockGuard;
+use crate::shell::locks::unused::Unused;
+
+/// How long a job that is due waits for its lock, if the holder is not running the job.
+pub const JOB_WAIT: Duration = Duration::from_secs(5);
+/// The pause between two looks doubles from the first of these to the second.
+const LOOK_PAUSE_MIN: Duration = Duration::from_millis(10);
+const LOOK_PAUSE_MAX: Duration = Duration::from_millis(500);
+
+/// The result of [`LockClient::acquire_if_due`].
+#[derive(Debug)]
+pub enum Due {
+    /// The caller has the lock, and continues with [`LockGuard::begin_run`].
+    Maybe {
+        /// The job's lock.
+        guard: LockGuard,
+        /// Drop this once the run has begun, or else after the guard.
+        unused: Unused,
+        /// The latest run before the lock was granted, if it is known.
+        latest: Option<Job>,
+    },
+    /// The job has had its run in exactly this period, and that run has ended.
+    Done(Mark),
+    /// The lock is in use.
+    Busy {
+        /// The latest run, which is the lock's holder if it is [running](RunOutcome::Running).
+        latest: Result<Option<Job>, QueryError>,
+        /// `None` if the client lacks permission to list the holder, or if it has just left.
+        holder: Option<Holder>,
+    },
+}
+
+impl LockClient {
+    /// Performs the first step of [`LockClient::run_once_with`]: acquires the job's lock, unless the period is done or
+    /// the lock stays in use.
+    ///
+    /// The call waits for any holder for `wait`. After that, it gives up if the job is running, or once it has waited
+    /// for [`JOB_WAIT`] in total, or if the holder has had the lock for that long.
+    ///
+    /// # Errors
+    /// See [`AcquireError`].
+    pub async fn acquire_if_due(&self, name: &str, period: Period, wait: Duration) -> Result<Due, AcquireError> {
+        let wanted = self.wanted(name)?;
+        // If the period is already done, no job runs, so another caller must not take the guard for an active run.
+        let unused = Unused::new(wanted.local());
+        let caller = Caller { client: self, lock: self.request(wanted.local(), Mode::Exclusive), name, period, wait };
+        self.shared().confine(AcquireError::SessionLost, caller.acquire_or_skip(unused)).await
+    }
+}
+
+/// One call of a job.
+struct Caller<'a> {
+    client: &'a LockClient,
+    lock: Acquire<'a>,
+    name: &'a str,
+    period: Period,
+    wait: Duration,
+}
+
+impl Caller<'_> {
+    async fn acquire_or_skip(&self, unused: Unused) -> Result<Due, AcquireError> {
+        let first_look = Box::pin(self.look()).shared();
+        let acquired = {
+            // The look is polled first, so that its commit is not behind that of the acquire.
+            let skip = pin!(self.until_skipped(first_look.clone()));
+            let acquire = pin!(self.lock.attempt_for_job(self.wait.max(JOB_WAIT)));
+            match select(skip, acquire).await {
+                Either::Left((skip, _)) => return Ok(skip),
+                Either::Right((acquired, _)) => acquired?,
+            }
+        };
+
+        let Some(guard) = acquired else {
+            let (latest, holder) = join(self.client.latest_run(self.name), self.holder()).await;
+            let done = latest.as_ref().ok().and_then(|latest| self.finished_run(latest.as_ref()));
+            return Ok(done.map_or(Due::Busy { latest, holder }, Due::Done));
+        };
+        let latest = first_look.await;
+        Ok(match self.finished_run(latest.as_ref()) {
+            Some(mark) => Due::Done(mark),
+            None => Due::Maybe { guard, unused, latest },
+        })
+    }
+
+    /// Resolves once the looks show that waiting for the lock is pointless.
+    async fn until_skipped(&self, first_look: impl Future<Output = Option<Job>>) -> Due {
+        let began = Instant::now();
+        let mut latest = first_look.await;
+        let mut pause = LOOK_PAUSE_MIN;
+        loop {
+            if let Some(mark) = self.finished_run(latest.as_ref()) {
+                return Due::Done(mark);
+            }
+
+            // Only the holder knows whether it has finished. The cluster calls a run "running" until its release
+            // arrives, and cannot tell a cached lock from a used one.
+            let wait_left = self.wait.saturating_sub(began.elapsed());
+            if wait_left.is_zero() && self.lock.is_queued_behind_user().await {
+                if let Some(running) = latest.as_ref().filter(|job| job.outcome == RunOutcome::Running) {
+                    return Due::Busy { holder: holder_of(&running.run), latest: Ok(latest) };
+                }
+                let holder = self.holder().await;
+                if holder.as_ref().is_some_and(|holder| Duration::from_millis(holder.since_ms) >= JOB_WAIT) {
+                    return Due::Busy { holder, latest: self.client.latest_run(self.name).await };
+                }
+            }
+
+            self.client.shared().sleep(pause.max(wait_left)).await;
+            pause = LOOK_PAUSE_MAX.min(2 * pause);
+            latest = self.look().await;
+        }
+    }
+
+    /// An error is ignored, because the acquire reports it too.
+    async fn look(&self) -> Option<Job> {
+        self.client.latest_run(self.name).await.ok().flatten()
+    }
+
+    async fn holder(&self) -> Option<Holder> {
+        self.client.inspect(self.name).await.ok()?.holders.into_iter().next()
+    }
+
+    /// Only the cluster may judge a mark of any other period, because the job's schedule can have changed.
+    fn finished_run(&self, latest: Option<&Job>) -> Option<Mark> {
+        let job = latest.filter(|job| job.is_marked && job.outcome != RunOutcome::Running)?;
+        (job.run.period == self.period).then(|| job.run.clone())
+    }
+}
+
+/// Describes a running job as the holder of its lock, which saves the commit of a query.
+fn holder_of(run: &Mark) -> Option<Holder> {
+    let started = UNIX_EPOCH + Duration::from_millis(run.started_ms);
+    let age = SystemTime::now().duration_since(started).unwrap_or_default();
+    let holder = Holder {
+        session: run.session,
+        client: run.client.clone(),
+        host: run.host.clone(),
+        pid: run.pid,
+        mode: Mode::Exclusive,
+        token: run.token,
+        since_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
+    };
+    // The cluster hides the session from a client that may not list the name.
+    (run.session.0 != 0).then_some(holder)
+}
