@@ -31,12 +31,14 @@ class Case:
 
 
 CASES = {
-    "plain": Case("plain acquire", "lock", (*OURS, *PEERS), new_names=True),
-    "shared": Case("shared lock", "shared", POSTGRESQL, new_names=True),
+    "plain": Case(
+        "acquire and release a lock", "lock", (*OURS, *PEERS), new_names=True
+    ),
+    "shared": Case("the same with a shared lock", "shared", POSTGRESQL, new_names=True),
     "try-free": Case("try a free lock", "try", BOTH, new_names=True),
     "try-busy": Case("try a busy lock", "busy", BOTH, holder="hold"),
     "try-writer": Case(
-        "shared lock, writers trying: {}",
+        "shared lock, while {} other clients try it exclusively",
         "shared",
         POSTGRESQL,
         (0, 1),
@@ -44,26 +46,38 @@ CASES = {
         rival="busy",
     ),
     "semaphore": Case(
-        "permit, {} held", "permit", sizes=(10, 1000), helper="fill-permits"
+        "permit, while {} others are held",
+        "permit",
+        sizes=(10, 1000),
+        helper="fill-permits",
     ),
     "semaphore-tasks": Case(
-        "permit, {} tasks trying, each",
+        "{} tasks try a semaphore, per task",
         "permits",
         LIBRARIES,
         (100, 10_000),
         per_element=True,
     ),
     "set": Case(
-        "set of {}, each", "set", POSTGRESQL, (2, 64), per_element=True, new_names=True
+        "lock set of {}, per lock",
+        "set",
+        POSTGRESQL,
+        (2, 64),
+        per_element=True,
+        new_names=True,
     ),
-    "any": Case("any of {}", "any", ("lockctl",), (2, 64), new_names=True),
-    "leader": Case("lead, publish and resign", "lead", ETCD, new_names=True),
-    "once": Case("run a job once", "once", new_names=True),
+    "any": Case("any one of {} locks", "any", ("lockctl",), (2, 64), new_names=True),
+    "leader": Case(
+        "acquire, publish a value and release", "lead", ETCD, new_names=True
+    ),
+    "once": Case("run an empty job", "once", new_names=True),
     "once-running": Case("skip a running job", "skip", helper="start-job"),
-    "reservation": Case("reservation", "reserve", ("http", "lockctl"), new_names=True),
+    "reservation": Case(
+        "reserve a lock and release it", "reserve", ("http", "lockctl"), new_names=True
+    ),
     "transfer": Case("acquire, transfer and claim", "transfer", new_names=True),
     "fence": Case(
-        "fenced write, set of {}, each",
+        "fenced write under a lock set of {}, per lock",
         "fence",
         (*LIBRARIES, "postgresql"),
         (1, 64),
@@ -73,18 +87,29 @@ CASES = {
         "connect and close", "connect", (*LIBRARIES, "http", "etcd", "postgresql")
     ),
     "inspect": Case("inspect a lock", "inspect", ETCD, holder="hold"),
-    "cpu": Case("CPU time, {} more processes", "cpu", ("lockctl",), (0, 3000)),
+    "cpu": Case(
+        "CPU time of a run, beside {} idle processes", "cpu", ("lockctl",), (0, 3000)
+    ),
     # These cases come last, because the servers then have to clean up after them.
     "list": Case(
-        "list {} locks, each",
+        "list {} locks, per lock",
         "list",
         BOTH,
         (100, 10_000),
         per_element=True,
         helper="fill",
     ),
-    "watches": Case("p99 delay, watches: {}", "watch", ETCD, (1, 100, 10_000)),
+    "watches": Case(
+        "delay of a watch, with {} open (99th percentile)",
+        "watch",
+        ETCD,
+        (1, 100, 10_000),
+    ),
     "waiters": Case(
-        "median delay, waiters: {}", "watch", OURS, (10, 1000), helper="queue"
+        "delay of a watch on a lock with {} waiters (median)",
+        "watch",
+        OURS,
+        (10, 1000),
+        helper="queue",
     ),
 }

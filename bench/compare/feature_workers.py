@@ -1,21 +1,22 @@
-"""Runs the workers of `bench/run features`.
+"""Runs the workers of `bench/run features` and `bench/run network`.
 
     PROGRAM SYSTEM ENDPOINTS 1 features
 
-SYSTEM is `plumeria`, or in Go also `etcd` or `postgresql`. DATABASE_URL leads to
+SYSTEM is `plumeria`, or in Go also a peer such as `etcd`. DATABASE_URL leads to
 PostgreSQL. For each input line `STEP NAME SIZE MS`, the worker repeats the step for MS
 milliseconds, at least once, and prints the mean time in ns. It replaces a `*` in NAME
 with the number of the repetition. After a wrong answer, it exits with a message.
 
-feature_cases.py describes the steps that are timed. A step with several names uses
-NAME/0, NAME/1 and so on. These steps prepare a case, and last until the worker exits:
+feature_cases.py and round_trip_cases.py describe the steps that are timed. A step with
+several names uses NAME/0, NAME/1 and so on. These last until the worker exits:
 
-- `hold` and `hold-shared` acquire a lock.
+- `hold` and `hold-shared` acquire a lock, and `connect-hold` does so with a new client.
+- `block` acquires a lock, and lets another client wait for it (Go).
 - `watch` opens SIZE watches, and from then on prints each value that is published.
 - `fill` and `fill-permits` acquire SIZE locks or permits (Go).
 - `publish` sets the value of a lock from `fill` to SIZE (Go).
 - `queue` lets SIZE new clients wait for a lock (Go).
-- `start-job` starts a run-once job that never finishes (Go).
+- `start-job` starts a run-once job that never finishes (Go and lockctl).
 - `create-tables` creates the fence table and `counter` (Go).
 """
 
@@ -28,7 +29,7 @@ import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from clusters import VARIABLES, Cluster, Command, Etcd, Plumeria, PostgreSQL, guarded
+from clusters import Cluster, Command, guarded
 
 LIBRARIES = ("rust", "go", "java", "python", "node")
 OURS = (*LIBRARIES, "http", "lockctl")
@@ -89,15 +90,19 @@ class Worker:
 
 
 class Team:
-    """The three services, and workers that start on demand. All end with the stack."""
+    """Workers that start on demand, and end with the stack.
+
+    `clusters` are by system, and include Plumeria and PostgreSQL.
+    """
 
     def __init__(
-        self, stack: ExitStack, programs: Path, peers: Path, data: Path
+        self,
+        stack: ExitStack,
+        programs: Path,
+        peers: Path,
+        clusters: dict[str, Cluster],
     ) -> None:
-        self.programs, self.peers = programs, peers
-        self.plumeria = stack.enter_context(Plumeria(data, programs))
-        self.etcd = stack.enter_context(Etcd(data, peers))
-        self.postgresql = stack.enter_context(PostgreSQL(data))
+        self.programs, self.peers, self.clusters = programs, peers, clusters
         self.workers: dict[tuple[str, str], Worker] = {}
         stack.callback(self.stop)
         self.helper("go").run("create-tables", "counter")
@@ -105,8 +110,10 @@ class Team:
     def worker(self, interface: str, role: str = "main") -> Worker:
         """Each role has its own process, and so its own client."""
         if (interface, role) not in self.workers:
-            url = f"postgresql://bench@{self.postgresql.endpoints[0]}/postgres"
-            variables = VARIABLES | {"DATABASE_URL": url}
+            [database] = self.clusters["postgresql"].for_clients(fails=False)
+            url = f"postgresql://bench@{database}/postgres"
+            variables = self.cluster(interface).variables("worker")
+            variables = variables | {"DATABASE_URL": url}
             self.workers[interface, role] = Worker(self.command(interface), variables)
         return self.workers[interface, role]
 
@@ -119,9 +126,12 @@ class Team:
             if interface in (None, key[0]) and role in (None, key[1]):
                 self.workers.pop(key).close()
 
+    def cluster(self, interface: str) -> Cluster:
+        system = "plumeria" if interface in OURS else interface.removesuffix("ctl")
+        return self.clusters[system]
+
     def command(self, interface: str) -> Command:
-        peers = {"etcd": self.etcd, "etcdctl": self.etcd, "postgresql": self.postgresql}
-        cluster: Cluster = peers.get(interface, self.plumeria)
+        cluster = self.cluster(interface)
         endpoints = ",".join(cluster.for_clients(fails=False))
         if interface in ("http", "lockctl", "etcdctl"):
             is_ours = interface in OURS

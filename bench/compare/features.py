@@ -16,6 +16,7 @@ from pathlib import Path
 
 import machine
 from chart import PAGE
+from clusters import Etcd, Plumeria, PostgreSQL
 from feature_cases import CASES, WATCHES_MAX, Case
 from feature_report import Cell, Results, published, report, shown, title
 from feature_workers import OURS, PEERS, TIMEOUT_S, Failure, Team, Worker
@@ -206,7 +207,10 @@ def main() -> None:
     print(about)
     results: Results = {}
     with ExitStack() as stack:
-        team = Team(stack, programs, options.peers.resolve(), options.data)
+        data, peers = options.data, options.peers.resolve()
+        services = (Plumeria(data, programs), Etcd(data, peers), PostgreSQL(data))
+        clusters = {it.system: stack.enter_context(it) for it in services}
+        team = Team(stack, programs, peers, clusters)
         for interface in set(WARM_UP_MS) & set(options.interfaces):
             # The first cell reports a worker that cannot start.
             with suppress(Failure):

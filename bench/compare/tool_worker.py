@@ -19,11 +19,14 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
-from clusters import VARIABLES, http_service, spawn
+from clusters import http_service, spawn
 
 PERMITS = 10_000
+WAIT_FOR_INPUT = ("sh", "-c", "echo; exec cat")
 # The service closes idle connections, so one that has rested this long is replaced.
 IDLE_MAX_S = 2
+# The parent has chosen them, including those for TLS.
+VARIABLES = dict(os.environ)
 PR_SET_CHILD_SUBREAPER = 36
 
 
@@ -66,7 +69,7 @@ class Http:
     def run(self, step: str, name: str, size: int) -> None:
         lock, job = f"locks?name={name}", f"once?name={name}"
         match step:
-            case "lock":
+            case "lock" | "again":
                 self.use(lock, "wait=30s")
             case "shared":
                 self.use(lock, "wait=30s&mode=shared")
@@ -157,6 +160,7 @@ class Lockctl(Tool):
         names = [f"{name}/{index}" for index in range(size)]
         flags = {
             "lock": "",
+            "again": "",
             "cpu": "",
             "shared": "--shared",
             "try": "--try",
@@ -191,7 +195,11 @@ class Lockctl(Tool):
                 assert listed == size, "the listing is incomplete"
             case "hold" | "hold-shared":
                 mode = flags["shared" if step == "hold-shared" else "lock"].split()
-                self.start("run", *mode, name, "--", "sh", "-c", "echo; exec cat")
+                self.start("run", *mode, name, "--", *WAIT_FOR_INPUT)
+            case "start-job":
+                self.start("run", "--once-per=1d", name, "--", *WAIT_FOR_INPUT)
+            case "why":
+                assert "held" in self.call(f"why --prefix=bench/ {name}"), "no holder"
             case "watch":
                 print_values(self.start("watch", "--exact", names[0]), r"'(\d+)' of")
             case _:

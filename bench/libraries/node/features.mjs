@@ -37,6 +37,7 @@ export async function serve(endpoints) {
   /** @type {Record<string, (name: string, size: number) => Promise<unknown>>} */
   const steps = {
     lock: (name) => client.request(name, nothing),
+    again: (name) => client.request(name, { cache: false }, nothing),
     shared: (name) => client.request(name, { mode: 'shared', cache: false }, nothing),
     try: (name) => client.request(name, TRY, (lock) => assert(lock, 'a free lock was busy')),
     busy: (name) => client.request(name, TRY, (lock) => assert(!lock, 'a busy lock was granted')),
@@ -59,6 +60,10 @@ export async function serve(endpoints) {
       await watch.return();
     },
     connect: async () => (await connect({ endpoints })).close(),
+    async 'connect-hold'(name) {
+      const other = await connect({ endpoints });
+      held.push(other, await other.acquire(name));
+    },
     hold: async (name) => held.push(await client.acquire(name)),
     'hold-shared': async (name) => held.push(await client.acquire(name, { mode: 'shared' })),
     watch: (name, size) => Promise.all(names(name, size).map(printValues)),

@@ -41,6 +41,9 @@ class Steps:
             case "lock":
                 with client.lock(name):
                     pass
+            case "again":
+                with client.lock(name, cache=False):
+                    pass
             case "shared":
                 with client.lock(name, shared=True, cache=False):
                     pass
@@ -82,6 +85,11 @@ class Steps:
             case "connect":
                 with plumeria.Client(self.endpoints) as other:
                     other.connect()
+            case "connect-hold":
+                other = plumeria.Client(self.endpoints)
+                lock = other.lock(name)
+                lock.acquire()
+                self.kept.append((other, lock))
             case "hold" | "hold-shared":
                 lock = client.lock(name, shared=step == "hold-shared")
                 lock.acquire()

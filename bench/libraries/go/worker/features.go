@@ -26,7 +26,8 @@ const (
 type steps map[string]func(name string, size int)
 
 func serveFeatures(system string, endpoints []string) {
-	systems := map[string]func([]string) steps{"plumeria": plumeriaSteps, "etcd": etcdSteps, "postgresql": postgresSteps}
+	systems := map[string]func([]string) steps{"plumeria": plumeriaSteps, "etcd": etcdSteps, "postgresql": postgresSteps,
+		"zookeeper": zooKeeperSteps, "valkey": valkeySteps}
 	all := systems[system](endpoints)
 	for input := bufio.NewScanner(os.Stdin); input.Scan(); {
 		var step, pattern string
@@ -47,14 +48,23 @@ func plumeriaSteps(endpoints []string) steps {
 	nothing := func(context.Context, *plumeria.Guard) error { return nil }
 	noPermitWork := func(context.Context, *plumeria.Permit) error { return nil }
 	daily := plumeria.Schedule{Period: 24 * time.Hour}
-	runs := func(name string) bool {
-		return must(client.RunOnce(ctx, name, daily, func(context.Context, plumeria.Run) error { return nil })).Ran
-	}
+	noJobWork := func(context.Context, plumeria.Run) error { return nil }
+	runs := func(name string) bool { return must(client.RunOnce(ctx, name, daily, noJobWork)).Ran }
+	var crowd []*plumeria.Client
 	// The map also keeps the guards from the garbage collector.
 	var held sync.Map
 	hold := func(name string, _ int) { held.Store(name, must(client.Acquire(ctx, name))) }
+	queue := func(name string, size int) {
+		for range size {
+			go connect().Do(ctx, name, nothing)
+		}
+		for len(must(client.Inspect(ctx, name)).Waiters) < size {
+			time.Sleep(10 * time.Millisecond)
+		}
+	}
 	return steps{
 		"lock":   func(name string, _ int) { check(client.Do(ctx, name, nothing)) },
+		"again":  func(name string, _ int) { check(client.Do(ctx, name, nothing, plumeria.NeverCache)) },
 		"shared": func(name string, _ int) { check(client.Do(ctx, name, nothing, plumeria.Shared, plumeria.NeverCache)) },
 		"try":    func(name string, _ int) { check(client.Do(ctx, name, nothing, plumeria.MaxWait(0))) },
 		"busy": func(name string, _ int) {
@@ -72,6 +82,19 @@ func plumeriaSteps(endpoints []string) steps {
 		},
 		"once": func(name string, _ int) { expect(runs(name), "a new job was skipped") },
 		"skip": func(name string, _ int) { expect(!runs(name), "a running job ran again") },
+		"crowd-skip": func(name string, size int) {
+			for len(crowd) < size {
+				crowd = append(crowd, connect())
+			}
+			var asking sync.WaitGroup
+			for _, host := range crowd {
+				asking.Go(func() {
+					once := must(host.RunOnce(ctx, name, daily, noJobWork))
+					expect(once.Done != nil, "a finished job was not reported as done")
+				})
+			}
+			asking.Wait()
+		},
 		"transfer": func(name string, _ int) {
 			ticket := must(must(client.Acquire(ctx, name)).Transfer(time.Minute))
 			check(client.DoClaim(ctx, ticket, nothing))
@@ -89,8 +112,13 @@ func plumeriaSteps(endpoints []string) steps {
 			must(watch.Next(ctx))
 			expect(len(watch.Locks()) == size, "the listing is incomplete")
 		},
-		"connect":     func(string, int) { check(connect().Close()) },
-		"hold":        hold,
+		"connect":      func(string, int) { check(connect().Close()) },
+		"hold":         hold,
+		"connect-hold": func(name string, _ int) { held.Store(name, must(connect().Acquire(ctx, name))) },
+		"block": func(name string, _ int) {
+			hold(name, 1)
+			queue(name, 1)
+		},
 		"hold-shared": func(name string, _ int) { held.Store(name, must(client.Acquire(ctx, name, plumeria.Shared))) },
 		"watch": func(name string, size int) {
 			concurrently(name, size, func(name string, _ int) {
@@ -115,14 +143,7 @@ func plumeriaSteps(endpoints []string) steps {
 			guard, _ := held.Load(name)
 			check(guard.(*plumeria.Guard).Publish(ctx, strconv.Itoa(value)))
 		},
-		"queue": func(name string, size int) {
-			for range size {
-				go connect().Do(ctx, name, nothing)
-			}
-			for len(must(client.Inspect(ctx, name)).Waiters) < size {
-				time.Sleep(10 * time.Millisecond)
-			}
-		},
+		"queue": queue,
 		"start-job": func(name string, _ int) {
 			started := make(chan struct{})
 			go client.RunOnce(ctx, name, daily, func(context.Context, plumeria.Run) error { close(started); select {} })

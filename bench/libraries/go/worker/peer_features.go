@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"os"
 	"strconv"
+	"time"
 
+	"github.com/go-redsync/redsync/v4"
 	"github.com/jackc/pgx/v5"
 	etcd "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
@@ -17,12 +19,15 @@ func etcdSteps(endpoints []string) steps {
 	put := func(name string, value int) {
 		must(client.Put(ctx, name, strconv.Itoa(value), etcd.WithLease(session.Lease())))
 	}
+	lock := func(name string, _ int) {
+		mutex := concurrency.NewMutex(session, name)
+		check(mutex.Lock(ctx))
+		check(mutex.Unlock(ctx))
+	}
 	return steps{
-		"lock": func(name string, _ int) {
-			mutex := concurrency.NewMutex(session, name)
-			check(mutex.Lock(ctx))
-			check(mutex.Unlock(ctx))
-		},
+		"lock":         lock,
+		"again":        lock,
+		"connect-hold": func(name string, _ int) { check(concurrency.NewMutex(etcdSession(endpoints), name).Lock(ctx)) },
 		"try": func(name string, _ int) {
 			mutex := concurrency.NewMutex(session, name)
 			check(mutex.TryLock(ctx))
@@ -62,6 +67,37 @@ func etcdSteps(endpoints []string) steps {
 		},
 		"fill":    func(name string, size int) { concurrently(name, size, put) },
 		"publish": put,
+	}
+}
+
+func zooKeeperSteps(endpoints []string) steps {
+	connection := zooKeeperConnection(endpoints)
+	lock := func(name string, _ int) {
+		mutex := zooKeeperLock(connection, name)
+		check(mutex.Lock())
+		check(mutex.Unlock())
+	}
+	return steps{
+		"lock":         lock,
+		"again":        lock,
+		"hold":         func(name string, _ int) { check(zooKeeperLock(connection, name).Lock()) },
+		"connect-hold": func(name string, _ int) { check(zooKeeperLock(zooKeeperConnection(endpoints), name).Lock()) },
+	}
+}
+
+func valkeySteps(endpoints []string) steps {
+	locks := redlock(endpoints)
+	lock := func(name string, _ int) {
+		mutex := locks.NewMutex(name)
+		check(mutex.Lock())
+		must(mutex.Unlock())
+	}
+	return steps{
+		"lock":         lock,
+		"again":        lock,
+		"busy":         func(name string, _ int) { expect(locks.NewMutex(name).TryLock() != nil, "a busy lock was granted") },
+		"hold":         func(name string, _ int) { check(locks.NewMutex(name, redsync.WithExpiry(time.Hour)).Lock()) },
+		"connect-hold": func(name string, _ int) { check(redlock(endpoints).NewMutex(name).Lock()) },
 	}
 }
 

@@ -43,13 +43,17 @@ func onPlumeria(endpoints []string, readsToken bool) use {
 	return func(name string) error { return client.Do(ctx, name, block) }
 }
 
-func onValkey(endpoints []string) use {
+func redlock(endpoints []string) *redsync.Redsync {
 	var servers []pools.Pool
 	for _, endpoint := range endpoints {
 		// With the default size, ten for each core, most tasks would wait for a connection.
 		servers = append(servers, goredis.NewPool(redis.NewClient(&redis.Options{Addr: endpoint, PoolSize: 128})))
 	}
-	locks := redsync.New(servers...)
+	return redsync.New(servers...)
+}
+
+func onValkey(endpoints []string) use {
+	locks := redlock(endpoints)
 	return func(name string) error {
 		mutex := locks.NewMutex(name, redsync.WithTries(math.MaxInt))
 		if err := mutex.Lock(); err != nil {
@@ -86,11 +90,15 @@ func zooKeeperConnection(endpoints []string) *zk.Conn {
 	return connection
 }
 
+func zooKeeperLock(connection *zk.Conn, name string) *zk.Lock {
+	// A name in a directory would cost further requests.
+	return zk.NewLock(connection, name[len("bench"):], zk.WorldACL(zk.PermAll))
+}
+
 func onZooKeeper(endpoints []string) use {
 	connection := zooKeeperConnection(endpoints)
 	return func(name string) error {
-		// A name in a directory would cost further requests.
-		mutex := zk.NewLock(connection, name[len("bench"):], zk.WorldACL(zk.PermAll))
+		mutex := zooKeeperLock(connection, name)
 		if err := mutex.Lock(); err != nil {
 			return err
 		}

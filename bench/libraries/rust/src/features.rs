@@ -17,7 +17,7 @@ pub(crate) fn serve(endpoints: &[&str]) -> Result<()> {
         // The pool's check of each connection would add a round trip that the other workers do not make.
         let pool = sqlx::postgres::PgPoolOptions::new().test_before_acquire(false);
         let pool = pool.connect_lazy(&std::env::var("DATABASE_URL")?)?;
-        let mut steps = Steps { endpoints, client, pool, held: Vec::new() };
+        let mut steps = Steps { endpoints, client, pool, held: Vec::new(), others: Vec::new() };
         for line in std::io::stdin().lines() {
             let line = line?;
             let [step, pattern, size, ms] = line.split(' ').collect::<Vec<_>>()[..] else { bail!("bad line: {line}") };
@@ -38,6 +38,7 @@ struct Steps<'a> {
     client: Client,
     pool: PgPool,
     held: Vec<Guard>,
+    others: Vec<Client>,
 }
 
 impl Steps<'_> {
@@ -46,6 +47,7 @@ impl Steps<'_> {
         let names = (0..size).map(|index| format!("{name}/{index}"));
         match step {
             "lock" => drop(client.lock(name).await?),
+            "again" => drop(client.lock(Lock::new(name).cache(false)).await?),
             "shared" => drop(client.lock(Lock::shared(name).cache(false)).await?),
             "try" => ensure!(client.try_lock(name).await?.is_some(), "a free lock was busy"),
             "busy" => ensure!(client.try_lock(name).await?.is_none(), "a busy lock was granted"),
@@ -86,6 +88,11 @@ impl Steps<'_> {
                 let other = Client::builder().endpoints(self.endpoints.to_vec()).build()?;
                 other.connect().await?;
                 other.close().await?;
+            }
+            "connect-hold" => {
+                let other = Client::builder().endpoints(self.endpoints.to_vec()).build()?;
+                self.held.push(other.lock(name).await?);
+                self.others.push(other);
             }
             "hold" => self.held.push(client.lock(name).await?),
             "hold-shared" => self.held.push(client.lock(Lock::shared(name)).await?),

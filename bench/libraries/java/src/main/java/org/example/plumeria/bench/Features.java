@@ -61,6 +61,7 @@ final class Features {
     private void run(String step, String name, int size) throws Exception {
         switch (step) {
             case "lock" -> client.acquire(name).close();
+            case "again" -> client.request(name).cache(false).acquire().close();
             case "shared" -> {
                 LockRequest shared = client.request(name, Mode.SHARED).cache(false);
                 shared.acquire().close();
@@ -92,6 +93,7 @@ final class Features {
                 }
             }
             case "connect" -> Plumeria.builder().endpoints(endpoints).connect().close();
+            case "connect-hold" -> held.add(Plumeria.builder().endpoints(endpoints).connect().acquire(name));
             case "hold" -> held.add(client.acquire(name));
             case "hold-shared" -> held.add(client.request(name, Mode.SHARED).acquire());
             case "watch" -> concurrently(size, index -> printValues(client.watch(name + "/" + index)));
