@@ -63,7 +63,7 @@ func TestL32AHandshakeThatWaitsForATurnDoesNotAge(t *testing.T) {
 	waiting.began.Store(new(time.Now().Add(-time.Hour)))
 	ctx, cancel := context.WithCancel(limited(t))
 	dialled := start(func() (*wire.Conn, error) {
-		return all.dial(ctx, q.dial, waiting, &tls.Config{ServerName: "member"})
+		return all.dial(ctx, q.dial, waiting, &tls.Config{ServerName: "member"}, nil)
 	})
 	socket := q.at(t, "busy:1", 1)[0]
 	eventually(t, "the wait for a turn", func() bool { return waiting.age() == 0 })

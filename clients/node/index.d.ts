@@ -403,7 +403,8 @@ export interface Run extends Lock {
 
 /**
  * `done` means that the job already ran in this period. `active` means that another run, possibly from an earlier
- * period, is in progress. `by` is that run's client, if the cluster reported it.
+ * period, is in progress, or that something else has kept the job's lock for 5 s. `by` is that client, if the cluster
+ * reported it.
  */
 export type OnceResult<T> = { status: 'ran'; value: T } | { status: 'done' | 'active'; by: Party | null };
 

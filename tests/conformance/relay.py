@@ -13,7 +13,7 @@ from cluster import PORT
 
 # Numbers of calls.
 SUBMIT, RENEW, RENEW_WAITS, LIST_WAITS, FETCH_MAIL = 1, 25, 27, 38, 40
-AUXILIARY = 100
+ATTACH, BEGIN_RUN, AUXILIARY = 24, 28, 100
 OPENS = (0, 9)
 HELLO_BYTES = 51
 # Length of a welcome that accepts.
@@ -57,8 +57,11 @@ class Relay:
         self.is_cut_at: Callable[[int], bool] = lambda _: False
         # Numbers of the connections, from 1, whose calls do not reach the member.
         self.drops_calls_of: set[int] = set()
-        # If set, it gets a function that sends each submission, which is held back.
+        # If set, it gets a function that sends each `held_call`, which is held back.
         self.holds_back: Callable[[Callable[[], None]], None] | None = None
+        self.held_call = SUBMIT
+        # Whether the member gets each hello only once a call has followed it.
+        self.welcomes_after_first_call = False
         # For each connection, the number of earlier ones that were still open.
         self.open_at_accept: list[int] = []
         self._open: set[int] = set()
@@ -85,7 +88,10 @@ class Relay:
         self, number: int, client: socket.socket, member: socket.socket
     ) -> None:
         with contextlib.suppress(OSError), client.makefile("rb") as got:
-            member.sendall(got.read(HELLO_BYTES))
+            hello = got.read(HELLO_BYTES)
+            if self.welcomes_after_first_call:
+                got.peek()
+            member.sendall(hello)
             while body := got.read(int.from_bytes(got.read(4), "big")):
                 while self.stalls_calls:
                     time.sleep(0.01)
@@ -94,7 +100,7 @@ class Relay:
                     break
                 body = self.change_call(body)
                 send = partial(member.sendall, len(body).to_bytes(4, "big") + body)
-                if self.holds_back and call_of(body) == SUBMIT:
+                if self.holds_back and call_of(body) == self.held_call:
                     self.holds_back(send)
                 elif number not in self.drops_calls_of:
                     send()

@@ -47,7 +47,8 @@ class OnceResult[R]:
 
     Attributes:
         status: "ran" if this call ran the job, "done" if it already ran in this period,
-            or "active" if another run, possibly from an earlier period, is in progress.
+            or "active" if another run, possibly from an earlier period, is in progress,
+            or something else has kept the job's lock for 5 s.
         value: The job's return value, if this call ran it.
         client: Name of the other run's client, if the cluster reported it.
         host: The other run's host.

@@ -100,7 +100,8 @@ pub enum Outcome<T> {
     Ran(T),
     /// The job has already run in this period. The mark identifies the client, host and process.
     Done(Mark),
-    /// Another run is still active. The holder is `None` if the cluster did not report it.
+    /// Another run is still active, or something else has kept the job's lock for 5 s. The holder is `None` if the
+    /// cluster did not report it.
     Active(Option<Holder>),
 }
 

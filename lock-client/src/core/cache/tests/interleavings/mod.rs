@@ -201,6 +201,10 @@ impl World {
         self.send(at);
         self.ask(at);
         self.send(at);
+        // The newest message is probably that acquire.
+        if self.random.index(2) == 0 && !self.messages.is_empty() {
+            self.deliver(self.messages.len() - 1, false);
+        }
     }
 
     fn finish_flush(&mut self, at: usize) {

@@ -13,7 +13,6 @@ import java.util.concurrent.ConcurrentHashMap;
 import org.example.plumeria.wire.Answers.Opened;
 import org.example.plumeria.wire.Call;
 import org.example.plumeria.wire.Connection;
-import org.example.plumeria.wire.Refusal;
 import org.jspecify.annotations.Nullable;
 
 /**

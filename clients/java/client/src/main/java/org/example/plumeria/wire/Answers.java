@@ -198,7 +198,14 @@ public final class Answers {
             @Nullable String value) {
         static Party read(Decoder in, boolean hasToken, boolean hasValue) throws ProtocolException {
             Party party = new Party(
-                    in.number(), in.text(), in.text(), in.number(), in.flag(), hasToken ? in.number() : 0, in.number(), null);
+                    in.number(),
+                    in.text(),
+                    in.text(),
+                    in.number(),
+                    in.flag(),
+                    hasToken ? in.number() : 0,
+                    in.number(),
+                    null);
             return party.with(party.isExclusive, hasValue ? in.optional(Decoder::text) : null);
         }
 

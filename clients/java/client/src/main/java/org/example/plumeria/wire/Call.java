@@ -208,7 +208,8 @@ public final class Call<T> {
 
     /** A run without a grant never begins, so this only reads the job's latest run. */
     public static Call<Optional<Answers.Job>> latestRun(long session, String name) {
-        return new Call<>(28, beginRun(new Write(session, name, 0, 0), 0, 1, 0, false).arguments, Answers.Job::readLatest);
+        return new Call<>(
+                28, beginRun(new Write(session, name, 0, 0), 0, 1, 0, false).arguments, Answers.Job::readLatest);
     }
 
     /** Ends the run that began with this write. The answer says whether the outcome is stored. */

@@ -50,7 +50,8 @@ class VectorsTest {
     private static final Call.Write WRITE = new Call.Write(7, "a", TOKEN, 3);
     private static final Position POSITION = new Position(-1, 128);
     private static final Party HOLDER = new Party(7, "indexer", "höst", 70000, true, TOKEN, 1000, null);
-    private static final Mark MARK = new Mark(1_800_000_000_000L, 1_800_003_600_000L, new Party(7, "indexer", "höst", 70000, true, TOKEN, 0, null));
+    private static final Mark MARK = new Mark(
+            1_800_000_000_000L, 1_800_003_600_000L, new Party(7, "indexer", "höst", 70000, true, TOKEN, 0, null));
     private static final Party WAITER = new Party(7, "indexer", "höst", 70000, false, 0, 1000, null);
     private static final Map<String, Call<?>> CALLS = Map.ofEntries(
             Map.entry("open_with", Call.open(NONCE, 15000, "indexer", "höst", 70000, 200)),
