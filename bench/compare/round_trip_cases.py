@@ -27,8 +27,8 @@ class Case:
 
 
 CASES = {
-    "acquire": Case("acquire a free lock", "hold", ALL, new_names=True, keeps=True),
-    "release": Case("acquire and release, with new names", "lock", ALL, new_names=True),
+    "acquire": Case("acquire a new name", "hold", ALL, new_names=True, keeps=True),
+    "release": Case("acquire and release a new name", "lock", ALL, new_names=True),
     "again": Case("the same with one name, uncached", "again", ALL),
     "shared": Case("the same with a shared lock", "shared"),
     "set": Case("acquire and release two locks", "set", size=2, new_names=True),

@@ -93,7 +93,7 @@ def headlines(results: Results, about: str) -> str:
     return "\n".join(
         [
             f"{about} All clients are in Go.\n",
-            f"- Acquiring a free lock takes {compared('acquire', PEERS)}.",
+            f"- Acquiring a lock with a new name takes {compared('acquire', PEERS)}.",
             f"- A loop that acquires and releases one uncached lock takes "
             f"{compared('again', PEERS)} per turn. Only Plumeria's client does not "
             "wait for its release.",

@@ -29,6 +29,7 @@ ROUNDS, ROUND_MS = 5, 50
 # A count needs only a few steps, because the added delay is far above the noise.
 COUNT_MS = 120
 # These runtimes compile a step only after many repetitions.
+FIRST_WARM_UP_MS = {"java": 1000, "zookeeper": 5000}
 WARM_UP_MS = {"java": 300, "node": 100, "zookeeper": 300}
 INTERFACES = (*OURS, *PEERS, "postgresql")
 NAMES = (f"bench/{number}x" for number in itertools.count())
@@ -44,13 +45,18 @@ class Column:
     # The name that the helper has prepared for the current case.
     name: str = field(init=False)
 
+    def warm_up(self) -> None:
+        """Warms up the servers and the main worker."""
+        ms = FIRST_WARM_UP_MS.get(self.interface, 0)
+        self.team.worker(self.interface).run("lock", f"{next(NAMES)}*", 1, ms)
+
     def prepare(self, case: Case) -> None:
         self.name = next(NAMES)
         if case.helper:
             self.team.helper(self.interface).run(case.helper, self.name)
         # The first step of a new worker includes its start.
         self.time_ms(case, 0)
-        if self.interface in WARM_UP_MS and not case.keeps:
+        if self.interface in WARM_UP_MS:
             self.time_ms(case, WARM_UP_MS[self.interface])
 
     def time_ms(self, case: Case, ms: int) -> float:
@@ -113,6 +119,10 @@ def measure(
     links.set_round_trips(usual)
     with ExitStack() as stack:
         columns = start_columns(stack, options, FLUSH_MS + ADDED_MS * slower_flush)
+        links.set_round_trips(dict.fromkeys(slow.LINKS, 0))
+        for column in columns:
+            column.warm_up()
+
         for key in options.cases:
             case = CASES[key]
             row = [column for column in columns if column.interface in case.interfaces]

@@ -36,7 +36,7 @@ func (l *looks) begin(w *waiter) {
 	look := wire.LatestRun(s.id, wanted[0].name)
 	sent := sendIfPossible(s, look)
 	first := make(chan *wire.Job, 1)
-	l.first, w.queued, w.patience = first, make(chan struct{}), jobWait
+	l.first, w.queued, w.patience = first, make(chan struct{}), l.patience(s)
 	go func() {
 		// The acquire reports any error.
 		var latest *wire.Job
@@ -53,6 +53,15 @@ func (l *looks) begin(w *waiter) {
 			s.settle()
 		}
 	}()
+}
+
+// patience ends with the period, because a later run could keep the next period from its own. A period that is already
+// over was chosen on purpose, and has no known successor.
+func (l *looks) patience(s *session) time.Duration {
+	if left := l.period.End.Sub(time.Unix(0, int64(s.now.wall))); left > 0 {
+		return min(max(left, tryWait), jobWait)
+	}
+	return jobWait
 }
 
 // awaitSkip returns an error once waiting for the lock is pointless, or nil if the wait ends first.

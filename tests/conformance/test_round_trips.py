@@ -54,6 +54,14 @@ def test_l35_a_holder_that_stays_pauses_a_job_and_later_calls_do_not_wait(
     assert looks > 5 and relay.answers[BEGIN_RUN] - looks <= 3
 
 
+def test_l35_a_job_does_not_wait_beyond_its_period(stage: Stage) -> None:
+    stage.client().acquire("report")
+    client, relay = behind_relay(stage)
+    assert client.ask("once", "report", 300) == ["skipped"]
+    # A wait of 5 s has 15 looks.
+    assert relay.answers[BEGIN_RUN] < 10
+
+
 def test_l13_an_acquire_follows_its_release_at_once_and_may_overtake_it(
     stage: Stage,
 ) -> None:

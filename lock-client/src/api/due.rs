@@ -18,6 +18,7 @@ use crate::api::client::LockClient;
 use crate::error::{AcquireError, QueryError};
 use crate::shell::locks::acquire::Acquire;
 use crate::shell::locks::guard::LockGuard;
+use crate::shell::locks::tries::TRY_WAIT;
 use crate::shell::locks::unused::Unused;
 
 /// How long a job that is due waits for its lock, if the holder is not running the job.
@@ -53,8 +54,8 @@ impl LockClient {
     /// Performs the first step of [`LockClient::run_once_with`]: acquires the job's lock, unless the period is done or
     /// the lock stays in use.
     ///
-    /// The call waits for any holder for `wait`. After that, it gives up if the job is running, or once it has waited
-    /// for [`JOB_WAIT`] in total, or if the holder has had the lock for that long.
+    /// The call waits for any holder for `wait`. After that, it gives up once it has waited for [`JOB_WAIT`] in total or
+    /// the period ends, and sooner if the holder is running the job or has had the lock for that long.
     ///
     /// # Errors
     /// See [`AcquireError`].
@@ -82,7 +83,7 @@ impl Caller<'_> {
         let acquired = {
             // The look is polled first, so that its commit is not behind that of the acquire.
             let skip = pin!(self.until_skipped(first_look.clone()));
-            let acquire = pin!(self.lock.attempt_for_job(self.wait.max(JOB_WAIT)));
+            let acquire = pin!(self.lock.attempt_for_job(self.wait.max(self.patience())));
             match select(skip, acquire).await {
                 Either::Left((skip, _)) => return Ok(skip),
                 Either::Right((acquired, _)) => acquired?,
@@ -90,6 +91,8 @@ impl Caller<'_> {
         };
 
         let Some(guard) = acquired else {
+            // The mark covers the whole lock, so it would hide a local run from other clients.
+            drop(unused);
             let (latest, holder) = join(self.client.latest_run(self.name), self.holder()).await;
             let done = latest.as_ref().ok().and_then(|latest| self.finished_run(latest.as_ref()));
             return Ok(done.map_or(Due::Busy { latest, holder }, Due::Done));
@@ -128,6 +131,13 @@ impl Caller<'_> {
             pause = LOOK_PAUSE_MAX.min(2 * pause);
             latest = self.look().await;
         }
+    }
+
+    /// A call that waited beyond its period could keep the next period from its run. A period that is already over was
+    /// chosen on purpose, and has no known successor.
+    fn patience(&self) -> Duration {
+        let end = UNIX_EPOCH + Duration::from_millis(self.period.until_ms());
+        end.duration_since(SystemTime::now()).map_or(JOB_WAIT, |left| left.clamp(TRY_WAIT, JOB_WAIT))
     }
 
     /// An error is ignored, because the acquire reports it too.

@@ -68,7 +68,7 @@ impl ListedLock {
     }
 
     pub(crate) fn with_waiters(self, has_waiters: bool) -> Self {
-        ListedLock { waiters: self.waiters.filter(|_| has_waiters), ..self }
+        if has_waiters { self } else { ListedLock { waiters: None, ..self } }
     }
 
     pub(crate) fn into_holders(self) -> impl Iterator<Item = HolderOf> {
@@ -111,7 +111,7 @@ pub(crate) struct ListedSemaphore {
 
 impl ListedSemaphore {
     pub(crate) fn with_waiters(self, has_waiters: bool) -> Self {
-        ListedSemaphore { waiters: self.waiters.filter(|_| has_waiters), ..self }
+        if has_waiters { self } else { ListedSemaphore { waiters: None, ..self } }
     }
 }
 

@@ -446,7 +446,8 @@ impl<W> CachedLock<W> {
         !self.waiters.is_empty() && !self.is_deserted() && !is_too_much
     }
 
-    /// Requests the lock for the first waiter, if there is one. The client has no grant and awaits no answer.
+    /// Requests the lock for the first waiter, if there is one. The client has no grant, and at most a plain
+    /// release is unanswered.
     fn ask(&mut self, step: &mut Step<'_, W>) {
         self.remembered = None;
         if let Some(set) = self.front_set() {

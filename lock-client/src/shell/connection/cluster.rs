@@ -141,7 +141,7 @@ impl Cluster {
     ) -> Result<Connected, DialError> {
         let tls = self.tls.as_ref().map(|tls| (tls, Expected::AnyMember));
         // A client that has a cluster must see the welcome first, so that it opens no session in another one (C4).
-        let early_open = early_open.filter(|_| self.identity.id().is_none());
+        let early_open = if self.identity.id().is_none() { early_open } else { None };
         // All addresses of the endpoint get the same request, because any of them may be the one that answers.
         let sent = OnceLock::new();
         let frames = || early_open.as_deref().map_or_else(Vec::new, |open| Line::first_frame(sent.get_or_init(open)));

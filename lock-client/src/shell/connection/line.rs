@@ -134,11 +134,8 @@ impl Line {
     pub(super) fn first_frame(open: &OpenWith) -> Vec<u8> {
         let message: AnyRequest = Extended::Base(LockServiceRequest::OpenWith { open: open.clone() });
         let mut frame = Default::default();
-        // Only a frame that is too large fails, and the builder limits the texts in it.
-        drop(wire::add_frame(
-            &mut frame,
-            &ClientMessage::Request(Request { context: context(), id: FIRST_ID, message }),
-        ));
+        let request = ClientMessage::Request(Request { context: context(), id: FIRST_ID, message });
+        wire::add_frame(&mut frame, &request).expect("the builder limits the texts of an open");
         frame.to_vec()
     }
 

@@ -5,7 +5,6 @@ import java.io.IOException;
 import java.lang.System.Logger.Level;
 import java.net.ProtocolException;
 import java.util.HashMap;
-import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
@@ -63,8 +62,8 @@ final class Link {
 
     private final Map<Long, Long> keepAlives = new LinkedHashMap<>();
     private final Set<List<Outbox.Entry>> submissions = new LinkedHashSet<>();
-    /** Ids of the unanswered questions of tries. */
-    private final Set<Long> questions = new HashSet<>();
+    /** Who gets the answer to each open question of a try, by its id. */
+    private final Map<Long, Consumer<Boolean>> questions = new HashMap<>();
 
     private long batchesTaken;
     private long batchesWritten;
@@ -221,6 +220,9 @@ final class Link {
         clerk.link = null;
         submissions.forEach(session.outbox.again::addAll);
         clerk.queries.onLinkEnded();
+        List<Consumer<Boolean>> unanswered = List.copyOf(questions.values());
+        questions.clear();
+        unanswered.forEach(onAnswer -> onAnswer.accept(false));
         clerk.onProgress();
         // The next link needs the writer, which a member that hangs could block forever.
         if (batchesWritten < batchesTaken) {
@@ -376,10 +378,10 @@ final class Link {
         return questions.size() < QUESTIONS_MAX;
     }
 
-    /** The answer depends on another client, so its delay says nothing about the member. A rejection means "no". */
+    /** The answer depends on another client, so its delay says nothing about the member. Any failure means "no". */
     long sendQuestion(Call<Boolean> call, Consumer<Boolean> onAnswer) {
         long id = send(call, false, onAnswer, refusal -> onAnswer.accept(false));
-        questions.add(id);
+        questions.put(id, onAnswer);
         return id;
     }
 

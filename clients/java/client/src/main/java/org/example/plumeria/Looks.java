@@ -20,7 +20,7 @@ import org.jspecify.annotations.Nullable;
  */
 final class Looks {
     /** How long a job that is due waits for its lock, if the holder is not running the job. */
-    static final long JOB_WAIT = 5 * Clerk.SECOND;
+    private static final long JOB_WAIT = 5 * Clerk.SECOND;
     /** The pause between two looks doubles from the first of these to the second. */
     private static final long PAUSE_MIN = 10 * Clerk.MS;
 
@@ -55,6 +55,15 @@ final class Looks {
     void begin(LockWaiter waiter) {
         this.waiter = waiter;
         look();
+    }
+
+    /**
+     * How long the call waits for a holder, in ns. That ends with the period, because a later run could keep the next
+     * period from its own. A period that is already over was chosen on purpose, and has no known successor.
+     */
+    long patience() {
+        long leftMs = end.toEpochMilli() - clerk.settings.timeOfDayMs().getAsLong();
+        return leftMs > 0 ? Math.clamp(leftMs, Waiter.TRY_WAIT / Clerk.MS, JOB_WAIT / Clerk.MS) * Clerk.MS : JOB_WAIT;
     }
 
     /** Call it once, when the waiter begins to wait for a holder or an earlier waiter. */

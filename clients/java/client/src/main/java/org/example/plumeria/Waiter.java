@@ -10,7 +10,7 @@ import org.jspecify.annotations.Nullable;
 /** A local user that waits for locks or a permit. A wait goes on in the next session. */
 abstract class Waiter<T extends Hold> {
     /** Wait of a queued try if no holder says that it uses the lock. A lock that is only cached arrives in this time. */
-    private static final long TRY_WAIT = 100 * Clerk.MS;
+    static final long TRY_WAIT = 100 * Clerk.MS;
     /** Interval at which a wait that is past its timeout checks for an outage. */
     private static final long OUTAGE_CHECK = 20 * Clerk.MS;
     /** Longest time to which a wait is extended for its first answer (C6). */
@@ -140,7 +140,7 @@ abstract class Waiter<T extends Hold> {
     void onInUse() {
         if (!isKnownInUse && isTry && !result.isDone()) {
             // The other client's release takes as long as this client's request.
-            long patience = looks == null ? TRY_WAIT : Looks.JOB_WAIT;
+            long patience = looks == null ? TRY_WAIT : looks.patience();
             expireAfter(patience + Math.min(clerk.now - began, clerk.pace.timeout(Clerk.SECOND)));
         } else if (isOverdue && !result.isDone()) {
             expireAfter(0);

@@ -67,7 +67,10 @@ class PoolTest {
     void aDialWithoutAWelcomeEnds() throws Exception {
         try (Plumeria client = builder.lease(Duration.ofSeconds(2)).build()) {
             beginSearch(client);
-            assertEquals(FakeMember.HELLO_BYTES, first.accept().getInputStream().readAllBytes().length);
+            DataInputStream sent = new DataInputStream(first.accept().getInputStream());
+            sent.readNBytes(FakeMember.HELLO_BYTES);
+            sent.readNBytes(sent.readInt());
+            assertEquals(-1, sent.read());
         }
     }
 
@@ -118,7 +121,9 @@ class PoolTest {
         try (Plumeria client = builder.build()) {
             beginSearch(client);
             dialling = first.accept();
-            dialling.getInputStream().readNBytes(FakeMember.HELLO_BYTES);
+            DataInputStream sent = new DataInputStream(dialling.getInputStream());
+            sent.readNBytes(FakeMember.HELLO_BYTES);
+            sent.readNBytes(sent.readInt());
             asked = second.welcome(2, 11);
             DataInputStream calls = new DataInputStream(asked.getInputStream());
             calls.readNBytes(calls.readInt());

@@ -208,8 +208,6 @@ class TriesTest {
             assertFailsWithOneQuestion(
                     relay, client, () -> client.tryAcquire("busy").isEmpty());
             assertFailsWithOneQuestion(relay, client, () -> set.tryAcquire().isEmpty());
-            assertFailsWithOneQuestion(
-                    relay, client, () -> job(client, "busy").begin().status() == Turn.Status.ACTIVE);
         }
     }
 

@@ -93,7 +93,8 @@ final class Features {
                 }
             }
             case "connect" -> Plumeria.builder().endpoints(endpoints).connect().close();
-            case "connect-hold" -> held.add(Plumeria.builder().endpoints(endpoints).connect().acquire(name));
+            case "connect-hold" ->
+                held.add(Plumeria.builder().endpoints(endpoints).connect().acquire(name));
             case "hold" -> held.add(client.acquire(name));
             case "hold-shared" -> held.add(client.request(name, Mode.SHARED).acquire());
             case "watch" -> concurrently(size, index -> printValues(client.watch(name + "/" + index)));
