@@ -10,6 +10,7 @@ from collections import Counter
 from pathlib import Path
 
 import pytest
+
 from launcher import Members, spawn, until
 
 ROOT = Path(__file__).resolve().parents[2]
