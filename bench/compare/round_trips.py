@@ -8,6 +8,7 @@ import argparse
 import itertools
 import statistics
 import sys
+import time
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -61,12 +62,20 @@ class Column:
 
     def time_ms(self, case: Case, ms: int) -> float:
         name = f"{next(NAMES)}*" if case.new_names else self.name
-        roles = ["keeper" if case.keeps else "main"]
-        roles += [f"rival {number}" for number in range(1, case.processes)]
+        if case.processes > 1:
+            return self.time_turns_ms(case, ms * case.processes)
+        worker = self.team.worker(self.interface, "keeper" if case.keeps else "main")
+        return worker.run(case.step, name, case.size, ms) / 1e6
+
+    def time_turns_ms(self, case: Case, ms: int) -> float:
+        roles = ["main", *(f"rival {number}" for number in range(1, case.processes))]
         workers = [self.team.worker(self.interface, role) for role in roles]
+        began = time.monotonic()
         for worker in workers:
-            worker.send(case.step, name, case.size, ms * case.processes**2)
-        return 1e-6 / sum(1 / worker.receive() for worker in workers)
+            worker.send(case.step, self.name, case.size, ms)
+        # A worker reports its mean time, and finishes the step that passes the end.
+        steps = sum(ms * 1_000_000 // worker.receive() + 1 for worker in workers)
+        return (time.monotonic() - began) * 1000 / steps
 
     def clean_up(self) -> None:
         for interface, role in list(self.team.workers):

@@ -111,8 +111,11 @@ class SlowPlumeria(Plumeria):
 
     def command(self, member: int) -> Command:
         words = [via(MEMBER, word) for word in super().command(member)]
-        listen = f"--listen={via(ANY, self.endpoints[member])}"
-        return with_slow_flushes([*words, listen], self.flush_ms)
+        words.append(f"--listen={via(ANY, self.endpoints[member])}")
+        if not self.secure:
+            # No other host can reach this namespace.
+            words.append("--insecure-listen-anywhere")
+        return with_slow_flushes(words, self.flush_ms)
 
     def for_clients(self, fails: bool) -> list[str]:
         return [via(CLIENT, endpoint) for endpoint in super().for_clients(fails)]

@@ -199,7 +199,7 @@ class Lockctl(Tool):
             case "start-job":
                 self.start("run", "--once-per=1d", name, "--", *WAIT_FOR_INPUT)
             case "why":
-                assert "held" in self.call(f"why --prefix=bench/ {name}"), "no holder"
+                assert "no clients" not in self.call(f"why --prefix=bench/ {name}")
             case "watch":
                 print_values(self.start("watch", "--exact", names[0]), r"'(\d+)' of")
             case _:
