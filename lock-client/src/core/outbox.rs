@@ -20,8 +20,7 @@
 //! take only the multiples of [`SPACING`], and a later release takes the first gap that is still ahead.
 //! Under any load, acquires keep their share of the numbers.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::hash::{BuildHasherDefault, DefaultHasher};
+use std::collections::{BTreeMap, BTreeSet};
 
 use lock_protocol::{
     Command, LockName, Mode, Outcome, REQUEST_WINDOW, Request, RequestNumber, SUBMISSION_MAX_REQUESTS,
@@ -40,9 +39,6 @@ const BACKLOG: usize = 32;
 const SPACING: u64 = 4;
 /// Most repeated acquires in a batch.
 const REPEATS_MAX: usize = 48;
-
-/// The hasher has constant keys, because a core has no randomness. The size of the batches limits the collisions.
-type NameCounts = HashMap<LockName, u32, BuildHasherDefault<DefaultHasher>>;
 
 /// Identifies a batch, for its answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -78,7 +74,7 @@ pub struct Outbox {
     is_stalled: bool,
     batches: BTreeMap<BatchId, Vec<RequestNumber>>,
     /// How many requests in batches name each lock.
-    names_in_flight: NameCounts,
+    names_in_flight: BTreeMap<LockName, u32>,
     /// Queued acquires. Their numbers may be below the floor.
     pub(crate) queued: QueuedAcquires,
     pub(crate) tickets: Tickets,
@@ -103,7 +99,7 @@ impl Outbox {
             written: BTreeSet::new(),
             is_stalled: false,
             batches: BTreeMap::new(),
-            names_in_flight: HashMap::default(),
+            names_in_flight: BTreeMap::new(),
             queued: QueuedAcquires::default(),
             tickets: Tickets::default(),
         }
@@ -327,7 +323,7 @@ impl Outbox {
     }
 }
 
-fn end_flight(names_in_flight: &mut NameCounts, command: &Command) {
+fn end_flight(names_in_flight: &mut BTreeMap<LockName, u32>, command: &Command) {
     for name in command.names() {
         match names_in_flight.get_mut(name) {
             Some(count @ 2..) => *count -= 1,

@@ -11,7 +11,7 @@ use wire::{DialError, Endpoint, Expected, Hello, Tls};
 
 use crate::core::addresses::Addresses;
 use crate::core::cluster::{Fingerprint, replacement};
-use crate::shell::connection::dial::{Connected, SLOW_DIAL_TIMEOUT, dial_service};
+use crate::shell::connection::dial::{Connected, SLOW_DIAL_TIMEOUT, context, dial_service};
 use crate::shell::connection::line::Line;
 use crate::shell::platform;
 use crate::shell::sync::unpoisoned;
@@ -144,7 +144,8 @@ impl Cluster {
         let early_open = if self.identity.id().is_none() { early_open } else { None };
         // All addresses of the endpoint get the same request, because any of them may be the one that answers.
         let sent = OnceLock::new();
-        let frames = || early_open.as_deref().map_or_else(Vec::new, |open| Line::first_frame(sent.get_or_init(open)));
+        let frames =
+            || early_open.as_deref().map_or_else(Vec::new, |open| Line::first_frame(context(), sent.get_or_init(open)));
         let dialled = wire::dial_patiently(tls, endpoint, &Hello::wanting(0, wanted), &frames, timeout, limit).await;
         // If the lease runs out later, its report names this failure as a possible cause.
         if let Err(error) = &dialled

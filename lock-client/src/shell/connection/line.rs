@@ -29,7 +29,6 @@ use tokio::sync::oneshot;
 
 use crate::core::clerk::ClerkEvent;
 use crate::core::outbox::BatchId;
-use crate::shell::connection::dial::context;
 use crate::shell::sync::unpoisoned;
 
 /// Deadline that the server gets. It must never expire: each call has its own timeout.
@@ -131,10 +130,10 @@ impl Line {
     }
 
     /// Encodes an open as the first call of a line that does not exist yet.
-    pub(super) fn first_frame(open: &OpenWith) -> Vec<u8> {
+    pub(super) fn first_frame(context: CallContext, open: &OpenWith) -> Vec<u8> {
         let message: AnyRequest = Extended::Base(LockServiceRequest::OpenWith { open: open.clone() });
         let mut frame = Default::default();
-        let request = ClientMessage::Request(Request { context: context(), id: FIRST_ID, message });
+        let request = ClientMessage::Request(Request { context, id: FIRST_ID, message });
         wire::add_frame(&mut frame, &request).expect("the builder limits the texts of an open");
         frame.to_vec()
     }
