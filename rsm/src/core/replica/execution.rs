@@ -151,6 +151,7 @@ impl<M: StateMachine> Replica<M> {
             out.executed_ops += commands.len() as u64;
         }
         self.state.advance(entry);
+        self.snapshots.note_growth(entry.size_bytes());
 
         // In a log that is more than half full, each entry advances the snapshot, so that it frees room in time.
         if self.is_log_half_full() {

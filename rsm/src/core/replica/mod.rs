@@ -400,7 +400,6 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn append(&mut self, entry: Arc<Entry>, out: &mut Output) {
-        self.snapshots.note_growth(entry.size_bytes());
         let record_number = self.persist(Record::Append(Arc::clone(&entry)), out);
         self.log.append(entry, record_number);
     }

@@ -95,12 +95,13 @@ pub(super) struct Snapshots {
     /// The snapshot that another member fetches, and when that member last asked. The snapshot
     /// stays available after a newer one has replaced it.
     lent: Option<(Arc<SnapshotImage>, Micros)>,
-    /// Growth of the log since the last snapshot, bytes.
+    /// Size of the entries that were executed since the last snapshot, in bytes. A restarted member executes them
+    /// again, so it takes its next snapshot when it would have without the restart.
     grown_bytes: usize,
 }
 
 impl Snapshots {
-    pub(super) fn new(newest: Option<Arc<SnapshotImage>>, log_bytes: usize) -> Self {
+    pub(super) fn new(newest: Option<Arc<SnapshotImage>>) -> Self {
         Snapshots {
             newest,
             under_way: None,
@@ -109,7 +110,7 @@ impl Snapshots {
             is_part_due: false,
             shedding: None,
             lent: None,
-            grown_bytes: log_bytes,
+            grown_bytes: 0,
         }
     }
 

@@ -6,6 +6,8 @@
 //! of its view says that they are committed (S9). If the last view names it as primary, it entered
 //! that view in an earlier run and does not resume it (S8). A store of another cluster, or with
 //! parts that do not fit together, is refused (S10).
+//!
+//! A restart changes neither which entries a member retains nor when it takes snapshots.
 
 use std::sync::Arc;
 
@@ -61,7 +63,6 @@ impl<M: StateMachine> Replica<M> {
             executed = image.viewstamp;
         }
         let log = recovered_log(entries, executed)?;
-        let snapshots = Snapshots::new(snapshot, log.bytes());
         let mut log = OwnLog::new(log, executed);
         log.add_dead(dead_bytes);
         let records = Records::new(now, control.clone());
@@ -83,7 +84,7 @@ impl<M: StateMachine> Replica<M> {
             change: None,
             log,
             state: State::new(machine, executed),
-            snapshots,
+            snapshots: Snapshots::new(snapshot),
             snapshot_asked_at: 0,
             transfer: None,
             records,

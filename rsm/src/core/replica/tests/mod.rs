@@ -20,6 +20,7 @@ mod newcomers;
 mod older_copies;
 mod pauses;
 mod paxos_rules;
+mod restarts;
 mod script;
 mod slowness;
 mod snapshots;

@@ -148,6 +148,8 @@ fn s13_a_witness_without_room_stores_a_snapshot_for_others() {
     script.isolate(2);
     for number in 1..=60 {
         script.commit(&format!("{number}: {}", "x".repeat(30 << 10)));
+        // The state outgrows the log, so the primary needs some time for its snapshots.
+        script.run(30);
     }
     assert!(log_start(&script, 3) > 30, "1.8 MB do not fit into its log of 512 KiB");
     script.lose_store(1);
