@@ -114,9 +114,9 @@ class OurMembers(Plumeria):
         if self.mode == "ring":
             shutil.rmtree(self.memory / str(member))
 
-    def skipped_entries(self, member: int) -> int:
+    def skipped_bytes(self, member: int) -> int:
         log = (self.dir / f"{member}.log").read_text()
-        return sum(map(int, re.findall(r'"skipped_entries":(\d+)', log)))
+        return sum(map(int, re.findall(r'"skipped_bytes":(\d+)', log)))
 
 
 class EtcdMembers(Etcd):
@@ -147,7 +147,7 @@ class EtcdMembers(Etcd):
             list(pool.map(put, range(self.locks, locks, ETCD_STEP)))
         self.locks = locks
 
-    def skipped_entries(self, member: int) -> None:
+    def skipped_bytes(self, member: int) -> None:
         return None
 
 
@@ -185,7 +185,7 @@ def wait_until_ready(cluster: Members, member: int) -> None:
 def restart(
     cluster: Members, client: Workers, is_cold: bool
 ) -> tuple[float, int, int | None]:
-    """Returns the time and traffic until the backup is ready, and skipped entries."""
+    """Returns the time and traffic until the backup is ready, and skipped bytes."""
     for member in range(MEMBERS):
         wait_until_ready(cluster, member)
     cluster.wait()
@@ -201,7 +201,7 @@ def restart(
     cluster.members[victim] = cluster.start(victim)
     wait_until_ready(cluster, victim)
     seconds, sent = time.monotonic() - began, sent_bytes() - before
-    return seconds, sent, cluster.skipped_entries(victim)
+    return seconds, sent, cluster.skipped_bytes(victim)
 
 
 def compare(cluster: OurMembers, client: Workers, former: Path, rounds: int) -> None:

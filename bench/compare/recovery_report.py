@@ -21,7 +21,7 @@ class Result:
     is_cold: bool
     seconds: float
     sent_bytes: int
-    skipped_entries: int | None
+    skipped_bytes: int | None
     use_seconds: float
     uses_per_second: float
 
@@ -47,8 +47,8 @@ def table(results: list[Result], has_slow_disks: bool) -> str:
         rows[f"{most:,} locks, traffic, MB"] = [
             short(it.sent_bytes / 1e6) for it in largest
         ]
-        rows[f"{most:,} locks, skipped entries"] = [
-            "" if it.skipped_entries is None else str(it.skipped_entries)
+        rows[f"{most:,} locks, log skipped, MB"] = [
+            "" if it.skipped_bytes is None else short(it.skipped_bytes / 1e6)
             for it in largest
         ]
     head = ["", *(it.system for it in largest)]

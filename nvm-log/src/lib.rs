@@ -24,6 +24,9 @@
 //! the caller's blob, the beginning of the log and the newest snapshot. So these change together or
 //! not at all ([`Store::install_snapshot`]).
 //!
+//! **The index** of the log lives in memory. With each snapshot, the control record stores from it
+//! where the later ops begin, so that an opening can start there ([`Options::skip_covered`]).
+//!
 //! # What a crash leaves
 //!
 //! - Everything before the last successful flush.
@@ -106,6 +109,7 @@ pub use crate::core::log_reader::{Outcome, SnapshotMeta, StoreContents};
 pub use crate::core::options::{Backend, FlushMarkMode, Options};
 pub use crate::core::scrub::ScrubReport;
 pub use crate::core::scrub::{Finding, Scrubbed};
+pub use crate::core::skipped::SkippedFrames;
 pub use crate::core::statistics::Statistics;
 pub use crate::core::store::Store;
 pub use crate::core::superblock::Identity;

@@ -36,6 +36,9 @@
 //! missing entries. If the primary's log does not have them, it fetches a snapshot. Only a new
 //! incarnation is first **syncing**: it does not count for commits until it has copied everything.
 //!
+//! **Restarts.** A member reads only its snapshot and the entries after it. It reads older entries
+//! when another member needs them (`replica/skipped.rs`).
+//!
 //! **Changes of the members.** An operator can add, remove and replace members while the cluster
 //! serves ([`Change`]). An added member is first a **learner**. It becomes a voter when it has
 //! caught up.
@@ -135,7 +138,8 @@ pub use crate::core::entry::{Entry, Payload};
 pub use crate::core::ids::{ClusterId, Incarnation, MemberId, Viewstamp};
 pub use crate::core::image::SnapshotImage;
 pub use crate::core::interface::{
-    Damage, Input, Micros, Output, Record, RecordNumber, Rejection, Send, Settings, Status, StoredState, Tag, Timing,
+    Damage, Input, Micros, Output, Record, RecordNumber, Rejection, Send, Settings, Skipped, Status, StoredState, Tag,
+    Timing,
 };
 pub use crate::core::limits;
 pub use crate::core::message::{Bootstrap, Envelope, Health, Message};
@@ -157,7 +161,7 @@ pub mod storage {
 
     pub use crate::core::repair::{Damaged, Repair, Verdict};
     pub use crate::shell::{
-        Contents, RecordStore, RecordWriter, Refusal, WriterEvent, contents, identity_of, stored_state,
+        Contents, RecordStore, RecordWriter, Refusal, WriterEvent, contents, identity_of, read_skipped, stored_state,
     };
 }
 

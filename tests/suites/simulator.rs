@@ -136,6 +136,20 @@ fn members_whose_logs_are_damaged_at_once_repair_each_other() {
     expect_branches(DAMAGED_SEEDS, &options, &names);
 }
 
+#[test]
+fn members_that_start_from_the_index_survive_damage_and_full_logs() {
+    let options = Options { damage_many: true, durability: Some(Durability::Durable), ..Options::default() };
+    let names = [
+        "openings from the index",
+        "openings that skipped damage",
+        "damaged snapshots with another before them",
+        "full logs read completely",
+        "skipped entries read",
+        "skipped entries read for a repair",
+    ];
+    expect_branches(DAMAGED_SEEDS, &options, &names);
+}
+
 /// The cluster recovers from the scenario through this branch. With the injected bug, it violates the rule.
 fn expect_scenario(scenario: Scenario, branch: &str, bug: &str, rule: &str) {
     let options = Options { scenario: Some(scenario), ..Options::default() };

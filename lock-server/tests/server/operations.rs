@@ -302,7 +302,7 @@ fn a_new_member_logs_one_line_that_says_where_it_serves() {
 }
 
 #[test]
-fn a_restarted_member_logs_how_many_entries_it_replayed_and_skipped() {
+fn a_restarted_member_logs_how_much_it_replayed_and_skipped() {
     run(async {
         let mut cluster = Cluster::stopped(1);
         // An empty variable selects the default filter.
@@ -315,7 +315,7 @@ fn a_restarted_member_logs_how_many_entries_it_replayed_and_skipped() {
         let log = cluster.logged(1);
         let reports: Vec<_> = log.lines().filter(|line| line.contains("store opened")).collect();
         assert_eq!(reports.len(), 1, "{log}");
-        assert!(reports[0].contains(" replayed_entries=") && reports[0].contains(" skipped_entries="), "{log}");
+        assert!(reports[0].contains(" replayed_entries=") && reports[0].contains(" skipped_bytes="), "{log}");
     });
 }
 

@@ -87,6 +87,8 @@ pub(crate) struct LogBuffer {
     last: (u64, u64),
     /// The index of the frames from the head to the tail.
     entries: VecDeque<Entry>,
+    /// The frames before this position were skipped by the opening. They share one entry, however many they are.
+    skipped_end: u64,
     live: VecDeque<Span>,
     staged: Vec<u8>,
 }
@@ -106,6 +108,7 @@ impl LogBuffer {
             floor: (head.view, head.op),
             last: (head.view, head.op),
             entries: VecDeque::new(),
+            skipped_end: 0,
             live: VecDeque::new(),
             staged: Vec::new(),
         }
@@ -121,6 +124,7 @@ impl LogBuffer {
             self.entries.push_back(Entry { position, end, previous, sum, last_op, is_boundary: true, after, lowest });
         }
         (self.tail, self.previous, self.floor, self.last) = (end, start.previous, after, after);
+        self.skipped_end = end;
     }
 
     /// Continues the chain after damage.
@@ -253,6 +257,7 @@ impl LogBuffer {
 
         if let Some(last) = self.entries.back_mut()
             && last.end == entry.position
+            && last.position >= self.skipped_end
             && entry.end - last.position <= merged_max_bytes
         {
             // The merged entry is a boundary, like the new one. The head can only move to the end of these frames, so
@@ -502,6 +507,11 @@ impl LogBuffer {
         let index = self.entries.partition_point(|entry| entry.position < position);
         let entry = self.entries.get(index).filter(|entry| entry.end <= self.durable)?;
         Some(Stretch { position: entry.position, end: entry.end, previous: entry.previous, sum: entry.sum })
+    }
+
+    /// The frames that the opening has skipped, unless they are released.
+    pub(crate) fn skipped_stretch(&self) -> Option<Stretch> {
+        self.stretch_at(0).filter(|stretch| stretch.position < self.skipped_end)
     }
 
     /// Whether the entry that began at this position is still part of the log.

@@ -39,7 +39,7 @@ use crate::core::log_buffer::LogBuffer;
 use crate::core::scanner::{Link, Scanner, Signs};
 use crate::medium::Medium;
 use crate::mutant::{self, Mutant};
-use crate::{Error, Frame, Identity};
+use crate::{Error, Frame, Identity, SkippedFrames};
 
 /// The condition of a store when it was opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,10 +93,11 @@ pub struct StoreContents {
     pub control: Option<Vec<u8>>,
     /// The newest whole snapshot.
     pub snapshot: Option<(SnapshotMeta, Vec<u8>)>,
-    /// The live frames after the log's head, in order and with truncations applied. Only the ranges
-    /// of [`Outcome::Corrupt`] can be missing. The first frame may begin at or before the
-    /// snapshot's op. With [`crate::Options::skip_covered`], frames that the snapshot makes
-    /// unnecessary are left out.
+    /// The first part of the log, if it was not read.
+    pub skipped: Option<SkippedFrames>,
+    /// The live frames of the rest of the log, in order and with truncations applied. Only the
+    /// ranges of [`Outcome::Corrupt`] can be missing. The first frame may begin at or before the
+    /// snapshot's op.
     pub frames: Vec<Frame>,
     /// Last op of the log, or the last one before the damage if ops are missing. 0 if the log has
     /// never had an op.
@@ -493,7 +494,7 @@ fn ending(tail: u64, signs: &Signs, flushes_marks: bool) -> Ending {
 }
 
 /// Applies one more frame to the live frames.
-fn apply(frames: &mut Vec<Frame>, header: &Header, body: &[u8]) {
+pub(crate) fn apply(frames: &mut Vec<Frame>, header: &Header, body: &[u8]) {
     match header.class {
         Class::Padding => {}
         Class::Batch => frames.push(Frame {
@@ -509,7 +510,7 @@ fn apply(frames: &mut Vec<Frame>, header: &Header, body: &[u8]) {
 }
 
 /// Drops every op after this one.
-fn cut(frames: &mut Vec<Frame>, last_op: u64) {
+pub(crate) fn cut(frames: &mut Vec<Frame>, last_op: u64) {
     while frames.last().is_some_and(|frame| frame.first_op > last_op) {
         frames.pop();
     }

@@ -12,6 +12,7 @@ pub(crate) mod options;
 pub(crate) mod repair;
 pub(crate) mod scanner;
 pub(crate) mod scrub;
+pub(crate) mod skipped;
 pub(crate) mod snapshot;
 pub(crate) mod statistics;
 pub(crate) mod store;

@@ -18,7 +18,7 @@ use crate::core::snapshot;
 use crate::core::superblock::Superblock;
 use crate::medium::{Media, Medium};
 use crate::mutant::{self, Mutant};
-use crate::{Error, FlushMarkMode, Options, Part, Store};
+use crate::{Error, FlushMarkMode, Options, Part, SkippedFrames, Store};
 
 impl<M: Medium> Store<M> {
     /// Opens the store on these media and reads its contents. Everything that it returns is
@@ -54,8 +54,11 @@ impl<M: Medium> Store<M> {
         }
 
         let snapshot = read_snapshot(&media, salt, &mut record)?;
-        let Scan { log, mut frames, ending, scanned_frames, scanned_bytes, proven, bridges, .. } =
-            scan(&media.store, salt, &superblock, &record, &marks, options)?;
+        let (scan, mut skipped) = match scan_from_index(&media.store, &superblock, &record, &marks, options)? {
+            Some((scan, end)) => (scan, Some(SkippedFrames { superblock, record: record.clone(), end })),
+            None => (scan_from_head(&media.store, &superblock, &record, &marks)?, None),
+        };
+        let Scan { log, mut frames, ending, scanned_frames, scanned_bytes, proven, bridges, .. } = scan;
         let left_behind_op = (log.head() != record.head).then_some(log.head().op);
         let was_fresh = is_fresh(&record, &log, &ending);
         if !mutant::is(Mutant::BelieveUnflushed) {
@@ -75,6 +78,7 @@ impl<M: Medium> Store<M> {
         {
             store.log.drop_all(meta.view, meta.op);
             frames.clear();
+            skipped = None;
         }
         store.begin_opening(options)?;
 
@@ -84,6 +88,7 @@ impl<M: Medium> Store<M> {
             outcome,
             control: store.record.blob.clone(),
             snapshot,
+            skipped,
             frames,
             last_op: store.last_op(),
             left_behind_op,
@@ -112,30 +117,42 @@ impl<M: Medium> Store<M> {
     }
 }
 
-/// Reads the log. Frames whose ops the snapshot contains are left out if the options say so, or if
-/// only such frames are damaged.
-fn scan<M: Medium>(
+/// Reads the log from the position that was stored with the newest snapshot, and also returns that position. `None` if
+/// the whole log must be read instead.
+fn scan_from_index<M: Medium>(
     medium: &M,
-    salt: u64,
     superblock: &Superblock,
     record: &Record,
     marks: &FlushMarks,
     options: &Options,
-) -> Result<Scan, Error> {
-    let geometry = superblock.geometry;
-    let snapshot_start = start_after_snapshot(record, superblock);
-    if options.skip_covered
-        && let Some(start) = snapshot_start
-    {
-        let mut log = LogBuffer::new(geometry, salt, record.head);
-        log.skip_to(start);
-        let scan = log_reader::scan(medium, salt, log, record, marks)?;
-        // The stored start is only a hint. If the frames there do not form a log, the scan from the head decides.
-        if !is_corrupt(&scan) || mutant::is(Mutant::TrustedIndex) {
-            return Ok(scan);
-        }
+) -> Result<Option<(Scan, Head)>, Error> {
+    if !options.skip_covered {
+        return Ok(None);
     }
+    let Some(start) = start_after_snapshot(record, superblock) else { return Ok(None) };
+    let mut log = LogBuffer::new(superblock.geometry, superblock.salt, record.head);
+    log.skip_to(start);
+    let scan = log_reader::scan(medium, superblock.salt, log, record, marks)?;
 
+    // A repair can have replaced the frames at the stored position. They are still whole, so they would lead to the
+    // repair as if to damage, and a bridge over that would cut the real log. Only a scan from the head can tell.
+    let has_had_damage = is_corrupt(&scan) || !record.bridges.is_empty() || !scan.bridges.is_empty();
+    // A caller that is short of space needs to know exactly what takes it.
+    let is_half_full = scan.log.used_bytes() > superblock.geometry.log_bytes / 2;
+    if (has_had_damage && !mutant::is(Mutant::TrustedIndex)) || is_half_full {
+        return Ok(None);
+    }
+    Ok(Some((scan, start)))
+}
+
+/// Reads the whole log. Damaged frames whose ops the snapshot contains are left out, with all frames before them.
+fn scan_from_head<M: Medium>(
+    medium: &M,
+    superblock: &Superblock,
+    record: &Record,
+    marks: &FlushMarks,
+) -> Result<Scan, Error> {
+    let Superblock { geometry, salt, .. } = *superblock;
     let full_scan = log_reader::scan(medium, salt, LogBuffer::new(geometry, salt, record.head), record, marks)?;
     if !is_corrupt(&full_scan) {
         return Ok(full_scan);
@@ -144,7 +161,7 @@ fn scan<M: Medium>(
     // If the snapshot contains all damaged ops, the log can begin after the damage. The head that keeps the most
     // frames comes first, because other members may have lost them.
     let [earliest, latest] = full_scan.resume;
-    for head in [earliest, snapshot_start, latest].into_iter().flatten() {
+    for head in [earliest, start_after_snapshot(record, superblock), latest].into_iter().flatten() {
         let scan = log_reader::scan(medium, salt, LogBuffer::new(geometry, salt, head), record, marks)?;
         if !contradicts_snapshot(&scan.log, record) && !is_corrupt(&scan) {
             tracing::warn!(

@@ -65,8 +65,8 @@ pub struct Options {
     /// Whether the file back end maps a file on persistent memory. Otherwise it writes the file
     /// like any other.
     pub may_map: bool,
-    /// Whether to read only the frames that the newest snapshot does not contain. Used only for
-    /// opening.
+    /// Whether an opening leaves the frames that the newest snapshot contains unread, see
+    /// [`crate::SkippedFrames`]. It still reads a log that is damaged or more than half full.
     pub skip_covered: bool,
 }
 

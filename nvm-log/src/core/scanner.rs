@@ -25,7 +25,7 @@ pub(crate) struct Scanner<'a, M> {
 }
 
 /// A position in a chain of frames.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Link {
     pub(crate) position: u64,
     /// Header checksum of the previous frame.
@@ -43,6 +43,18 @@ pub(crate) struct Stretch {
     pub(crate) previous: u32,
     /// Header checksum of the last frame.
     pub(crate) sum: u32,
+}
+
+impl Stretch {
+    /// The position of the first frame.
+    pub(crate) fn start(&self) -> Link {
+        Link { position: self.position, previous: self.previous, opening: 0 }
+    }
+
+    /// Whether a chain that has reached this position has passed exactly these frames.
+    pub(crate) fn ends_at(&self, link: Link) -> bool {
+        (link.position, link.previous) == (self.end, self.sum)
+    }
 }
 
 /// A whole frame: its header, the header's checksum and the body.
@@ -114,18 +126,13 @@ impl<'a, M: Medium> Scanner<'a, M> {
         self.with_body(header, sum)
     }
 
-    /// Whether these frames are unchanged.
-    pub(crate) fn is_whole(&mut self, stretch: Stretch) -> Result<bool, Error> {
-        let mut link = Link { position: stretch.position, previous: stretch.previous, opening: 0 };
-        while link.position < stretch.end {
-            if let Some(Bridge { to, previous, .. }) = self.bridge_at(link.position) {
-                link = Link { position: to, previous, ..link };
-                continue;
-            }
-            let Some((header, sum, _)) = self.next(link)? else { return Ok(false) };
+    /// Follows a chain to the first frame at or after a position. `None` if a frame before that is not whole.
+    pub(crate) fn follow(&mut self, mut link: Link, until: u64) -> Result<Option<Link>, Error> {
+        while link.position < until {
+            let Some((header, sum, _)) = self.next(link)? else { return Ok(None) };
             link = Link { position: link.position + header.length(), previous: sum, opening: header.opening };
         }
-        Ok((link.position, link.previous) == (stretch.end, stretch.sum))
+        Ok(Some(link))
     }
 
     /// The first whole frame between two positions. It must have this opening number or a later

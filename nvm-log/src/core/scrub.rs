@@ -20,7 +20,7 @@ use std::ops::RangeInclusive;
 use crate::core::control::Record;
 use crate::core::flush_mark::FlushMarks;
 use crate::core::repair::Damage;
-use crate::core::scanner::{Scanner, Stretch};
+use crate::core::scanner::{Link, Scanner, Stretch};
 use crate::core::snapshot::{self, Stored};
 use crate::core::superblock::Superblock;
 use crate::medium::{Media, Medium};
@@ -30,7 +30,7 @@ use crate::{Error, Store};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finding {
     /// Frames of the log. Pass these ops and all later ones to [`Store::repair`], or write a
-    /// snapshot and release the ops.
+    /// snapshot and release the ops. Frames that the opening has skipped can only be released.
     Log {
         /// The ops that depend on the damaged frames.
         ops: RangeInclusive<u64>,
@@ -75,6 +75,9 @@ pub struct Scrubbed {
 pub(crate) enum Cursor {
     #[default]
     NewRound,
+    /// At this frame among those that the opening has skipped. They share one entry of the index, which can be far too
+    /// long for one step.
+    Skipped { link: Link },
     /// At the first frame from `position` on. `end` was the durable end of the log when the round began.
     Log { position: u64, end: u64 },
     /// At this part of the newest snapshot, see [`snapshot::check`].
@@ -92,6 +95,13 @@ pub(crate) struct Plan {
 
 #[derive(Debug)]
 enum Work {
+    /// The skipped frames from `from` on. `next` applies after the last of them, or after damage.
+    Skipped {
+        stretch: Stretch,
+        from: Link,
+        budget_bytes: u64,
+        next: Cursor,
+    },
     Log {
         stretches: Vec<Stretch>,
         next: Cursor,
@@ -144,11 +154,24 @@ impl<M: Medium> Store<M> {
     pub(crate) fn plan_scrub(&self, budget_bytes: u64) -> Plan {
         let budget_bytes = budget_bytes.max(1);
         let work = match self.scrub_cursor {
-            Cursor::NewRound => self.plan_log(0, self.log.durable(), budget_bytes),
+            Cursor::NewRound => self.plan_start(None, budget_bytes),
+            Cursor::Skipped { link } => self.plan_start(Some(link), budget_bytes),
             Cursor::Log { position, end } => self.plan_log(position, end, budget_bytes),
             Cursor::Snapshot { index } => Work::Snapshot { index, budget_bytes },
         };
         Plan { superblock: self.superblock, record: self.record.clone(), mark_sequence: self.mark.sequence, work }
+    }
+
+    /// Plans a step at the start of the log. `paused_at` is where the last step has ended within the skipped frames.
+    fn plan_start(&self, paused_at: Option<Link>, budget_bytes: u64) -> Work {
+        let end = self.log.durable();
+        match self.log.skipped_stretch() {
+            Some(stretch) if paused_at.is_some() || stretch.end - stretch.position > budget_bytes => {
+                let from = paused_at.unwrap_or(stretch.start());
+                Work::Skipped { stretch, from, budget_bytes, next: Cursor::Log { position: stretch.end, end } }
+            }
+            _ => self.plan_log(0, end, budget_bytes),
+        }
     }
 
     fn plan_log(&self, mut position: u64, end: u64, budget_bytes: u64) -> Work {
@@ -244,6 +267,10 @@ impl Plan {
     pub(crate) fn check(&self, media: &Media<impl Medium>) -> Result<ScrubReport, Error> {
         let mut report = ScrubReport::default();
         report.next = match &self.work {
+            Work::Skipped { stretch, from, budget_bytes, next } => {
+                let paused_at = self.check_skipped(&media.store, *stretch, *from, *budget_bytes, &mut report)?;
+                paused_at.map_or(*next, |link| Cursor::Skipped { link })
+            }
             Work::Log { stretches, next } => {
                 self.check_log(&media.store, stretches, &mut report)?;
                 *next
@@ -256,11 +283,33 @@ impl Plan {
         Ok(report)
     }
 
+    /// Checks a part of the skipped frames. Returns where to continue, unless they have ended or are damaged.
+    fn check_skipped(
+        &self,
+        medium: &impl Medium,
+        stretch: Stretch,
+        from: Link,
+        budget_bytes: u64,
+        report: &mut ScrubReport,
+    ) -> Result<Option<Link>, Error> {
+        let until = from.position.saturating_add(budget_bytes).min(stretch.end);
+        let mut scanner = Scanner::new(medium, self.superblock.salt, self.superblock.geometry, &self.record, until);
+        let reached = scanner.follow(from, until)?;
+        report.bytes += reached.map_or(until, |link| link.position) - from.position;
+        match reached {
+            Some(link) if link.position < stretch.end => return Ok(Some(link)),
+            Some(link) if stretch.ends_at(link) => {}
+            _ => report.mismatches.push(Mismatch::Log { position: stretch.position }),
+        }
+        Ok(None)
+    }
+
     fn check_log(&self, medium: &impl Medium, stretches: &[Stretch], report: &mut ScrubReport) -> Result<(), Error> {
         let reach = stretches.last().map_or(0, |last| last.end);
         let mut scanner = Scanner::new(medium, self.superblock.salt, self.superblock.geometry, &self.record, reach);
         for &stretch in stretches {
-            if !scanner.is_whole(stretch)? {
+            let reached = scanner.follow(stretch.start(), stretch.end)?;
+            if !reached.is_some_and(|link| stretch.ends_at(link)) {
                 report.mismatches.push(Mismatch::Log { position: stretch.position });
             }
             report.bytes += stretch.end - stretch.position;

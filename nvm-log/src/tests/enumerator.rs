@@ -8,11 +8,11 @@
 
 use super::choices::Choices;
 use super::model::{Model, Progress};
-use super::options;
 use super::run::{Run, Step, Tearing, text};
 use super::undo_media::UndoMedia;
+use super::{options, skipped};
 use crate::sim::{Event, cut};
-use crate::{Options, Store, StoreContents};
+use crate::{Store, StoreContents};
 
 /// Scope of a search.
 #[derive(Clone, Copy, Debug)]
@@ -104,23 +104,24 @@ fn open(media: &UndoMedia) -> Result<StoreContents, String> {
     Store::open_on(media.media(), &options()).map(|(_, found)| found).map_err(text)
 }
 
-/// An opening with `skip_covered` must return the same contents, except frames that the snapshot
-/// covers.
+/// An opening with `skip_covered` must return the same contents. It may skip only frames that the
+/// snapshot covers, and those must still be readable after it.
 fn skips_what_the_snapshot_covers(media: &UndoMedia, whole: &StoreContents) -> Result<(), String> {
     let mark = media.mark();
-    let short = Store::open_on(media.media(), &Options { skip_covered: true, ..options() });
+    let opened = skipped::open(media.media());
+    let read = opened.and_then(|(_, short)| Ok((skipped::read(&short, &media.media())?, short)));
     media.go_back(mark);
-    let (_, short) = short.map_err(text)?;
-    let left_out = whole.frames.len().checked_sub(short.frames.len()).ok_or("reading less found more")?;
+    let (skipped, short) = read?;
     let snapshot_op = whole.snapshot.as_ref().map_or(0, |(meta, _)| meta.op);
-    let is_covered = whole.frames[..left_out].iter().all(|frame| frame.last_op() <= snapshot_op);
-    let same = whole.frames[left_out..] == short.frames && whole.last_op == short.last_op;
+    let is_covered = skipped.iter().all(|frame| frame.last_op() <= snapshot_op);
+    let same = skipped.iter().chain(&short.frames).eq(&whole.frames) && whole.last_op == short.last_op;
     if same && is_covered && whole.control == short.control && whole.outcome == short.outcome {
         Ok(())
     } else {
         Err(format!(
-            "reading from the snapshot on found {} frames of {}, {:?}",
+            "reading from the snapshot on found {} frames and skipped {}, of {}, {:?}",
             short.frames.len(),
+            skipped.len(),
             whole.frames.len(),
             short.outcome
         ))

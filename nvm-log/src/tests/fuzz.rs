@@ -176,6 +176,9 @@ fn live(images: Images, random: &mut Random) -> Result<bool, String> {
     if held > bytes {
         return Err(format!("{held} bytes were made of {bytes}"));
     }
+    if let Some(skipped) = &found.skipped {
+        drop(skipped.read(&media.media().store));
+    }
     for _ in 0..random.index(20) {
         let (view, op) = store.last_viewstamp();
         let op = if random.one_in(8) { replacement(random, op) } else { op };

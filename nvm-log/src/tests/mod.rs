@@ -19,6 +19,7 @@ mod repairs;
 mod run;
 mod scrub_steps;
 mod scrubs;
+mod skipped;
 mod undo_media;
 mod workloads;
 

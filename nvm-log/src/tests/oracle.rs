@@ -5,9 +5,9 @@
 //! everything else must be there, and the log of another member must repair it. Anything else is a
 //! silent loss.
 
-use super::options;
 use super::run::{Run, Step, Tearing, text};
 use super::undo_media::{UndoMedia, UndoMedium};
+use super::{options, skipped};
 use crate::sim::{Event, Images};
 use crate::{Error, Finding, Frame, Options, Outcome, SnapshotMeta, Store, StoreContents};
 
@@ -111,7 +111,8 @@ impl Oracle {
         if first_named < u64::MAX {
             return self.repair(store, first_named).map(|()| Verdict::Repaired);
         }
-        self.check_all_is_there(&found, skip_covered)?;
+        self.check_all_is_there(&found)?;
+        self.check_skipped(&found)?;
         self.lives_on(store, found).map_err(|why| format!("later: {why}"))?;
         Ok(Verdict::Exact)
     }
@@ -146,17 +147,24 @@ impl Oracle {
 
     /// Without named ops, the log must have its old end. Frames may be missing only if the snapshot
     /// contains their ops, and only if that was requested or reported.
-    fn check_all_is_there(&self, found: &StoreContents, skip_covered: bool) -> Result<(), String> {
+    fn check_all_is_there(&self, found: &StoreContents) -> Result<(), String> {
         let gone = self.whole.frames.len().checked_sub(found.frames.len()).ok_or("more frames than there were")?;
         let same = self.whole.frames[gone..] == found.frames && self.whole.last_op == found.last_op;
         let is_covered = self.whole.frames[..gone].iter().all(|frame| frame.last_op() <= snapshot_op(found));
-        let is_said = gone == 0 || skip_covered || found.left_behind_op.is_some();
+        let is_said = gone == 0 || found.skipped.is_some() || found.left_behind_op.is_some();
         let is_used = found.outcome != Outcome::Fresh;
         if same && is_covered && is_said && is_used {
             Ok(())
         } else {
             Err(format!("other frames, {:?}", found.outcome))
         }
+    }
+
+    /// Whatever is left of the skipped frames must be the ones directly before the others.
+    fn check_skipped(&self, found: &StoreContents) -> Result<(), String> {
+        let before = &self.whole.frames[..self.whole.frames.len() - found.frames.len()];
+        let skipped = skipped::read(found, &self.media.media())?;
+        if before.ends_with(&skipped) { Ok(()) } else { Err("other skipped frames".into()) }
     }
 
     /// Repairs the store with the log of another member, or with its state if the log does not fit.

@@ -7,12 +7,12 @@ use std::cell::Cell;
 use test_size::Random;
 
 use super::fuzz::{SEEDS_MIN, for_a_while};
-use super::options;
 use super::repairs::{LOG_OFFSET, new};
 use super::run::text;
+use super::{options, skipped};
 use crate::core::layout::LINE;
 use crate::sim::{Sim, SimDisk};
-use crate::{Error, Frame, Outcome, SnapshotMeta, Store, StoreContents};
+use crate::{Error, Frame, Options, Outcome, SnapshotMeta, Store, StoreContents};
 
 /// Rounds of one history. Each one ends with damage.
 const LIVES: usize = 4;
@@ -85,12 +85,17 @@ impl History {
             let end = ((line + lines) * line_bytes).min(log_bytes);
             self.disk.damage(0, LOG_OFFSET + line * line_bytes..LOG_OFFSET + end, |bytes| bytes.fill(0x55));
         }
-        self.open()
+        self.open(random)
     }
 
-    fn open(&mut self) -> Result<StoreContents, String> {
-        let (store, found) = Store::open_on(self.disk.media(), &options()).map_err(text)?;
+    fn open(&mut self, random: &mut Random) -> Result<StoreContents, String> {
+        let options = Options { skip_covered: random.one_in(2), ..options() };
+        let (store, found) = Store::open_on(self.disk.media(), &options).map_err(text)?;
         self.store = store;
+        let skipped = skipped::read(&found, &self.disk.media())?;
+        if let Some(stray) = skipped.iter().find(|frame| !self.log.contains(frame)) {
+            return Err(format!("the skipped frame at op {} is not in the log", stray.first_op));
+        }
         Ok(found)
     }
 
@@ -135,7 +140,7 @@ fn repeated_damage_in_several_places_never_yields_a_wrong_log() {
             match history.judge(&found)? {
                 None => whole.set(whole.get() + 1),
                 Some((first, _)) if history.repair(first) => {
-                    let again = history.open()?;
+                    let again = history.open(random)?;
                     if history.judge(&again)?.is_some() {
                         return Err(format!("repaired, and then {:?}", again.outcome));
                     }

@@ -342,21 +342,3 @@ fn ops_that_a_lost_truncation_dropped_do_not_return_after_a_repair() {
     let (_, found) = Store::open_on(disk.media(), &options()).expect("it opens");
     assert_eq!((found.outcome, &found.frames[1..]), (Outcome::Clean, &later[..]));
 }
-
-#[test]
-fn a_scrub_follows_bridges_that_the_opening_skipped() {
-    let mut run = Run::format(Tearing::Sectors(512), &options());
-    use Step::{Append, Flush};
-    run.steps(&[Append(1, 100), Append(1, 100), Append(1, 100), Flush]).expect("sound media");
-    let last = open(&UndoMedia::new(run.disk.visible())).expect("it opens").1.frames.pop().expect("it has three");
-    run.disk.damage(0, LOG_OFFSET + 2 * 192..LOG_OFFSET + 3 * 192, |bytes| bytes.fill(0x55));
-    let findings = |store: &mut Store<_>| store.scrub(u64::MAX).expect("the medium is read").findings;
-    assert_eq!(findings(&mut run.store), [Finding::Log { ops: 3..=3 }]);
-    let meta = SnapshotMeta { view: last.previous.0, op: 2, tag: 0 };
-    run.store.repair(&[last]).expect("it fits");
-    run.store.write_snapshot(meta, b"two ops").expect("sound media");
-    let options = Options { skip_covered: true, ..options() };
-    let (mut store, found) = Store::open_on(run.disk.media(), &options).expect("it opens");
-    assert_eq!((found.outcome, found.frames.len()), (Outcome::Clean, 1));
-    assert_eq!(findings(&mut store), []);
-}

@@ -86,6 +86,11 @@ pub enum Input {
         /// The damaged part.
         damage: Damage,
     },
+    /// The shell has read the skipped entries, see [`Output::needs_skipped`].
+    SkippedRead {
+        /// The entries, ascending. If some are damaged, only those after the damage.
+        entries: Vec<Entry>,
+    },
 }
 
 /// Damage to the store of a running member.
@@ -116,6 +121,9 @@ pub struct Output {
     /// not changed. The shell tells the application of a stop before it reports the executed ops,
     /// and of a start after them.
     pub serving: Option<bool>,
+    /// Another member needs the entries of [`StoredState::skipped`]. The shell must read them, unless it has begun to,
+    /// and must not delay other inputs meanwhile. It answers with [`Input::SkippedRead`], even if reading fails.
+    pub needs_skipped: bool,
     /// The number of executed ops.
     pub executed_ops: u64,
     /// The member cannot continue. The shell must stop the process with this line, and carry out
@@ -229,11 +237,22 @@ pub struct StoredState {
     pub control: Control,
     /// The newest snapshot.
     pub snapshot: Option<Arc<SnapshotImage>>,
+    /// The entries before `entries` that the store has but has not read.
+    pub skipped: Option<Skipped>,
     /// The log from op 1, or from an entry that the snapshot covers. Ascending and without gaps.
     pub entries: Vec<Entry>,
     /// Bytes of the log's room that are lost for a while, because a repair could not overwrite the
     /// damaged part.
     pub dead_bytes: u64,
+}
+
+/// The first entries of a stored log, which a starting member does not read because its snapshot covers them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Skipped {
+    /// The viewstamp before the first of them.
+    pub previous: Viewstamp,
+    /// The room that they take in the log, in bytes.
+    pub bytes: u64,
 }
 
 /// Settings of a replica.

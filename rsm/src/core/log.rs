@@ -130,6 +130,25 @@ impl Log {
         self.entries.push_back(Held { entry, end: self.end });
     }
 
+    /// Adds entries before the first one. The last of them must end at the base.
+    pub(crate) fn prepend(&mut self, entries: Vec<Entry>) {
+        // Sizes are totals from the start, so all later ones grow.
+        let added_bytes: u64 = entries.iter().map(|entry| entry.size_bytes() as u64).sum();
+        for held in &mut self.entries {
+            held.end += added_bytes;
+        }
+        self.end += added_bytes;
+
+        let mut end = self.start + added_bytes;
+        for entry in entries.into_iter().rev() {
+            assert_eq!(entry.viewstamp, self.base, "a log has no gaps");
+            self.base = entry.previous;
+            let size_bytes = entry.size_bytes() as u64;
+            self.entries.push_front(Held { entry: Arc::new(entry), end });
+            end -= size_bytes;
+        }
+    }
+
     /// Removes all entries above a viewstamp of the log.
     pub(crate) fn truncate_after(&mut self, viewstamp: Viewstamp) {
         assert!(self.contains(viewstamp), "a log is truncated between two entries");
@@ -259,6 +278,18 @@ mod tests {
         assert_eq!(mine.bytes(), 1000 + entry.size_bytes());
         mine.drop_prefix(6);
         assert_eq!(mine.bytes(), 0);
+    }
+
+    #[test]
+    fn prepended_entries_count_as_if_they_had_been_appended_first() {
+        let whole = log(&[(1, 3), (1, 5), (2, 6), (2, 9)]);
+        let mut mine = Log::starting_after(at(1, 5));
+        whole.from(6).into_iter().for_each(|entry| mine.append(entry));
+        mine.prepend(whole.from(1).into_iter().take(2).map(Arc::unwrap_or_clone).collect());
+        assert_eq!((mine.base(), mine.bytes()), (whole.base(), whole.bytes()));
+        for op in [0, 3, 5, 6] {
+            assert_eq!(mine.bytes_between(op, 9), whole.bytes_between(op, 9));
+        }
     }
 
     #[test]

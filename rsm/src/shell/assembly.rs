@@ -28,6 +28,7 @@ use crate::shell::storage::evidence;
 use crate::shell::storage::log_writer::{self, Writer};
 use crate::shell::storage::mirror_copy::Fetcher;
 use crate::shell::storage::record_writer::RecordWriter;
+use crate::shell::storage::skipped_reader::SkippedReader;
 use crate::shell::storage::store::{Contents, RecordStore};
 use crate::{
     Bootstrap, ClusterId, Identity, MemberId, MemoryId, Micros, Mirror, Replica, Settings, Status, StoredState,
@@ -44,6 +45,7 @@ pub(super) struct Opened<S> {
     /// The log's room in bytes.
     pub(super) log_bytes: u64,
     pub(super) contents: Contents,
+    pub(super) skipped: SkippedReader,
     /// Replaces a damaged store by an empty one. `None` in the modes that do this when they open
     /// the store.
     pub(super) begin_anew: Option<BeginAnew<S>>,
@@ -56,7 +58,8 @@ pub(super) struct Opened<S> {
 impl<S> Opened<S> {
     pub(super) fn whole(name: String, log_bytes: u64, store: S, stored: StoredState) -> Self {
         let contents = Contents::Whole(stored);
-        Opened { store, name, inline: true, log_bytes, contents, begin_anew: None, pair: None, lost: None }
+        let skipped = SkippedReader::Done;
+        Opened { store, name, inline: true, log_bytes, contents, skipped, begin_anew: None, pair: None, lost: None }
     }
 }
 
@@ -225,6 +228,7 @@ impl Parts {
             break_points,
             catch_up,
             ring,
+            skipped: SkippedReader::Done,
             state,
         }
     }

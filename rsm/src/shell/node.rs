@@ -225,8 +225,14 @@ impl Node {
         match settings.durability {
             Durability::Nvm | Durability::FullSs => {
                 let may_map = settings.durability == Durability::Nvm;
-                let options = Options { backend: *backend, ring_bytes: *ring_bytes, may_map, ..Options::default() };
-                let (store, contents) = store::open(data_dir, &options, *member)?;
+                let options = Options {
+                    backend: *backend,
+                    ring_bytes: *ring_bytes,
+                    may_map,
+                    skip_covered: true,
+                    ..Options::default()
+                };
+                let (store, contents, skipped) = store::open(data_dir, &options, *member)?;
                 let log_bytes = store.log_bytes();
                 let name = store.backend();
                 let inline = store.is_mapped();
@@ -234,7 +240,8 @@ impl Node {
                 let begin_anew: BeginAnew<nvm_log::Store> =
                     Box::new(move |store, repair| store::begin_anew(&dir, &options, store, repair));
                 let begin_anew = Some(begin_anew);
-                let opened = Opened { name, inline, log_bytes, store, contents, begin_anew, pair: None, lost: None };
+                let opened =
+                    Opened { name, inline, log_bytes, store, contents, skipped, begin_anew, pair: None, lost: None };
                 Node::start_on(opened, began, settings, application, runtime)
             }
             Durability::EpochSs => {
@@ -247,13 +254,15 @@ impl Node {
                 let tls = settings.tls.as_ref();
                 let ring_options =
                     RingOptions { dir: data_dir, memory_dir, log_bytes: *ring_bytes, peers: &peers, tls };
-                let (store, stored, fetcher) = RingStore::open(&ring_options, *member)?;
+                let (mut store, stored, fetcher) = RingStore::open(&ring_options, *member)?;
                 let finish: Finish<RingStore> = |store, copied, view| {
                     store.finish(copied, view).map(|(store, stored)| (store.pair(), store, stored))
                 };
                 let lost = fetcher.map(|fetcher| (fetcher, finish));
                 let (log_bytes, pair) = (store.log_bytes(), lost.is_none().then(|| store.pair()));
-                let opened = Opened { pair, lost, ..Opened::whole("shared memory".into(), log_bytes, store, stored) };
+                let skipped = store.take_skipped();
+                let opened =
+                    Opened { skipped, pair, lost, ..Opened::whole("shared memory".into(), log_bytes, store, stored) };
                 Node::start_on(opened, began, settings, application, runtime)
             }
         }
@@ -271,7 +280,7 @@ impl Node {
         let clock = Clock::start();
         // `inline` says that the store needs no log writer thread. `begin_anew` replaces a store that cannot be
         // repaired. In the mode `ring`, `pair` names the log's memory and its mirror. `name` describes the back end.
-        let Opened { store, name, inline, log_bytes, contents, begin_anew, pair, lost } = opened;
+        let Opened { store, name, inline, log_bytes, contents, skipped, begin_anew, pair, lost } = opened;
         let (tick, is_volatile) = (settings.timing.tick, settings.durability.is_volatile());
         // The store's identity, cluster, last view and end of the log are noted before the core consumes `contents`.
         let found = Found::of(contents.stored_state());
@@ -352,7 +361,7 @@ impl Node {
             Core::Member(mut replica) => {
                 let (writer, log_writer) = writer(store, inline, &inbox)?;
                 let ring = pair.map(|pair| RingPart::new(pair, &mut replica, clock.now(), mirror_sender));
-                let thread = ReplicaThread { ring, ..parts.replica_thread(*replica, writer, &found) };
+                let thread = ReplicaThread { ring, skipped, ..parts.replica_thread(*replica, writer, &found) };
                 spawn("replica", move || supervisor.run(|| Some((thread, log_writer))))?
             }
             // S14: the thread creates the replica only after its wait for the mirror's copy.

@@ -72,6 +72,8 @@ pub(crate) struct Member {
     pub(crate) node: Node,
     pub(crate) handle: Handle,
     pub(crate) accepting: JoinHandle<()>,
+    /// Bytes that its start has read from files.
+    pub(crate) read_bytes: u64,
 }
 
 pub(crate) struct Cluster {
@@ -153,10 +155,14 @@ impl Cluster {
         let (runtime, settings) = (tokio::runtime::Handle::current(), self.settings(id));
         // On its own thread, because a member may wait for another one of this process when it
         // starts.
-        let start = move || Node::start(settings, Words::default(), runtime).expect("starts");
-        let (node, handle) = tokio::task::spawn_blocking(start).await.expect("no panic");
+        let start = move || {
+            let before = bytes_read_by_this_thread();
+            let (node, handle) = Node::start(settings, Words::default(), runtime).expect("starts");
+            (node, handle, bytes_read_by_this_thread() - before)
+        };
+        let (node, handle, read_bytes) = tokio::task::spawn_blocking(start).await.expect("no panic");
         let accepting = tokio::spawn(accept_all(listener, handle.clone()));
-        self.members.insert(id, Member { node, handle, accepting });
+        self.members.insert(id, Member { node, handle, accepting, read_bytes });
     }
 
     pub(crate) async fn restart(&mut self, id: u64) {
@@ -234,6 +240,12 @@ impl Cluster {
         }
         assert_eq!(hashes.len(), 1);
     }
+}
+
+/// 0 on a system that does not count them.
+fn bytes_read_by_this_thread() -> u64 {
+    let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap_or_default();
+    counters.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse().ok()).unwrap_or(0)
 }
 
 async fn accept_all(listener: Listener, handle: Handle) {

@@ -10,6 +10,7 @@ mod durability;
 mod kv;
 mod loop_disk;
 mod membership;
+mod restarts;
 mod ring;
 mod scrub;
 mod shell;

@@ -17,7 +17,6 @@ enum Part {
     Caching,
     Failover,
     Recovery,
-    Index,
 }
 
 fn main() -> ExitCode {
@@ -31,7 +30,6 @@ fn run(part: Part) -> Result<(), String> {
             Part::Caching => demo::caching(&server).await,
             Part::Failover => demo::failover(&server).await,
             Part::Recovery => demo::recovery(&server).await,
-            Part::Index => demo::index().await,
         }
     }));
     // The failure comes last, where the reader looks first.

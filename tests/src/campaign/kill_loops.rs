@@ -106,13 +106,13 @@ impl Scene<'_> {
 pub(super) fn summary(returns: &[Return]) -> String {
     let found = || returns.iter().filter_map(|back| back.found.as_ref());
     format!(
-        "{} restarts: {} found a store ({} not clean) in {}, {} entries replayed, {} skipped; {} were sent a snapshot; caught up in {}",
+        "{} restarts: {} found a store ({} not clean) in {}, {} entries replayed, {} bytes skipped; {} were sent a snapshot; caught up in {}",
         returns.len(),
         found().count(),
         found().filter(|found| found.outcome != "Clean").count(),
         median_to_longest(found().map(|found| found.elapsed).collect()),
         found().map(|found| found.replayed_entries).sum::<u64>(),
-        found().map(|found| found.skipped_entries).sum::<u64>(),
+        found().map(|found| found.skipped_bytes).sum::<u64>(),
         returns.iter().filter(|back| back.caught_up.installed_op > 0).count(),
         median_to_longest(returns.iter().map(|back| back.caught_up.elapsed).collect()),
     )

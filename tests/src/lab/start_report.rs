@@ -24,10 +24,10 @@ pub struct Found {
     pub last_op: u64,
     /// Bytes of the log that were read and verified.
     pub scanned_bytes: u64,
+    /// Bytes of the log that were not read, because the snapshot covers them.
+    pub skipped_bytes: u64,
     /// Entries above the snapshot.
     pub replayed_entries: u64,
-    /// Entries that the snapshot already covers.
-    pub skipped_entries: u64,
     /// Time to open and read the store.
     pub elapsed: Duration,
 }
@@ -84,8 +84,8 @@ impl Return {
                 snapshot_bytes: number(line, "snapshot_bytes")?,
                 last_op: number(line, "last_op")?,
                 scanned_bytes: number(line, "scanned_bytes")?,
+                skipped_bytes: number(line, "skipped_bytes")?,
                 replayed_entries: number(line, "replayed_entries")?,
-                skipped_entries: number(line, "skipped_entries")?,
                 elapsed: time(line, "elapsed_ms")?,
             }),
             (None, Some(_)) => None,
@@ -107,7 +107,6 @@ impl Return {
         let found_fits = match found {
             None => !remembers && caught_up.had_op == 0,
             Some(found) => {
-                let entries = found.replayed_entries + found.skipped_entries;
                 remembers
                     && matches!(found.outcome.as_str(), "Clean" | "Torn" | "Uncertain")
                     && found.last_op > 0
@@ -116,7 +115,8 @@ impl Return {
                     && found.last_op - found.snapshot_op >= found.replayed_entries
                     && (found.last_op > found.snapshot_op) == (found.replayed_entries > 0)
                     && caught_up.had_op == found.last_op
-                    && (found.scanned_bytes > 0) == (entries > 0)
+                    && (found.scanned_bytes > 0 || found.replayed_entries == 0)
+                    && (found.skipped_bytes == 0 || found.snapshot_op > 0)
                     && (found.snapshot_bytes > 0) == (found.snapshot_op > 0)
                     && in_time(found.elapsed)
                     && found.elapsed <= caught_up.elapsed
@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     const RECOVERED: &str = "t INFO rsm::shell::store: store opened dir=/d member=1 outcome=Torn { dropped_bytes: 64 } volatile=false \
-         snapshot_op=40 snapshot_bytes=900 last_op=50 scanned_frames=20 scanned_bytes=4096 replayed_entries=10 skipped_entries=10 elapsed_ms=1.5";
+         snapshot_op=40 snapshot_bytes=900 last_op=50 scanned_frames=20 scanned_bytes=4096 skipped_bytes=8192 replayed_entries=10 elapsed_ms=1.5";
     const EMPTY: &str = "t INFO rsm: starting with an empty log and state member=1 view=3";
     const CAUGHT_UP: &str = "t INFO rsm::shell::rejoin: caught up member=1 view=3 primary=false had_op=50 installed_op=0 \
          installed_bytes=0 appended_entries=7 executed_op=57 first_ack_ms=3.25 elapsed_ms=12.5";

@@ -167,6 +167,7 @@ impl Member {
             identity: self.identity,
             control: self.image.control.clone(),
             snapshot: self.image.snapshot.clone(),
+            skipped: None,
             entries: self.image.entries.iter().map(|entry| entry.as_ref().clone()).collect(),
             dead_bytes: 0,
         };

@@ -51,6 +51,7 @@ mod scenarios;
 mod scrubs;
 mod shell;
 mod short_pauses;
+mod skipped_reads;
 mod slowness;
 mod store;
 mod store_losses;

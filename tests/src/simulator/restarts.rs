@@ -11,7 +11,7 @@ use super::invariants::{Check, Violation};
 use super::medium_plan::Durability;
 use super::plan::Workload;
 use super::ring::Pair;
-use super::store::{End, Reopened, Store, Unusable};
+use super::store::{End, Reading, Reopened, Store, Unusable};
 use super::store_losses;
 use super::world::{Event, World, draw_incarnation};
 
@@ -119,11 +119,17 @@ impl World {
     }
 
     pub(crate) fn reopened(&mut self, index: usize, reopened: Reopened) -> Check {
-        let Reopened { records, lost, released, outcome, fell_back, interruptions } = reopened;
+        let Reopened { records, lost, released, outcome, fell_back, reading, interruptions } = reopened;
         let counters = &mut self.invariants.counters;
         counters.add("entries lost in a crash", lost as u64);
         counters.add("recoveries cut short", interruptions);
         counters.add("damaged snapshots with another before them", u64::from(fell_back));
+        match reading {
+            Reading::Everything => {}
+            Reading::FullLog => counters.hit("full logs read completely"),
+            Reading::FromIndex => counters.hit("openings from the index"),
+            Reading::PastDamage => counters.hit("openings that skipped damage"),
+        }
         match outcome {
             nvm_log::Outcome::Torn { .. } => counters.hit("torn tails"),
             nvm_log::Outcome::Uncertain { .. } => counters.hit("uncertain tails"),

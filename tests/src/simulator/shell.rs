@@ -33,6 +33,8 @@ impl World {
             process.wakes = true;
         }
         let (more, count) = (process.wakes, inputs.len());
+        let has_repair_request =
+            inputs.iter().any(|input| matches!(input, Input::Message { message: Message::FetchLost { .. }, .. }));
         let clock = process.read_clock(self.now);
         let mut out = Output::default();
         for input in inputs {
@@ -52,6 +54,9 @@ impl World {
             self.schedule(1, Event::Wake(index, run));
         }
         self.note_output(index, &out);
+        if out.needs_skipped {
+            self.begin_skipped_read(index, run, has_repair_request);
+        }
         for (tag, answer) in std::mem::take(&mut out.changes) {
             self.on_change_answered(tag, &answer);
         }
@@ -308,6 +313,7 @@ fn input_code(input: &Input) -> u64 {
         Input::Damaged { .. } => 6 << 40,
         Input::Guarded { upto } => 7 << 40 | upto.map_or(0, |upto| upto.op),
         Input::NoRoom { viewstamp } => 8 << 40 | viewstamp.op,
+        Input::SkippedRead { entries } => 9 << 40 | entries.len() as u64,
     }
 }
 
@@ -341,5 +347,6 @@ fn input_brief(input: &Input) -> String {
         Input::Damaged { damage } => format!("damaged: {damage:?}"),
         Input::Guarded { upto } => format!("guarded {upto:?}"),
         Input::NoRoom { viewstamp } => format!("no room for the snapshot of {viewstamp}"),
+        Input::SkippedRead { entries } => format!("{} skipped entries are read", entries.len()),
     }
 }

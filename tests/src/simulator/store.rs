@@ -10,8 +10,10 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 
 use nvm_log::sim::{Sim, SimDisk};
-use nvm_log::{Backend, FlushMarkMode, Outcome};
-use rsm::storage::{Contents, Damaged, RecordStore, RecordWriter, WriterEvent, contents, identity_of, stored_state};
+use nvm_log::{Backend, FlushMarkMode, Outcome, SkippedFrames};
+use rsm::storage::{
+    Contents, Damaged, RecordStore, RecordWriter, WriterEvent, contents, identity_of, read_skipped, stored_state,
+};
 use rsm::{Control, Entry, Identity, Record, RecordNumber, StoredState, Viewstamp};
 
 use super::damage::Places;
@@ -59,8 +61,20 @@ pub(crate) struct Reopened {
     pub(crate) outcome: Outcome,
     /// The newest snapshot was damaged, and the one before was used.
     pub(crate) fell_back: bool,
+    pub(crate) reading: Reading,
     /// Number of interrupted openings before this one.
     pub(crate) interruptions: u64,
+}
+
+/// How much of the log an opening has read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reading {
+    Everything,
+    /// Everything, because the log is more than half full.
+    FullLog,
+    FromIndex,
+    /// From the index on, so it has not noticed damage to earlier entries.
+    PastDamage,
 }
 
 /// Result of a flush.
@@ -117,6 +131,8 @@ pub(crate) struct Store {
     writer: Option<RecordWriter<nvm_log::Store<Sim>>>,
     /// What the opening found, for the next process.
     found: Option<StoredState>,
+    /// What the opening has skipped, until the process asks for it.
+    skipped: Option<SkippedFrames>,
     /// The open store with a damaged log, and what is left of the log.
     broken: Option<(nvm_log::Store<Sim>, Damaged)>,
     boots: u64,
@@ -141,7 +157,13 @@ impl Store {
             Durability::Durable | Durability::Process => Backend::File,
         };
         let witness = if plan.flush_mark_is_sync { FlushMarkMode::Sync } else { FlushMarkMode::Lazy };
-        let options = nvm_log::Options { backend, ring_bytes: plan.log_bytes, witness, ..nvm_log::Options::default() };
+        let options = nvm_log::Options {
+            backend,
+            ring_bytes: plan.log_bytes,
+            witness,
+            skip_covered: true,
+            ..nvm_log::Options::default()
+        };
         let disk = SimDisk::forgetful(plan.unit_bytes);
         disk.set_boot_id([1; 16]);
         disk.set_gathers(plan.unit_bytes >= SECTOR_BYTES);
@@ -169,6 +191,7 @@ impl Store {
             options,
             writer: Some(RecordWriter::new(store)),
             found: Some(stored_state(recovery, identity.member).expect("it is empty and its own")),
+            skipped: None,
             broken: None,
             boots: 1,
             lost_power: false,
@@ -183,6 +206,11 @@ impl Store {
     /// Content for a starting process. Returns it once.
     pub(crate) fn take_found(&mut self) -> Option<StoredState> {
         self.found.take()
+    }
+
+    /// What the process has skipped at its start. Returns it once.
+    pub(crate) fn take_skipped(&mut self) -> Option<SkippedFrames> {
+        self.skipped.take()
     }
 
     pub(crate) fn disk(&self) -> &SimDisk {
@@ -449,7 +477,10 @@ impl Store {
         if self.mutation.accepts_damage() {
             recovery.outcome = Outcome::Clean;
         }
-        let found = match contents(recovery, self.identity.member).map(|found| found.checked_with(self.note.content)) {
+        self.skipped = recovery.skipped.clone();
+        let checked =
+            |found: Contents| found.checked_with(self.note.content).completed_if_damaged(|| self.skipped_entries());
+        let found = match contents(recovery, self.identity.member).map(checked) {
             Ok(Contents::Whole(found)) => found,
             Ok(Contents::Damaged(damaged)) => {
                 let ops = damaged.ops.clone();
@@ -461,7 +492,13 @@ impl Store {
         self.take(store, found, outcome, interruptions)
     }
 
-    /// Accepts the store for the next process if it contains what it must.
+    /// What is left of the entries that the last opening has skipped.
+    fn skipped_entries(&self) -> Vec<Entry> {
+        self.skipped.as_ref().map_or_else(Vec::new, |skipped| read_skipped(skipped, &self.disk.media().store))
+    }
+
+    /// Accepts the store for the next process if it contains what it must. That includes the skipped entries, although
+    /// the process does not get them yet.
     fn take(
         &mut self,
         store: nvm_log::Store<Sim>,
@@ -469,14 +506,24 @@ impl Store {
         outcome: Outcome,
         interruptions: u64,
     ) -> Result<Reopened, Unusable> {
-        let (durable, records) = self.explain(&found)?;
+        let mut whole = found.clone();
+        whole.entries.splice(..0, self.skipped_entries());
+        let start = whole.entries.first().map_or(last_of(&whole), |first| first.previous);
+        let reading = match found.skipped {
+            Some(skipped) if skipped.previous == start => Reading::FromIndex,
+            Some(_) => Reading::PastDamage,
+            None if store.statistics().ring_used_bytes > store.log_bytes() / 2 => Reading::FullLog,
+            None => Reading::Everything,
+        };
+
+        let (durable, records) = self.explain(&whole)?;
         let fell_back = durable.snapshot != found.snapshot;
         let lost = self.pending.len() - records.len();
-        let (durable, released) = durable.completed(&found);
+        let (durable, released) = durable.completed(&whole);
         self.forget_process(durable);
         self.writer = Some(RecordWriter::new(store));
         self.found = Some(found);
-        Ok(Reopened { records, lost, released, outcome, fell_back, interruptions })
+        Ok(Reopened { records, lost, released, outcome, fell_back, reading, interruptions })
     }
 
     /// The damage, if the log lost entries that other members must provide.

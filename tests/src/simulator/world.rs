@@ -42,6 +42,8 @@ pub(crate) enum Event {
     Arrive { to: usize, cluster: ClusterId, from: Identity, message: Message },
     /// A scrub is complete.
     Scrub(usize, Run),
+    /// A helper thread reads the entries that the process has skipped at its start.
+    ReadSkipped(usize, Run, Box<nvm_log::SkippedFrames>),
     /// The timer of a process that repairs its log.
     Mend(usize, Run),
     /// A process starts.
@@ -249,6 +251,7 @@ impl World {
             }
             Event::Mend(index, run) => return self.on_mend(index, run),
             Event::Scrub(index, run) => return self.on_scrub(index, run),
+            Event::ReadSkipped(index, run, skipped) => return self.on_read_skipped(index, run, &skipped),
             Event::Start(index) => return self.on_start(index),
             Event::Stop(index, run) => {
                 if self.unsafe_now && self.is_running(index, run) {

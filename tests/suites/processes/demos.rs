@@ -38,11 +38,6 @@ fn the_recovery_demo_passes() {
     expect_demo("recovery");
 }
 
-#[test]
-fn the_index_demo_passes() {
-    expect_demo("index");
-}
-
 /// `suites/lab.rs` runs the other scenarios.
 #[test]
 fn the_rsm_tester_script_runs_a_scenario() {

@@ -166,18 +166,32 @@ impl Cluster {
 
     /// Starts a member of the store again, after the test has killed it.
     pub(crate) fn start_member(&self, id: usize) -> Process {
+        self.start_member_of(id, &self.member_list())
+    }
+
+    /// Like [`Cluster::start_member`], with this filter for its log.
+    pub(crate) fn start_member_logging(&self, id: usize, filter: &str) -> Process {
+        Process(self.member_command(id, &self.member_list()).env("RUST_LOG", filter).spawn().expect("yfs starts"))
+    }
+
+    fn member_list(&self) -> String {
         let members = (1..).zip(self.addresses().0.split(',')).map(|(id, address): (u8, _)| format!("{id}={address}"));
-        self.start_member_of(id, &members.collect::<Vec<_>>().join(","))
+        members.collect::<Vec<_>>().join(",")
     }
 
     /// Starts a member of the store with this list of members.
     pub(crate) fn start_member_of(&self, id: usize, members: &str) -> Process {
+        Process(self.member_command(id, members).spawn().expect("yfs starts"))
+    }
+
+    fn member_command(&self, id: usize, members: &str) -> Command {
         let dir = self.dir().join(format!("store-{id}"));
         let log = std::fs::File::options().create(true).append(true).open(dir.with_extension("log")).expect("opened");
         let mut command = yfs_command();
         command.args(["store", "--log-mib=32", "--allow-volatile=true", "--id", &id.to_string(), "--cluster", members]);
         command.env("YFS_STORE_AUTO_INIT", "true");
-        Process(command.arg("--data-dir").arg(dir).stderr(log).spawn().expect("yfs starts"))
+        command.arg("--data-dir").arg(dir).stderr(log);
+        command
     }
 
     /// What `yfs check` prints.

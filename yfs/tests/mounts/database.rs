@@ -152,6 +152,42 @@ fn an_upgrade_that_is_killed_at_any_time_loses_nothing() {
 }
 
 #[test]
+fn after_a_rolling_restart_a_member_that_is_slightly_behind_copies_no_database() {
+    if !can_mount() {
+        return;
+    }
+    let cluster = Cluster::start(&["--mounts", "1"]);
+    let log = |id: usize| fs::read_to_string(cluster.dir().join(format!("store-{id}.log"))).expect("read");
+    let has_snapshot = |id: usize| {
+        let snapshot = cluster.dir().join(format!("store-{id}/snapshot-a"));
+        fs::metadata(snapshot).is_ok_and(|file| file.len() > 0)
+    };
+    let caught_up_count = |id: usize| log(id).matches(" caught up ").count();
+    let start = |id: usize| {
+        let before = caught_up_count(id);
+        let member = cluster.start_member_logging(id, "info");
+        wait_until("the member has caught up", || caught_up_count(id) > before);
+        member
+    };
+
+    // The members take their first snapshot after a sixth of the log, which is about 440 files.
+    write_files(&cluster.mount(1).join("known"), 380);
+    cluster.kill_member(3);
+    write_files(&cluster.mount(1).join("missed"), 200);
+    wait_until("the others have a snapshot", || has_snapshot(1) && has_snapshot(2));
+    let _others = [1, 2].map(|id| {
+        cluster.kill_member(id);
+        start(id)
+    });
+
+    let _lagging = start(3);
+    assert!(!log(3).contains("copying the database"), "{}", log(3));
+    assert!([1, 2].map(log).concat().contains("read the skipped log entries"));
+    assert_eq!(cluster.check(), "no errors\n");
+    cluster.signal("mount 1", Signal::KILL);
+}
+
+#[test]
 #[ignore = "slow, so tests/scripts/long runs it"]
 fn members_that_are_behind_or_lack_their_database_copy_it_under_load() {
     if !can_mount() {

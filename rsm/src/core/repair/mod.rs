@@ -58,7 +58,7 @@ const OTHERS_MAX: usize = 4 * MEMBERS_MAX;
 /// A store whose log is damaged.
 #[derive(Clone, Debug)]
 pub struct Damaged {
-    /// What the store holds. The entries are in order and have gaps.
+    /// What the store holds. The entries are in order and have gaps, and none is skipped.
     pub recovered: StoredState,
     /// The lost ops, as text.
     pub ops: String,
@@ -244,7 +244,7 @@ impl Repair {
         let dead_bytes = self.changed_entries().iter().map(|entry| entry.size_bytes() as u64).sum();
         let Repair { identity, control, snapshot, entries, .. } = self;
         let entries = entries.into_values().map(Arc::unwrap_or_clone).collect();
-        StoredState { identity, control, snapshot, entries, dead_bytes }
+        StoredState { identity, control, snapshot, skipped: None, entries, dead_bytes }
     }
 
     /// The owner of the store.

@@ -46,7 +46,8 @@ fn damaged(member: u64, entries: Vec<Entry>, last_lost: u64) -> Damaged {
     let slots = (1..=3).map(slot).collect();
     let view = View { number: 1, parent: 0, cluster: ClusterId(7), primary: MemberId(1), slots };
     let control = Control { founding: None, config: Some(paxos::Durable::after(view)) };
-    let recovered = StoredState { identity: identity(member), control, snapshot: None, entries, dead_bytes: 0 };
+    let recovered =
+        StoredState { identity: identity(member), control, snapshot: None, skipped: None, entries, dead_bytes: 0 };
     Damaged { recovered, ops: "some".into(), last_lost }
 }
 

@@ -103,6 +103,10 @@ impl<M: StateMachine> Replica<M> {
         if progress.acked >= refused || progress.probe.is_some_and(|probe| refused > probe) {
             return; // The mismatch is about a message from before the last attempt.
         }
+        if self.log.needs_skipped_for(have) {
+            out.needs_skipped = true;
+            return; // The member refuses the next retransmission, too.
+        }
         progress.outstanding.clear();
         progress.moved_at = now;
 

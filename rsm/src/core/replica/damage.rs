@@ -9,8 +9,8 @@
 //! - *A primary does not count the asker when it answers that it serves.* So a member gives up its
 //!   damaged store only if a majority serves without it.
 //! - *A running member has its log and snapshot in memory.* So it can store damaged parts again,
-//!   and no promise is in doubt. If the damaged part of the log is released already, the next
-//!   snapshot frees its room.
+//!   and no promise is in doubt. If the damaged part of the log is released already, or was skipped
+//!   at the start, the next snapshot frees its room.
 
 use std::sync::Arc;
 
@@ -30,6 +30,10 @@ impl<M: StateMachine> Replica<M> {
         out: &mut Output,
     ) {
         if self.view().is_none() {
+            return;
+        }
+        if upto.is_some() && self.log.needs_skipped_for(after) {
+            out.needs_skipped = true;
             return;
         }
         let (previous, entries) = upto.and_then(|upto| self.kept(after, upto)).unwrap_or((after, Vec::new()));
@@ -64,7 +68,7 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn on_damaged(&mut self, damage: Damage, out: &mut Output) {
         match damage {
             // The next snapshot frees the damaged part.
-            Damage::Log { op } if op <= self.log.base().op => {
+            Damage::Log { op } if !self.log.can_store_again(op) => {
                 self.want_snapshot();
             }
             Damage::Log { op } => {

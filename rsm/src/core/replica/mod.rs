@@ -22,6 +22,7 @@
 //! - `witness.rs`: members without state (S13).
 //! - `bootstrap.rs`: stores without a view: creating a cluster, or joining one (S10).
 //! - `start.rs`: loading the stored state and choosing the first role (S8, S10).
+//! - `skipped.rs`: the entries that a restarted member reads only when another one needs them.
 //! - `damage.rs`: entries for members with a damaged log, and damage to the own store (S4).
 //! - `own_log.rs`: the log, and how far it is durable, verified and committed.
 //! - `contacts.rs`: when the other members were last heard.
@@ -52,6 +53,7 @@ mod random;
 mod records;
 mod roles;
 mod rules;
+mod skipped;
 mod snapshots;
 mod start;
 mod status;
@@ -149,6 +151,7 @@ impl<M: StateMachine> Replica<M> {
             Input::Change { tag, change } => self.on_change(now, tag, change, out),
             Input::NoRoom { viewstamp } => self.on_no_room(now, viewstamp, out),
             Input::Damaged { damage } => self.on_damaged(damage, out),
+            Input::SkippedRead { entries } => self.log.on_skipped_read(entries),
         }
     }
 

@@ -5,14 +5,16 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use super::rule;
+use super::skipped::SkippedPart;
 use crate::core::log::Log;
-use crate::{Entry, RecordNumber, Viewstamp};
+use crate::{Entry, RecordNumber, Skipped, Viewstamp};
 
 /// The log, and how far it is durable, verified and committed. It can be read like a [`Log`], and
 /// changed only by the methods here.
 #[derive(Clone, Debug)]
 pub(super) struct OwnLog {
     entries: Log,
+    skipped: Option<SkippedPart>,
     /// The log is durable up to here.
     durable: Viewstamp,
     /// The mirror has a copy up to here. `None` if no mirror is needed (S14).
@@ -36,15 +38,49 @@ impl Deref for OwnLog {
 impl OwnLog {
     /// The log of a member that starts. What the snapshot holds is committed, so it counts as
     /// verified.
-    pub(super) fn new(entries: Log, snapshot: Viewstamp) -> Self {
+    pub(super) fn new(entries: Log, skipped: Option<Skipped>, snapshot: Viewstamp) -> Self {
         OwnLog {
             durable: entries.last(),
+            skipped: skipped.map(|skipped| SkippedPart::before(&entries, skipped)),
             entries,
             mirrored: None,
             unflushed: VecDeque::new(),
             verified: snapshot,
             commit: snapshot,
         }
+    }
+
+    /// Approximate room that the log takes on the medium, in bytes. Unlike [`Log::bytes`], it includes skipped entries.
+    pub(super) fn bytes(&self) -> usize {
+        self.entries.bytes().saturating_add(self.skipped.as_ref().map_or(0, SkippedPart::bytes))
+    }
+
+    /// The viewstamp before the first entry that this member can give to others, once it has read the skipped ones.
+    pub(super) fn start(&self) -> Viewstamp {
+        self.skipped.as_ref().and_then(SkippedPart::unread_after).unwrap_or(self.entries.base())
+    }
+
+    /// Whether the log reaches back to this viewstamp of another member only with the entries that are not read yet.
+    pub(super) fn needs_skipped_for(&self, theirs: Viewstamp) -> bool {
+        let reaches = |start: Viewstamp| start.op <= theirs.op && start.view <= theirs.view;
+        reaches(self.start()) && !reaches(self.entries.base())
+    }
+
+    pub(super) fn on_skipped_read(&mut self, entries: Vec<Entry>) {
+        if let Some(skipped) = &mut self.skipped {
+            skipped.add_to(&mut self.entries, entries);
+        }
+    }
+
+    /// Whether the entry with this op can be stored again from memory. The store cannot replace skipped entries, even
+    /// after they were read.
+    pub(super) fn can_store_again(&self, op: u64) -> bool {
+        op > self.entries.base().op && self.skipped.as_ref().is_none_or(|skipped| op > skipped.last_op())
+    }
+
+    /// Whether a release up to the newest snapshot, which ends at this op, would free room.
+    pub(super) fn can_release(&self, covered_op: u64) -> bool {
+        self.skipped.is_some() || self.entries.released() < covered_op
     }
 
     pub(super) fn durable(&self) -> Viewstamp {
@@ -118,6 +154,7 @@ impl OwnLog {
     /// A snapshot of another member replaces the log up to `snapshot`, in the record with this
     /// number. Entries above it stay only if the log holds the snapshot's last entry.
     pub(super) fn install(&mut self, snapshot: Viewstamp, number: RecordNumber) {
+        self.skipped = None;
         if self.entries.contains(snapshot) {
             self.entries.drop_prefix(snapshot.op);
         } else {
@@ -130,8 +167,9 @@ impl OwnLog {
         self.verify(snapshot);
     }
 
-    /// Marks the entries up to an op as not needed.
+    /// Marks the entries up to an op as not needed. Op 0 releases nothing.
     pub(super) fn release(&mut self, op: u64) {
+        self.skipped.take_if(|skipped| op > 0 && op >= skipped.last_op());
         self.entries.release(op);
     }
 

@@ -238,7 +238,7 @@ impl<M: StateMachine> Replica<M> {
         if let Some(image) = &self.snapshots.newest
             && self.is_log_half_full()
             && !self.is_witness()
-            && self.log.released() < image.viewstamp.op
+            && self.log.can_release(image.viewstamp.op)
         {
             let (image, release) = (Arc::clone(image), image.viewstamp.op);
             let record_number = self.persist(Record::Release { op: release }, out);

@@ -44,7 +44,7 @@ impl<M: StateMachine> Replica<M> {
         seed: u64,
         now: Micros,
     ) -> Result<Self, String> {
-        let StoredState { identity, control, snapshot, entries, dead_bytes } = stored;
+        let StoredState { identity, control, snapshot, skipped, entries, dead_bytes } = stored;
         if let Some(config) = &control.config {
             refuse_another_cluster(&settings.founding, &config.last)?;
         }
@@ -63,7 +63,7 @@ impl<M: StateMachine> Replica<M> {
             executed = image.viewstamp;
         }
         let log = recovered_log(entries, executed)?;
-        let mut log = OwnLog::new(log, executed);
+        let mut log = OwnLog::new(log, skipped, executed);
         log.add_dead(dead_bytes);
         let records = Records::new(now, control.clone());
         let mut replica = Replica {

@@ -297,7 +297,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn own_answer(&self, now: Micros) -> PreVote {
-        PreVote { yes: self.suspects(now), last: self.log.last(), log_start: self.log.base(), ready: self.is_ready() }
+        PreVote { yes: self.suspects(now), last: self.log.last(), log_start: self.log.start(), ready: self.is_ready() }
     }
 
     pub(super) fn on_pre_vote(&mut self, now: Micros, from: MemberId, out: &mut Output) {

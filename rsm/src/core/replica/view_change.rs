@@ -152,6 +152,7 @@ impl<M: StateMachine> Replica<M> {
         }
         match self.log.floor(after) {
             Some(have) => self.send(from, Message::Unmatched { view, have }, out),
+            None if self.log.needs_skipped_for(after) => out.needs_skipped = true,
             None => self.offer_snapshot(now, from, out),
         }
     }

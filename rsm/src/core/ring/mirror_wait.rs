@@ -31,7 +31,8 @@ impl MirrorWait {
         timing: Timing,
         now: Micros,
     ) -> (MirrorWait, Repair) {
-        let recovered = StoredState { identity, control, snapshot: None, entries: Vec::new(), dead_bytes: 0 };
+        let recovered =
+            StoredState { identity, control, snapshot: None, skipped: None, entries: Vec::new(), dead_bytes: 0 };
         let search = Repair::new(Damaged { recovered, ops: "all".into(), last_lost: u64::MAX }, configured, timing);
         (MirrorWait { deadline: now + MIRROR_TIMEOUT, is_overdue: false, is_refused: false }, search)
     }

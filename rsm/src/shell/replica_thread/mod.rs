@@ -33,6 +33,7 @@ use super::waiters::Waiters;
 use crate::core::replica::FailedAttempt;
 use crate::shell::net::link::Links;
 use crate::shell::storage::log_writer::Writer;
+use crate::shell::storage::skipped_reader::SkippedReader;
 use crate::shell::storage::store::RecordStore;
 use crate::{
     Input, MemberId, Message, Micros, Output, Record, RecordNumber, Replica, Send, SnapshotImage, Status, Viewstamp,
@@ -86,6 +87,7 @@ pub(super) struct ReplicaThread<S> {
     pub(super) catch_up: CatchUpReport,
     /// Only in the mode `ring`.
     pub(super) ring: Option<RingPart>,
+    pub(super) skipped: SkippedReader,
     pub(super) state: ThreadState,
 }
 
@@ -176,6 +178,9 @@ impl<S: RecordStore> ReplicaThread<S> {
             self.state.next_tick = now + self.tick;
             self.writer.on_tick(&self.inbox);
             self.follow_bootstrap_consent();
+            if let Some(entries) = self.skipped.poll() {
+                self.step(Input::SkippedRead { entries });
+            }
             self.step(Input::Tick);
             self.tick_ring();
             if let Some(attempt) = self.replica.take_failed_attempt() {
@@ -380,6 +385,10 @@ impl<S: RecordStore> ReplicaThread<S> {
         let is_store_working = self.write_records(&mut output.persist, has_control_record);
         if !is_store_working {
             return false;
+        }
+
+        if output.needs_skipped {
+            self.skipped.start();
         }
 
         // Before the answers, because the application may notify clients that have waited longer.

@@ -99,6 +99,7 @@ fn bench_of(slots: Vec<Slot>) -> Bench {
         identity: identity(2),
         control: Control::default(),
         snapshot: None,
+        skipped: None,
         entries: vec![],
         dead_bytes: 0,
     };
@@ -117,6 +118,7 @@ fn bench_of(slots: Vec<Slot>) -> Bench {
         break_points,
         catch_up: CatchUpReport::new(Instant::now(), 0, Default::default()),
         ring: None,
+        skipped: Default::default(),
         state: ThreadState::default(),
     };
     Bench { thread, groups, link }
@@ -229,6 +231,7 @@ fn nothing_of_a_failed_step_is_sent() {
         answers: vec![(tag, Ok(vec![1]))],
         changes: Vec::new(),
         serving: Some(true),
+        needs_skipped: false,
         executed_ops: 1,
         fault: Some("the state differs".into()),
         has_lost_entries: false,

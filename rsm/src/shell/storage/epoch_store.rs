@@ -37,7 +37,7 @@ pub(crate) fn begin_anew(
     let identity = Identity { member, incarnation: life.incarnation };
     let control = life.control.clone();
     stable.begin(life).map_err(|error| StartError::Store { dir: dir.to_owned(), error })?;
-    Ok(StoredState { identity, control, snapshot: None, entries: Vec::new(), dead_bytes: 0 })
+    Ok(StoredState { identity, control, snapshot: None, skipped: None, entries: Vec::new(), dead_bytes: 0 })
 }
 
 impl RecordStore for EpochStore {

@@ -13,5 +13,6 @@ pub(crate) mod record_writer;
 pub(crate) mod restored_store;
 pub(crate) mod ring_store;
 pub(crate) mod scrubber;
+pub(crate) mod skipped_reader;
 pub(crate) mod stable_control;
 pub(crate) mod store;

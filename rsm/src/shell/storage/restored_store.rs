@@ -174,7 +174,7 @@ mod tests {
         let (cluster, _) = make_restored_store(&settings, 1 << 50, b"state", false, &[]).expect("made");
         assert_eq!(highest_op(&settings.data_dir).expect("readable"), 1 << 50);
         let options = Options { ring_bytes: 8 << 20, ..Options::default() };
-        let (opened, contents) = store::open(&settings.data_dir, &options, MemberId(2)).expect("it is whole");
+        let (opened, contents, _) = store::open(&settings.data_dir, &options, MemberId(2)).expect("it is whole");
         let Contents::Whole(recovered) = contents else { panic!("damaged") };
         let view = recovered.control.config.expect("a view in force").last;
         assert!(view.is_well_formed() && view.cluster == cluster && cluster.may_be_named("new"));

@@ -33,6 +33,7 @@ use crate::shell::storage::epoch_store::begin_anew;
 use crate::shell::storage::format;
 use crate::shell::storage::memory_file;
 use crate::shell::storage::mirror_copy::{Copied, Fetched, Fetcher};
+use crate::shell::storage::skipped_reader::SkippedReader;
 use crate::shell::storage::stable_control::{Life, StableControl};
 use crate::shell::storage::store::{self, RecordStore, identity_of, report, start_error};
 use crate::{
@@ -46,6 +47,7 @@ pub(crate) struct RingStore {
     memory: Store,
     id: MemoryId,
     place: Place,
+    skipped: SkippedReader,
 }
 
 /// Where a member's store is, and how its memories are formatted.
@@ -78,13 +80,19 @@ impl RingStore {
         (self.id, self.control.mirror())
     }
 
+    /// Takes the reader for the entries that the opening has skipped.
+    pub(crate) fn take_skipped(&mut self) -> SkippedReader {
+        std::mem::take(&mut self.skipped)
+    }
+
     /// Opens the store, as the module documentation says. With a [`Fetcher`], the member must wait for its mirror.
     pub(crate) fn open(
         ring_options: &RingOptions<'_>,
         member: MemberId,
     ) -> Result<(RingStore, StoredState, Option<Fetcher>), StartError> {
         let RingOptions { dir, memory_dir, log_bytes, .. } = *ring_options;
-        let options = Options { backend: Backend::Shm, ring_bytes: log_bytes, ..Options::default() };
+        let options =
+            Options { backend: Backend::Shm, ring_bytes: log_bytes, skip_covered: true, ..Options::default() };
         let (mut control, found) = StableControl::open(dir, Durability::Ring, member)?;
         let place = Place { member, dir: dir.to_owned(), memory_dir: memory_dir.to_owned(), options };
         let Some(life) = found else {
@@ -112,11 +120,12 @@ impl RingStore {
             memory_file::write(dir, life.incarnation, id).map_err(at(dir))?;
         }
         report(memory_dir, &opened);
+        let skipped = SkippedReader::open(memory_dir, &opened).map_err(at(memory_dir))?;
         let stored = store::stored_state(opened, member)
             .map_err(|refusal| start_error(refusal, memory_dir.to_owned(), member))?;
         let stored = StoredState { control: life.control.clone(), ..stored };
         control.begin(life).map_err(at(dir))?;
-        Ok((RingStore { control, memory, id, place }, stored, None))
+        Ok((RingStore { control, memory, id, place, skipped }, stored, None))
     }
 
     /// Opens the store of a member without a usable memory: cases 2 and 3 of the module documentation.
@@ -209,7 +218,7 @@ impl RingStore {
         let identity = identity_of(Identity { member: place.member, incarnation: control.life().incarnation });
         let dir = &place.memory_dir;
         let memory = Store::remove(dir).and_then(|()| Store::format(dir, &place.options, identity)).map_err(at(dir))?;
-        Ok(RingStore { control, memory, id: MemoryId(rand::random()), place })
+        Ok(RingStore { control, memory, id: MemoryId(rand::random()), place, skipped: SkippedReader::Done })
     }
 
     /// Makes a filled memory the current one.
@@ -223,7 +232,7 @@ impl RingStore {
     fn state_with(&self, Copied { snapshot, entries, .. }: Copied) -> StoredState {
         let Life { incarnation, control, .. } = self.control.life().clone();
         let identity = Identity { member: self.place.member, incarnation };
-        StoredState { identity, control, snapshot, entries, dead_bytes: 0 }
+        StoredState { identity, control, snapshot, skipped: None, entries, dead_bytes: 0 }
     }
 }
 

@@ -16,14 +16,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use nvm_log::medium::Medium;
-use nvm_log::{Finding, Options, Outcome, ScrubReport, ScrubStep, Scrubbed, SnapshotMeta, Store, StoreContents};
+use nvm_log::{
+    Finding, Options, Outcome, ScrubReport, ScrubStep, Scrubbed, SkippedFrames, SnapshotMeta, Store, StoreContents,
+};
 
 use crate::core::flush_note::FlushNote;
 use crate::core::repair::{Damaged, Repair};
 use crate::shell::commit_note;
 use crate::shell::storage::format::{self, FormatError, SNAPSHOT_TAG};
+use crate::shell::storage::skipped_reader::SkippedReader;
 use crate::{
-    Control, Entry, Identity, Incarnation, MemberId, Mirror, SnapshotImage, StartError, StoredState, Viewstamp,
+    Control, Entry, Identity, Incarnation, MemberId, Mirror, Skipped, SnapshotImage, StartError, StoredState, Viewstamp,
 };
 
 /// Maximum size of a frame besides its body, in bytes.
@@ -287,6 +290,18 @@ impl Contents {
         })
     }
 
+    /// Adds the skipped entries to a log that is damaged. Its member has no replica that could ask for them, but others
+    /// may need them for their own repairs.
+    #[must_use]
+    pub fn completed_if_damaged(mut self, read_skipped: impl FnOnce() -> Vec<Entry>) -> Contents {
+        if let Contents::Damaged(Damaged { recovered, .. }) = &mut self
+            && recovered.skipped.take().is_some()
+        {
+            recovered.entries.splice(..0, read_skipped());
+        }
+        self
+    }
+
     /// The stored state, complete or not.
     pub fn stored_state(&self) -> &StoredState {
         match self {
@@ -328,7 +343,11 @@ pub(crate) fn open_or_format(
 }
 
 /// Opens or formats the member's store in `dir` and reads its content.
-pub(crate) fn open(dir: &Path, options: &Options, member: MemberId) -> Result<(Store, Contents), StartError> {
+pub(crate) fn open(
+    dir: &Path,
+    options: &Options,
+    member: MemberId,
+) -> Result<(Store, Contents, SkippedReader), StartError> {
     let in_dir = |error| StartError::Store { dir: dir.to_owned(), error };
     let (store, opened) = open_or_format(dir, options, member).map_err(in_dir)?;
     if let Outcome::Uncertain { dropped_bytes } = &opened.outcome {
@@ -338,10 +357,10 @@ pub(crate) fn open(dir: &Path, options: &Options, member: MemberId) -> Result<(S
         );
     }
     report(dir, &opened);
-    match contents(opened, member) {
-        Ok(contents) => Ok((store, contents.checked_with(commit_note::flushed_in(dir)))),
-        Err(refusal) => Err(start_error(refusal, dir.to_owned(), member)),
-    }
+    let mut skipped = SkippedReader::open(dir, &opened).map_err(in_dir)?;
+    let contents = contents(opened, member).map_err(|refusal| start_error(refusal, dir.to_owned(), member))?;
+    let contents = contents.checked_with(commit_note::flushed_in(dir)).completed_if_damaged(|| skipped.read_now());
+    Ok((store, contents, skipped))
 }
 
 /// Replaces a member's store by an empty one of a new incarnation. The new store contains the last
@@ -361,7 +380,7 @@ pub(crate) fn begin_anew(
     Store::flush(&mut store)?;
     let incarnation = Incarnation(u128::from_le_bytes(opened.identity.incarnation));
     let identity = Identity { member: former.member, incarnation };
-    Ok((store, StoredState { identity, control, snapshot: None, entries: Vec::new(), dead_bytes: 0 }))
+    Ok((store, StoredState { identity, control, snapshot: None, skipped: None, entries: Vec::new(), dead_bytes: 0 }))
 }
 
 pub(crate) fn start_error(refusal: Refusal, dir: PathBuf, member: MemberId) -> StartError {
@@ -379,7 +398,6 @@ pub(crate) fn report(dir: &Path, opened: &StoreContents) {
         return;
     }
     let snapshot_op = opened.snapshot.as_ref().map_or(0, |(meta, _)| meta.op);
-    let skipped = opened.frames.iter().filter(|frame| frame.last_op() <= snapshot_op).count();
     tracing::info!(
         dir = %dir.display(),
         member = opened.identity.member,
@@ -390,8 +408,8 @@ pub(crate) fn report(dir: &Path, opened: &StoreContents) {
         last_op = opened.last_op,
         scanned_frames = opened.scanned_frames,
         scanned_bytes = opened.scanned_bytes,
-        replayed_entries = opened.frames.len() - skipped,
-        skipped_entries = skipped,
+        skipped_bytes = opened.skipped.as_ref().map_or(0, SkippedFrames::bytes),
+        replayed_entries = opened.frames.iter().filter(|frame| frame.last_op() > snapshot_op).count(),
         elapsed_ms = opened.elapsed.as_secs_f64() * 1e3,
         "store opened",
     );
@@ -416,7 +434,11 @@ pub(super) fn decode(opened: StoreContents) -> Result<StoredState, FormatError> 
         }
         None => None,
     };
+    let skipped = opened.skipped.map(|frames| {
+        let (view, op) = frames.previous();
+        Skipped { previous: Viewstamp { view, op }, bytes: frames.bytes() }
+    });
     // Decodes one frame at a time, because a log may have gigabytes.
     let entries = opened.frames.into_iter().map(|frame| format::entry_of(&frame)).collect::<Result<_, _>>()?;
-    Ok(StoredState { identity, control, snapshot, entries, dead_bytes: 0 })
+    Ok(StoredState { identity, control, snapshot, skipped, entries, dead_bytes: 0 })
 }

@@ -5,7 +5,6 @@
 
 mod caching;
 mod failover;
-mod index;
 mod recovery;
 
 use std::time::Duration;
@@ -15,7 +14,6 @@ use tokio::time::{Instant, sleep};
 
 pub use self::caching::caching;
 pub use self::failover::failover;
-pub use self::index::index;
 pub use self::recovery::recovery;
 use super::cluster::{Cluster, DEADLINE, POLL};
 use super::failure::{Checked, wrong};

@@ -45,8 +45,10 @@ enum Crash {
 /// What the restarted member did to get its state back.
 struct Recovery {
     source: &'static str,
+    /// Bytes of its own log.
+    read_bytes: u64,
+    skipped_bytes: u64,
     replayed_entries: u64,
-    skipped_entries: u64,
     fetched_entries: u64,
 }
 
@@ -59,8 +61,8 @@ pub async fn recovery(server: &Path) -> Checked<()> {
     let case = |name, mode, parent_dir: &Path, crash| Case { name, mode, parent_dir: parent_dir.into(), crash };
     let cases = [
         case("nvm, mapped", Durability::Nvm, Path::new(SHARED_MEMORY), Crash::Process),
-        case("nvm, disk", Durability::Nvm, &disk, Crash::Process),
-        case("full-ss", Durability::FullSs, &disk, Crash::Process),
+        // On a disk, these two modes run the same code.
+        case("nvm or full-ss", Durability::Nvm, &disk, Crash::Process),
         case("ring", Durability::Ring, &disk, Crash::Process),
         case("ring, host crash", Durability::Ring, &disk, Crash::Host),
         case("epoch-ss", Durability::EpochSs, &disk, Crash::Process),
@@ -72,12 +74,13 @@ pub async fn recovery(server: &Path) -> Checked<()> {
         MISSED.len()
     );
     println!("It is then made primary, and must know the holder and the token of every lock.\n");
-    println!("mode              recovers from  replayed  skipped  fetched  in sync after   acquire");
+    println!("mode              recovers from  skipped    read  replayed  fetched  in sync after   acquire");
     for case in &cases {
         run(server, case).await?;
     }
-    println!("\nThe replayed, skipped and fetched columns count log entries. One entry can hold many acquisitions.");
-    println!("An entry is skipped if the snapshot covers it. The last column is the median latency before the crash.");
+    println!("\nA member skips the part of its log that its snapshot covers, and reads only the rest.");
+    println!("The replayed and fetched columns count log entries. One entry can hold many acquisitions.");
+    println!("The last column is the median latency before the crash.");
     println!("The disk is {}, and {SHARED_MEMORY} stands in for persistent memory.", disk.display());
     println!("Timings are from one restart with a {BUILD}. See docs/reference/performance.md#recovery for benchmarks.");
     Ok(())
@@ -118,11 +121,12 @@ async fn run(server: &Path, case: &Case) -> Checked<()> {
     let checks = stream::iter(&guards).map(|guard| expect_holder(&client, guard));
     checks.buffer_unordered(CONCURRENT_REQUESTS).try_collect::<()>().await?;
     println!(
-        "{:<17} {:<13} {:>9} {:>8} {:>8} {:>11} ms {:>6.2} ms",
+        "{:<17} {:<13} {:>5} kB {:>4} kB {:>9} {:>8} {:>11} ms {:>6.2} ms",
         case.name,
         recovery.source,
+        recovery.skipped_bytes.div_ceil(1000),
+        recovery.read_bytes.div_ceil(1000),
         recovery.replayed_entries,
-        recovery.skipped_entries,
         recovery.fetched_entries,
         in_sync_after.as_millis(),
         latencies[latencies.len() / 2].as_secs_f64() * 1e3,
@@ -191,8 +195,9 @@ fn after_process_crash(log: &str, mode: Durability) -> Checked<Recovery> {
     let Some(Return { found, caught_up }) = Return::parse(log)? else { return wrong("the member has not caught up") };
     let fetched = Recovery {
         source: "the primary",
+        read_bytes: 0,
+        skipped_bytes: 0,
         replayed_entries: 0,
-        skipped_entries: 0,
         fetched_entries: caught_up.appended_entries,
     };
     if !outlives_process(mode) {
@@ -201,13 +206,15 @@ fn after_process_crash(log: &str, mode: Durability) -> Checked<Recovery> {
             Some(found) => wrong(format!("the mode {mode} stores no log, but the member found {found:?}")),
         };
     }
-    let own_entries = found.as_ref().map_or(0, |found| found.replayed_entries + found.skipped_entries);
-    let has_copied_state = caught_up.installed_op != 0 || caught_up.appended_entries >= own_entries;
+    let has_copied_state = caught_up.installed_op != 0;
     match found {
-        Some(found) if found.replayed_entries > 0 && found.skipped_entries > 0 && !has_copied_state => {
-            let (replayed_entries, skipped_entries) = (found.replayed_entries, found.skipped_entries);
-            Ok(Recovery { source: "its own log", replayed_entries, skipped_entries, ..fetched })
-        }
+        Some(found) if found.replayed_entries > 0 && found.skipped_bytes > 0 && !has_copied_state => Ok(Recovery {
+            source: "its own log",
+            read_bytes: found.scanned_bytes,
+            skipped_bytes: found.skipped_bytes,
+            replayed_entries: found.replayed_entries,
+            ..fetched
+        }),
         _ => {
             wrong(format!("in the mode {mode}, the member did not use its snapshot and log: {found:?}, {caught_up:?}"))
         }
@@ -222,8 +229,9 @@ fn after_host_crash(log: &str) -> Checked<Recovery> {
     };
     Ok(Recovery {
         source: "its mirror",
+        read_bytes: 0,
+        skipped_bytes: 0,
         replayed_entries: 0,
-        skipped_entries: 0,
         fetched_entries: number(copied, "entries")? + number(caught_up, "appended_entries")?,
     })
 }

@@ -8,8 +8,8 @@ use crate::core::view::Fnv;
 use crate::mutant::{self, Mutant};
 use crate::{
     Bootstrap, Change, ChangeError, ClusterId, Control, Entry, Identity, Incarnation, Input, Kind, MemberId, Message,
-    Micros, Output, Record, Rejection, Replica, Settings, SnapshotImage, SnapshotPart, StateMachine, StoredState, Tag,
-    Timing, Viewstamp,
+    Micros, Output, Record, Rejection, Replica, Settings, Skipped, SnapshotImage, SnapshotPart, StateMachine,
+    StoredState, Tag, Timing, Viewstamp,
 };
 
 /// A state machine that remembers each command with its op. Its snapshots have several parts. The
@@ -95,6 +95,10 @@ pub(super) struct Medium {
     flushing: Option<(Micros, usize)>,
     /// It has no room for snapshots.
     is_full: bool,
+    /// The entries that the member has skipped at its start, until they are read.
+    skipped: Vec<Entry>,
+    /// The member has asked for them.
+    needs_skipped: bool,
 }
 
 impl Medium {
@@ -108,6 +112,8 @@ impl Medium {
             flush_time: 0,
             flushing: None,
             is_full: false,
+            skipped: Vec::new(),
+            needs_skipped: false,
         }
     }
 
@@ -159,7 +165,24 @@ impl Medium {
                 }
             }
         }
-        StoredState { identity: self.identity, control, snapshot, entries, dead_bytes: 0 }
+        StoredState { identity: self.identity, control, snapshot, skipped: None, entries, dead_bytes: 0 }
+    }
+
+    /// Like a real store, skips the entries that the snapshot covers unless the log is more than half full.
+    fn open(&mut self, log_capacity_bytes: usize) -> StoredState {
+        let mut stored = self.recovered();
+        let size_bytes = |entries: &[Entry]| entries.iter().map(Entry::size_bytes).sum::<usize>();
+        self.needs_skipped = false;
+        self.skipped.clear();
+        if let Some(image) = &stored.snapshot
+            && size_bytes(&stored.entries) <= log_capacity_bytes / 2
+        {
+            let covered = stored.entries.partition_point(|entry| entry.viewstamp.op <= image.viewstamp.op);
+            self.skipped.extend(stored.entries.drain(..covered));
+            let bytes = size_bytes(&self.skipped) as u64;
+            stored.skipped = self.skipped.first().map(|first| Skipped { previous: first.previous, bytes });
+        }
+        stored
     }
 }
 
@@ -177,6 +200,8 @@ pub(super) struct Script {
     cut: BTreeSet<(u64, u64)>,
     /// Inputs of paused members.
     piles: BTreeMap<u64, Vec<Input>>,
+    /// While this is set, no member gets its skipped entries.
+    pub(super) are_reads_held: bool,
     /// Chooses messages that are lost, by sender, receiver and content.
     loses: fn(u64, u64, &Message) -> bool,
     /// The messages that were sent, if the test records them: sender, receiver and content.
@@ -223,6 +248,7 @@ impl Script {
             gated: BTreeMap::new(),
             cut: BTreeSet::new(),
             piles: BTreeMap::new(),
+            are_reads_held: false,
             loses: |_, _, _| false,
             heard: None,
             kinds: BTreeMap::new(),
@@ -307,7 +333,7 @@ impl Script {
         if let Some(kind) = self.kinds.get(&id) {
             settings.founding.members.push((MemberId(id), format!("m{id}"), *kind));
         }
-        let recovered = self.media[&id].recovered();
+        let recovered = self.media.get_mut(&id).expect("a member of the script").open(settings.log_capacity_bytes);
         let seed = id + self.now;
         let replica = Replica::new(settings, recovered, Journal::default(), seed, self.now)?;
         self.members.insert(id, replica);
@@ -377,6 +403,18 @@ impl Script {
         self.media.get_mut(&id).expect("a member of the script").is_full = is_full;
     }
 
+    /// Whether the member waits for its skipped entries.
+    pub(super) fn needs_skipped(&self, id: u64) -> bool {
+        self.media[&id].needs_skipped
+    }
+
+    /// Reads the entries that the member has skipped.
+    pub(super) fn take_skipped(&mut self, id: u64) -> Vec<Entry> {
+        let medium = self.media.get_mut(&id).expect("a member of the script");
+        medium.needs_skipped = false;
+        std::mem::take(&mut medium.skipped)
+    }
+
     pub(super) fn isolate(&mut self, id: u64) {
         for other in self.media.keys() {
             self.cut.insert((id, *other));
@@ -434,6 +472,7 @@ impl Script {
         }
         let medium = self.media.get_mut(&id).expect("a member of the script");
         medium.records.extend(out.persist);
+        medium.needs_skipped |= out.needs_skipped;
         self.answers.extend(out.answers);
         self.changes.extend(out.changes);
         self.gated.entry(id).or_default().extend(out.send);
@@ -502,6 +541,10 @@ impl Script {
             self.deliver();
             self.now += self.settings.timing.tick;
             for id in self.members.keys().copied().collect::<Vec<_>>() {
+                if self.needs_skipped(id) && !self.are_reads_held {
+                    let entries = self.take_skipped(id);
+                    self.step(id, Input::SkippedRead { entries });
+                }
                 self.step(id, Input::Tick);
             }
         }
