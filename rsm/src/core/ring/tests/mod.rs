@@ -32,13 +32,53 @@ fn a_member_returns_to_the_ring_after_a_crash_of_its_process() {
     script.tell_of(4, 3);
     script.deliver();
     script.expect_ring(&[1, 2, 4, 5]);
-    assert!(script.delivered() <= 2 * 5, "once around, both ways: {}", script.delivered());
     assert_eq!(script.mirror(4), Some(script.memory_of(2)));
     script.start(3, false);
     script.store(3, stamp(1, 10));
     script.pass_ms(1500);
     script.expect_ring(&[1, 2, 3, 4, 5]);
     assert_eq!(script.mirror(4), Some(script.memory_of(3)));
+}
+
+/// Runs a change for rings of three to nine members, and for each member but the primary.
+fn for_each_backup(change: impl Fn(Script, u64, u64)) {
+    for count in 3..=9 {
+        for backup in 2..=count {
+            change(Script::whole(count), count, backup);
+        }
+    }
+}
+
+/// The new ring travels both ways from the member that noticed the failure, and each member passes it on once.
+#[test]
+fn removing_a_member_takes_two_messages_for_each_other_one_and_half_a_lap() {
+    for_each_backup(|mut script, count, failed| {
+        script.end(failed);
+        script.tell_of(failed % count + 1, failed);
+        let rounds = script.deliver_in_rounds();
+        script.expect_ring(&(1..=count).filter(|id| *id != failed).collect::<Vec<_>>());
+
+        // In a ring of two, both neighbours are the same member.
+        let messages = if count == 3 { 2 } else { 2 * (count - 1) };
+        assert_eq!((script.delivered() as u64, rounds as u64), (messages, count.div_ceil(2)), "{failed} of {count}");
+    });
+}
+
+/// A restarted member knows no ring, so it first asks all others. That adds two rounds.
+#[test]
+fn readmitting_a_member_takes_under_six_messages_for_each_member_and_two_more_rounds() {
+    for_each_backup(|mut script, count, failed| {
+        script.end(failed);
+        script.pass_ms(1500);
+        let before = script.delivered();
+        script.start(failed, false);
+        let rounds = script.deliver_in_rounds() as u64;
+        script.expect_ring(&(1..=count).collect::<Vec<_>>());
+
+        let messages = (script.delivered() - before) as u64;
+        assert!(messages < 6 * count, "{failed} of {count}: {messages} messages");
+        assert!(rounds <= count.div_ceil(2) + 2, "{failed} of {count}: {rounds} rounds");
+    });
 }
 
 #[test]

@@ -172,6 +172,19 @@ impl Script {
         panic!("words without end");
     }
 
+    /// Like [`Script::deliver`], but returns the number of rounds. A round delivers what the one before has sent.
+    pub(super) fn deliver_in_rounds(&mut self) -> usize {
+        for round in 0..100 {
+            if self.waiting.is_empty() {
+                return round;
+            }
+            for (from, to, word) in std::mem::take(&mut self.waiting) {
+                self.hand(from, to, word);
+            }
+        }
+        panic!("words without end");
+    }
+
     /// Delivers the waiting messages of one member, but not those that they cause.
     pub(super) fn deliver_to(&mut self, id: u64) {
         let (now, later) = std::mem::take(&mut self.waiting).into_iter().partition(|(_, to, _)| *to == id);
