@@ -74,9 +74,10 @@ fn the_lock_tester_script_finds_its_cluster_in_the_environment() {
 /// The mount tests of yfs run its demo.
 #[test]
 fn the_readme_lists_exactly_the_tested_commands() {
-    let rows = include_str!("../../../README.md").lines();
-    let listed: Vec<_> = rows.filter_map(|row| row.split_once("| `tests/scripts/")?.1.split('`').next()).collect();
-    assert_eq!(listed, ["rsm-tester", "demo caching", "demo failover", "demo recovery", "demo yfs"]);
+    let (_, table) = include_str!("../../../README.md").split_once("| demo |\n").expect("the table of the parts");
+    let rows = table.lines().skip(1).take_while(|row| row.starts_with('|'));
+    let listed: BTreeSet<_> = rows.filter_map(|row| row.rsplit('`').nth(1)).collect();
+    assert_eq!(listed, ["demo caching", "demo failover", "demo recovery", "demo yfs", "rsm-tester"].into());
 }
 
 /// The third-party crates of a build, each with its features.
