@@ -12,7 +12,7 @@ from servers import clean_environment
 
 def test_the_counter_continues_after_a_restart_of_the_cluster(tmp_path: Path) -> None:
     page = (ROOT / "docs/tutorial.md").read_text()
-    (program,) = re.findall("```python\n(.*?)```", page, re.DOTALL)
+    program, _ = re.findall("```python\n(.*?)```", page, re.DOTALL)
     (tmp_path / "count.py").write_text(program)
 
     def count_in_a_new_cluster(times: int) -> list[str]:

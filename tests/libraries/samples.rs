@@ -19,7 +19,7 @@ const COMMANDS: &[&str] = &["sh", "console", "text", "ini", "nginx", "toml", "ya
 /// Page, language, number of tested samples, and their test. Without a number, the test finds new samples by itself.
 const PROGRAMS: &[(&str, &str, Option<usize>, &str)] = &[
     ("README.md", "python", Some(1), "clients/python/tests/test_leaders.py"),
-    ("docs/tutorial.md", "python", Some(1), "clients/python/tests/test_leaders.py"),
+    ("docs/tutorial.md", "python", Some(2), "clients/python/tests/test_leaders.py"),
     ("docs/clients/python.md", "python", Some(13), "clients/python/tests/test_guide.py"),
     ("docs/clients/contract.md", "python", None, "clients/python/tests/test_guide.py"),
     ("docs/clients/node.md", "js", Some(11), "clients/node/tests/guide.test.mjs"),

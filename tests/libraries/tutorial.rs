@@ -1,4 +1,4 @@
-//! Runs the commands of the tutorial's second terminal. The tests of the Python library run its program.
+//! Runs the commands of the tutorial's second terminal. The tests of the Python library run its scripts.
 
 use std::path::Path;
 use std::process::Command;

@@ -206,6 +206,12 @@ def test_copies_of_the_program_in_the_tutorial_lose_no_update(tmp_path):
     assert lines == [f"the counter is {n}\n" for n in (2, 3, 4)]
 
 
+def test_the_cache_in_the_tutorial_reads_its_file_once_after_each_write(tmp_path):
+    command = [sys.executable, "-c", example("docs/tutorial.md", "lru_cache")]
+    output = subprocess.check_output(command, cwd=tmp_path, text=True)
+    assert output == "reading the file\n" * 2
+
+
 def test_the_program_in_the_readme_takes_a_lock():
     command = [sys.executable, "-c", example("README.md", "plumeria.Client")]
     output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
