@@ -16,6 +16,8 @@ const UNDECIDED_ONE_IN: u64 = 100;
 const VOLATILE_SEEDS: std::ops::RangeInclusive<u64> = 1..=60;
 /// Seeds in which most media are damaged at once.
 const DAMAGED_SEEDS: std::ops::RangeInclusive<u64> = 1..=150;
+/// The same, but the first few of them reach the rare cases of a start from the index.
+const INDEX_SEEDS: std::ops::RangeInclusive<u64> = 41..=400;
 /// For each injected bug, the seed that caught it when the list was written. The search starts with
 /// it.
 #[cfg(feature = "mutants")]
@@ -147,7 +149,7 @@ fn members_that_start_from_the_index_survive_damage_and_full_logs() {
         "skipped entries read",
         "skipped entries read for a repair",
     ];
-    expect_branches(DAMAGED_SEEDS, &options, &names);
+    expect_branches(INDEX_SEEDS, &options, &names);
 }
 
 /// The cluster recovers from the scenario through this branch. With the injected bug, it violates the rule.
