@@ -29,28 +29,24 @@
 //! A snapshot is the state at one op. An op at or below `applied` is not executed again, whether it
 //! comes from the log or from a batch that begins before the snapshot.
 
-mod few;
+mod locks;
 mod permits;
 mod records;
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use lock_protocol::{LockName, Mode, SessionId, SessionOptions};
+use lock_protocol::{SessionId, SessionOptions};
 use rsm::{RunningHash, SnapshotPart};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use self::locks::{Held, take_locks};
 use self::permits::{CountsRecord, take_marks, take_permits};
-use self::records::{
-    ForcedRecord, LockRecord, LockRecordV7, OwnerRecord, SessionRecordV3, SessionRecordV6, WaiterRecordV3,
-    WaiterRecordV6, check_recoveries,
-};
+use self::records::{ForcedRecord, OwnerRecord, SessionRecordV3, SessionRecordV6, check_recoveries};
 use super::Machine;
 use super::apply::OP_END;
 use super::effects::Effects;
 use super::limits::Limits;
-use super::lock::Lock;
 use super::restored::{may_wait, take_wait};
 use super::sessions::{Session, Sessions};
 use super::statistics::Statistics;
@@ -62,9 +58,6 @@ use crate::mutant::{self, Mutant};
 
 /// "PLUMLK", then the version of the format.
 const MAGIC_NAME: [u8; 7] = *b"PLUMLK\x00";
-
-/// Size of the shortest record of a lock. A wrong count in the header thus cannot claim much memory.
-const LOCK_RECORD_MIN_BYTES: usize = 10;
 
 /// The format of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd)]
@@ -130,9 +123,6 @@ struct HeaderRecord {
     sessions: u64,
     locks: u64,
 }
-
-/// The names that each session holds, in order, and how many of them are exclusive.
-type Held = BTreeMap<SessionId, (Vec<LockName>, u64)>;
 
 /// What a snapshot in parts writes next.
 #[derive(Clone, Copy, Debug)]
@@ -356,35 +346,6 @@ fn take_sessions(
     Ok((sessions, forced))
 }
 
-/// Reads the locks, and enters their waiters into the sessions. Also returns what each session holds.
-fn take_locks(
-    rest: &mut &[u8],
-    header: &HeaderRecord,
-    format: Format,
-    sessions: &mut Sessions,
-) -> Result<(Vec<(LockName, Lock)>, Held), SnapshotError> {
-    let room = usize::try_from(header.locks).unwrap_or(usize::MAX).min(rest.len() / LOCK_RECORD_MIN_BYTES);
-    let mut locks: Vec<(LockName, Lock)> = Vec::with_capacity(room);
-    let mut held = Held::new();
-    for _ in 0..header.locks {
-        let (name, lock) = match format {
-            Format::V3 => take::<LockRecord<WaiterRecordV3>>(rest)?.check(header, sessions)?,
-            Format::V6 => take::<LockRecord<WaiterRecordV6>>(rest)?.check(header, sessions)?,
-            Format::V7 | Format::V8 | Format::V9 | Format::V10 | Format::V11 => {
-                take::<LockRecordV7>(rest)?.check(header, sessions)?
-            }
-        };
-        check(locks.last().is_none_or(|(last, _)| *last < name), "locks are out of order")?;
-        for grant in lock.holders() {
-            let (names, exclusive) = held.entry(grant.session).or_default();
-            names.push(name.clone());
-            *exclusive += u64::from(grant.mode() == Mode::Exclusive);
-        }
-        locks.push((name, lock));
-    }
-    Ok((locks, held))
-}
-
 /// Gives each session the index of the locks that it holds.
 fn enter_held(held: Held, sessions: &mut Sessions) -> Result<(), SnapshotError> {
     for (session, (names, exclusive)) in held {
@@ -440,27 +401,12 @@ impl Object<SessionId> for Session {
     }
 }
 
-impl Object<LockName> for Lock {
-    fn changed(&self) -> u64 {
-        self.last_changed()
-    }
-
-    fn write(&self, name: &LockName, format: Format, bytes: &mut Vec<u8>) {
-        match format {
-            Format::V3 => put(bytes, &LockRecord::of(name, self, WaiterRecordV3::of)),
-            Format::V6 => put(bytes, &LockRecord::of(name, self, WaiterRecordV6::of)),
-            Format::V7 | Format::V8 | Format::V9 | Format::V10 | Format::V11 => {
-                put(bytes, &LockRecordV7::of(name, self))
-            }
-        }
-    }
-}
-
 fn put(bytes: &mut Vec<u8>, record: &impl Serialize) {
     postcard::to_extend(record, bytes).expect("postcard fails only for sequences of unknown length");
 }
 
-/// Decodes the next record, and advances `rest` behind it.
+/// Decodes the next record, and advances `rest` behind it. Inlining keeps the fields of a lock in registers.
+#[inline(always)]
 fn take<T: DeserializeOwned>(rest: &mut &[u8]) -> Result<T, SnapshotError> {
     let (record, behind) = postcard::take_from_bytes(rest).map_err(|_| SnapshotError::Encoding)?;
     *rest = behind;

@@ -1,4 +1,4 @@
-//! The records of a snapshot, and the checks when they are read.
+//! The records of sessions in a snapshot, and the checks when they are read.
 //!
 //! postcard writes the fields of a struct one after the other, with nothing around them. So a
 //! record of format 6 consists of the bytes of the record of format 3 and additional fields.
@@ -13,17 +13,13 @@ use lock_protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::few::Few;
 use super::{HeaderRecord, SnapshotError, check};
 use crate::core::machine::force::{FORCED_MAX, Forced};
-use crate::core::machine::lock::{FullLock, Grant, Lock};
 use crate::core::machine::owners::Owner;
-use crate::core::machine::queue::{Queue, Waiter};
 use crate::core::machine::recovery::Turn;
 use crate::core::machine::retained::Retention;
 use crate::core::machine::sessions::{Session, Sessions};
 use crate::core::machine::table::Table;
-use crate::core::machine::values::GrantValue;
 use crate::core::machine::window::{Done, Window};
 
 #[derive(Serialize, Deserialize)]
@@ -56,45 +52,6 @@ pub(super) struct OwnerRecord {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct LockRecord<W> {
-    pub(super) name: LockName,
-    changed: u64,
-    holders: Few<HolderRecord>,
-    waiters: Vec<W>,
-}
-
-#[derive(Serialize, Deserialize)]
-pub(super) struct LockRecordV7 {
-    v6: LockRecord<WaiterRecordV6>,
-    /// By session.
-    values: Vec<(SessionId, GrantValue)>,
-}
-
-#[derive(Serialize, Deserialize)]
-struct HolderRecord {
-    session: SessionId,
-    token: FencingToken,
-    mode: Mode,
-    acquire: RequestNumber,
-    since_us: u64,
-}
-
-#[derive(Serialize, Deserialize)]
-pub(super) struct WaiterRecordV3 {
-    place: u64,
-    session: SessionId,
-    mode: Mode,
-    acquire: RequestNumber,
-    since_us: u64,
-}
-
-#[derive(Serialize, Deserialize)]
-pub(super) struct WaiterRecordV6 {
-    v3: WaiterRecordV3,
-    is_set: bool,
-}
-
-#[derive(Serialize, Deserialize)]
 pub(super) struct ForcedRecord {
     pub(super) name: LockName,
     token: FencingToken,
@@ -106,12 +63,6 @@ pub(super) struct ForcedRecord {
 impl From<SessionRecordV3> for SessionRecordV6 {
     fn from(v3: SessionRecordV3) -> SessionRecordV6 {
         SessionRecordV6 { v3, options: SessionOptions::default(), retention: None }
-    }
-}
-
-impl From<WaiterRecordV3> for WaiterRecordV6 {
-    fn from(v3: WaiterRecordV3) -> WaiterRecordV6 {
-        WaiterRecordV6 { v3, is_set: false }
     }
 }
 
@@ -184,115 +135,6 @@ impl SessionRecordV6 {
             forced: BTreeMap::new(),
         };
         Ok((v3.id, session))
-    }
-}
-
-impl HolderRecord {
-    fn of(grant: &Grant) -> HolderRecord {
-        let Grant { session, acquire, since_us, .. } = *grant;
-        HolderRecord { session, token: grant.token(), mode: grant.mode(), acquire, since_us }
-    }
-
-    fn grant(&self) -> Grant {
-        Grant::new(self.session, self.acquire, self.since_us, self.token, self.mode)
-    }
-}
-
-impl WaiterRecordV3 {
-    pub(super) fn of((place, waiter): (u64, &Waiter)) -> WaiterRecordV3 {
-        let Waiter { session, acquire, mode, since_us, .. } = *waiter;
-        WaiterRecordV3 { place, session, mode, acquire, since_us }
-    }
-}
-
-impl WaiterRecordV6 {
-    pub(super) fn of((place, waiter): (u64, &Waiter)) -> WaiterRecordV6 {
-        WaiterRecordV6 { v3: WaiterRecordV3::of((place, waiter)), is_set: waiter.is_set }
-    }
-}
-
-impl<W> LockRecord<W> {
-    pub(super) fn of(name: &LockName, lock: &Lock, waiter: impl Fn((u64, &Waiter)) -> W) -> LockRecord<W> {
-        let holders = match lock {
-            Lock::Simple(grant) => Few::One([HolderRecord::of(grant)]),
-            Lock::Full(full) => Few::Any(full.holders.values().map(HolderRecord::of).collect()),
-        };
-        let queue = lock.queue().into_iter().flat_map(|queue| queue.iter());
-        LockRecord { name: name.clone(), changed: lock.last_changed(), holders, waiters: queue.map(waiter).collect() }
-    }
-}
-
-impl<W: Into<WaiterRecordV6>> LockRecord<W> {
-    /// Checks the record and returns the lock. Enters its waiters into the indexes of their
-    /// sessions, but not its holders.
-    pub(super) fn check(
-        self,
-        header: &HeaderRecord,
-        sessions: &mut Sessions,
-    ) -> Result<(LockName, Lock), SnapshotError> {
-        check(self.changed <= header.applied, "a lock was changed by a later op")?;
-        for record in self.holders.iter() {
-            check((1..=self.changed).contains(&record.token.0), "a lock was granted by a later op")?;
-            check(self.holders.len() == 1 || record.mode == Mode::Shared, "holders conflict")?;
-        }
-        check(self.holders.is_sorted_by(|a, b| a.session < b.session), "holders are out of order")?;
-
-        // The usual lock has not changed since its only grant, whose token is the number of its op. Such a lock has a
-        // short form that saves memory.
-        if let [holder] = &self.holders[..]
-            && self.waiters.is_empty()
-            && holder.token.0 == self.changed
-        {
-            return Ok((self.name, Lock::Simple(holder.grant())));
-        }
-
-        let holders: BTreeMap<_, _> = self.holders.iter().map(|holder| (holder.session, holder.grant())).collect();
-        // A lock with waiters can lack a holder, because a lock set at the head can still wait for another lock.
-        check(!holders.is_empty() || !self.waiters.is_empty(), "a lock has no holder")?;
-
-        // A waiter's place is the number of the op with which it joined the queue.
-        let mut queue = Queue::default();
-        let mut last = 0;
-        for record in self.waiters {
-            let WaiterRecordV6 { v3, is_set } = record.into();
-            let WaiterRecordV3 { place, session, mode, acquire, since_us } = v3;
-            check(last < place && place <= self.changed, "a queue is out of order")?;
-            last = place;
-            let owner = sessions.get_mut(session).ok_or(SnapshotError::Contradiction("a waiter has no session"))?;
-            check(!holders.contains_key(&session), "a session waits for what it holds")?;
-            check(owner.waiting.insert(self.name.clone(), place).is_none(), "a session waits twice for a lock")?;
-            queue.join(place, Waiter { session, acquire, mode, since_us, is_set });
-        }
-        Ok((self.name, Lock::Full(Box::new(FullLock { holders, queue, ..FullLock::unheld(self.changed) }))))
-    }
-}
-
-impl LockRecordV7 {
-    pub(super) fn of(name: &LockName, lock: &Lock) -> LockRecordV7 {
-        let values = match lock {
-            Lock::Simple(_) => Vec::new(),
-            Lock::Full(full) => full.values.iter().map(|(&session, value)| (session, value.clone())).collect(),
-        };
-        LockRecordV7 { v6: LockRecord::of(name, lock, WaiterRecordV6::of), values }
-    }
-
-    /// Like [`LockRecord::check`].
-    pub(super) fn check(
-        self,
-        header: &HeaderRecord,
-        sessions: &mut Sessions,
-    ) -> Result<(LockName, Lock), SnapshotError> {
-        let (name, mut lock) = self.v6.check(header, sessions)?;
-        check(self.values.is_sorted_by(|a, b| a.0 < b.0), "values are out of order")?;
-        check(self.values.iter().all(|(session, _)| lock.holder(*session).is_some()), "a value has no holder")?;
-        if !self.values.is_empty() {
-            // The short form means that the lock has not changed since its grant, but publishing is a later change.
-            let Lock::Full(full) = &mut lock else {
-                return Err(SnapshotError::Contradiction("a value was published by the op that granted its lock"));
-            };
-            full.values = self.values.into_iter().collect();
-        }
-        Ok((name, lock))
     }
 }
 
