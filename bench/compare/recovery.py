@@ -29,11 +29,10 @@ from clusters import MEMBERS, VARIABLES, Command, Etcd, Plumeria, addresses
 from recovery_report import DEFAULT_MODE, IN_MEMORY, Result, plot, table
 from workers import Load, Workers
 
-# The name of each column, with its mode.
+# The name of each column, with its mode. On a disk, full-ss runs the same code as nvm.
 MODES = {
     IN_MEMORY: "nvm",
     DEFAULT_MODE: "nvm",
-    "full-ss": "full-ss",
     "ring": "ring",
     "epoch-ss": "epoch-ss",
 }

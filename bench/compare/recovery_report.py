@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from report import markdown, short
 
 # The columns with the data directory in memory, and with the default settings.
-IN_MEMORY, DEFAULT_MODE = "nvm, mapped", "nvm, disk"
+IN_MEMORY, DEFAULT_MODE = "nvm, mapped", "nvm or full-ss"
 COLOURS = ["#0072b2", "#56b4e9", "#009e73", "#e69f00", "#d55e00", "#777", "#cc79a7"]
 # Size of a plot, and the space to its left and above it.
 WIDTH, HEIGHT, MARGIN = 300, 190, 65
