@@ -172,6 +172,8 @@ fn skipped_entries_that_were_released_while_they_were_read_stay_released() {
     assert_eq!(snapshots(&script, 1).len(), 2);
     script.step(1, Input::SkippedRead { entries });
     assert_eq!(first_op(&script, 1), first_before);
+    let log_bytes = script.members[&1].status().log_bytes;
+    assert!(log_bytes < SNAPSHOT_EVERY_BYTES * 3 / 2, "their room is free: {log_bytes} bytes are used");
 }
 
 #[test]
