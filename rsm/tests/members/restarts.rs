@@ -83,7 +83,7 @@ async fn with_lagging_member(dir: &tempfile::TempDir, durability: Durability) ->
     cluster.agree(COVERED).await;
     take_snapshots(&cluster, &[1, 2]).await;
     for id in [1, 2] {
-        cluster.stop(id).await;
+        cluster.kill(id).await;
         cluster.restart(id).await;
         status(cluster.handle(id), |status| status.serving).await;
     }
