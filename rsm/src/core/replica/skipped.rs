@@ -3,8 +3,8 @@
 //! # Invariant
 //!
 //! The newest intact snapshot and the entries after it contain everything that the member has acknowledged, and they
-//! are verified before it takes part. Older entries only serve others: members that lag, members that repair their
-//! logs, and a new primary that fetches this log. They are verified before they are used.
+//! are verified before it takes part. Older entries serve members that lag, members that repair their logs, a new
+//! primary that fetches this log, and the fallback to the previous snapshot. They are verified before they are used.
 //!
 //! # Why it is safe
 //!
