@@ -106,7 +106,8 @@ impl Scene<'_> {
 pub(super) fn summary(returns: &[Return]) -> String {
     let found = || returns.iter().filter_map(|back| back.found.as_ref());
     format!(
-        "{} restarts: {} found a store ({} not clean) in {}, {} entries replayed, {} bytes skipped; {} were sent a snapshot; caught up in {}",
+        "{} restarts: {} found a store ({} not clean) in {}, {} entries replayed, {} bytes skipped; {} were \
+         sent a snapshot; caught up in {}",
         returns.len(),
         found().count(),
         found().filter(|found| found.outcome != "Clean").count(),
