@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from report import markdown, short
 
 # The columns with the data directory in memory, and with the default settings.
-IN_MEMORY, DEFAULT_MODE = "nvm, mapped", "nvm, disk"
+IN_MEMORY, DEFAULT_MODE = "nvm, mapped", "nvm or full-ss"
 COLOURS = ["#0072b2", "#56b4e9", "#009e73", "#e69f00", "#d55e00", "#777", "#cc79a7"]
 # Size of a plot, and the space to its left and above it.
 WIDTH, HEIGHT, MARGIN = 300, 190, 65
@@ -21,7 +21,7 @@ class Result:
     is_cold: bool
     seconds: float
     sent_bytes: int
-    skipped_entries: int | None
+    skipped_bytes: int | None
     use_seconds: float
     uses_per_second: float
 
@@ -47,8 +47,8 @@ def table(results: list[Result], has_slow_disks: bool) -> str:
         rows[f"{most:,} locks, traffic, MB"] = [
             short(it.sent_bytes / 1e6) for it in largest
         ]
-        rows[f"{most:,} locks, skipped entries"] = [
-            "" if it.skipped_entries is None else str(it.skipped_entries)
+        rows[f"{most:,} locks, log skipped, MB"] = [
+            "" if it.skipped_bytes is None else short(it.skipped_bytes / 1e6)
             for it in largest
         ]
     head = ["", *(it.system for it in largest)]

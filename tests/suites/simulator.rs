@@ -16,6 +16,8 @@ const UNDECIDED_ONE_IN: u64 = 100;
 const VOLATILE_SEEDS: std::ops::RangeInclusive<u64> = 1..=60;
 /// Seeds in which most media are damaged at once.
 const DAMAGED_SEEDS: std::ops::RangeInclusive<u64> = 1..=150;
+/// The same, but the first few of them reach the rare cases of a start from the index.
+const INDEX_SEEDS: std::ops::RangeInclusive<u64> = 41..=400;
 /// For each injected bug, the seed that caught it when the list was written. The search starts with
 /// it.
 #[cfg(feature = "mutants")]
@@ -134,6 +136,20 @@ fn members_whose_logs_are_damaged_at_once_repair_each_other() {
     let options = Options { damage_many: true, ..Options::default() };
     let names = ["logs damaged at once", "entries given by a log that is damaged itself", "logs repaired by others"];
     expect_branches(DAMAGED_SEEDS, &options, &names);
+}
+
+#[test]
+fn members_that_start_from_the_index_survive_damage_and_full_logs() {
+    let options = Options { damage_many: true, durability: Some(Durability::Durable), ..Options::default() };
+    let names = [
+        "openings from the index",
+        "openings that skipped damage",
+        "damaged snapshots with another before them",
+        "full logs read completely",
+        "skipped entries read",
+        "skipped entries read for a repair",
+    ];
+    expect_branches(INDEX_SEEDS, &options, &names);
 }
 
 /// The cluster recovers from the scenario through this branch. With the injected bug, it violates the rule.
