@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import logging
 import os
 import random
 import signal
@@ -16,11 +17,11 @@ SHARDS = [f"{PREFIX}shards/{n}" for n in range(int(os.environ.get("SHARDS", "12"
 
 async def work(shard: str, held: plumeria.AsyncHeld) -> None:
     """Replace this with your own work, and fence its writes with `held`."""
-    print(f"{os.getpid()} starts {shard} with token {held.token}", flush=True)
+    logging.info("starts %s with token %d", shard, held.token)
     try:
         await asyncio.Event().wait()
     finally:
-        print(f"{os.getpid()} stops {shard}", flush=True)
+        logging.info("stops %s", shard)
 
 
 async def until_lost(
@@ -90,4 +91,5 @@ async def main() -> None:
 
 
 if __name__ == "__main__":
+    logging.basicConfig(level=logging.INFO, format="%(process)d %(message)s")
     asyncio.run(main())
