@@ -108,9 +108,11 @@ def publish(results: Results, added_ms: float, about: str) -> None:
     everything = columns_of(OURS, False) | peers
     some = {("go", False): "Go", ("go", True): "Go, TLS"}
     some |= columns_of(("http", "lockctl"), False) | peers
+    # The crowd waits for this machine's CPU, which hides the added delays.
+    counted = {key: row for key, row in results.items() if key != "crowd"}
     texts = {
         "network": f"{about}\n\n{table('ms', results, everything, time_of)}",
-        "counts": table("counts", results, some, counter(added_ms, 0)),
+        "counts": table("counts", counted, some, counter(added_ms, 0)),
     }
     PAGE.write_text(filled(PAGE, texts))
     README.write_text(filled(README, {"network": headlines(results, about)}))

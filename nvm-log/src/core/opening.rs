@@ -126,7 +126,8 @@ fn scan_from_index<M: Medium>(
     marks: &FlushMarks,
     options: &Options,
 ) -> Result<Option<(Scan, Head)>, Error> {
-    if !options.skip_covered {
+    // The reason for the second condition is below. Testing it here spares such a log a scan.
+    if !options.skip_covered || (!record.bridges.is_empty() && !mutant::is(Mutant::TrustedIndex)) {
         return Ok(None);
     }
     let Some(start) = start_after_snapshot(record, superblock) else { return Ok(None) };
@@ -136,7 +137,7 @@ fn scan_from_index<M: Medium>(
 
     // A repair can have replaced the frames at the stored position. They are still whole, so they would lead to the
     // repair as if to damage, and a bridge over that would cut the real log. Only a scan from the head can tell.
-    let has_had_damage = is_corrupt(&scan) || !record.bridges.is_empty() || !scan.bridges.is_empty();
+    let has_had_damage = is_corrupt(&scan) || !scan.bridges.is_empty();
     // A caller that is short of space needs to know exactly what takes it.
     let is_half_full = scan.log.used_bytes() > superblock.geometry.log_bytes / 2;
     if (has_had_damage && !mutant::is(Mutant::TrustedIndex)) || is_half_full {

@@ -66,7 +66,7 @@ pub struct Options {
     /// like any other.
     pub may_map: bool,
     /// Whether an opening leaves the frames that the newest snapshot contains unread, see
-    /// [`crate::SkippedFrames`]. It still reads a log that is damaged or more than half full.
+    /// [`crate::SkippedFrames`]. It still reads a log that is damaged, repaired or more than half full.
     pub skip_covered: bool,
 }
 

@@ -67,8 +67,12 @@ impl<M: StateMachine> Replica<M> {
     /// Stores a damaged part of the log or the snapshot again.
     pub(super) fn on_damaged(&mut self, damage: Damage, out: &mut Output) {
         match damage {
-            // The next snapshot frees the damaged part.
+            // The next snapshot frees the damaged part. Skipped entries need not wait for it, because the disk may have
+            // no room for one, and the store cannot repair later entries while they remain.
             Damage::Log { op } if !self.log.can_store_again(op) => {
+                if self.log.has_skipped() {
+                    self.release_covered(out);
+                }
                 self.want_snapshot();
             }
             Damage::Log { op } => {

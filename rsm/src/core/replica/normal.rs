@@ -201,14 +201,16 @@ impl<M: StateMachine> Replica<M> {
                 continue;
             }
 
+            progress.rewind(now);
+            if self.log.needs_skipped_for(progress.sent) {
+                out.needs_skipped = true;
+                continue;
+            }
             if is_up {
                 // The interval doubles, so that copies do not fill a slow link.
                 progress.backoff.on_repeated();
             }
-            progress.rewind(now);
-            if self.log.needs_skipped_for(progress.sent) {
-                out.needs_skipped = true;
-            } else if !self.log.contains(progress.sent)
+            if !self.log.contains(progress.sent)
                 || is_snapshot_smaller(self.snapshots.newest(), &self.state, &self.log, progress.sent)
             {
                 need_snapshot.push(*member);

@@ -78,6 +78,10 @@ impl OwnLog {
         op > self.entries.base().op && self.skipped.as_ref().is_none_or(|skipped| op > skipped.last_op())
     }
 
+    pub(super) fn has_skipped(&self) -> bool {
+        self.skipped.is_some()
+    }
+
     /// Whether a release up to the newest snapshot, which ends at this op, would free room.
     pub(super) fn can_release(&self, covered_op: u64) -> bool {
         self.skipped.is_some() || self.entries.released() < covered_op

@@ -8,7 +8,7 @@
 //!
 //! # Why it is safe
 //!
-//! - *No promise rests on them.* Until they are read, the log is like one that has released them.
+//! - *No acknowledgement rests on them.* Until they are read, the log is like one that has released them.
 //! - *Only this log's own entries are added.* They must form a chain that ends at the base, and two logs that share a
 //!   viewstamp are the same up to it. They are dropped if they were released while the shell read them.
 //! - *They count as used room until they are released*, so the member cannot overfill its store.
@@ -17,7 +17,8 @@
 //!
 //! A request that the skipped entries could answer is ignored until they are read, as if it had been lost, and its
 //! sender repeats it. Any earlier answer would say that the entries are gone. A lagging member would then copy the
-//! whole state, and a member with a damaged log could give up its store.
+//! whole state, and a member with a damaged log could give up its store. If the read takes seconds, that member can
+//! still do so, but only because a majority serves without it.
 
 use crate::core::log::Log;
 use crate::{Entry, Skipped, Viewstamp};

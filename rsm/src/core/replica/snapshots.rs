@@ -235,8 +235,15 @@ impl<M: StateMachine> Replica<M> {
     /// Releases the log up to the newest snapshot if it is more than half full. This frees a full
     /// log after a restart, when there is nothing to execute and so no new snapshot to take.
     fn make_room(&mut self, out: &mut Output) {
+        if self.is_log_half_full() {
+            self.release_covered(out);
+        }
+    }
+
+    /// Releases the log up to the newest snapshot, unless another snapshot is under way.
+    pub(super) fn release_covered(&mut self, out: &mut Output) {
         if let Some(image) = &self.snapshots.newest
-            && self.is_log_half_full()
+            && !self.snapshots.is_under_way()
             && !self.is_witness()
             && self.log.can_release(image.viewstamp.op)
         {

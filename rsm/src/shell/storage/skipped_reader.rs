@@ -82,6 +82,10 @@ pub fn read_skipped(skipped: &SkippedFrames, medium: &impl Medium) -> Vec<Entry>
     match read() {
         Ok(entries) => {
             tracing::info!(entries = entries.len(), bytes = skipped.bytes(), "read the skipped log entries");
+            let (_, previous_op) = skipped.previous();
+            if entries.first().is_none_or(|first| first.previous.op > previous_op) {
+                tracing::warn!("some older log entries are damaged, so lagging members may get a snapshot instead");
+            }
             entries
         }
         Err(error) => {

@@ -295,8 +295,9 @@ impl Contents {
     #[must_use]
     pub fn completed_if_damaged(mut self, read_skipped: impl FnOnce() -> Vec<Entry>) -> Contents {
         if let Contents::Damaged(Damaged { recovered, .. }) = &mut self
-            && recovered.skipped.take().is_some()
+            && recovered.skipped.is_some()
         {
+            recovered.skipped = None;
             recovered.entries.splice(..0, read_skipped());
         }
         self

@@ -194,11 +194,12 @@ fn skipped_entries_are_released_when_the_log_becomes_half_full() {
 }
 
 #[test]
-fn damage_to_skipped_entries_is_released_by_a_snapshot_even_after_they_were_read() {
+fn damaged_skipped_entries_are_released_at_once_even_after_they_were_read() {
     let (mut script, _) = with_lagging_member();
     let entries = script.take_skipped(1);
     script.step(1, Input::SkippedRead { entries });
     script.step(1, Input::Damaged { damage: Damage::Log { op: 1 } });
+    assert!(script.records(1).iter().any(|record| matches!(record, Record::Release { .. })));
     script.run(100);
     assert!(!script.records(1).iter().any(|record| matches!(record, Record::Repair { .. })));
     assert!(first_op(&script, 1) > 10);
