@@ -38,7 +38,7 @@ CASES = {
     "try-free": Case("try a free lock", "try", BOTH, new_names=True),
     "try-busy": Case("try a busy lock", "busy", BOTH, holder="hold"),
     "try-writer": Case(
-        "shared lock, while {} other clients try it exclusively",
+        "shared lock, with exclusive tries from other clients: {}",
         "shared",
         POSTGRESQL,
         (0, 1),

@@ -242,6 +242,9 @@ func (h *hold) uses(l *lock) bool {
 func (h *hold) invalidate(err error) {
 	if h.err == nil {
 		h.err = err
+		if h.permit != nil {
+			h.session.permits.addTaken(h.name, -h.permit.weight)
+		}
 		for _, cancel := range h.cancels {
 			(*cancel)()
 		}

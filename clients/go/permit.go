@@ -14,10 +14,22 @@ type permits struct {
 	// *permit, and no line is empty.
 	lines    map[string]*list.List
 	byNumber map[uint64]*permit
+	// Total weight of each semaphore's permits that have a valid hold. No value is 0.
+	taken map[string]int64
 }
 
 func newPermits() permits {
-	return permits{all: map[*permit]struct{}{}, lines: map[string]*list.List{}, byNumber: map[uint64]*permit{}}
+	return permits{
+		all: map[*permit]struct{}{}, lines: map[string]*list.List{}, byNumber: map[uint64]*permit{},
+		taken: map[string]int64{},
+	}
+}
+
+func (all *permits) addTaken(name string, weight int) {
+	all.taken[name] += int64(weight)
+	if all.taken[name] == 0 {
+		delete(all.taken, name)
+	}
 }
 
 // permit is one user's request for a permit. Like a lock, it has at most one unanswered request. The
@@ -107,6 +119,7 @@ func (p *permit) settle() {
 	}
 	if p.token != 0 && !p.mustRelease && s.isLive && p.end(nil) {
 		p.hold = &hold{name: p.name, token: p.token, permit: p}
+		s.permits.addTaken(p.name, p.weight)
 		s.beginUse(p.hold, p.options)
 	}
 	if p.isOver && p.number == 0 {

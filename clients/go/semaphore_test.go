@@ -29,7 +29,7 @@ func TestPermitsAndWaitsThatHaveEndedLeaveNoState(t *testing.T) {
 	expect(t, errorOf(pool.Acquire(within(t, 50*time.Millisecond))), context.DeadlineExceeded, "")
 	check(t, permit.Release())
 	until(t, "no permits", client, func(s *session) bool {
-		return len(s.permits.all)+len(s.permits.lines)+len(s.permits.byNumber) == 0
+		return len(s.permits.all)+len(s.permits.lines)+len(s.permits.byNumber)+len(s.permits.taken) == 0
 	})
 	must(pool.WithWeight(3).TryAcquire(ctx))(t)
 }

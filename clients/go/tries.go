@@ -7,35 +7,42 @@ package plumeria
 // question, when it is in no queue yet. The lineage's mutex guards it.
 type pendingTry struct {
 	targets []tryTarget
-	// For a permit, the total weight of other permits beside which it still fits.
-	room  int
-	isJob bool
+	isJob   bool
 	// Why the try has failed, or nil.
 	err error
 	// Ends the try's wait in a session. Nil until it has begun one.
 	finish func(error)
 }
 
-// tryTarget is a lock in one mode, or a semaphore.
 type tryTarget struct {
-	name        string
-	mode        Mode
-	isSemaphore bool
+	name string
+	tryKind
 }
 
-// pendingTries contains no empty set.
-type pendingTries map[tryTarget]map[*pendingTry]struct{}
+// tryKind is a mode of a lock, or a permit of a semaphore.
+type tryKind struct {
+	mode     Mode
+	isPermit bool
+	// For a permit, the total weight of other permits beside which it still fits.
+	room int
+}
+
+// pendingTries groups the tries by name and kind, so that a winner visits only the tries that it conflicts with. It
+// contains no empty map.
+type pendingTries map[string]map[tryKind]trySet
+
+type trySet map[*pendingTry]struct{}
 
 func tryOfLocks(wanted []wantedLock, o options) *pendingTry {
 	try := &pendingTry{isJob: o.isJob()}
 	for _, one := range wanted {
-		try.targets = append(try.targets, tryTarget{name: one.name, mode: one.mode})
+		try.targets = append(try.targets, tryTarget{one.name, tryKind{mode: one.mode}})
 	}
 	return try
 }
 
 func tryOfPermit(m Semaphore) *pendingTry {
-	return &pendingTry{targets: []tryTarget{{name: m.name, isSemaphore: true}}, room: m.limit - m.weight}
+	return &pendingTry{targets: []tryTarget{{m.name, tryKind{isPermit: true, room: m.limit - m.weight}}}}
 }
 
 // addTry returns the function that the call must defer. Both take the mutex.
@@ -43,10 +50,14 @@ func (l *lineage) addTry(try *pendingTry) (remove func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, target := range try.targets {
-		if l.tries[target] == nil {
-			l.tries[target] = map[*pendingTry]struct{}{}
+		if l.tries[target.name] == nil {
+			l.tries[target.name] = map[tryKind]trySet{}
 		}
-		l.tries[target][try] = struct{}{}
+		ofName := l.tries[target.name]
+		if ofName[target.tryKind] == nil {
+			ofName[target.tryKind] = trySet{}
+		}
+		ofName[target.tryKind][try] = struct{}{}
 	}
 	return func() {
 		l.mu.Lock()
@@ -57,9 +68,13 @@ func (l *lineage) addTry(try *pendingTry) (remove func()) {
 
 func (all pendingTries) remove(try *pendingTry) {
 	for _, target := range try.targets {
-		delete(all[target], try)
-		if len(all[target]) == 0 {
-			delete(all, target)
+		ofName := all[target.name]
+		delete(ofName[target.tryKind], try)
+		if len(ofName[target.tryKind]) == 0 {
+			delete(ofName, target.tryKind)
+		}
+		if len(ofName) == 0 {
+			delete(all, target.name)
 		}
 	}
 }
@@ -105,7 +120,7 @@ func (s *session) failTriesAgainst(h *hold) {
 
 // failTriesOfLock spares a pending job unless the winner is a run, because its period could otherwise have no run.
 func (s *session) failTriesOfLock(winner *hold, name string, mode Mode) {
-	for try := range s.tries[tryTarget{name: name, mode: mode}] {
+	for try := range s.tries[name][tryKind{mode: mode}] {
 		if winner.isJob || !try.isJob {
 			s.tries.fail(try, heldInThisClient(name))
 		}
@@ -118,19 +133,12 @@ func heldInThisClient(name string) error {
 
 // failTriesOfSemaphore ends the tries that do not fit beside the session's valid permits.
 func (s *session) failTriesOfSemaphore(name string) {
-	tries := s.tries[tryTarget{name: name, isSemaphore: true}]
-	if len(tries) == 0 {
-		return
-	}
-	var taken int64
-	for p := range s.permits.all {
-		if p.name == name && p.hold != nil && p.hold.err == nil {
-			taken += int64(p.weight)
-		}
-	}
-	for try := range tries {
-		if taken > int64(try.room) {
-			s.tries.fail(try, &Error{Name: name, Kind: ErrInUse})
+	taken := s.permits.taken[name]
+	for wanted, tries := range s.tries[name] {
+		if wanted.isPermit && taken > int64(wanted.room) {
+			for try := range tries {
+				s.tries.fail(try, &Error{Name: name, Kind: ErrInUse})
+			}
 		}
 	}
 }

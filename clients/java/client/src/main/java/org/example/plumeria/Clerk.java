@@ -72,7 +72,7 @@ final class Clerk {
     /** Number of tries that have succeeded since the last one failed, apart from those of cached locks. */
     long successfulTries;
 
-    final PendingTries tries = new PendingTries(this);
+    final PendingTries tries = new PendingTries();
     final Queries queries = new Queries(this);
     final Blocks blocks = new Blocks(this);
     final Mistakes mistakes = new Mistakes(this);

@@ -289,6 +289,9 @@ final class HoldState {
 
     /** Records the first loss, and wakes the calls that wait on this hold. The hold still counts as a user. */
     void invalidate(Loss because) {
+        if (permit != null) {
+            permit.setHeld(false);
+        }
         if (loss == null) {
             loss = because;
             // The program need not release a hold that ends by itself, so the listener gets the outcome here.

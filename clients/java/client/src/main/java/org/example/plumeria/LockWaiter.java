@@ -48,7 +48,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
     @Override
     List<PendingTries.Target> targets() {
         return modes.entrySet().stream()
-                .map(wanted -> new PendingTries.Target(wanted.getKey(), wanted.getValue()))
+                .map(wanted -> new PendingTries.Target(wanted.getKey(), new PendingTries.OfLock(wanted.getValue())))
                 .toList();
     }
 

@@ -5,39 +5,51 @@ import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
-import org.jspecify.annotations.Nullable;
 
 /**
  * The tries that have no result yet. Each fails as soon as its own client gives out a conflicting hold, however briefly
  * the winner keeps it. Otherwise simultaneous tries would win in turn, and a double click would do its work twice.
  */
 final class PendingTries {
-    /** A lock in one mode, or a semaphore if the mode is null. */
-    record Target(String name, @Nullable Mode mode) {}
+    sealed interface Demand {}
 
-    private final Clerk clerk;
-    /** No set is empty. */
-    private final Map<Target, Set<Waiter<?>>> tries = new HashMap<>();
+    record OfLock(Mode mode) implements Demand {}
 
-    PendingTries(Clerk clerk) {
-        this.clerk = clerk;
+    /** The room is the total weight of other permits beside which the permit still fits. */
+    record OfPermit(long room) implements Demand {}
+
+    record Target(String name, Demand demand) {}
+
+    /** Grouped by name and demand, so that a winner visits only the tries that it conflicts with. No group is empty. */
+    private final Map<String, Map<Demand, Set<Waiter<?>>>> tries = new HashMap<>();
+    /** Total weight of each semaphore's valid permits. No value is 0. */
+    private final Map<String, Long> taken = new HashMap<>();
+
+    void addTaken(String name, long weight) {
+        taken.merge(name, weight, Long::sum);
+        taken.remove(name, 0L);
     }
 
     void add(Waiter<?> waiter) {
         for (Target target : waiter.targets()) {
-            tries.computeIfAbsent(target, _ -> new LinkedHashSet<>()).add(waiter);
+            tries.computeIfAbsent(target.name(), _ -> new HashMap<>())
+                    .computeIfAbsent(target.demand(), _ -> new LinkedHashSet<>())
+                    .add(waiter);
         }
     }
 
     void remove(Waiter<?> waiter) {
         for (Target target : waiter.targets()) {
-            tries.computeIfPresent(target, (_, all) -> all.remove(waiter) && all.isEmpty() ? null : all);
+            tries.computeIfPresent(target.name(), (_, ofName) -> {
+                ofName.computeIfPresent(target.demand(), (_, all) -> all.remove(waiter) && all.isEmpty() ? null : all);
+                return ofName.isEmpty() ? null : ofName;
+            });
         }
     }
 
     /** Returns a copy, because a try that fails removes itself. */
-    private List<Waiter<?>> of(String name, @Nullable Mode mode) {
-        return List.copyOf(tries.getOrDefault(new Target(name, mode), Set.of()));
+    private List<Waiter<?>> of(String name, Demand demand) {
+        return List.copyOf(tries.getOrDefault(name, Map.of()).getOrDefault(demand, Set.of()));
     }
 
     /** Call it when the application is certain to get the hold. */
@@ -60,7 +72,7 @@ final class PendingTries {
 
     /** Spares a pending job unless the winner is a run, because its period could otherwise have no run. */
     private void failTriesOfLock(String name, Mode mode, boolean isWinnerARun) {
-        for (Waiter<?> waiter : of(name, mode)) {
+        for (Waiter<?> waiter : of(name, new OfLock(mode))) {
             if (isWinnerARun || !waiter.isForRun) {
                 waiter.fail(waiter.inUse());
             }
@@ -69,17 +81,10 @@ final class PendingTries {
 
     /** Ends the tries that do not fit beside the client's valid permits. */
     private void failTriesOfSemaphore(String name) {
-        List<Waiter<?>> pending = of(name, null);
-        if (pending.isEmpty()) {
-            return;
-        }
-        long taken = clerk.permits.stream()
-                .filter(permit -> permit.name.equals(name) && permit.isHeld())
-                .mapToLong(PermitWaiter::weight)
-                .sum();
-        for (Waiter<?> waiter : pending) {
-            if (waiter instanceof PermitWaiter permit && !permit.fitsBeside(taken)) {
-                permit.fail(permit.inUse());
+        long weight = taken.getOrDefault(name, 0L);
+        for (Demand demand : List.copyOf(tries.getOrDefault(name, Map.of()).keySet())) {
+            if (demand instanceof OfPermit(long room) && weight > room) {
+                of(name, demand).forEach(waiter -> waiter.fail(waiter.inUse()));
             }
         }
     }

@@ -26,6 +26,7 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
     /** The acquire must be released. Unless the wait is over, a new one follows. */
     private boolean mustRelease;
 
+    private boolean isHeld;
     private boolean isPending;
     Due due = Due.NONE;
 
@@ -83,21 +84,15 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
 
     @Override
     List<PendingTries.Target> targets() {
-        return List.of(new PendingTries.Target(name, null));
+        return List.of(new PendingTries.Target(name, new PendingTries.OfPermit(semaphore.limit - semaphore.weight)));
     }
 
-    int weight() {
-        return semaphore.weight;
-    }
-
-    /** Takes the total weight of the other permits. */
-    boolean fitsBeside(long taken) {
-        return taken + semaphore.weight <= semaphore.limit;
-    }
-
-    /** Whether the application has this permit, and has neither released nor lost it. */
-    boolean isHeld() {
-        return result.isDone() && result.failure() == null && result.get().loss == null;
+    /** Records whether the application has this permit, and has neither released nor lost it. */
+    void setHeld(boolean held) {
+        if (held != isHeld) {
+            isHeld = held;
+            clerk.tries.addTaken(name, held ? semaphore.weight : -semaphore.weight);
+        }
     }
 
     @Override
@@ -136,6 +131,7 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
         }
         if (token != 0 && !mustRelease && clerk.isLive && !result.isDone()) {
             clerk.greatestToken = Math.max(clerk.greatestToken, token);
+            setHeld(true);
             grant(new Permit(this, token, slot));
         }
         if (result.isDone() && number == 0) {
