@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
-use super::{NOT_CONNECTED, SessionLink};
+use super::{Callers, NOT_CONNECTED, SessionLink};
 use crate::blockers::values_of;
 use crate::changes::Change;
 use crate::listed::ListedHolder;
@@ -177,19 +177,28 @@ impl Grant for Held {
 }
 
 /// Acquires what a request wants. Waits without a limit, also for the cluster.
-pub(crate) async fn acquire(link: SessionLink, Wanted { items, kind }: Wanted) -> Result<Vec<Held>, Refusal> {
-    let attempt = |client| acquire_in(client, &items, &kind);
+pub(crate) async fn acquire(
+    link: SessionLink,
+    Wanted { items, kind }: Wanted,
+    callers: Callers,
+) -> Result<Vec<Held>, Refusal> {
+    let attempt = |client| acquire_in(client, &items, &kind, &callers);
     let holds = across_sessions(&link, OutageLimit::each(Duration::MAX), attempt).await?;
     // Both lists are ordered by name.
     Ok(items.into_iter().zip(holds).map(|(item, hold)| Held::new(item, &kind, hold, &link)).collect())
 }
 
-async fn acquire_in(client: LockClient, items: &[Item], kind: &GrantKind) -> Result<Vec<Hold>, Failure> {
+async fn acquire_in(
+    client: LockClient,
+    items: &[Item],
+    kind: &GrantKind,
+    callers: &Callers,
+) -> Result<Vec<Hold>, Failure> {
     let name = items[0].name().as_str();
     let holds = match kind {
         GrantKind::Lock { mode, value } => locks(&client, items, *mode, value.as_ref()).await?,
         GrantKind::Permit(size) => vec![permit(&client, name, *size).await?],
-        GrantKind::Run { period, retry } => vec![run(&client, name, *period, *retry).await?],
+        GrantKind::Run { period, retry } => vec![run(&client, name, *period, *retry, callers).await?],
         GrantKind::Claim { ticket, .. } => vec![claim(&client, ticket).await?],
     };
     // Otherwise a caller could begin its work directly after an outage, with a lease that is nearly over.
@@ -231,21 +240,25 @@ async fn claim(client: &LockClient, ticket: &Ticket) -> Result<Hold, Failure> {
 }
 
 /// Acquires the lock of a job, and begins its run. Fails with [`Refusal::Skipped`] if the period has had its run, or if
-/// the lock stays in use.
-async fn run(client: &LockClient, name: &str, period: Period, retry: bool) -> Result<Hold, Failure> {
+/// the lock stays in use. A run uses up its period, so it begins only while a caller is there to do the job.
+async fn run(client: &LockClient, name: &str, period: Period, retry: bool, callers: &Callers) -> Result<Hold, Failure> {
     while let Some(wait) = wait_before_run(period, SystemTime::now()) {
         sleep(wait).await;
     }
     let request = RunRequest::new(period, if retry { Retry::AfterFailure } else { Retry::Never });
-    let skipped = match client.acquire_if_due(name, period, Duration::ZERO).await? {
-        Due::Maybe { guard, unused: _unused, .. } => {
+    let acquire = || async {
+        let due = client.acquire_if_due(name, period, Duration::ZERO).await;
+        if matches!(due, Ok(Due::Maybe { .. })) {
             // A lease that is nearly over must not use up the period.
             client.until_lease_is_fresh().await;
-            match guard.begin_run(&request).await.map_err(failure_of_job)? {
-                Ok(run) => return Ok(Hold::Run(Box::new(run))),
-                Err(mark) => Skipped::Done { mark },
-            }
         }
+        due
+    };
+    let skipped = match callers.while_present(acquire).await? {
+        Due::Maybe { guard, unused: _unused, .. } => match guard.begin_run(&request).await.map_err(failure_of_job)? {
+            Ok(run) => return Ok(Hold::Run(Box::new(run))),
+            Err(mark) => Skipped::Done { mark },
+        },
         Due::Done(mark) => Skipped::Done { mark },
         Due::Busy { holder: None, .. } => Skipped::Active { holder: None },
         Due::Busy { holder: Some(holder), .. } => {

@@ -1,6 +1,7 @@
 //! The service's connection to the cluster. Its first session only reads. The sessions of all callers
 //! share its connection. While the cluster refuses that session, the service reads without one.
 
+mod callers;
 mod grants;
 mod session;
 
@@ -14,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::sleep;
 
+pub(crate) use self::callers::{Callers, Present};
 pub(crate) use self::grants::{Failure, Held, acquire, permit};
 pub(crate) use self::session::{ClusterSession, SessionLink};
 use crate::Backend;

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 pub use self::reserving::TAKE_LEASE_MAX;
 pub(crate) use self::waiting::{Acquired, TRY_WAIT};
-use crate::cluster::{self, Cluster, ClusterSession, Held, SessionLink};
+use crate::cluster::{self, Callers, Cluster, ClusterSession, Held, SessionLink};
 use crate::sessions::{Effect, SessionKey, Sessions, WaitId, Wanted};
 
 /// Interval at which the service looks for ended leases.
@@ -25,6 +25,7 @@ pub(crate) const TICK: Duration = Duration::from_millis(100);
 struct Acquiring {
     task: AbortHandle,
     over: watch::Sender<()>,
+    callers: Callers,
 }
 
 impl Drop for Acquiring {
@@ -115,14 +116,16 @@ impl Service {
     fn acquire_for(&self, id: WaitId, wanted: Wanted) {
         let Some(link) = self.link(id.session) else { return };
         let service = Weak::clone(&self.me);
+        let callers = Callers::default();
+        let acquire = cluster::acquire(link, wanted, callers.clone());
         // Locked before the task starts, so that the entry exists when the task is done.
         let mut acquiring = self.acquiring.lock();
         let task = tokio::spawn(async move {
-            let acquired = cluster::acquire(link, wanted).await;
+            let acquired = acquire.await;
             if let Some(service) = service.upgrade() {
                 service.decide(|sessions, _| sessions.on_acquired(id, acquired));
             }
         });
-        acquiring.insert(id, Acquiring { task: task.abort_handle(), over: watch::Sender::new(()) });
+        acquiring.insert(id, Acquiring { task: task.abort_handle(), over: watch::Sender::new(()), callers });
     }
 }

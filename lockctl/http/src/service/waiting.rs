@@ -9,6 +9,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use wire::readable;
 
 use super::{Service, TICK};
+use crate::cluster::Present;
 use crate::listed::{HolderOf, ListedLock, ListedPermit};
 use crate::requests::Acquire;
 use crate::sessions::{Asked, GrantKind, HeldLock, Item, Refusal, Sent, SessionKey, WaitId, Wanted};
@@ -56,7 +57,7 @@ impl Service {
             return Ok(Acquired::InUse(holders));
         }
 
-        let mut caller = WaitingCaller { service: self, request, id: None };
+        let mut caller = WaitingCaller { service: self, request, id: None, present: None };
         let mut next_report = Instant::now() + time_to_period(request) + request.wait.unwrap_or(TRY_WAIT);
         let end = next_report + job_wait(request) + REPORT_WAIT;
         let mut report = Report { answer: Err(unanswered()), is_final: false };
@@ -72,8 +73,9 @@ impl Service {
                 return report.answer.map(Acquired::InUse);
             }
 
-            let task_end = self.acquiring.lock().get(&id).map(|acquiring| acquiring.over.subscribe());
-            let mut task_end = task_end.ok_or(Refusal::Gone)?;
+            let task = self.acquiring.lock().get(&id).map(|task| (task.over.subscribe(), task.callers.enter()));
+            let (mut task_end, present) = task.ok_or(Refusal::Gone)?;
+            caller.present = Some(present);
             let ask_cluster = async {
                 tokio::select! {
                     () = tokio::time::sleep_until(next_report) => {}
@@ -212,6 +214,7 @@ struct WaitingCaller<'a> {
     service: &'a Service,
     request: &'a Acquire,
     id: Option<WaitId>,
+    present: Option<Present>,
 }
 
 impl WaitingCaller<'_> {

@@ -106,8 +106,13 @@ impl Service {
 
     /// Lets a session wait for a minute, or until the result is dropped.
     pub(crate) fn wait_in_background(&self, session: &str, path: &str) -> TcpStream {
+        self.send_in_background(session, &format!("{path}&wait=60s"))
+    }
+
+    /// Sends a POST, and abandons it when the result is dropped.
+    pub(crate) fn send_in_background(&self, session: &str, path: &str) -> TcpStream {
         let mut connection = TcpStream::connect(self.url.trim_start_matches("http://")).expect("it listens");
-        let request = format!("POST {path}&wait=60s HTTP/1.0\r\nHost: localhost\r\nLock-Session: {session}\r\n\r\n");
+        let request = format!("POST {path} HTTP/1.0\r\nHost: localhost\r\nLock-Session: {session}\r\n\r\n");
         connection.write_all(request.as_bytes()).expect("sent");
         connection
     }

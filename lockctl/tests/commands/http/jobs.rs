@@ -3,7 +3,8 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::future::join_all;
-use lock_client::{LockClient, Once, Period, Retry, Run, RunOutcome, RunRequest, Schedule};
+use lock_client::blocking::block_on;
+use lock_client::{LockClient, Mode, Once, Period, Retry, Run, RunOutcome, RunRequest, Schedule};
 use serde_json::json;
 use test_size::short_or_long;
 
@@ -36,6 +37,23 @@ fn a_request_just_before_a_period_waits_for_it_even_beyond_the_lease_of_its_sess
     let (status, answer) = service.of(&session, "POST", "/v1/once?name=job&period=10s");
     assert!(status == 200 && SystemTime::now() >= start, "{status} {answer}");
     assert_eq!(UNIX_EPOCH + Duration::from_millis(latest(&server, "job").run.period.from_ms()), start);
+}
+
+#[test]
+fn a_request_that_is_abandoned_while_it_waits_leaves_the_period_to_others_or_to_its_retry() {
+    let (server, client) = Server::serving();
+    let service = Service::start(&server.endpoint);
+    let [hasty, other] = ["hasty", "other"].map(|name| service.open(name, 60_000));
+    for (name, next) in [("a", &other), ("b", &hasty)] {
+        let path = format!("/v1/once?name={name}&period=366d");
+        let guard = block_on(client.acquire(name, Mode::Exclusive)).expect("it is free");
+        let request = service.send_in_background(&hasty, &path);
+        until("it waits", || service.waiters("locks", name) == ["hasty"]);
+        drop(request);
+        until("it has left", || service.waiters("locks", name).is_empty());
+        drop(guard);
+        assert_eq!(service.of(next, "POST", &path).0, 200);
+    }
 }
 
 #[test]

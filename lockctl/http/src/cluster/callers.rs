@@ -1,0 +1,40 @@
+//! Whether any HTTP request still waits for the result of a task.
+
+use tokio::sync::watch;
+
+/// The number of requests that wait for one task.
+#[derive(Clone, Default)]
+pub(crate) struct Callers(watch::Sender<usize>);
+
+/// Counts as one of the [`Callers`] until it is dropped.
+pub(crate) struct Present(Callers);
+
+impl Callers {
+    pub(crate) fn enter(&self) -> Present {
+        self.0.send_modify(|count| *count += 1);
+        Present(self.clone())
+    }
+
+    /// Runs a step only while a request waits. It is cancelled when the last one leaves, and begins anew for the next.
+    pub(super) async fn while_present<F: Future>(&self, step: impl Fn() -> F) -> F::Output {
+        loop {
+            self.until(|count| *count > 0).await;
+            tokio::select! {
+                biased;
+                () = self.until(|count| *count == 0) => {}
+                result = step() => return result,
+            }
+        }
+    }
+
+    async fn until(&self, condition: fn(&usize) -> bool) {
+        // It cannot fail, because `self` is a sender.
+        drop(self.0.subscribe().wait_for(condition).await);
+    }
+}
+
+impl Drop for Present {
+    fn drop(&mut self) {
+        self.0.0.send_modify(|count| *count -= 1);
+    }
+}
