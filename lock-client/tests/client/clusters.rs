@@ -81,11 +81,12 @@ async fn c4_a_client_without_a_lease_does_not_move_to_half_of_its_endpoints() {
     assert_eq!(foreign.control.callbacks_opened.load(SeqCst), 0);
 }
 
+/// The open is sent with the hello, so a member that joins a cluster directly after its welcome can accept it.
 #[tokio::test]
-async fn c4_a_member_without_a_cluster_opens_no_session() {
+async fn c4_a_client_uses_no_session_of_a_member_whose_welcome_names_no_cluster() {
     let cluster = Cluster::start(1);
     cluster.control.cluster.store(0, SeqCst);
     let connected = LockClient::builder(cluster.addresses()).connect_timeout(SHORT).connect().await;
-    assert_matches!(connected, Err(ConnectError::NoPrimary { .. }));
-    assert_eq!(cluster.control.grants(), 0);
+    assert_matches!(&connected, Err(error @ ConnectError::NoPrimary { .. }) if error.to_string().contains("not joined"));
+    assert_eq!(cluster.control.callbacks_opened.load(SeqCst), 0);
 }

@@ -77,7 +77,10 @@ fn the_readme_lists_exactly_the_tested_commands() {
     let (_, table) = include_str!("../../../README.md").split_once("| demo |\n").expect("the table of the parts");
     let rows = table.lines().skip(1).take_while(|row| row.starts_with('|'));
     let listed: BTreeSet<_> = rows.filter_map(|row| row.rsplit('`').nth(1)).collect();
-    assert_eq!(listed, ["demo caching", "demo failover", "demo recovery", "demo yfs", "rsm-tester"].into());
+    assert_eq!(
+        listed,
+        ["demo caching", "demo failover", "demo recovery", "demo yfs", "tests/scripts/rsm-tester"].into()
+    );
 }
 
 /// The third-party crates of a build, each with its features.
