@@ -21,6 +21,7 @@ from feature_cases import CASES, WATCHES_MAX, Case
 from feature_report import Cell, Results, published, report, shown, title
 from feature_workers import OURS, PEERS, TIMEOUT_S, Failure, Team, Worker
 from report import filled
+from selection import parse_with_choices
 
 ROUNDS = 5
 ROUND_MS = {"lockctl": 120, "etcdctl": 120}
@@ -187,16 +188,7 @@ def parse_options() -> argparse.Namespace:
     add("--rounds", type=int, default=ROUNDS, help="default: %(default)s")
     add("--quick", action="store_true", help="run one round with small sizes")
     choices = {"cases": list(CASES), "interfaces": [*OURS, *PEERS]}
-    for flag, known in choices.items():
-        about = f"comma-separated, from: {', '.join(known)}"
-        add(f"--{flag}", type=lambda text: text.split(","), default=known, help=about)
-    options = parser.parse_args()
-    for flag, known in choices.items():
-        if unknown := [name for name in getattr(options, flag) if name not in known]:
-            parser.error(f"--{flag} has {unknown[0]!r}; choose from {', '.join(known)}")
-    if options.rounds < 1:
-        parser.error("--rounds must be at least 1")
-    return options
+    return parse_with_choices(parser, choices)
 
 
 def main() -> None:

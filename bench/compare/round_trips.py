@@ -22,6 +22,7 @@ from clusters import Cluster
 from feature_workers import OURS, Team
 from round_trip_cases import CASES, PEERS, Case
 from round_trip_report import BASE, FLUSH, Results
+from selection import parse_with_choices
 
 ROUND_TRIP_MS, FLUSH_MS = 1, 2
 # The delay that is added for a count.
@@ -167,15 +168,7 @@ def parse_options() -> argparse.Namespace:
     add("--rounds", type=int, default=ROUNDS, help="default: %(default)s")
     add("--no-tls", action="store_true", help="measure only without TLS")
     choices = {"cases": list(CASES), "interfaces": list(INTERFACES)}
-    for flag, known in choices.items():
-        about = f"comma-separated, from: {', '.join(known)}"
-        add(f"--{flag}", type=lambda text: text.split(","), default=known, help=about)
-    options = parser.parse_args()
-    for flag, known in choices.items():
-        if unknown := [name for name in getattr(options, flag) if name not in known]:
-            parser.error(f"--{flag} has {unknown[0]!r}; choose from {', '.join(known)}")
-    if options.rounds < 1:
-        parser.error("--rounds must be at least 1")
+    options = parse_with_choices(parser, choices)
     options.is_complete = options.rounds >= ROUNDS and not options.no_tls
     options.is_complete &= all(getattr(options, f) == k for f, k in choices.items())
     return options

@@ -300,8 +300,8 @@ impl Connection {
     pub async fn welcome(&mut self, welcome: &Welcome) -> io::Result<()> {
         let allows_spares = self.allows_spares();
         welcome.write(self, allows_spares).await?;
-        // A client's first call can follow its hello. Closing with that call unread would send a reset, which makes some
-        // systems discard the refusal.
+        // A client's first call can follow its hello. Closing with that call unread would send a reset, which makes
+        // some systems discard the refusal.
         if matches!(welcome, Welcome::Refused(_)) {
             let _unread = recv(&*self, &mut [0; 1024], RecvFlags::empty());
         }

@@ -54,8 +54,8 @@ impl LockClient {
     /// Performs the first step of [`LockClient::run_once_with`]: acquires the job's lock, unless the period is done or
     /// the lock stays in use.
     ///
-    /// The call waits for any holder for `wait`. After that, it gives up once it has waited for [`JOB_WAIT`] in total or
-    /// the period ends, and sooner if the holder is running the job or has had the lock for that long.
+    /// During `wait`, the call waits for any holder. Afterwards, it gives up if the holder is running the job or has
+    /// had the lock for [`JOB_WAIT`], if its own wait has lasted that long, or if the period ends.
     ///
     /// # Errors
     /// See [`AcquireError`].

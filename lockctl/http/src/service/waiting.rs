@@ -151,7 +151,7 @@ impl Service {
         let report = match &wanted.kind {
             GrantKind::Lock { .. } => self.report_locks(&client, &wanted.items).await,
             GrantKind::Permit(_) => report_permits(&client, &wanted.items[0]).await,
-            // The attempt itself ends when the lock is in use.
+            // The attempt itself ends if the lock stays in use.
             GrantKind::Run { .. } | GrantKind::Claim { .. } => std::future::pending().await,
         };
         report.unwrap_or_else(|error| match error {

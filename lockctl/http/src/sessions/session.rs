@@ -248,8 +248,8 @@ impl<G: Grant> Session<G> {
         }
     }
 
-    /// Ends the requests that wait for other holders. A run or claim does not, and may have used up its period
-    /// or ticket.
+    /// Ends the requests that wait for other holders. A run or claim continues, because it waits only briefly and may
+    /// have used up its period or ticket.
     pub(super) fn leave_queues(&mut self, now: Duration, effects: &mut Vec<Effect<G>>) {
         if self.lease_end().is_none() {
             self.renew(now);
