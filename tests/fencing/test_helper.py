@@ -272,6 +272,12 @@ DRIVERS = {
     "psycopg-scalar": lambda s: psycopg.connect(
         s.address, row_factory=psycopg.rows.scalar_row
     ),
+    "psycopg-raw": lambda s: psycopg.connect(
+        s.address, cursor_factory=psycopg.RawCursor
+    ),
+    "psycopg-client": lambda s: psycopg.connect(
+        s.address, cursor_factory=psycopg.ClientCursor
+    ),
     "psycopg2": lambda s: psycopg2.connect(s.address),
     "psycopg2-dict": lambda s: psycopg2.connect(
         s.address, cursor_factory=psycopg2.extras.DictCursor
@@ -297,6 +303,20 @@ DRIVERS = {
 )
 def test_each_driver_works_with_its_kinds_of_rows(store, db, driver):
     check_order_of_tokens(store.closes(DRIVERS[driver](store)))
+
+
+@on("postgresql")
+def test_an_async_connection_with_raw_cursors_is_fenced(store, db):
+    async def write():
+        raw = {"cursor_factory": psycopg.AsyncRawCursor}
+        async with (
+            await psycopg.AsyncConnection.connect(store.address, **raw) as connection,
+            fenced(connection, Paused(33)) as tx,
+        ):
+            await tx.execute("UPDATE accounts SET balance = $1", [7])
+
+    asyncio.run(write())
+    assert store.balance() == 7
 
 
 @on("postgresql")

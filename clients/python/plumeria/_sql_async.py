@@ -18,6 +18,7 @@ from plumeria._sql_drivers import (
     OPEN_IN_LIBPQ,
     packages_of,
     positional,
+    psycopg_cursor,
     refuse_pipeline,
 )
 from plumeria._sql_fence import (
@@ -82,7 +83,10 @@ class AsyncDatabase(abc.ABC):
 
 class _Psycopg(AsyncDatabase):
     async def run(self, statement: str, values: Mapping[str, object]) -> Result:
-        async with self.connection.cursor(row_factory=lambda _: tuple) as cursor:
+        from psycopg import AsyncClientCursor, AsyncCursor
+
+        cursor = psycopg_cursor(self.connection, AsyncCursor, AsyncClientCursor)
+        async with cursor:
             await cursor.execute(*positional(statement, values, "%s"))
             rows = await cursor.fetchall() if cursor.description else []
             return Result(rows, cursor.rowcount)

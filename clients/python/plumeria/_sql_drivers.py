@@ -50,7 +50,7 @@ class Database:
         self.placeholder = "?" if dialect == "sqlite" else "%s"
 
     def run(self, statement: str, values: Mapping[str, object]) -> Result:
-        with contextlib.closing(self.connection.cursor()) as cursor:
+        with contextlib.closing(self.cursor()) as cursor:
             # In sqlite3 and psycopg 3, the program may have chosen rows of any class.
             if self.dialect == "sqlite":
                 cursor.row_factory = None
@@ -60,6 +60,10 @@ class Database:
             found = cursor.fetchall() if cursor.description else []
             rows = [tuple(r.values() if isinstance(r, Mapping) else r) for r in found]
             return Result(rows, cursor.rowcount)
+
+    def cursor(self) -> Any:
+        """A cursor that understands `placeholder`."""
+        return self.connection.cursor()
 
     def perform[T](self, work: Steps[T]) -> T:
         """Runs each statement of `work`, and sends its result or error back."""
@@ -171,6 +175,11 @@ class _Driver(Database):
 
 
 class _Psycopg(_Driver):
+    def cursor(self) -> Any:
+        from psycopg import ClientCursor, Cursor
+
+        return psycopg_cursor(self.connection, Cursor, ClientCursor)
+
     @contextlib.contextmanager
     def block(self) -> Iterator[None]:
         # psycopg's block refuses commit() and rollback() before they take effect.
@@ -231,6 +240,17 @@ def dialect_of(name: str) -> Dialect:
             f"the dialect must be postgresql, mysql or sqlite, not {name!r}"
         )
     return DIALECTS[name]
+
+
+def psycopg_cursor(connection: Any, plain: type, client_side: type) -> Any:
+    """Ignores the connection's cursor class, which may have other placeholders.
+
+    Only client-side binding is kept, because a pooler may need it.
+    """
+    factory = connection.cursor_factory
+    binds_in_client = isinstance(factory, type) and issubclass(factory, client_side)
+    cursor_class = client_side if binds_in_client else plain
+    return cursor_class(connection, row_factory=lambda _: tuple)
 
 
 def positional(
