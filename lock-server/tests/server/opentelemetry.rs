@@ -206,6 +206,30 @@ fn a_busy_collector_gets_the_same_spans_again() {
 }
 
 #[test]
+fn a_busy_collector_gets_the_pause_that_it_asks_for() {
+    run(async {
+        let (address, bodies) = collector(&["429 Too Many Requests\r\nRetry-After: 6", "200 OK"]);
+        let began = Instant::now();
+        let _cluster = exporting(&address, &[]).await;
+        bodies.recv_timeout(DEADLINE).expect("an export");
+        bodies.recv_timeout(DEADLINE).expect("another export");
+        assert!(began.elapsed() >= Duration::from_secs(6));
+    });
+}
+
+#[test]
+fn a_collector_that_only_a_variable_names_is_reported() {
+    run(async {
+        let mut cluster = Cluster::stopped(1);
+        cluster.environment.push(("OTEL_EXPORTER_OTLP_ENDPOINT".into(), collector(&["200 OK"]).0));
+        cluster.spawn(1);
+        cluster.primary().await;
+        let log = cluster.logged(1);
+        assert!(log.contains("ignoring OTEL_EXPORTER_OTLP_ENDPOINT: spans are sent only to"), "{log}");
+    });
+}
+
+#[test]
 fn a_collector_on_one_address_of_its_name_gets_spans() {
     run(async {
         let (address, bodies) = collector(&["200 OK"]);

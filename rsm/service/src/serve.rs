@@ -147,6 +147,11 @@ impl Program {
         };
         let (spans, layer) = spans.unzip();
         settings.log_format.start(self, FILTER, layer);
+        if !variables.is_disabled {
+            for line in &variables.ignored_endpoints {
+                tracing::warn!("{line}");
+            }
+        }
         if collector.is_some() {
             for line in &variables.warnings {
                 tracing::warn!("{line}");

@@ -6,7 +6,7 @@
 //! The [variables of OpenTelemetry](super::variables) apply, for example `OTEL_SERVICE_NAME`, `OTEL_TRACES_SAMPLER`
 //! and `OTEL_BSP_*`. If they name no sampler, all spans are sampled. The usual default follows the caller, but a client
 //! without a collector marks its requests as not sampled. Only the setting `otlp-endpoint` decides where spans are
-//! sent, so `OTEL_EXPORTER_OTLP_ENDPOINT` has no effect.
+//! sent. A variable that has no effect, such as `OTEL_EXPORTER_OTLP_ENDPOINT`, is logged.
 //!
 //! | span of `lock-server` | covers |
 //! |---|---|
@@ -20,7 +20,7 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use opentelemetry::KeyValue;
 use opentelemetry::trace::TracerProvider;
@@ -42,6 +42,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pauses before a request is repeated. Under normal load, the spans that arrive meanwhile fit into
 /// the queue.
 const RETRY_PAUSES: [Duration; 3] = [Duration::from_millis(250), Duration::from_secs(1), Duration::from_secs(4)];
+/// Longest pause that a collector can request with `Retry-After`.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 /// Longest wait for the last spans when the member stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 const COMPRESSION: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_COMPRESSION", "OTEL_EXPORTER_OTLP_COMPRESSION"];
@@ -126,17 +128,30 @@ impl Client {
     /// Sends a request to the collector, and repeats it up to three times if the collector is busy
     /// or cannot be reached. Returns the HTTP status of the last answer.
     fn post(&self, request: &Request<Vec<u8>>) -> Result<u16, ureq::Error> {
-        let send = || self.agent.run(request.clone()).map(|response| response.status().as_u16());
-        let mut status = send();
-        for pause in RETRY_PAUSES {
-            if !matches!(status, Err(_) | Ok(429 | 502 | 503 | 504)) {
-                break;
-            }
+        let mut response = self.agent.run(request.clone());
+        for usual_pause in RETRY_PAUSES {
+            let pause = match &response {
+                Ok(busy) if matches!(busy.status().as_u16(), 429 | 502 | 503 | 504) => {
+                    retry_after(busy.headers()).unwrap_or(usual_pause)
+                }
+                Ok(_) => break,
+                Err(_) => usual_pause,
+            };
             std::thread::sleep(pause);
-            status = send();
+            response = self.agent.run(request.clone());
         }
-        status
+        response.map(|response| response.status().as_u16())
     }
+}
+
+/// The pause that a collector requests, either in seconds or as a date.
+fn retry_after(headers: &ureq::http::HeaderMap) -> Option<Duration> {
+    let text = headers.get("retry-after")?.to_str().ok()?;
+    let pause = match text.parse() {
+        Ok(seconds) => Duration::from_secs(seconds),
+        Err(_) => httpdate::parse_http_date(text).ok()?.duration_since(SystemTime::now()).ok()?,
+    };
+    Some(pause.min(RETRY_AFTER_MAX))
 }
 
 impl fmt::Debug for Client {

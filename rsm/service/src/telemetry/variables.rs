@@ -16,6 +16,26 @@ const NUMBERS: [&str; 5] = [
     "OTEL_SPAN_EVENT_COUNT_LIMIT",
     "OTEL_SPAN_LINK_COUNT_LIMIT",
 ];
+/// Standard variables for traces that have no effect here, and why.
+const UNSUPPORTED: [(&[&str], &str); 5] = [
+    (
+        &["OTEL_EXPORTER_OTLP_CERTIFICATE", "OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE", "OTEL_EXPORTER_OTLP_CLIENT_KEY"],
+        "spans are sent over plain HTTP, so run a collector on this host",
+    ),
+    (&["OTEL_EXPORTER_OTLP_TIMEOUT"], "each request to the collector has a fixed timeout of 10 s"),
+    (
+        &[
+            "OTEL_ATTRIBUTE_COUNT_LIMIT",
+            "OTEL_ATTRIBUTE_VALUE_LENGTH_LIMIT",
+            "OTEL_SPAN_ATTRIBUTE_VALUE_LENGTH_LIMIT",
+            "OTEL_EVENT_ATTRIBUTE_COUNT_LIMIT",
+            "OTEL_LINK_ATTRIBUTE_COUNT_LIMIT",
+        ],
+        "this limit is not supported",
+    ),
+    (&["OTEL_PROPAGATORS", "OTEL_CONFIG_FILE", "OTEL_EXPERIMENTAL_CONFIG_FILE"], "it is not supported"),
+    (&["OTEL_LOG_LEVEL"], "use RUST_LOG instead"),
+];
 /// Valid sizes of a queue or batch. The queue's memory, about 400 bytes for each span, is allocated at the start.
 const SIZES: RangeInclusive<usize> = 1..=1 << 20;
 /// Defaults of the specification, in spans.
@@ -30,8 +50,11 @@ pub(crate) struct Variables {
     pub(crate) sampler: Sampler,
     queue_spans: usize,
     batch_spans: usize,
-    /// A line for each invalid value. The variables are read before logging starts.
+    /// A line for each invalid or unsupported value. The variables are read before logging starts.
     pub(crate) warnings: Vec<String>,
+    /// A line for each variable that names a collector. Hosts often set one for all their processes, and tracing every
+    /// call slows a member down, so only the member's own setting turns tracing on.
+    pub(crate) ignored_endpoints: Vec<String>,
 }
 
 impl Variables {
@@ -44,6 +67,16 @@ impl Variables {
         for name in NUMBERS {
             reader.parse(name, "a whole number", |text| text.parse::<u32>().ok());
         }
+        for (names, reason) in UNSUPPORTED {
+            let lines: Vec<String> = names.iter().flat_map(|name| reader.ignored(name, reason)).collect();
+            reader.warnings.extend(lines);
+        }
+        for name in with_form_for_traces("OTEL_EXPORTER_OTLP_PROTOCOL") {
+            let expected = "http/protobuf, which is the only supported protocol";
+            reader.parse(&name, expected, |text| (text == "http/protobuf").then_some(()));
+        }
+        let reason = "spans are sent only to the collector in the otlp-endpoint setting";
+        let ignored_endpoints = reader.ignored("OTEL_EXPORTER_OTLP_ENDPOINT", reason);
         let is_disabled = reader.parse("OTEL_SDK_DISABLED", "true or false", |text| text.parse::<bool>().ok());
         let exporter = reader.parse("OTEL_TRACES_EXPORTER", "otlp or none", |text| {
             ["otlp", "none"].into_iter().find(|known| text.split(',').any(|name| name.trim() == *known))
@@ -60,6 +93,7 @@ impl Variables {
             queue_spans: reader.size("OTEL_BSP_MAX_QUEUE_SIZE").unwrap_or(QUEUE_SPANS),
             batch_spans: reader.size("OTEL_BSP_MAX_EXPORT_BATCH_SIZE").unwrap_or(BATCH_SPANS),
             warnings: reader.warnings,
+            ignored_endpoints,
         }
     }
 
@@ -85,10 +119,22 @@ impl<F: Fn(&str) -> Option<String>> Reader<F> {
         value
     }
 
+    /// A line for each form of the variable that is set. It omits the value, which can contain a password.
+    fn ignored(&self, name: &str, reason: &str) -> Vec<String> {
+        let set = with_form_for_traces(name).filter(|name| (self.variable)(name).is_some());
+        set.map(|name| format!("ignoring {name}: {reason}")).collect()
+    }
+
     fn size(&mut self, name: &str) -> Option<usize> {
         let expected = format!("a number from {} to {}", SIZES.start(), SIZES.end());
         self.parse(name, &expected, |text| text.parse().ok().filter(|size| SIZES.contains(size)))
     }
+}
+
+/// Each variable of the exporter has a second form that applies only to traces.
+fn with_form_for_traces(name: &str) -> impl Iterator<Item = String> + use<> {
+    let for_traces = name.strip_prefix("OTEL_EXPORTER_OTLP_").map(|rest| format!("OTEL_EXPORTER_OTLP_TRACES_{rest}"));
+    std::iter::once(name.to_owned()).chain(for_traces)
 }
 
 fn sampler(name: &str, ratio: f64) -> Option<Sampler> {
@@ -122,6 +168,27 @@ mod tests {
             let variables = read(&[("OTEL_TRACES_SAMPLER", name), ("OTEL_TRACES_SAMPLER_ARG", ratio)]);
             assert_eq!((&*format!("{:?}", variables.sampler), variables.warnings.len()), (expected, warnings));
         }
+    }
+
+    #[test]
+    fn each_variable_without_an_effect_is_reported() {
+        let variables = read(&[
+            ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "http://me:toast@collector"),
+            ("OTEL_EXPORTER_OTLP_TRACES_TIMEOUT", "5"),
+            ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc"),
+            ("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "http/protobuf"),
+            ("OTEL_PROPAGATORS", "b3"),
+        ]);
+        let lines = [variables.ignored_endpoints, variables.warnings].concat();
+        let names: Vec<_> = lines.iter().filter_map(|line| line.split([' ', ':', '=']).nth(1)).collect();
+        let expected = [
+            "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT",
+            "OTEL_EXPORTER_OTLP_TRACES_TIMEOUT",
+            "OTEL_PROPAGATORS",
+            "OTEL_EXPORTER_OTLP_PROTOCOL",
+        ];
+        assert_eq!(names, expected);
+        assert!(!lines.concat().contains("toast"));
     }
 
     #[test]
