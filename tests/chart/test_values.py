@@ -249,7 +249,6 @@ class Values(TestCase):
             ({"backup": {**BACKUP, "keep": 0}}, "backup.keep"),
             ({**RESTORE, "backup": {}}, "requires backup.claimName"),
             ({**RESTORE, "restore": {"enabled": True}}, "either restore.file or"),
-            ({"restore": {"file": "a.backup"}}, "without restore.enabled"),
             ({"env": {"LOCK_SERVER_AUTO_INIT": True}, "noBootstrap": True}, "noBootstrap forbids that"),
             ({"env": {"LOCK_SERVER_AUTO_INIT": True}, "backup": BACKUP}, "before you set backup.schedule"),
             ({**RESTORE, "restore": {"survivor": 4}}, "only 3 members"),
@@ -266,6 +265,13 @@ class Values(TestCase):
                 render(values)
         with self.assertRaisesRegex(Refused, "kubeVersion"):
             render(version="1.27.0")
+
+    def test_a_leftover_backup_is_refused_only_if_the_cluster_is_known_to_be_new(self):
+        values = {"restore": {"file": "a.backup"}}
+        self.assertTrue(render(values))
+        root_ca = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "kube-root-ca.crt"}}
+        with self.assertRaisesRegex(Refused, "without restore.enabled"):
+            install(values, installed={"ConfigMap/kube-root-ca.crt": root_ca})
 
 
 class Upgrade(TestCase):

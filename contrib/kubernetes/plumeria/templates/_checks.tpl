@@ -156,6 +156,8 @@ cluster's name, and a new configuration changes none of them. `lookup` finds not
 {{- end -}}
 {{- $restored := dig "metadata" "annotations" "plumeria/survivor" "0" $installed | int -}}
 {{- $survivor := int $restore.survivor -}}
+{{- /* Each namespace has this object. `helm template` finds nothing, and calls every release an installation. */ -}}
+{{- $rootCa := (lookup "v1" "ConfigMap" $.Release.Namespace "kube-root-ca.crt") -}}
 {{- if $survivor -}}
   {{- if $restore.enabled -}}
     {{- fail "restore.enabled and restore.survivor cannot be combined; use restore.survivor if a volume has survived, or else restore.enabled with restore.survivor=0" -}}
@@ -170,8 +172,6 @@ cluster's name, and a new configuration changes none of them. `lookup` finds not
     {{- if has (toString $survivor) $lost -}}
       {{- fail (printf "restore.survivor is %d, but that member is also listed in restore.lost; remove it from the list, or choose another survivor" $survivor) -}}
     {{- end -}}
-    {{- /* Each namespace has this object, but `lookup` finds nothing in `helm template`. */ -}}
-    {{- $rootCa := (lookup "v1" "ConfigMap" $.Release.Namespace "kube-root-ca.crt") -}}
     {{- range untilStep 1 (add1 .Values.members | int) 1 -}}
       {{- if and (or $rootCa $claims) (not (has . $claims)) (not (has (toString .) $lost)) -}}
         {{- fail (printf "the volume claim data-%s-%d does not exist; add that member to restore.lost, and set restore.survivor to a member whose volume has survived" $name .) -}}
@@ -195,7 +195,7 @@ cluster's name, and a new configuration changes none of them. `lookup` finds not
       {{- fail (printf "a restore requires empty volumes, but the volume claim data-%s-%d exists. If a volume has survived, use restore.survivor instead. Otherwise delete the claims of all members." $name .) -}}
     {{- end -}}
   {{- end -}}
-{{- else if and .Release.IsInstall (not $claims) (or $restore.file $restore.withoutBackup) -}}
+{{- else if and .Release.IsInstall $rootCa (not $claims) (or $restore.file $restore.withoutBackup) -}}
   {{- fail "restore.file and restore.withoutBackup have no effect without restore.enabled or restore.survivor; for a new cluster, remove them" -}}
 {{- else if and $isRestoring (not (dig "status" "readyReplicas" 0 $installed)) -}}
   {{- fail (printf "the restore has not finished; see `kubectl logs %s-1 -c restore`" $name) -}}
