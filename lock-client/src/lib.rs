@@ -226,7 +226,7 @@ pub use lock_protocol::{
     GroupName, Holder, LEASE_MAX, LEASE_MIN, LOCK_DELAY_MAX, LOCK_SET_MAX, LockChange, LockEntry, LockEvent, LockName,
     LockSetError, LockValue, MemberChange, MemberStatus, Mode, NameError, PendingRecovery, Query, QueryAnswer,
     Recoverer, RecoveryToken, Refusal, RetainedLocks, Role, SessionId, ValueError, ViewMember, ViewSummary, Waiter,
-    WatchedHolder, WatchedLock, lease_margin,
+    WatchedHolder, WatchedLock, lease_margin, read_backup,
 };
 pub use lock_protocol::{
     Amounts, DeletedMarks, Evicted, IdentityUse, Job, Nesting, OwnedSession, Page, Quota, ResourceUse, RunOutcome,

@@ -32,8 +32,8 @@ use crate::{acquire, run};
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     let done = match Arguments::try_parse_from(&arguments) {
-        Ok(arguments) if arguments.common.json => dispatch(arguments).or_else(say_unknown_outcome_as_json),
-        Ok(arguments) => dispatch(arguments),
+        Ok(arguments) if arguments.common.json => run_command(arguments).or_else(say_unknown_outcome_as_json),
+        Ok(arguments) => run_command(arguments),
         // After a second name, `-h` may belong to a command, as in `lockctl run job df -h`.
         Err(error) if is_help(error.kind()) && several_names::second_name(&arguments).is_some() => {
             Err(Failure::usage("put '--' before the command: lockctl run NAME -- COMMAND; see 'lockctl run --help'"))
@@ -47,6 +47,15 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let exit = done.unwrap_or_else(say_failure);
     messages::finish();
     exit.into()
+}
+
+/// Runs the command, and adds the source of the certificate to a denial.
+fn run_command(arguments: Arguments) -> Result<u8, Failure> {
+    let hint = variables::credentials_hint(&arguments.common);
+    dispatch(arguments).map_err(|failure| match hint {
+        Some(hint) if failure.exit == exit::DENIED => failure.with_hint(hint),
+        _ => failure,
+    })
 }
 
 fn is_help(kind: ErrorKind) -> bool {

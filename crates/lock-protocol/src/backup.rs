@@ -15,7 +15,7 @@
 //! missing or extra byte is an error.
 
 use std::fmt;
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 
 use serde::{Deserialize, Serialize};
 
@@ -175,6 +175,27 @@ impl BackupHeader {
                 Err(BackupError::Damaged("the state's checksum is wrong"))
             }
             std::cmp::Ordering::Equal => Ok(()),
+        }
+    }
+}
+
+/// Reads a backup file for [`BackupHeader::read`]. It stops as soon as the bytes cannot be a backup, so that a large
+/// unrelated file does not exhaust the memory.
+///
+/// # Errors
+/// The input cannot be read.
+pub fn read_backup(mut input: impl Read) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    // This is enough to recognise a backup, and to learn the length of its header.
+    let mut wanted = MAGIC.len() as u64 + 4;
+    loop {
+        // One more byte shows whether the file continues.
+        input.by_ref().take((wanted - bytes.len() as u64).saturating_add(1)).read_to_end(&mut bytes)?;
+        let continues = bytes.len() as u64 > wanted;
+        if continues && let Err(BackupError::Cut { expected, .. }) = BackupHeader::read(&bytes) {
+            wanted = expected;
+        } else {
+            return Ok(bytes);
         }
     }
 }

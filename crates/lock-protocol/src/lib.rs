@@ -190,7 +190,9 @@ mod waits;
 mod watch;
 
 pub use auxiliary::{AuxiliaryAnswer, AuxiliaryCall, Extended, Level};
-pub use backup::{BACKUP_PART_MAX_BYTES, BackupAnswer, BackupError, BackupHeader, BackupRequest, BackupWriter};
+pub use backup::{
+    BACKUP_PART_MAX_BYTES, BackupAnswer, BackupError, BackupHeader, BackupRequest, BackupWriter, read_backup,
+};
 pub use command::{Command, Outcome, REQUEST_WINDOW, Request, Requeued, SUBMISSION_MAX_REQUESTS, Submission};
 pub use condition::Condition;
 pub use connection::{Load, NOTICE_WAIT_MAX_MS, RenewedSessions, SESSIONS_IN_CALL_MAX, SessionNotices, SessionProof};

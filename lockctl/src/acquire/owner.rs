@@ -32,7 +32,7 @@ impl WatchedOwner {
         let cannot = |error| Failure::system(format!("cannot watch process {owner}: {error}"));
         let Some(process) = WatchedProcess::open(owner).map_err(cannot)? else {
             return Err(Failure::usage(format!(
-                "there is no process {owner}; pass a running process to --pid, such as $$"
+                "there is no process {owner}, or it has exited; pass a running process to --pid, such as $$"
             )));
         };
         let (sender, ended) = watch::channel(false);

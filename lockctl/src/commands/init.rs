@@ -29,6 +29,10 @@ const FILE_MAX_BYTES: u64 = 1024;
 /// Creates the cluster unless it exists, and waits until all members are in sync.
 pub(crate) async fn run(options: &Init, common: &Common) -> Result<u8, Failure> {
     let begun = Instant::now();
+    // The wait for the members is long and silent, so a forgotten setting would otherwise look like a hang.
+    if common.has_default_endpoints {
+        say("no endpoints are configured, so using ports 7101 to 7103 on this host; to change that, pass --endpoints");
+    }
     match &options.file {
         None => create_cluster(None, options, begun, common).await?,
         Some(file) => match read_code(file)? {

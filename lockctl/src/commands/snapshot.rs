@@ -5,13 +5,13 @@
 //! backup at a time. It never replaces a backup of another cluster or of a later state.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, IsTerminal, Read, Write, stdin, stdout};
+use std::io::{self, ErrorKind, IsTerminal, Write, stdin, stdout};
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use daemon::files::NewFile;
-use lock_client::{BackupError, BackupFailure, BackupHeader, Refusal, fetch_backup};
+use lock_client::{BackupError, BackupFailure, BackupHeader, Refusal, fetch_backup, read_backup};
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 use wire::input;
@@ -89,14 +89,9 @@ fn state_ms(header: &BackupHeader) -> Option<u64> {
 
 /// `lockctl snapshot show`.
 pub(crate) fn show(file: &Path, common: &Common) -> Result<u8, Failure> {
-    let mut bytes = Vec::new();
-    let read = if is_dash(file) {
-        stdin().lock().read_to_end(&mut bytes).map(drop)
-    } else {
-        fs::read(file).map(|read| bytes = read)
-    };
+    let read = if is_dash(file) { read_backup(stdin().lock()) } else { File::open(file).and_then(read_backup) };
     let failure = |error: &dyn std::fmt::Display| Failure::usage(format!("{}: {error}", file.display()));
-    read.map_err(|error| failure(&error))?;
+    let bytes = read.map_err(|error| failure(&error))?;
     let (header, _) = BackupHeader::read(&bytes).map_err(|error| failure(&error))?;
     print(&describe(file, &header, common)?)?;
     Ok(exit::OK)
@@ -186,7 +181,7 @@ async fn write(from: &str, to: Destination, save: &Save, common: &Common) -> Res
 
 /// Renames the backup at this path if the new one does not include its state.
 fn keep_if_irreplaceable(path: &Path, new: &BackupHeader) -> Result<(), Failure> {
-    let old = match fs::read(path) {
+    let old = match File::open(path).and_then(read_backup) {
         Ok(bytes) => match BackupHeader::read(&bytes) {
             Ok((header, _)) => Some(header),
             // The file is no backup, so `--overwrite` may replace it.

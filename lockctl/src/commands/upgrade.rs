@@ -17,23 +17,29 @@ const STILL_COUNTER: &str = "the cluster still issues counter tokens, because it
 
 /// Asks the primary for the switch, and prints which tokens the cluster issues now.
 pub(crate) async fn run(is_confirmed: bool, common: &Common) -> Result<u8, Failure> {
-    if !is_confirmed {
+    // `gather` asks each member only once. Connecting first waits for an election to end, and gives the usual
+    // error message if the cluster has no primary.
+    operator(common).await?;
+    let cluster = gather(common).await;
+    cluster.check_direct()?;
+    if !is_confirmed && !has_clock_tokens(&cluster, common.tls.as_ref()).await {
         return Err(Failure::usage(
             "this upgrade cannot be undone: it switches the cluster to 16-digit, clock-based fencing tokens, unless \
              the members are configured with 'tokens = counter'",
         )
         .with_hint("pass --yes to confirm"));
     }
-    // `gather` asks each member only once. Connecting first waits for an election to end, and gives the usual
-    // error message if the cluster has no primary.
-    operator(common).await?;
-    let cluster = gather(common).await;
-    cluster.check_direct()?;
     let change = Change::new("the switch to clock tokens", "lockctl status");
     let level = Level::from(change.make(upgrade(&cluster, common.tls.as_ref()).map_err(failure)).await?);
     let text = if level.has_counter_tokens() { STILL_COUNTER.to_owned() } else { level.to_string() };
     if common.json { print_json(&level) } else { print(&layout(false).wrap(&text)) }?;
     Ok(exit::OK)
+}
+
+/// Whether the primary says that there is nothing left to switch.
+async fn has_clock_tokens(cluster: &Cluster, tls: Option<&Tls>) -> bool {
+    let Some(primary) = cluster.primary().and_then(|primary| primary.parse().ok()) else { return false };
+    Operator::level_at(&primary, tls).await.is_ok_and(|level| level.has_clock_tokens)
 }
 
 fn failure(refusal: Refusal) -> Failure {

@@ -65,6 +65,9 @@ pub(crate) struct Common {
     /// Keeps all sessions of this process in the cluster of the first one (C4).
     #[arg(skip)]
     pub(crate) cluster: lock_client::ClusterIdentity,
+    /// Whether nothing names any endpoints; set by `variables`.
+    #[arg(skip)]
+    pub(crate) has_default_endpoints: bool,
     /// From the option, the variable or the default; set by `variables`.
     #[arg(skip)]
     pub(crate) endpoints: Vec<Endpoint>,

@@ -307,10 +307,14 @@ pub(crate) fn wildcard_hint_for(kind: &str, prefix: &str) -> Option<String> {
 fn parser_message(error: &clap::Error) -> String {
     let mut rendered = error.render().to_string();
     // A long value would bury the cause. It is not cut, because the beginning of a secret may not be recognised as one.
-    if let Some(value) = error.get(ContextKind::InvalidValue).map(ToString::to_string)
-        && value.len() > SHOWN_VALUE_MAX_BYTES
-    {
-        rendered = rendered.replacen(&format!(" '{value}'"), "", 1);
+    if let Some(value) = error.get(ContextKind::InvalidValue).map(ToString::to_string) {
+        let as_printed = format!(" '{value}'");
+        if value.len() > SHOWN_VALUE_MAX_BYTES {
+            rendered = rendered.replacen(&as_printed, "", 1);
+        } else if value.contains(char::is_control) && !wire::secret::can_be_secret(&value) {
+            // A carriage return from a Windows script would otherwise look like a space.
+            rendered = rendered.replacen(&as_printed, &format!(" {}", quoted(&value)), 1);
+        }
     }
     let without_usage = rendered.split("\n\nUsage:").next().unwrap_or(&rendered);
     let message = without_usage.split("\n\nFor more").next().unwrap_or(without_usage);
@@ -339,6 +343,7 @@ mod tests {
             (&["run", "--wait", "forever", "a", "--", "true"], "to wait without a limit, omit the option"),
             (&["run", "--once-per", "1H", "a", "--", "true"], "h, d or w, in lower case; use a value such as 15m, 1h"),
             (&["reserve", "a", "--as", "b", "--for", "2y"], "between 1 s and 366 days; for a reservation that never"),
+            (&["inspect", "deploy\r"], "invalid value $'deploy\\x0d' for"),
             (&["members", "promote", "two"], "expected a member's number"),
             (&["history", "--limit", "0"], "expected a whole number from 1 to 1000"),
             (&["run", "--xyz", "a", "--", "true"], "unknown option '--xyz'; see 'lockctl run --help'"),

@@ -42,6 +42,7 @@ pub(crate) fn complete_with<T>(
     };
     common.default_outage_grace = from_files.outage_grace.unwrap_or_default();
     common.endpoints = settings.endpoints().0;
+    common.has_default_endpoints = settings.endpoints.is_none();
 
     let uses_tls_files = settings.files().next().is_some();
     let hint = if uses_tls_files { hint_at_sources(common, &config_files) } else { String::new() };
@@ -77,6 +78,16 @@ fn options_and_variables(common: &Common, from_files: &Settings) -> Result<Clien
         return given.or_single_variables();
     }
     given.complete(None)
+}
+
+/// Explains a denial to a user who may expect the certificate from a configuration file to apply.
+pub(crate) fn credentials_hint(common: &Common) -> Option<&'static str> {
+    let has_own_certificate = common.tls_options.tls_cert.is_some() || input::variable("LOCK_TLS_CERT").is_some();
+    let has_other_source = has_own_certificate || common.tls_options.credentials.is_some() || common.config.is_some();
+    if has_other_source || input::variable("LOCK_CREDENTIALS").is_none() {
+        return None;
+    }
+    Some("this certificate is from LOCK_CREDENTIALS, which overrides lockctl.toml; unset it to use another one")
 }
 
 /// Returns the end of an error about a TLS file, which says where its path may be set. It is empty if the user has

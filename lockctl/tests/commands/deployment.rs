@@ -252,6 +252,12 @@ fn one_server_grows_to_three_while_a_client_with_one_variable_keeps_its_lock() {
     let mut holder = Process(holder.stdin(Stdio::piped()).spawn().expect("it starts"));
     until("it holds the lock", || deployment.lockctl("locks").1.contains("held"));
 
+    let mut denied = lockctl("", &["members", "add", "2", &deployment.0.endpoints[1]]);
+    denied.env("LOCK_CREDENTIALS", fs::read_to_string(deployment.path("nightly/credentials")).expect("read"));
+    let denied = denied.output().expect("it runs");
+    let text = String::from_utf8_lossy(&denied.stderr);
+    assert!(denied.status.code() == Some(77) && text.contains("is from LOCK_CREDENTIALS"), "{text}");
+
     let mut named = deployment.command("--config operator/lockctl.toml locks");
     assert!(named.env("LOCK_CREDENTIALS", "of another cluster").output().expect("it runs").status.success());
 

@@ -74,6 +74,9 @@ fn a_library_runs_after_a_change_to_a_shorter_period_in_a_cluster_with_counter_t
         });
     }
     assert_eq!(server.json(&["upgrade", "--yes"])["tokens"], "counter");
+    let (exit, _, stderr) = crate::program::output(&server.endpoint, &["upgrade"]);
+    assert!(exit == 2 && stderr.contains("pass --yes"), "{exit}: {stderr}");
+    assert_eq!(Server::serving().0.json(&["upgrade"])["tokens"], "clock", "nothing is left to confirm");
     assert!(server.connect().session().0 < 1_000_000);
 }
 

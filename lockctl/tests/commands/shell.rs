@@ -169,6 +169,13 @@ fn without_a_process_that_stays_no_lock_is_acquired_and_the_error_shows_the_reme
     }
     let (exit, text) = said(script(&cluster, &dir, "lockctl acquire --pid 99999999 l"));
     assert!(exit == Some(2) && text.contains("there is no process 99999999"), "{text}");
+
+    let mut zombie = Command::new("true").spawn().expect("it starts");
+    let stat = format!("/proc/{}/stat", zombie.id());
+    until("it has exited", || fs::read_to_string(&stat).expect("it is listed").contains(") Z "));
+    let (exit, text) = said(script(&cluster, &dir, &format!("lockctl acquire --pid {} l", zombie.id())));
+    assert!(exit == Some(2) && text.contains("or it has exited"), "{text}");
+    zombie.wait().expect("it has ended");
 }
 
 #[test]

@@ -105,6 +105,7 @@ fn a_failure_is_one_line_and_leaves_no_file() {
         ),
         (second, &["snapshot", "save", &format!("{file}\r")], 2, "Windows line end"),
         (second, &["snapshot", "show", &file], 2, "No such file"),
+        (second, &["snapshot", "show", "/dev/zero"], 2, "not a backup of a Plumeria cluster"),
         (second, &["snapshot", "show", env!("CARGO_MANIFEST_PATH")], 2, "not a backup of a Plumeria cluster"),
     ] {
         let (exit, text) = lockctl(endpoint, arguments);

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use rustix::event::{PollFd, PollFlags, poll};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fd::OwnedFd;
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
@@ -12,10 +12,13 @@ use rustix::process::{Pid, PidfdFlags, pidfd_open};
 pub(crate) struct WatchedProcess(OwnedFd);
 
 impl WatchedProcess {
-    /// Returns `None` if there is no such process.
+    /// Returns `None` if there is no such process, or if it has ended and only waits for its parent.
     pub(crate) fn open(pid: Pid) -> io::Result<Option<Self>> {
         match pidfd_open(pid, PidfdFlags::empty()) {
-            Ok(process) => Ok(Some(WatchedProcess(process))),
+            Ok(process) => {
+                let has_ended = poll(&mut [PollFd::new(&process, PollFlags::IN)], Some(&Timespec::default()))? > 0;
+                Ok(if has_ended { None } else { Some(WatchedProcess(process)) })
+            }
             // The last two mean that the number is that of a thread.
             Err(Errno::SRCH | Errno::INVAL | Errno::NOENT) => Ok(None),
             Err(error) => Err(error.into()),

@@ -1,19 +1,16 @@
 //! Reads the sources of a restore without changing them. Each is read into memory as a whole.
 
 use std::fs::File;
-use std::io::{self, Read, stdin};
+use std::io::stdin;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use lock_protocol::{BackupError, BackupHeader};
+use lock_protocol::read_backup;
 use rsm::NodeSettings;
 
 use super::warn;
 use crate::core::restore::sources::Source;
 use crate::shell::{backup, replaced};
-
-/// Enough to recognise a backup, and to learn the length of its header.
-const BACKUP_START_BYTES: u64 = 12;
 
 /// Reads the backup `file` and the data directories that the operator has named. Then adds `timer_file`, the periodic
 /// backup from the member's setting `backup-file`.
@@ -169,19 +166,4 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, String> {
     let read =
         if path.as_os_str() == "-" { read_backup(stdin().lock()) } else { File::open(path).and_then(read_backup) };
     read.map_err(|error| format!("cannot read {}: {error}; pass a file from 'lockctl snapshot save'", path.display()))
-}
-
-/// Reads only as far as the bytes so far ask for, so that a large unrelated file cannot exhaust the memory.
-fn read_backup(mut input: impl Read) -> io::Result<Vec<u8>> {
-    let (mut bytes, mut wanted) = (Vec::new(), BACKUP_START_BYTES);
-    loop {
-        // One more byte shows whether the file continues.
-        input.by_ref().take((wanted - bytes.len() as u64).saturating_add(1)).read_to_end(&mut bytes)?;
-        let continues = bytes.len() as u64 > wanted;
-        if continues && let Err(BackupError::Cut { expected, .. }) = BackupHeader::read(&bytes) {
-            wanted = expected;
-        } else {
-            return Ok(bytes);
-        }
-    }
 }
