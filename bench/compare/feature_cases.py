@@ -36,7 +36,7 @@ CASES = {
     ),
     "shared": Case("the same with a shared lock", "shared", POSTGRESQL, new_names=True),
     "try-free": Case("try a free lock", "try", BOTH, new_names=True),
-    "try-busy": Case("try a busy lock", "busy", BOTH, holder="hold"),
+    "try-busy": Case("try a busy lock without a pause", "busy", BOTH, holder="hold"),
     "try-writer": Case(
         "shared lock, with exclusive tries from other clients: {}",
         "shared",

@@ -113,11 +113,7 @@ def published(results: Results) -> str:
 
 def goals(results: Results) -> Iterator[tuple[str, float, Values]]:
     """Each goal's name, its upper limit and its results."""
-    plain, free, busy = (
-        results.get(key, {}).get(1, {}) for key in ("plain", "try-free", "try-busy")
-    )
-    yield "busy try / plain", 2, {i: cell.ratio for i, cell in busy.items()}
-    yield "busy try / etcd's", 0.5, beside_peer(busy, "etcd")
+    plain, free = (results.get(key, {}).get(1, {}) for key in ("plain", "try-free"))
     yield "free try / plain", 1.2, {i: cell.ratio for i, cell in free.items()}
     yield "shared lock with / without a writer", 2, growth(results, "try-writer")
     added = {

@@ -3,6 +3,7 @@ package plumeria
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -188,8 +189,12 @@ func (c *Client) acquireOne(ctx context.Context, name string, given []Option, o 
 }
 
 func (c *Client) acquireSet(ctx context.Context, locks map[string]Mode, given []Option, o options) (*Guard, error) {
-	if len(locks) == 0 || len(locks) > wire.SetMax {
-		return nil, invalid("a lock set must contain 1 to %d locks, not %d", wire.SetMax, len(locks))
+	if len(locks) == 0 {
+		return nil, invalid("a lock set must contain 1 to %d locks, not 0", wire.SetMax)
+	}
+	if len(locks) > wire.SetMax {
+		return nil, invalid("a lock set must contain 1 to %d locks, not %d; acquire them one at a time in sorted order, "+
+			"and then use no lock set on these names in any application, because that can deadlock", wire.SetMax, len(locks))
 	}
 	for _, option := range given {
 		if _, isMode := option.(Mode); isMode {
@@ -224,7 +229,15 @@ func (c *Client) acquire(ctx context.Context, wanted []wantedLock, o options) (*
 			return guard, nil
 		}
 	}
-	return c.acquireUncached(ctx, wanted, o)
+	guard, err := c.acquireUncached(ctx, wanted, o)
+	if err == nil {
+		return guard, nil
+	}
+	if o.isTry && !o.isJob() && errors.Is(err, ErrInUse) {
+		sleep(c.context, c.refusals.pauseOf(wanted[0].name, time.Now()))
+	}
+	find := func(ctx context.Context, s *session) blockers { return s.blockersOfLocks(ctx, wanted) }
+	return nil, c.withHolder(ctx, o, err, find)
 }
 
 func (c *Client) acquireUncached(ctx context.Context, wanted []wantedLock, o options) (*Guard, error) {

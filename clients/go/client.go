@@ -21,6 +21,9 @@ type Client struct {
 	events       events
 	lineage      lineage
 	warned       warned
+	refusals     refusals
+	// Number of running calls of withHolder.
+	holderLookups atomic.Int32
 	// Notified at each change of the session's state.
 	changes broadcast
 	// Nil while the client has no session.

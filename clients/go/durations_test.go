@@ -35,5 +35,5 @@ func TestAWrongSettingIsNamedWithItsValue(t *testing.T) {
 func TestAMaximumHoldWithoutAUnitShowsItsValue(t *testing.T) {
 	guard := must(commonCluster(t).connect(t, Config{}).Acquire(limited(t), t.Name(), MaxHold(60)))(t)
 	untilDone(t, guard.Context())
-	expect(t, guard.Err(), ErrLost, "its maximum hold time of 60 ns has expired")
+	expect(t, guard.Err(), ErrLost, "its maximum hold time of 60 ns has expired; increase MaxHold")
 }

@@ -57,6 +57,9 @@ type Error struct {
 	Kind error
 	// Reason is a human-readable description of the cause.
 	Reason string
+	// Holder is another client that held the lock or a permit just after a [MaxWait] expired, or nil. A try-acquire or
+	// a context deadline never reports one.
+	Holder *Process
 
 	// The names of a set, which replace Name in the text.
 	set string
@@ -70,6 +73,8 @@ type Error struct {
 	inner error
 	// Whether the program had cancelled the work. Otherwise only the loss of the lock has done so.
 	isCancelled bool
+	// Whether a loss concerns a permit instead of a lock.
+	isPermit bool
 	// Whether it matches ErrNotStarted.
 	isBeforeStart bool
 }
@@ -113,6 +118,8 @@ func (e *Error) stateOfName() (state string, isState bool) {
 // kindText gives the kind a subject, so that the reason can refer to it.
 func (e *Error) kindText() string {
 	switch {
+	case e.Kind == ErrLost && e.isPermit:
+		return "the permit is lost"
 	case e.Kind == ErrLost:
 		return "the lock is lost"
 	case e.Kind == ErrReleased:

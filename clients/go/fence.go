@@ -97,7 +97,7 @@ func (h *hold) claims() ([]fenceRow, error) {
 	if err := h.check(); err != nil {
 		return nil, err
 	} else if token == 0 {
-		return nil, &Error{Name: h.name, Kind: ErrLost,
+		return nil, &Error{Name: h.name, Kind: ErrLost, isPermit: h.permit != nil,
 			Reason: "the lock was released before its fencing token was read; " +
 				"run the fenced transaction before you release the lock"}
 	}
@@ -191,7 +191,8 @@ func (h *hold) judge(claim, stored fenceRow) error {
 func (h *hold) refusal(name string, numbers *FenceError) error {
 	loss := h.check()
 	if errors.Is(loss, errSuspended) {
-		loss = &Error{Name: h.name, Kind: ErrLost, Reason: "another client acquired the lock during an outage"}
+		loss = &Error{Name: h.name, Kind: ErrLost, isPermit: h.permit != nil,
+			Reason: "another client acquired the lock during an outage"}
 	}
 	if loss != nil {
 		return &Error{Name: name, Kind: ErrStaleToken, also: loss, inner: numbers,

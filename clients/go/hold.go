@@ -126,7 +126,8 @@ func (h *hold) Err() error {
 	defer h.session.mu.Unlock()
 	if h.isSuspended() {
 		h.wasSeenInvalid = true
-		return &Error{Name: h.name, Kind: ErrLost, Reason: suspendedReason, also: ErrUnavailable}
+		return &Error{Name: h.name, Kind: ErrLost, isPermit: h.permit != nil, Reason: suspendedReason,
+			also: ErrUnavailable}
 	}
 	return h.err
 }
@@ -312,7 +313,7 @@ func (s *session) lose(reason string, selects func(*hold) bool) {
 
 // lose makes the hold invalid, and its grants serve no further user. It still counts as a user.
 func (h *hold) lose(cause error, reason string) {
-	h.invalidate(&Error{Name: h.name, Kind: ErrLost, Reason: reason, also: cause})
+	h.invalidate(&Error{Name: h.name, Kind: ErrLost, isPermit: h.permit != nil, Reason: reason, also: cause})
 	for _, l := range h.locks {
 		l.grant.isSpent = true
 	}

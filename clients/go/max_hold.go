@@ -36,6 +36,6 @@ func (h *hold) limit(maxHold time.Duration) {
 
 func (h *hold) checkMaxHold() {
 	if h.err == nil && h.session.now.mono >= h.expires {
-		h.lose(nil, "its maximum hold time of "+readable(h.maxHold)+" has expired")
+		h.lose(nil, "its maximum hold time of "+readable(h.maxHold)+" has expired; increase MaxHold if the work needs longer")
 	}
 }

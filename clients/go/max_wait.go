@@ -9,7 +9,8 @@ import (
 )
 
 // MaxWait is an [Option] that limits how long a call waits for a lock, but not how long the work of [Client.Do] runs.
-// On timeout, the error matches [ErrInUse] or [ErrUnavailable]. Zero means a try-acquire, like [Client.TryAcquire].
+// On timeout, the error matches [ErrInUse] or [ErrUnavailable]. Looking up its [Error.Holder] can take up to 250 ms
+// more. Zero means a try-acquire, like [Client.TryAcquire].
 type MaxWait time.Duration
 
 func (m MaxWait) apply(o options) options {

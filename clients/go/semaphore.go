@@ -85,6 +85,12 @@ func (m Semaphore) Do(ctx context.Context, work func(context.Context, *Permit) e
 }
 
 func (m Semaphore) acquire(ctx context.Context) (*Permit, error) {
+	permit, err := m.wait(ctx)
+	find := func(ctx context.Context, s *session) blockers { return s.blockersOfPermit(ctx, m.name) }
+	return permit, m.client.withHolder(ctx, m.given, err, find)
+}
+
+func (m Semaphore) wait(ctx context.Context) (*Permit, error) {
 	o := m.given
 	if err := NeverCache.apply(o).check(); err != nil {
 		return nil, err

@@ -55,13 +55,71 @@ func (c *Client) Inspect(ctx context.Context, name string) (LockState, error) {
 		return LockState{}, err
 	}
 	return withSession(ctx, c, nil, func(s *session) (LockState, error) {
-		// A name comes before all longer names that begin with it.
-		page, err := query(ctx, s, wire.ReadLocks(name, "", 1, false))
-		if err != nil || len(page.Locks) == 0 || page.Locks[0].Name != name {
-			return LockState{Name: name}, err
-		}
-		return *stateOf(page.Locks[0]), nil
+		lock, err := s.readLock(ctx, name)
+		return *stateOf(lock), err
 	})
+}
+
+func (s *session) readLock(ctx context.Context, name string) (wire.Lock, error) {
+	// A name comes before all longer names that begin with it.
+	page, err := query(ctx, s, wire.ReadLocks(name, "", 1, false))
+	if err != nil || len(page.Locks) == 0 || page.Locks[0].Name != name {
+		return wire.Lock{Name: name}, err
+	}
+	return page.Locks[0], nil
+}
+
+// SemaphoreState lists a semaphore's holders and waiters, oldest first.
+type SemaphoreState struct {
+	Name             string
+	Holders, Waiters []PermitState
+}
+
+// PermitState is a permit that is held or awaited.
+type PermitState struct {
+	Process
+	Weight int
+	Token  uint64
+	// Slot is as in [Permit.Slot], or -1 for a waiter.
+	Slot int
+}
+
+// InspectSemaphore is like [Client.Inspect], but for a semaphore.
+func (c *Client) InspectSemaphore(ctx context.Context, name string) (SemaphoreState, error) {
+	if err := checkName(name); err != nil {
+		return SemaphoreState{}, err
+	}
+	return withSession(ctx, c, nil, func(s *session) (SemaphoreState, error) {
+		state := SemaphoreState{Name: name}
+		var last *wire.Permit
+		for {
+			page, err := query(ctx, s, wire.ListPermits(name, last))
+			if err != nil {
+				return SemaphoreState{Name: name}, err
+			}
+			for _, permit := range page.Permits {
+				// The permits of longer names follow.
+				if permit.Name != name {
+					return state, nil
+				}
+				state.add(permit)
+				last = &permit
+			}
+			if !page.HasMore {
+				return state, nil
+			}
+		}
+	})
+}
+
+func (s *SemaphoreState) add(permit wire.Permit) {
+	entry := PermitState{Process: Process(permit.Process), Weight: int(permit.Weight), Token: permit.Token, Slot: -1}
+	if permit.Slot == nil {
+		s.Waiters = append(s.Waiters, entry)
+		return
+	}
+	entry.Slot = int(*permit.Slot)
+	s.Holders = append(s.Holders, entry)
 }
 
 func stateOf(lock wire.Lock) *LockState {

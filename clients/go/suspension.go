@@ -151,7 +151,7 @@ func (h *hold) usability(isExplicit bool) error {
 	case h.err != nil:
 		return h.err
 	case h.wasSeenInvalid && !isExplicit:
-		return &Error{Name: h.name, Kind: ErrLost, Reason: incompleteReason}
+		return &Error{Name: h.name, Kind: ErrLost, isPermit: h.permit != nil, Reason: incompleteReason}
 	case h.isSuspended():
 		return &Error{Name: h.name, Kind: ErrUnavailable, Reason: suspendedReason, also: errSuspended}
 	}
@@ -174,7 +174,7 @@ func (h *hold) confirmWork(ctx context.Context) error {
 		return nil
 	case errors.Is(err, ErrUnavailable):
 		ended := ctx.Err()
-		return &Error{Name: h.name, Kind: ErrLost, Reason: endedSuspendedReason, inner: ended,
+		return &Error{Name: h.name, Kind: ErrLost, isPermit: h.permit != nil, Reason: endedSuspendedReason, inner: ended,
 			isCancelled: ended == context.Canceled}
 	default:
 		return err
@@ -188,7 +188,7 @@ func (h *hold) loseIfUnconfirmed() {
 		return
 	}
 	if !h.wasSeenInvalid {
-		err = &Error{Name: h.name, Kind: ErrLost, Reason: endedSuspendedReason}
+		err = &Error{Name: h.name, Kind: ErrLost, isPermit: h.permit != nil, Reason: endedSuspendedReason}
 	}
 	h.invalidate(err)
 	for _, l := range h.locks {

@@ -54,7 +54,11 @@ func (c *Client) acquireWithTicket(ctx context.Context, name string, o options) 
 	case o.mode != Exclusive:
 		return nil, invalid("a ticket can only be used with a single exclusive lock")
 	}
-	return c.present(ctx, ticket, o)
+	guard, err := c.present(ctx, ticket, o)
+	find := func(ctx context.Context, s *session) blockers {
+		return s.blockersOfLocks(ctx, []wantedLock{{name, Exclusive}})
+	}
+	return guard, c.withHolder(ctx, o, err, find)
 }
 
 // beginClaim adds a claim beside the wait. The caller must settle the lock.

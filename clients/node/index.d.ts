@@ -188,6 +188,9 @@ export interface Client extends AsyncDisposable {
   /** Returns a lock's holders, waiters and published values. */
   inspect(name: string, options?: { signal?: AbortSignal }): Promise<LockState>;
 
+  /** Returns a semaphore's holders and waiters. */
+  inspectSemaphore(name: string, options?: { signal?: AbortSignal }): Promise<SemaphoreState>;
+
   /** Watches a lock or, with `prefix`, all locks whose names start with `name`. The watch survives a lost session. */
   watch(name: string, options?: WatchOptions & { prefix?: false }): AsyncGenerator<WatchEvent<LockState>, void, void>;
   watch(name: string, options: WatchOptions): AsyncGenerator<WatchEvent, void, void>;
@@ -447,6 +450,21 @@ export interface LockState {
   readonly waiters: readonly Waiter[];
 }
 
+/** A permit that is held or awaited. */
+export interface PermitState extends Party {
+  readonly weight: number;
+  readonly token: number;
+  /** Null while the request is waiting. */
+  readonly slot: number | null;
+}
+
+/** A semaphore's holders and waiters, oldest first. */
+export interface SemaphoreState {
+  readonly name: string;
+  readonly holders: readonly PermitState[];
+  readonly waiters: readonly PermitState[];
+}
+
 export interface WatchOptions {
   /** Watches all locks whose names start with the given name. */
   prefix?: boolean;
@@ -487,6 +505,8 @@ export class LockTimeoutError extends PlumeriaError {
   readonly code: 'ERR_PLUMERIA_LOCK_TIMEOUT';
   /** False if the lock was busy. True if no primary responded, which makes this an `UnavailableError` too. */
   readonly unavailable: boolean;
+  /** Another client that held the lock or a permit just after the timeout. Undefined after a try, or if it is unknown. */
+  readonly holder: Party | undefined;
 }
 
 /** The lock or permit became invalid while it was in use. Another client may hold it. */

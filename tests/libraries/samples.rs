@@ -42,6 +42,7 @@ const PROGRAMS: &[(&str, &str, Option<usize>, &str)] = &[
     ("docs/reference/fences.md", "python", Some(1), "tests/fencing/test_fenced.py"),
     ("docs/reference/fences.md", "js", Some(2), "tests/fencing/test_libraries.py"),
     ("docs/reference/libraries.md", "python", None, "clients/python/tests/test_guide.py"),
+    ("docs/reference/schedules.md", "python", Some(1), "clients/python/tests/test_guide.py"),
     ("docs/journal.md", "rust,no_run", None, "lock-journal/src/lib.rs"),
 ];
 

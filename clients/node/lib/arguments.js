@@ -88,7 +88,9 @@ function checkOptions(options, rules) {
     const value = Reflect.get(options, key);
     if (value === undefined) continue;
     if (!Object.hasOwn(rules, key)) {
-      throw new InvalidArgumentError(`unknown option ${inspect(key)}; the options are ${Object.keys(rules).join(', ')}`);
+      // Code for Web Locks may pass `steal: false`, but that is no option to suggest.
+      const known = Object.keys(rules).filter((option) => option !== 'steal');
+      throw new InvalidArgumentError(`unknown option ${inspect(key)}; the options are ${known.join(', ')}`);
     }
     check(key, value, rules[key]);
   }

@@ -343,6 +343,16 @@ class Client {
 
   /**
    * @param {string} name
+   * @param {{ signal?: AbortSignal }} options
+   */
+  async inspectSemaphore(name, options = {}) {
+    check('the name', name, text);
+    checkOptions(options, { signal });
+    return await wait(() => this.#client.inspectSemaphore(name), options.signal);
+  }
+
+  /**
+   * @param {string} name
    * @param {api.WatchOptions} options
    */
   watch(name, options = {}) {

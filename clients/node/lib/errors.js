@@ -31,6 +31,8 @@ class LockLostError extends PlumeriaError {
 class LockTimeoutError extends PlumeriaError {
   code = 'ERR_PLUMERIA_LOCK_TIMEOUT';
   unavailable = false;
+  /** @type {import('../index.js').Party | undefined} */
+  holder;
 }
 
 class UnavailableError extends PlumeriaError {
@@ -95,6 +97,7 @@ function typed(call) {
     const { code, message } = /** @type {{ code: string, message: string }} */ (error);
     const [kind, detail] = String(code).split('/');
     if (kind === 'unknown') throw new TransferUnknownError(message, detail);
+    if (kind === 'held') throw Object.assign(new LockTimeoutError(message), { holder: JSON.parse(code.slice('held/'.length)) });
     const Class = CLASSES.get(kind);
     if (!Class) throw error;
     const details = detail && (detail === 'unavailable' ? { unavailable: true } : { reason: detail });

@@ -1,6 +1,6 @@
 // The native module, which the directory src defines. Times are in ms.
 
-import type { ClientState, LockMode, LockState, LossReason, Party, StateEvent, UseEvent, WatchEvent } from '../index.js';
+import type { ClientState, LockMode, LockState, LossReason, Party, SemaphoreState, StateEvent, UseEvent, WatchEvent } from '../index.js';
 
 declare const result: unique symbol;
 
@@ -130,6 +130,7 @@ export class Client {
   lost(key: number): Operation<void>;
   holdsLocks(): boolean;
   inspect(name: string): Operation<LockState>;
+  inspectSemaphore(name: string): Operation<SemaphoreState>;
   watch(name: string, isPrefix: boolean): number;
   nextChange(key: number): Operation<{ kind: WatchEvent['kind']; locks?: LockState[]; name?: string; splices?: Splice[] }>;
   endWatch(key: number): void;

@@ -15,7 +15,7 @@ use plumeria::binding::{self, Error, ErrorKind, Held, Job, PendingRevocation, Pu
 
 use crate::errors::{Code, thrown};
 use crate::operations::{Operations, Pending};
-use crate::rows::{Change, Decision, Ending, Grant, LockState, Loss, Observed, Revoked, SessionEvent};
+use crate::rows::{Change, Decision, Ending, Grant, LockState, Loss, Observed, Revoked, SemaphoreState, SessionEvent};
 use crate::settings::{Arguments, Schedule, from_ms, outage_grace, to_ms};
 use crate::table::{Key, Table};
 
@@ -320,6 +320,14 @@ impl Client {
     #[napi]
     pub fn inspect(&self, name: String) -> napi::Result<Key, Code> {
         self.try_start(|| Ok(self.client.inspect(LockName::new(name).map_err(Error::invalid)?).map_ok(LockState::from)))
+    }
+
+    #[napi]
+    pub fn inspect_semaphore(&self, name: String) -> napi::Result<Key, Code> {
+        self.try_start(|| {
+            let name = LockName::new(name).map_err(Error::invalid)?;
+            Ok(self.client.inspect_semaphore(name).map_ok(SemaphoreState::from))
+        })
     }
 
     /// Returns the key of the watch.

@@ -3,7 +3,7 @@
 use plumeria::binding::{Error, ErrorKind};
 
 /// The kind of an error. After a slash follows the cause of a loss, or `unavailable` if the error is that, too.
-/// After `unknown/` follows the ticket.
+/// After `unknown/` follows the ticket, and after `held/` the holder as JSON.
 pub(crate) type Code = String;
 
 /// Converts an error to the one that JavaScript catches.
@@ -11,6 +11,11 @@ pub(crate) fn thrown(error: Error) -> napi::Error<Code> {
     // A transfer got no answer. With its ticket, the program can get the lock back.
     if let Some(ticket) = error.ticket() {
         return napi::Error::new(format!("unknown/{ticket}"), error.message());
+    }
+
+    if let Some(holder) = error.holder() {
+        let party = serde_json::json!({ "client": holder.client, "host": holder.host, "pid": holder.pid });
+        return napi::Error::new(format!("held/{party}"), error.message());
     }
 
     let kind = kind_in_code(&error);
@@ -42,5 +47,9 @@ fn kind_in_code(error: &Error) -> &'static str {
 
 /// The message with this library's spelling of the options that it names.
 pub(crate) fn message(error: &Error) -> String {
-    error.message().replace("; set outage_grace ", "; set outageGrace ").replace("max_hold must ", "maxHold must ")
+    error
+        .message()
+        .replace("; set outage_grace ", "; set outageGrace ")
+        .replace("max_hold must ", "maxHold must ")
+        .replace("; increase max_hold ", "; increase maxHold ")
 }

@@ -2,7 +2,7 @@
 //!
 //! Tokens are numbers, because a cluster keeps them below 2^53.
 
-use lock_client::{Mode, Revocation, WatchedHolder, WatchedLock};
+use lock_client::{Mode, PermitEntry, Revocation, SemaphoreEntry, WatchedHolder, WatchedLock};
 use napi::Either;
 use napi_derive::napi;
 use plumeria::binding::{Edit, Error, Event, Held, Turn, Update, listener};
@@ -191,6 +191,39 @@ impl From<WatchedLock> for LockState {
             value,
             holders,
             waiters: lock.waiters.into_iter().map(Into::into).collect(),
+        }
+    }
+}
+
+#[napi(object, object_from_js = false, use_nullable = true)]
+pub struct PermitState {
+    pub client: String,
+    pub host: String,
+    pub pid: u32,
+    pub weight: u32,
+    pub token: f64,
+    pub slot: Option<u32>,
+}
+
+impl From<PermitEntry> for PermitState {
+    fn from(PermitEntry { client, host, pid, size, token, slot, .. }: PermitEntry) -> Self {
+        PermitState { client, host, pid, weight: size.weight(), token: token.0 as f64, slot }
+    }
+}
+
+#[napi(object, object_from_js = false)]
+pub struct SemaphoreState {
+    pub name: String,
+    pub holders: Vec<PermitState>,
+    pub waiters: Vec<PermitState>,
+}
+
+impl From<SemaphoreEntry> for SemaphoreState {
+    fn from(semaphore: SemaphoreEntry) -> Self {
+        SemaphoreState {
+            name: semaphore.name.to_string(),
+            holders: semaphore.holders.into_iter().map(Into::into).collect(),
+            waiters: semaphore.waiters.into_iter().map(Into::into).collect(),
         }
     }
 }

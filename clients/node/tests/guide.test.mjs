@@ -41,11 +41,27 @@ test('the candidate stands again after a loss, and the follower sees it', async 
   assert.equal((await locks.inspect('leader')).value, 'here');
 });
 
+test('the leader and a waiting candidate resign on SIGTERM', async ({ program, locks }) => {
+  const start = `const ADDRESS = 'here';
+    const doOneStep = (token, { signal }) => sleep(3_600_000, console.log(token), { signal });
+    const locks = await connect({ lease: 3_600_000 });`;
+  const sample = example(GUIDE, 'lock.publish').replace("'leader'", "'resigning'");
+  const leader = program(start + sample);
+  await leader.line();
+  const candidate = program(start + sample);
+  await until(async () => (await locks.inspect('resigning')).waiters.length);
+  for (const stopped of [candidate, leader]) {
+    stopped.process.kill('SIGTERM');
+    await stopped.finish(143);
+  }
+  assert.deepEqual(await locks.inspect('resigning'), { name: 'resigning', value: null, holders: [], waiters: [] });
+});
+
 test('the handler of SIGTERM lets a callback stop, and frees its lock', async ({ program, locks, name }) => {
   const worker = program(`
     const locks = await connect({ lease: 3_600_000, lockDelay: 3_600_000 });
     const server = { close: (done) => done() };
-    ${example(GUIDE, 'SIGTERM')}
+    ${example(GUIDE, 'server.close')}
     await locks.request(NAME, async (lock) => {
       console.log('entered');
       await lock.lost();
@@ -71,7 +87,7 @@ test('the handler of SIGTERM lets the server finish a request', async ({ program
     const server = createServer(async (_, response) => {
       response.setHeader('connection', 'close').end(await locks.request(NAME, work).catch(String));
     });
-    ${example(GUIDE, 'SIGTERM')}
+    ${example(GUIDE, 'server.close')}
     server.listen(0, '127.0.0.1', () => console.log(server.address().port));`);
   const response = await fetch(`http://127.0.0.1:${await worker.line()}/`);
   assert.equal(await response.text(), 'shipped');

@@ -5,7 +5,7 @@ import { createRequire } from 'node:module';
 import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
 import { inspect } from 'node:util';
 import * as plumeria from 'plumeria';
-import { Program, TIMEOUT, force, isFree, lockctl, never, test, waiters } from './support.mjs';
+import { Program, TIMEOUT, force, isFree, lockctl, never, test, until, waiters } from './support.mjs';
 
 const { ClosedError, InvalidArgumentError, LockLostError, LockTimeoutError, PlumeriaError, connect } = plumeria;
 
@@ -25,6 +25,36 @@ test('a cached lock keeps its token until another client takes it', async ({ ope
   assert.throws(() => first.check(), /was released/);
   assert.equal(await locks.request(name, (lock) => lock.token), first.token);
   assert((await other.request(name, (lock) => lock.token)) > first.token);
+});
+
+test('a timeout names the holder of a lock or permit, but a try does not', async ({ locks, other, name }) => {
+  await other.acquire(name);
+  await other.semaphore(name, 1).acquire();
+  const [{ client, host, pid }] = (await locks.inspect(name)).holders;
+  for (const acquire of [(timeout) => locks.acquire(name, { timeout }), (timeout) => locks.semaphore(name, 1).acquire({ timeout })]) {
+    // A loaded host can miss the time limit of the lookup.
+    let error;
+    await until(async () => (error = await acquire(200).catch((caught) => caught)).holder);
+    assert(error instanceof LockTimeoutError && !error.unavailable);
+    assert.deepEqual(error.holder, { client, host, pid });
+    assert(error.message.endsWith(`; the holder is ${client} (host ${host}, pid ${pid})`));
+    await assert.rejects(acquire(0), { holder: undefined });
+  }
+});
+
+test('a semaphore lists its holders and waiters', async ({ locks, other, name }) => {
+  const permit = await locks.semaphore(name, 3).acquire({ weight: 2 });
+  const waiting = other.semaphore(name, 3).acquire({ weight: 3 });
+  await until(async () => (await locks.inspectSemaphore(name)).waiters.length);
+  const { holders: [holder], waiters: [waiter] } = await locks.inspectSemaphore(name);
+  assert.deepEqual([holder.pid, holder.weight, holder.token, holder.slot], [process.pid, 2, permit.token, 0]);
+  assert.deepEqual([waiter.weight, waiter.slot], [3, null]);
+  permit.release();
+  await waiting;
+});
+
+test('an unknown option does not suggest steal', async ({ locks, name }) => {
+  await assert.rejects(locks.acquire(name, { timeOut: 1 }), /the options are mode, ifAvailable, cache/);
 });
 
 test('a timeout names the lock and the cause, and leaves the queue', async ({ locks, other, name }) => {

@@ -20,7 +20,14 @@ from plumeria._listener import StateEvent, UseEvent
 from plumeria._locks import Held, Lock, LockSet, RLock
 from plumeria._native import VERSION, Revocation
 from plumeria._once import AsyncRun, OnceResult, Run
-from plumeria._semaphores import AsyncPermit, AsyncSemaphore, Permit, Semaphore
+from plumeria._semaphores import (
+    AsyncPermit,
+    AsyncSemaphore,
+    Permit,
+    PermitState,
+    Semaphore,
+    SemaphoreState,
+)
 from plumeria._watch import AsyncWatch, Holder, LockState, Waiter, Watch, WatchEvent
 from plumeria.errors import (
     Closed,
@@ -31,6 +38,7 @@ from plumeria.errors import (
     LockLost,
     LockTimeout,
     NotHeld,
+    Party,
     PlumeriaError,
     TicketSpent,
     TransferUnknown,
@@ -65,12 +73,15 @@ __all__ = [
     "LockTimeout",
     "NotHeld",
     "OnceResult",
+    "Party",
     "Permit",
+    "PermitState",
     "PlumeriaError",
     "RLock",
     "Revocation",
     "Run",
     "Semaphore",
+    "SemaphoreState",
     "StateEvent",
     "TicketSpent",
     "TransferUnknown",

@@ -20,7 +20,7 @@ from plumeria._hooks import HookTask
 from plumeria._mistakes import Allow
 from plumeria._once import AsyncRun, OnceResult, check_job, periods_of
 from plumeria._reports import LoopReporter
-from plumeria._semaphores import AsyncSemaphore
+from plumeria._semaphores import AsyncSemaphore, SemaphoreState, semaphore_state
 from plumeria._session import (
     BaseClient,
     check_claim,
@@ -204,6 +204,11 @@ class AsyncClient(BaseClient):
         """Async version of `Client.inspect`."""
         self._session.prepare()
         return lock_state(await wait_async(self._session.inspect(name)))
+
+    async def inspect_semaphore(self, name: str) -> SemaphoreState:
+        """Async version of `Client.inspect_semaphore`."""
+        self._session.prepare()
+        return semaphore_state(await wait_async(self._session.inspect_semaphore(name)))
 
     def watch(self, name: str, *, prefix: bool = False) -> AsyncWatch:
         """Like `Client.watch`, but for `async for`."""

@@ -13,7 +13,7 @@ from plumeria._locks import Claim, Lock, LockSet, RLock, TicketLock
 from plumeria._mistakes import Allow, check_job_outside_atomic, watching_loop
 from plumeria._once import OnceResult, Run, check_job, periods_of
 from plumeria._reports import Reporter
-from plumeria._semaphores import Semaphore
+from plumeria._semaphores import Semaphore, SemaphoreState, semaphore_state
 from plumeria._session import (
     BaseClient,
     check_claim,
@@ -334,6 +334,11 @@ class Client(BaseClient):
         """Returns a lock's holders, waiters and published values."""
         self._session.prepare()
         return lock_state(wait(self._session.inspect(name)))
+
+    def inspect_semaphore(self, name: str) -> SemaphoreState:
+        """Returns a semaphore's holders and waiters."""
+        self._session.prepare()
+        return semaphore_state(wait(self._session.inspect_semaphore(name)))
 
     def watch(self, name: str, *, prefix: bool = False) -> Watch:
         """Watches a lock or, with `prefix`, all locks whose names start with `name`."""

@@ -1,8 +1,9 @@
 """Semaphores and their permits."""
 
+import dataclasses
 import sys
 import threading
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from plumeria import _native
 from plumeria._async_locks import Awaiting, current_task
@@ -11,6 +12,40 @@ from plumeria._mistakes import report_loss
 from plumeria._outages import confirmed, confirmed_async
 from plumeria._waiting import finishes_within, wait_at_most
 from plumeria.errors import LockLost
+
+if TYPE_CHECKING:
+    from plumeria._native import SemaphoreRow
+
+
+@dataclasses.dataclass(frozen=True)
+class PermitState:
+    """A permit that is held or awaited. A waiter has no `slot` yet."""
+
+    client: str
+    host: str
+    pid: int
+    weight: int
+    token: int
+    slot: int | None
+
+
+@dataclasses.dataclass(frozen=True)
+class SemaphoreState:
+    """A semaphore's holders and waiters, oldest first."""
+
+    name: str
+    holders: tuple[PermitState, ...] = ()
+    waiters: tuple[PermitState, ...] = ()
+
+
+def semaphore_state(row: SemaphoreRow) -> SemaphoreState:
+    """Converts the native form of a semaphore."""
+    name, holders, waiters = row
+    return SemaphoreState(
+        name,
+        tuple(PermitState(*holder) for holder in holders),
+        tuple(PermitState(*waiter) for waiter in waiters),
+    )
 
 
 class _Permit(_native.Held):

@@ -1,5 +1,15 @@
 """The library's exceptions. Each one's message explains the cause."""
 
+from typing import NamedTuple
+
+
+class Party(NamedTuple):
+    """A client of the cluster, as it describes itself."""
+
+    client: str
+    host: str
+    pid: int
+
 
 class PlumeriaError(Exception):
     """Base class for all exceptions raised by this library.
@@ -18,6 +28,16 @@ class LockTimeout(PlumeriaError, TimeoutError):
     This includes `UnavailableTimeout`, so to skip only busy locks, catch `Unavailable`
     first.
     """
+
+    _holder: tuple[str, str, int] | None = None
+
+    @property
+    def holder(self) -> Party | None:
+        """Another client that held the lock or a permit just after the timeout.
+
+        It is None after a try-acquire, or if the client could not look it up.
+        """
+        return None if self._holder is None else Party(*self._holder)
 
 
 class LockLost(PlumeriaError):

@@ -122,7 +122,8 @@ pub(crate) fn begin(
     }
     warn_of_dropped(this)?;
 
-    let purpose = if block.is_some() { purpose_of_block(this, caller) } else { Purpose::Guard };
+    let is_block = block.is_some();
+    let purpose = if is_block { purpose_of_block(this, caller) } else { Purpose::Guard };
     let object = this.clone().unbind();
     // The poll that obtains the locks runs this before it returns to Python.
     let record = move |py: Python<'_>, locks: Vec<binding::Held>| {
@@ -130,7 +131,11 @@ pub(crate) fn begin(
         Ok(py.None())
     };
 
-    let client = request.client.get().client.with_grace(request.grace);
+    let mut client = request.client.get().client.with_grace(request.grace);
+    // `acquire()` returns False after a timeout, so nobody would see the holder.
+    if !is_block {
+        client = client.without_holder();
+    }
     let wait = Wait::of(timeout);
     let ticket = request.ticket.as_deref();
     if is_claim && let Some(ticket) = ticket {

@@ -17,7 +17,7 @@ use crate::operation::Operation;
 use crate::owner::Caller;
 use crate::revocation::Revocations;
 use crate::site::Stack;
-use crate::watch::{Watch, lock_row};
+use crate::watch::{Watch, lock_row, semaphore_row};
 
 /// The part of a client that its lock objects refer to.
 #[pyclass(frozen, subclass, weakref, module = "plumeria._native")]
@@ -95,6 +95,11 @@ impl Client {
     fn inspect(&self, name: &Bound<'_, PyAny>) -> PyResult<Operation> {
         let name = text("the name", name)?;
         Ok(Operation::new(self.client.inspect(LockName::new(name).map_err(invalid)?).map_ok(lock_row)))
+    }
+
+    fn inspect_semaphore(&self, name: &Bound<'_, PyAny>) -> PyResult<Operation> {
+        let name = LockName::new(text("the name", name)?).map_err(invalid)?;
+        Ok(Operation::new(self.client.inspect_semaphore(name).map_ok(semaphore_row)))
     }
 
     fn watch(&self, name: &Bound<'_, PyAny>, is_prefix: bool) -> PyResult<Watch> {

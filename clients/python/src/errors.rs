@@ -39,7 +39,7 @@ impl Class {
     }
 }
 
-/// Converts an error to its Python exception, with the attributes `ticket` and `name` if the error has them.
+/// Converts an error to its Python exception, with the attributes `ticket`, `holder` and `name` if it has them.
 ///
 /// Making an exception can start the garbage collector, so call this without a mutex.
 pub(crate) fn exception(error: Error) -> PyErr {
@@ -56,6 +56,9 @@ pub(crate) fn exception(error: Error) -> PyErr {
     let mut raised = class.new_err(error.message());
     if let Some(ticket) = ticket {
         raised = with_attribute(raised, "ticket", ticket);
+    }
+    if let Some(holder) = error.holder() {
+        raised = with_attribute(raised, "_holder", (&holder.client, &holder.host, holder.pid));
     }
     match error.name() {
         Some(name) => about(name, raised),
@@ -84,7 +87,7 @@ pub(crate) fn about(name: impl std::fmt::Display, error: PyErr) -> PyErr {
     with_attribute(error, "name", name.to_string())
 }
 
-fn with_attribute(error: PyErr, key: &str, value: String) -> PyErr {
+fn with_attribute(error: PyErr, key: &str, value: impl for<'py> IntoPyObject<'py>) -> PyErr {
     Python::attach(|py| {
         // This makes the object. `value` alone would attach again for that, which panics while the interpreter exits.
         error.restore(py);

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::future::RemoteHandle;
 use futures::lock::Mutex;
-use lock_client::{Mode, Waiter, WatchedHolder, WatchedLock};
+use lock_client::{Mode, PermitEntry, SemaphoreEntry, Waiter, WatchedHolder, WatchedLock};
 use plumeria::binding::{self, Edit, Error, ProcessLocal, Update};
 use pyo3::prelude::*;
 
@@ -19,6 +19,8 @@ type WaiterRow = (String, String, u32, bool);
 /// The same, then token and value.
 type HolderRow = (String, String, u32, bool, u64, Option<String>);
 type LockRow = (String, Vec<HolderRow>, Vec<WaiterRow>);
+/// Client, host, process id, weight, token and slot.
+type PermitRow = (String, String, u32, u32, u64, Option<u32>);
 /// See [`Edit`].
 type EditRow<Row> = (Vec<usize>, Vec<(usize, Row)>);
 type ChangeRow = (String, EditRow<HolderRow>, EditRow<WaiterRow>);
@@ -79,6 +81,15 @@ impl Updates {
 pub(crate) fn lock_row(lock: WatchedLock) -> LockRow {
     let (holders, waiters) = (lock.holders.into_iter().map(holder_row), lock.waiters.into_iter().map(waiter_row));
     (lock.name.to_string(), holders.collect(), waiters.collect())
+}
+
+pub(crate) fn semaphore_row(semaphore: SemaphoreEntry) -> (String, Vec<PermitRow>, Vec<PermitRow>) {
+    let rows = |permits: Vec<PermitEntry>| permits.into_iter().map(permit_row).collect();
+    (semaphore.name.to_string(), rows(semaphore.holders), rows(semaphore.waiters))
+}
+
+fn permit_row(permit: PermitEntry) -> PermitRow {
+    (permit.client, permit.host, permit.pid, permit.size.weight(), permit.token.0, permit.slot)
 }
 
 fn edit_row<T, Row>(edit: Edit<T>, row: fn(T) -> Row) -> EditRow<Row> {

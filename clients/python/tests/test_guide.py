@@ -5,7 +5,9 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable
+from datetime import datetime, timedelta
 from pathlib import Path
+from zoneinfo import ZoneInfo
 
 import pytest
 from support import Script, example, examples, until
@@ -74,6 +76,25 @@ def test_the_candidate_stops_and_stands_again_after_a_loss(script, client):
         until(lambda: client.inspect("leader").waiters)
     until(lambda: int(program.line()) > token > first)
     assert client.inspect("leader").value == "here"
+
+
+def test_the_leader_resigns_on_sigterm(script, own_cluster):
+    start = "client = plumeria.Client(lease=3600)\ndo_one_step = print\nADDRESS = 'here'\n"
+    program = script(start + example(GUIDE, "held.publish"))
+    program.line()
+    program.process.terminate()
+    assert program.process.wait() == 143
+    with Client(own_cluster.endpoints) as successor:
+        assert not successor.inspect("leader").holders
+
+
+def test_the_daily_job_has_a_period_for_each_midnight_in_london(script):
+    sample = example("docs/reference/schedules.md", "nightly")
+    job = "def nightly_job(run): print(run.period_start, run.period_end, sep='\\n')\n"
+    start, end = map(datetime.fromisoformat, script(CLIENT + job + sample).finish())
+    first = datetime(2027, 1, 1, tzinfo=ZoneInfo("Europe/London"))
+    midnights = [first + timedelta(days=day) for day in range(365)]
+    assert len({(it - start) // (end - start) for it in midnights}) == 365
 
 
 def test_the_sample_test_passes_with_the_installed_fixtures(tmp_path):

@@ -122,6 +122,11 @@ impl Client {
         block_on(self.0.inspect(name))
     }
 
+    /// See [`crate::Client::inspect_semaphore`].
+    pub fn inspect_semaphore(&self, name: impl AsRef<str>) -> Result<crate::SemaphoreEntry, Error> {
+        block_on(self.0.inspect_semaphore(name))
+    }
+
     /// See [`crate::Client::value`].
     pub fn value(&self, name: impl AsRef<str>) -> Result<Option<String>, Error> {
         block_on(self.0.value(name))

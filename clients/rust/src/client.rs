@@ -207,6 +207,15 @@ impl Client {
         self.sessions()?.inspect(&name).await.map_err(|error| error.about(&name))
     }
 
+    /// Returns a semaphore's holders and waiters.
+    ///
+    /// # Errors
+    /// See [`Client::inspect`].
+    pub async fn inspect_semaphore(&self, name: impl AsRef<str>) -> Result<crate::SemaphoreEntry, Error> {
+        let name = LockName::new(name).map_err(Error::invalid)?;
+        self.sessions()?.inspect_semaphore(&name).await.map_err(|error| error.about(&name))
+    }
+
     /// Returns the value published by a lock's first holder.
     ///
     /// # Errors
@@ -334,13 +343,16 @@ impl Client {
             What::Permit { name, limit, weight } => {
                 let name = LockName::new(name).map_err(Error::invalid)?;
                 let size = PermitSize::new(limit, weight).map_err(|error| Error::invalid(error).about(&name))?;
-                return Ok(vec![guard(Box::pin(sessions.acquire_permit(&name, size, max_hold, limits)).await?)]);
+                let permit = Box::pin(sessions.acquire_permit(&name, size, max_hold, limits)).await;
+                return Ok(vec![guard(sessions.with_holder(permit, engine::Awaited::Permit(&name), wait).await?)]);
             }
         };
         if purpose == Purpose::Block {
             purpose = nesting::purpose(sessions, locks.iter().map(|(name, _)| name));
         }
-        let held = sessions.acquire(&engine::Request { locks, cache, max_hold }, ticket, purpose, limits).await?;
+        let request = engine::Request { locks, cache, max_hold };
+        let held = sessions.acquire(&request, ticket, purpose, limits).await;
+        let held = sessions.with_holder(held, engine::Awaited::Locks(&request.locks), wait).await?;
         Ok(held.into_iter().map(guard).collect())
     }
 }

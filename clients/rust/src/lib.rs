@@ -52,7 +52,8 @@ pub use client::Client;
 pub use engine::{Error, ErrorKind, Loss, State};
 pub use guard::{Async, Form, Guard, GuardSet};
 pub use lock_client::{
-    Holder, LockChange, LockName, LockValue, Mark, Mode, Period, Revocation, Waiter, WatchedHolder, WatchedLock,
+    Holder, LockChange, LockName, LockValue, Mark, Mode, Period, PermitEntry, PermitSize, Revocation, SemaphoreEntry,
+    Waiter, WatchedHolder, WatchedLock,
 };
 pub use once::{Job, Outcome};
 pub use request::{Claim, Lock, LockSet, Request, Semaphore, Warning};

@@ -19,7 +19,10 @@ pub enum LockSetError {
     #[error("a lock set must contain 1 to {LOCK_SET_MAX} locks, not 0")]
     Empty,
     /// The list has too many locks.
-    #[error("a lock set must contain 1 to {LOCK_SET_MAX} locks, not {0}; use fewer, or one lock that covers them all")]
+    #[error(
+        "a lock set must contain 1 to {LOCK_SET_MAX} locks, not {0}; acquire them one at a time in sorted order, and \
+         then use no lock set on these names in any application, because that can deadlock"
+    )]
     TooMany(usize),
     /// The names in a received lock set are not in ascending order.
     #[error("the names of a lock set must be in ascending order")]

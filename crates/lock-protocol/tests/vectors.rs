@@ -267,6 +267,30 @@ fn questions(vectors: &mut Vectors) {
     vectors.answer("fetch_mail", Answer::FetchMail(Ok(mail)));
 }
 
+fn permits(vectors: &mut Vectors) {
+    let listing = Listing::Permits { prefix: "a".into(), after: Some((name("a"), TOKEN)), watch: false };
+    vectors.call("list", Call::List { listing });
+    let listing = Listing::Permits { prefix: "a".into(), after: None, watch: false };
+    vectors.call("list/first", Call::List { listing });
+
+    let ClientIdentity { client, host, pid } = identity();
+    let held = PermitEntry {
+        name: name("a"),
+        token: TOKEN,
+        session: SESSION,
+        client,
+        host,
+        pid,
+        size: PermitSize::new(300, 2).expect("a size"),
+        slot: Some(128),
+        since_ms: 1000,
+        blocked_ms: Some(500),
+    };
+    let awaited = PermitEntry { slot: None, blocked_ms: None, ..held.clone() };
+    let page = Listed::Permits { op: 200, permits: vec![held, awaited], more: true, position: None };
+    vectors.answer("list", Answer::List(Ok(page)));
+}
+
 fn failed_job() -> Job {
     let ClientIdentity { client, host, pid } = identity();
     let period = Period::new(1_800_000_000_000, 1_800_003_600_000).expect("a period");
@@ -506,7 +530,7 @@ fn reserved_permit() -> Reservation {
 
 #[test]
 fn the_published_vectors_have_the_bytes_of_the_messages() {
-    check(FILE, &[sessions, status, commands, values_and_marks, watches, waits, runs, questions]);
+    check(FILE, &[sessions, status, commands, values_and_marks, watches, waits, runs, questions, permits]);
     check(OPERATOR_FILE, &[jobs, owners]);
     check(TRANSFER_FILE, &[transfers]);
     check(RESERVATION_FILE, &[reservation_calls, reservation_answers, reservation_listings]);

@@ -16,6 +16,7 @@ const (
 	methodReadLocks    = 15
 	methodFetchChanges = 16
 	methodSetMark      = 19
+	methodList         = 21
 	methodAttach       = 24
 	methodRenewWaits   = 27
 	methodBeginRun     = 28

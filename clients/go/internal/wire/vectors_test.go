@@ -85,6 +85,8 @@ var calls = map[string]anyCall{
 	"end_run/failed":   erased(EndRun(write, false, until)),
 	"read_locks":       erased(ReadLocks("a", "a/1", 1000, true)),
 	"read_locks/first": erased(ReadLocks("", "", 1, false)),
+	"list":             erased(ListPermits("a", &Permit{Name: "a", Token: token})),
+	"list/first":       erased(ListPermits("a", nil)),
 	"fetch_changes":    erased(FetchChanges("a", position, 5*time.Second)),
 }
 
@@ -139,6 +141,7 @@ var answers = map[string]any{
 	"read_locks": Page{200, []Lock{{"a/2", []Party{{process, Exclusive, token, "10.0.0.7:80", time.Second}, holder}, []Party{waiter}}},
 		true, &position},
 	"read_locks/none": Page{Op: 200},
+	"list":            PermitsPage{[]Permit{{"a", token, process, 300, 2, new(uint32(128))}, {"a", token, process, 300, 2, nil}}, true},
 	"fetch_changes": Changes{[]Event{
 		{201, "a", ChangeGranted, holder},
 		{201, "a", ChangeDowngraded, Party{Session: session, Token: token}},

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::engine::{Sessions, WaitLimits};
+use crate::engine::{Awaited, Sessions, WaitLimits};
 use lock_client::{LockName, PermitSize, Ticket};
 
 use super::{Error, Held, Job, Purpose, Request, Turn, Wait};
@@ -12,9 +12,15 @@ use super::{Error, Held, Job, Purpose, Request, Turn, Wait};
 pub struct Acquiring {
     pub(super) sessions: Arc<Sessions>,
     pub(super) grace: Duration,
+    pub(super) names_holder: bool,
 }
 
 impl Acquiring {
+    /// Skips [`Sessions::with_holder`], for a call that reports a timeout as `false`.
+    pub fn without_holder(self) -> Self {
+        Acquiring { names_holder: false, ..self }
+    }
+
     /// See [`Sessions::acquire`].
     pub fn acquire(
         self,
@@ -24,7 +30,10 @@ impl Acquiring {
         wait: Wait,
     ) -> impl Future<Output = Result<Vec<Held>, Error>> {
         let limits = WaitLimits::new(wait, self.grace);
-        async move { self.sessions.acquire(&request, ticket.as_ref(), purpose, limits).await }
+        async move {
+            let acquired = self.sessions.acquire(&request, ticket.as_ref(), purpose, limits).await;
+            self.with_holder(acquired, Awaited::Locks(&request.locks), wait).await
+        }
     }
 
     /// See [`Sessions::claim`].
@@ -53,7 +62,14 @@ impl Acquiring {
         wait: Wait,
     ) -> impl Future<Output = Result<Held, Error>> {
         let limits = WaitLimits::new(wait, self.grace);
-        async move { self.sessions.acquire_permit(&name, size, max_hold, limits).await }
+        async move {
+            let acquired = self.sessions.acquire_permit(&name, size, max_hold, limits).await;
+            self.with_holder(acquired, Awaited::Permit(&name), wait).await
+        }
+    }
+
+    async fn with_holder<T>(&self, acquired: Result<T, Error>, awaited: Awaited<'_>, wait: Wait) -> Result<T, Error> {
+        if self.names_holder { self.sessions.with_holder(acquired, awaited, wait).await } else { acquired }
     }
 
     /// See [`Sessions::run_once`].

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::engine::{CurrentUses, Queue, Sessions, Watching};
 use crate::listener;
-use lock_client::{LockName, WatchedLock};
+use lock_client::{LockName, SemaphoreEntry, WatchedLock};
 
 use super::acquiring::Acquiring;
 use super::revocations;
@@ -99,13 +99,19 @@ impl Client {
 
     /// The calls that begin a use, with this outage grace. Check it with [`super::outage_grace`] first.
     pub fn with_grace(&self, grace: Duration) -> Acquiring {
-        Acquiring { sessions: self.sessions(), grace }
+        Acquiring { sessions: self.sessions(), grace, names_holder: true }
     }
 
     /// See [`Sessions::inspect`].
     pub fn inspect(&self, name: LockName) -> impl Future<Output = Result<WatchedLock, Error>> + use<> {
         let sessions = self.sessions();
         async move { sessions.inspect(&name).await }
+    }
+
+    /// See [`Sessions::inspect_semaphore`].
+    pub fn inspect_semaphore(&self, name: LockName) -> impl Future<Output = Result<SemaphoreEntry, Error>> + use<> {
+        let sessions = self.sessions();
+        async move { sessions.inspect_semaphore(&name).await }
     }
 
     /// Watches one lock, or all locks whose names begin with `name`.

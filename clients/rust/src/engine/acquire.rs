@@ -13,13 +13,13 @@ use std::time::{Duration, Instant};
 
 use lock_client::library::{after_losses, end_grant};
 use lock_client::{
-    ClaimError, FencingToken, Hold, LockClient, LockGuard, LockName, Mode, Permit, PermitError, PermitSize, Ticket,
-    WatchedLock,
+    ClaimError, FencingToken, Hold, LockClient, LockGuard, LockName, Mode, Permit, PermitError, PermitSize,
+    SemaphoreEntry, Ticket, WatchedLock,
 };
 
 use super::request::{check_max_hold, permit_error, wait_error};
 use super::session::Session;
-use super::{Error, ErrorKind, Held, Loss, Purpose, Request, Sessions, Wait, WaitLimits};
+use super::{Awaited, Error, ErrorKind, Held, Loss, Purpose, Request, Sessions, Wait, WaitLimits};
 use crate::listener::Kind;
 
 /// Longest wait for the answer to a claim whose timeout is 0.
@@ -162,6 +162,7 @@ impl Sessions {
         };
         let call = pin!(self.call_within(limits, attempt));
         let guard = self.observe(locks, Kind::Lock, call, |_| &[]).await;
+        let guard = self.with_holder(guard, Awaited::Locks(locks), wait).await;
         guard.inspect(|_| self.long_waits.lock().forget(locks)).map_err(|error| error.about(&locks[0].0))
     }
 
@@ -266,6 +267,14 @@ impl Sessions {
             |session: Arc<Session>| async move { Ok(session.client.values_page(name.as_str(), None, 1).await?.0) };
         let first = self.call(read).await?.pop().filter(|lock| lock.name == *name);
         Ok(first.unwrap_or_else(|| WatchedLock::free(name.clone())))
+    }
+
+    /// Returns the holders and waiters of a semaphore.
+    ///
+    /// # Errors
+    /// See [`Sessions::inspect`].
+    pub async fn inspect_semaphore(&self, name: &LockName) -> Result<SemaphoreEntry, Error> {
+        self.call(|session: Arc<Session>| async move { Ok(session.client.inspect_semaphore(name).await?) }).await
     }
 
     /// Makes the use of a grant, and starts the timer of its maximum hold.

@@ -4,12 +4,13 @@ use std::fmt;
 use std::time::Duration;
 
 use lock_client::{
-    AcquireError, Cause, ClaimError, CloseError, ClusterIdentity, ConnectError, LockName, OnceError, PERIOD_MAX,
-    PeriodError, PublishError, QueryError, RefusalClass, Ticket, TransferError, out_of_range,
+    AcquireError, Cause, ClaimError, CloseError, ClusterIdentity, ConnectError, Holder, LockName, OnceError,
+    PERIOD_MAX, PeriodError, PublishError, QueryError, RefusalClass, Ticket, TransferError, out_of_range,
 };
 use wire::readable;
 
 const OUTAGE_REMEDY: &str = "; set outage_grace to wait out outages";
+const MAX_HOLD_REMEDY: &str = "; increase max_hold if the work needs longer";
 const CONNECT_REMEDY: &str = "check that the cluster is running, and that the endpoints (LOCK_ENDPOINTS) are correct";
 /// Words that mark a cause with its own remedy, which [`CONNECT_REMEDY`] would contradict or repeat.
 const OWN_REMEDIES: [&str; 6] =
@@ -107,6 +108,7 @@ pub struct Error {
     pub(super) is_data_lost: bool,
     /// Its `Debug` hides the secret.
     ticket: Option<Box<Ticket>>,
+    holder: Option<Box<Holder>>,
 }
 
 impl Error {
@@ -145,6 +147,12 @@ impl Error {
         self.is_timeout() && !self.is_outage
     }
 
+    /// Returns another client that held the lock or a permit just after a timeout, if the caller may list it. A
+    /// try-acquire never reports one.
+    pub fn holder(&self) -> Option<&Holder> {
+        self.holder.as_deref()
+    }
+
     /// Returns why the lock is invalid, for an [`ErrorKind::Lost`] error.
     pub fn loss(&self) -> Option<Loss> {
         self.loss
@@ -173,6 +181,7 @@ impl Error {
             may_pass: false,
             is_data_lost: false,
             ticket: None,
+            holder: None,
         }
     }
 
@@ -206,13 +215,17 @@ impl Error {
 
     /// The error of a use without an outage grace, or of a loss that has another cause than the lease.
     pub(crate) fn lost(name: &LockName, is_permit: bool, loss: Loss) -> Self {
-        let remedy = if loss == Loss::LeaseEnded { OUTAGE_REMEDY } else { "" };
+        let remedy = match loss {
+            Loss::LeaseEnded => OUTAGE_REMEDY,
+            Loss::MaxHold => MAX_HOLD_REMEDY,
+            _ => "",
+        };
         Error::invalid_use(name, is_permit, loss, format_args!("is lost: {}{remedy}", loss.words().1))
     }
 
     /// The error of a use that has lasted longer than `max_hold`.
     pub(super) fn held_too_long(name: &LockName, is_permit: bool, max_hold: Duration) -> Self {
-        let state = format!("is lost: its maximum hold time of {} has expired", readable(max_hold));
+        let state = format!("is lost: its maximum hold time of {} has expired{MAX_HOLD_REMEDY}", readable(max_hold));
         Error::invalid_use(name, is_permit, Loss::MaxHold, state)
     }
 
@@ -225,6 +238,10 @@ impl Error {
     /// Appends a clause to the message.
     pub(super) fn followed_by(self, clause: impl fmt::Display) -> Self {
         Error { message: format!("{self}; {clause}"), ..self }
+    }
+
+    pub(super) fn held_by(self, holder: Holder) -> Self {
+        Error { holder: Some(Box::new(holder)), ..self }
     }
 
     /// Adds the client's last refusal, if there is one, to the error of a use whose lease has ended.

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use lock_client::{
-    AcquireError, LOCK_SET_MAX, LockName, Mode, OUTAGE_GRACE_MAX, OUTAGE_GRACE_MIN, OutageLimit, PermitError,
-    TRANSFER_MAX, Ticket, Wait, out_of_range,
+    AcquireError, LOCK_SET_MAX, LockName, LockSetError, Mode, OUTAGE_GRACE_MAX, OUTAGE_GRACE_MIN, OutageLimit,
+    PermitError, TRANSFER_MAX, Ticket, Wait, out_of_range,
 };
 
 use super::{Error, ErrorKind};
@@ -39,8 +39,9 @@ impl Request {
         locks.sort_by_key(|(name, mode)| (name.clone(), *mode == Mode::Shared));
         locks.dedup_by(|later, earlier| later.0 == earlier.0);
         match locks.len() {
+            0 => Err(Error::invalid(LockSetError::Empty)),
             1..=LOCK_SET_MAX => Ok(locks),
-            count => Err(Error::invalid(format!("a lock set must contain 1 to {LOCK_SET_MAX} locks, not {count}"))),
+            count => Err(Error::invalid(LockSetError::TooMany(count))),
         }
     }
 

@@ -6,10 +6,11 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use lock_client::{AcquireError, CloseError, LockClient, SessionState};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use wire::readable;
 
 use super::blocks::{Block, Blocks};
+use super::holder::LOOKUPS_MAX;
 use super::lost_blocks::FormerLocks;
 use super::observation::LongWaits;
 use super::session::Session;
@@ -47,6 +48,7 @@ pub struct Sessions {
     pub(super) former: FormerLocks,
     pub(super) blocks: Arc<Blocks>,
     pub(super) long_waits: Mutex<LongWaits>,
+    pub(super) holder_lookups: Semaphore,
     timer: Mutex<Option<Arc<Timer>>>,
 }
 
@@ -63,6 +65,7 @@ impl Sessions {
             former: FormerLocks::default(),
             blocks: Arc::default(),
             long_waits: Mutex::default(),
+            holder_lookups: Semaphore::new(LOOKUPS_MAX),
             timer: Mutex::new(None),
         }
     }

@@ -14,6 +14,7 @@ crate::trials![
     blocks_of_tasks_and_threads_exclude_each_other_and_each_has_a_greater_token,
     a_request_overrides_the_caching_of_its_client,
     a_try_and_a_timeout_report_a_holder_and_name_the_lock,
+    a_timeout_names_the_holder_of_a_lock_or_permit,
     a_cancelled_wait_leaves_the_queue_and_a_cancelled_block_releases,
     a_set_is_ordered_by_name_and_keeps_the_stronger_mode,
     wrong_settings_and_requests_are_invalid,
@@ -87,6 +88,24 @@ async fn a_try_and_a_timeout_report_a_holder_and_name_the_lock() {
     assert!(error.is_timeout() && error.is_in_use() && !error.is_unavailable(), "{error:?}");
     assert_eq!(error.name(), Some("b"));
     assert_eq!(other.try_lock(Semaphore::new("b", 3)).await.expect("an answer").expect("free").slot(), Some(1));
+}
+
+async fn a_timeout_names_the_holder_of_a_lock_or_permit() {
+    let cluster = cluster(1);
+    let [holder, waiter] = [client(&cluster), client(&cluster)];
+    let lock = holder.lock("a").await.expect("free");
+    let permit = holder.lock(Semaphore::new("a", 1)).await.expect("free");
+    let semaphore = waiter.inspect_semaphore("a").await.expect("an answer");
+    assert_eq!((semaphore.used(), semaphore.holders[0].token.0), (1, permit.token()));
+
+    let wait = Duration::from_millis(200);
+    let token_in = |error: Option<Error>| Some(error?.holder()?.token.0);
+    // A loaded host can miss the time limit of the lookup.
+    let request = || Lock::new("a").timeout(wait);
+    until_async("a holder", async || token_in(waiter.lock(request()).await.err()) == Some(lock.token())).await;
+    let request = || Semaphore::new("a", 1).timeout(wait);
+    until_async("a holder", async || token_in(waiter.lock(request()).await.err()) == Some(permit.token())).await;
+    assert_eq!(token_in(waiter.lock(Lock::new("a").timeout(Duration::ZERO)).await.err()), None);
 }
 
 async fn a_cancelled_wait_leaves_the_queue_and_a_cancelled_block_releases() {

@@ -65,7 +65,10 @@ async fn a_block_reports_a_forced_release_and_a_maximum_hold() {
         assert!(guard.lost_within(DEADLINE).is_some() && guard.valid_for().is_zero());
     });
     let message = overdue.expect_err("lost").to_string();
-    assert_eq!(message, "the lock 'a' is lost: its maximum hold time of 100 ms has expired");
+    assert_eq!(
+        message,
+        "the lock 'a' is lost: its maximum hold time of 100 ms has expired; increase max_hold if the work needs longer"
+    );
 }
 
 async fn an_outage_ends_the_lease_and_is_not_reported_as_a_holder() {

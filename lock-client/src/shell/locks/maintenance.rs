@@ -12,8 +12,10 @@ use crate::core::shared_session::LockTable;
 use crate::error::AcquireError;
 use crate::shell::locks::caching::CachePolicy;
 use crate::shell::locks::local_lock::{LockContext, Reply};
+use crate::shell::locks::refusals::Refusals;
 use crate::shell::locks::table::Table;
 use crate::shell::shared::Shared;
+use crate::shell::sync::Mutex;
 use crate::shell::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 /// After this many locks, the clerk looks at the lease before it settles others.
@@ -39,6 +41,7 @@ pub(crate) struct Locks {
     pub(super) next_set: AtomicU64,
     /// Number of tries that have succeeded since the last one failed, apart from those of cached locks.
     pub(super) successful_tries: AtomicU64,
+    pub(super) refusals: Mutex<Refusals>,
     limits: CacheLimits,
     /// Whether the last sweep ended at its limit and should continue.
     is_sweeping: AtomicBool,
@@ -72,6 +75,7 @@ impl Locks {
             waiters,
             next_set,
             successful_tries,
+            refusals: Mutex::default(),
             limits,
             is_sweeping,
             is_crowded,

@@ -16,6 +16,7 @@ pub(crate) mod local_lock;
 pub(crate) mod maintenance;
 pub(crate) mod pending_tries;
 pub(crate) mod receipt;
+mod refusals;
 pub(crate) mod sets;
 pub(crate) mod table;
 pub(crate) mod transfer;

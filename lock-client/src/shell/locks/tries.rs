@@ -23,6 +23,7 @@ use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::local_lock::LocalLock;
 use crate::shell::locks::maintenance::Locks;
 use crate::shell::locks::pending_tries;
+use crate::shell::locks::refusals::REFUSAL_PAUSE;
 use crate::shell::shared::Shared;
 use crate::shell::sync::until;
 
@@ -115,7 +116,16 @@ pub(super) async fn attempt<T>(
     };
     let outcome = shared.confine(AcquireError::SessionLost, tried).await?;
     count_try(locks, outcome.is_some());
+    if outcome.is_none() && must_pause(locks, locals) {
+        shared.within(REFUSAL_PAUSE, shared.ended()).await;
+    }
     Ok(outcome)
+}
+
+/// Records a refusal. A set counts as its first lock.
+fn must_pause(locks: &Locks, locals: &LocalLocks) -> bool {
+    let (first, _) = &locals[0];
+    locks.refusals.lock().must_pause(first.name(), Instant::now())
 }
 
 /// Runs an acquire until `known_in_use` resolves, or until one of the locks has been in use for `patience`.

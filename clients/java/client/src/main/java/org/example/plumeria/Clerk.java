@@ -72,6 +72,10 @@ final class Clerk {
     /** Number of tries that have succeeded since the last one failed, apart from those of cached locks. */
     long successfulTries;
 
+    final Refusals refusals = new Refusals();
+    /** Number of running {@link HolderLookup}s. */
+    int holderLookups;
+
     final PendingTries tries = new PendingTries();
     final Queries queries = new Queries(this);
     final Blocks blocks = new Blocks(this);

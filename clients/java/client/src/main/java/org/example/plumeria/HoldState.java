@@ -216,7 +216,8 @@ final class HoldState {
 
     String describe(Loss lost) {
         if (lost == Loss.MAX_HOLD && !maxHold.isZero()) {
-            return "its maximum hold time of " + Durations.readable(maxHold) + " has expired";
+            return "its maximum hold time of " + Durations.readable(maxHold)
+                    + " has expired; increase maxHold if the work needs longer";
         } else if (lost != Loss.LEASE_ENDED || isOfHook()) {
             return lost.text;
         }

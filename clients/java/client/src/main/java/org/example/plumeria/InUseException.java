@@ -1,8 +1,15 @@
 package org.example.plumeria;
 
+import java.util.Optional;
+import org.jspecify.annotations.Nullable;
+
 /** Thrown when the timeout expires while the lock is in use, according to a member or to this client itself. */
 public final class InUseException extends PlumeriaException {
     private static final long serialVersionUID = 1;
+
+    private transient @Nullable Party holder;
+    /** Ends the message, if the holder is known. */
+    private @Nullable String holderClause;
 
     /**
      * Creates the exception, for example to throw from a mock.
@@ -15,6 +22,26 @@ public final class InUseException extends PlumeriaException {
 
     InUseException(String name, String cause) {
         super(name, cause);
+    }
+
+    /**
+     * Returns another client that held the lock or a permit just after the timeout.
+     *
+     * @return the holder, or empty after a try-acquire or if the client could not look it up
+     */
+    public Optional<Party> holder() {
+        return Optional.ofNullable(holder);
+    }
+
+    /** Call it only before the application gets the exception. */
+    void setHolder(Party holder, String clause) {
+        this.holder = holder;
+        holderClause = clause;
+    }
+
+    @Override
+    public @Nullable String getMessage() {
+        return holderClause == null ? super.getMessage() : super.getMessage() + "; " + holderClause;
     }
 
     @Override

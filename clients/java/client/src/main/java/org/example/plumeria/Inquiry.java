@@ -106,11 +106,21 @@ final class Inquiry {
     private void onAnswer(boolean isInUse) {
         link = null;
         if (isInUse) {
-            waiter.fail(waiter.inUse());
+            refuse();
         } else if (delaysAcquire) {
             allowAcquire();
         } else {
             pause();
+        }
+    }
+
+    private void refuse() {
+        if (clerk.refusals.mustPause(waiter.name, clerk.now)) {
+            // This replaces the timer that would let the acquire begin.
+            cancel();
+            timer = clerk.after(Refusals.PAUSE, () -> waiter.fail(waiter.inUse()));
+        } else {
+            waiter.fail(waiter.inUse());
         }
     }
 

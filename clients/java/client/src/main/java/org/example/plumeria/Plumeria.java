@@ -7,6 +7,8 @@ import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.locks.ReadWriteLock;
 import org.example.plumeria.wire.Answers.Page;
+import org.example.plumeria.wire.Answers.PermitRow;
+import org.example.plumeria.wire.Answers.PermitsPage;
 import org.example.plumeria.wire.Call;
 import org.jspecify.annotations.Nullable;
 
@@ -242,6 +244,30 @@ public final class Plumeria implements AutoCloseable {
                 .map(LockState::of)
                 .findAny()
                 .orElse(LockState.free(name));
+    }
+
+    /**
+     * Returns a semaphore's holders and waiters.
+     *
+     * @param name the semaphore's name
+     * @return the semaphore's state as of a moment ago
+     * @throws UnavailableException if no primary responds
+     * @throws InterruptedException if the thread is interrupted
+     */
+    public SemaphoreState inspectSemaphore(String name) throws InterruptedException {
+        Names.check(name);
+        List<PermitRow> rows = new ArrayList<>();
+        while (true) {
+            Call<PermitsPage> call = Call.listPermits(name, rows.isEmpty() ? null : rows.getLast());
+            PermitsPage page = awaitAnswer(name, query(name, call, false), clerk.get(clerk::answerTimeout));
+            // The permits of longer names follow.
+            List<PermitRow> own =
+                    page.rows().stream().filter(row -> row.name().equals(name)).toList();
+            rows.addAll(own);
+            if (!page.hasMore() || own.size() < page.rows().size()) {
+                return SemaphoreState.of(name, rows);
+            }
+        }
     }
 
     /**

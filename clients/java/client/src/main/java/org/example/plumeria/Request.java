@@ -112,7 +112,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
      * @throws InterruptedException if the thread is interrupted; the request then leaves the queue
      */
     public T acquire(Duration timeout) throws InterruptedException {
-        return await(Builder.bounded("the timeout", timeout), Use.BARE);
+        return awaitNamingHolder(Builder.bounded("the timeout", timeout), Use.BARE);
     }
 
     /**
@@ -221,7 +221,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
             @Nullable Duration timeout, Computation<? super T, R, E> work) throws E, InterruptedException {
         Objects.requireNonNull(work, "work");
         checkTransaction();
-        T hold = await(timeout, Use.BLOCK);
+        T hold = awaitNamingHolder(timeout, Use.BLOCK);
         R result;
         try {
             result = work.call(hold);
@@ -379,6 +379,18 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
         Threads.checkInterrupt();
     }
 
+    /** Like {@link #await}, for a caller that passes an {@link InUseException} on to the application. */
+    private T awaitNamingHolder(@Nullable Duration timeout, Use use) throws InterruptedException {
+        try {
+            return await(timeout, use);
+        } catch (InUseException e) {
+            if (timeout != null && !timeout.isZero()) {
+                clerk.get(() -> HolderLookup.start(waiter(), e)).awaitUninterruptibly(HolderLookup.TIME_MAX);
+            }
+            throw e;
+        }
+    }
+
     T await(@Nullable Duration timeout, Use use) throws InterruptedException {
         checkInterrupt();
         T cached = useCached(use);
@@ -431,7 +443,14 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
                 waiter.abandon();
             }
         };
-        waiter.result.onDone(() -> clerk.callbacks.execute(deliver));
+        Runnable schedule = () -> clerk.callbacks.execute(deliver);
+        waiter.result.onDone(() -> {
+            if (waiter.hasTimeout && !waiter.isTry && waiter.result.failure() instanceof InUseException inUse) {
+                HolderLookup.start(waiter, inUse).onDone(schedule);
+            } else {
+                schedule.run();
+            }
+        });
         try {
             waiter.start(timeout);
         } catch (PlumeriaException e) {

@@ -226,6 +226,33 @@ public final class Answers {
         }
     }
 
+    /** A permit that is held, or that is awaited and has no slot. */
+    public record PermitRow(
+            String name, Party party, long weight, @Nullable Long slot) {
+        static PermitRow read(Decoder in) throws ProtocolException {
+            String name = in.text();
+            long token = in.number();
+            Party party = new Party(in.number(), in.text(), in.text(), in.number(), false, token, 0, null);
+            in.number(); // The limit.
+            PermitRow row = new PermitRow(name, party, in.number(), in.optional(Decoder::number));
+            // The time since the grant, and how long a forcibly released permit still counts.
+            in.number();
+            in.optional(Decoder::number);
+            return row;
+        }
+    }
+
+    /** Permits by name and token. The holders of a semaphore come before its waiters. */
+    public record PermitsPage(List<PermitRow> rows, boolean hasMore) {
+        static PermitsPage read(Decoder in) throws ProtocolException {
+            in.variant(1);
+            in.number(); // The op.
+            PermitsPage page = new PermitsPage(in.list(PermitRow::read), in.flag());
+            in.optional(Position::read);
+            return page;
+        }
+    }
+
     /** Where a watch continues. */
     public record Position(long watch, long next) {
         static Position read(Decoder in) throws ProtocolException {

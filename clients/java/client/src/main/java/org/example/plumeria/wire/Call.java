@@ -240,6 +240,20 @@ public final class Call<T> {
                 Page::read);
     }
 
+    /** {@code after} is the last permit of the previous page. */
+    public static Call<Answers.PermitsPage> listPermits(String prefix, Answers.@Nullable PermitRow after) {
+        return new Call<>(
+                21,
+                out -> {
+                    out.number(0).text(prefix).flag(after != null);
+                    if (after != null) {
+                        out.text(after.name()).number(after.party().token());
+                    }
+                    out.flag(false); // No watch follows.
+                },
+                Answers.PermitsPage::read);
+    }
+
     public static Call<Changes> fetchChanges(String prefix, Position from, long waitMs) {
         return new Call<>(
                 16,

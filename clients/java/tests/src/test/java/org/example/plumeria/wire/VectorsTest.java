@@ -74,6 +74,8 @@ class VectorsTest {
             Map.entry("set_mark", Call.setMark(WRITE, 1800000000000L, 1800003600000L, 1800000000123L, true)),
             Map.entry("read_locks", Call.readLocks("a", "a/1", 1000, true)),
             Map.entry("read_locks/first", Call.readLocks("", null, 1, false)),
+            Map.entry("list", Call.listPermits("a", new Answers.PermitRow("a", Party.of(7, TOKEN, null), 2, null))),
+            Map.entry("list/first", Call.listPermits("a", null)),
             Map.entry("fetch_changes", Call.fetchChanges("a", POSITION, 5000)));
 
     private final Map<String, byte[]> vectors = new TreeMap<>();
@@ -202,6 +204,10 @@ class VectorsTest {
         Row row = new Row("a/2", List.of(HOLDER.with(true, "10.0.0.7:80"), HOLDER), List.of(WAITER));
         assertEquals(new Page(200, List.of(row), true, POSITION), answer("read_locks"));
         assertEquals(new Page(200, List.of(), false, null), answer("read_locks/none"));
+        Party user = new Party(7, HOLDER.client(), HOLDER.host(), HOLDER.pid(), false, TOKEN, 0, null);
+        List<Answers.PermitRow> permits =
+                List.of(new Answers.PermitRow("a", user, 2, 128L), new Answers.PermitRow("a", user, 2, null));
+        assertEquals(new Answers.PermitsPage(permits, true), answer("list"));
         Party grant = Party.of(7, TOKEN, null);
         List<Party> parties =
                 List.of(HOLDER, grant, Party.of(7, TOKEN, "10.0.0.7:80"), grant, grant, WAITER, Party.of(7, 0, null));

@@ -1,0 +1,112 @@
+package plumeria
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+	"unicode"
+
+	"example.org/plumeria/clients/go/internal/wire"
+)
+
+// The error of an expired MaxWait names the holder. The wait has left its queues by then (C7). The lookup is only a
+// courtesy, so any failure leaves the error unchanged.
+
+const (
+	// Longest time by which a lookup delays the error.
+	lookupMax = 250 * time.Millisecond
+	// Most simultaneous lookups of one client. Each reads a whole queue, and thousands of waits can time out together.
+	lookupsMax = 16
+)
+
+// blockers are the other sessions that keep a lock or semaphore from the caller, oldest first. The caller's own session
+// is left out, because it can still be listed with a grant that crossed the cancellation, or that it merely caches.
+type blockers struct {
+	holders []wire.Process
+	// The name of their lock, if the caller wants several.
+	lockOfSet string
+}
+
+// withHolder adds the holder to the error of an expired MaxWait. ctx is the caller's own context.
+func (c *Client) withHolder(ctx context.Context, o options, err error,
+	find func(context.Context, *session) blockers) error {
+	own, isOwn := err.(*Error)
+	s := c.current.Load()
+	if !isOwn || o.maxWait == 0 || o.isTry || s == nil || !errors.Is(err, ErrInUse) || ctx.Err() != nil {
+		return err
+	}
+	defer c.holderLookups.Add(-1)
+	if c.holderLookups.Add(1) > lookupsMax {
+		return err
+	}
+	limited, cancel := context.WithTimeout(ctx, lookupMax)
+	defer cancel()
+	found := find(limited, s)
+	if len(found.holders) == 0 {
+		return err
+	}
+	named := *own
+	named.Holder = new(Process(found.holders[0]))
+	named.Reason += "; " + found.String()
+	return &named
+}
+
+func (b blockers) String() string {
+	ofLock := ""
+	if b.lockOfSet != "" {
+		ofLock = fmt.Sprintf(" of %q", b.lockOfSet)
+	}
+	subject := "the holder" + ofLock + " is"
+	if len(b.holders) > 1 {
+		subject = "the holders" + ofLock + " include"
+	}
+	first := b.holders[0]
+	return fmt.Sprintf("%s %s (host %s, pid %d)", subject, oneLine(first.Client), oneLine(first.Host), first.PID)
+}
+
+// oneLine replaces the control characters in a name that another client has chosen.
+func oneLine(text string) string {
+	return strings.Map(func(r rune) rune {
+		if unicode.IsControl(r) {
+			return '?'
+		}
+		return r
+	}, text)
+}
+
+func (s *session) blockersOfLocks(ctx context.Context, wanted []wantedLock) (found blockers) {
+	for _, one := range wanted {
+		lock, err := s.readLock(ctx, one.name)
+		if err != nil {
+			break
+		}
+		for _, holder := range lock.Holders {
+			if holder.Session != s.id && (one.mode == Exclusive || holder.Mode == wire.Exclusive) {
+				found.holders = append(found.holders, holder.Process)
+			}
+		}
+		if len(found.holders) > 0 {
+			if len(wanted) > 1 {
+				found.lockOfSet = one.name
+			}
+			break
+		}
+	}
+	return found
+}
+
+func (s *session) blockersOfPermit(ctx context.Context, name string) (found blockers) {
+	// The holders come before the waiters, so the first page is enough.
+	page, err := query(ctx, s, wire.ListPermits(name, nil))
+	if err != nil {
+		return found
+	}
+	for _, permit := range page.Permits {
+		if permit.Name == name && permit.Slot != nil && permit.Session != s.id {
+			found.holders = append(found.holders, permit.Process)
+		}
+	}
+	return found
+}

@@ -1,0 +1,123 @@
+package org.example.plumeria;
+
+import java.util.Iterator;
+import java.util.List;
+import java.util.function.Consumer;
+import org.example.plumeria.wire.Answers;
+import org.example.plumeria.wire.Answers.PermitRow;
+import org.example.plumeria.wire.Call;
+
+/**
+ * Adds the holder to the exception of a wait that has timed out. It runs under the clerk's mutex.
+ *
+ * <p>The wait has left its queues by then (C7). The lookup is only a courtesy, so any failure leaves the exception
+ * unchanged. It skips the caller's own session, which can still be listed with a grant that crossed the cancellation,
+ * or with a lock that it merely caches.
+ */
+final class HolderLookup {
+    /** Longest time by which a lookup delays the exception. */
+    static final long TIME_MAX = 250 * Clerk.MS;
+    /** Most simultaneous lookups of a client. Each reads a whole queue, and thousands of waits can time out together. */
+    private static final int LOOKUPS_MAX = 16;
+
+    /** The exception to throw. It is complete within {@link #TIME_MAX}. */
+    final Promise<InUseException> result = new Promise<>();
+
+    private final Clerk clerk;
+    private final InUseException timeout;
+    private final boolean isSet;
+    private final Iterator<PendingTries.Target> targets;
+    private long ownSession;
+
+    private HolderLookup(Waiter<?> waiter, InUseException timeout) {
+        clerk = waiter.clerk;
+        this.timeout = timeout;
+        isSet = waiter.names().size() > 1;
+        targets = waiter.targets().iterator();
+    }
+
+    static Promise<InUseException> start(Waiter<?> waiter, InUseException timeout) {
+        HolderLookup lookup = new HolderLookup(waiter, timeout);
+        lookup.begin();
+        return lookup.result;
+    }
+
+    private void begin() {
+        if (clerk.session == null || clerk.isStopped || clerk.holderLookups >= LOOKUPS_MAX) {
+            result.complete(timeout);
+            return;
+        }
+        ownSession = clerk.session.id;
+        clerk.holderLookups++;
+        Timer limit = clerk.after(TIME_MAX, () -> result.complete(timeout));
+        result.onDone(() -> {
+            clerk.holderLookups--;
+            limit.cancel();
+        });
+        readNext();
+    }
+
+    private void readNext() {
+        if (!targets.hasNext()) {
+            result.complete(timeout);
+            return;
+        }
+        PendingTries.Target target = targets.next();
+        switch (target.demand()) {
+            case PendingTries.OfLock(Mode mode) -> readLock(target.name(), mode);
+            case PendingTries.OfPermit _ -> readSemaphore(target.name());
+        }
+    }
+
+    private void readLock(String name, Mode mode) {
+        // A name sorts before all longer names that begin with it.
+        ask(name, Call.readLocks(name, null, 1, false), page -> {
+            List<Answers.Party> conflicting = page.rows().stream()
+                    .filter(row -> row.name().equals(name))
+                    .flatMap(row -> row.holders().stream())
+                    .filter(holder -> mode == Mode.EXCLUSIVE || holder.isExclusive())
+                    .toList();
+            onHolders(name, conflicting);
+        });
+    }
+
+    private void readSemaphore(String name) {
+        // The holders come before the waiters, so the first page is enough.
+        ask(name, Call.listPermits(name, null), page -> {
+            List<Answers.Party> holders = page.rows().stream()
+                    .filter(row -> row.name().equals(name) && row.slot() != null)
+                    .map(PermitRow::party)
+                    .toList();
+            onHolders(name, holders);
+        });
+    }
+
+    private <T> void ask(String name, Call<T> call, Consumer<T> onAnswer) {
+        Promise<T> answer = clerk.queries.start(name, call, false);
+        answer.cancelOn(result);
+        answer.onDone(() -> {
+            if (answer.failure() == null) {
+                onAnswer.accept(answer.get());
+            } else if (!result.isDone()) {
+                result.complete(timeout);
+            }
+        });
+    }
+
+    private void onHolders(String name, List<Answers.Party> holders) {
+        List<Answers.Party> others = holders.stream()
+                .filter(holder -> holder.session() != ownSession)
+                .toList();
+        if (others.isEmpty()) {
+            readNext();
+            return;
+        }
+        String ofLock = isSet ? " of '" + name + "'" : "";
+        String subject = others.size() == 1 ? "the holder" + ofLock + " is" : "the holders" + ofLock + " include";
+        Party holder = Party.of(others.getFirst());
+        String clause = "%s %s (host %s, pid %s)".formatted(subject, holder.client(), holder.host(), holder.pid());
+        // Another client has chosen these names, so they may contain line breaks.
+        timeout.setHolder(holder, clause.replaceAll("\\p{Cc}", "?"));
+        result.complete(timeout);
+    }
+}

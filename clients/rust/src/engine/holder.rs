@@ -1,0 +1,110 @@
+//! Adds the holder to the error of a wait that has timed out.
+//!
+//! The wait has left its queues by then (C7). The lookup is only a courtesy, so any failure leaves the error unchanged.
+
+use std::time::Duration;
+
+use lock_client::{Holder, Listed, Listing, LockClient, LockName, Mode, PermitEntry};
+
+use super::{Error, Sessions, Wait};
+
+/// Longest time by which a lookup delays the error.
+const LOOKUP_MAX: Duration = Duration::from_millis(250);
+/// Most simultaneous lookups of one client. Each reads a whole queue, and thousands of waits can time out together.
+pub(super) const LOOKUPS_MAX: usize = 16;
+
+/// What a call has waited for.
+#[derive(Clone, Copy)]
+pub enum Awaited<'a> {
+    /// One lock or a lock set.
+    Locks(&'a [(LockName, Mode)]),
+    /// A permit of this semaphore.
+    Permit(&'a LockName),
+}
+
+/// The other sessions that keep one lock or semaphore from the caller, oldest first. There is at least one.
+struct Blockers<'a> {
+    name: &'a LockName,
+    holders: Vec<Holder>,
+}
+
+impl Sessions {
+    /// Passes on the result of an acquire.
+    ///
+    /// # Errors
+    /// The acquire's error. It gains the holder if `awaited` stayed in use during a real wait.
+    pub async fn with_holder<T>(
+        &self,
+        acquired: Result<T, Error>,
+        awaited: Awaited<'_>,
+        wait: Wait,
+    ) -> Result<T, Error> {
+        match (acquired, wait) {
+            // The box keeps the future of an acquire small.
+            (Err(error), Wait::AtMost(_)) if error.is_in_use() => Err(Box::pin(self.name_holder(error, awaited)).await),
+            (acquired, _) => acquired,
+        }
+    }
+
+    async fn name_holder(&self, error: Error, awaited: Awaited<'_>) -> Error {
+        let Some(Blockers { name, mut holders }) = self.find_blockers(awaited).await else { return error };
+
+        let is_set = matches!(awaited, Awaited::Locks([_, _, ..]));
+        let of_lock = if is_set { format!(" of '{name}'") } else { String::new() };
+        let subject = if holders.len() == 1 {
+            format!("the holder{of_lock} is")
+        } else {
+            format!("the holders{of_lock} include")
+        };
+        let holder = holders.swap_remove(0);
+        // Another client has chosen these names, so they may contain line breaks.
+        let client = holder.client.replace(char::is_control, "?");
+        let host = holder.host.replace(char::is_control, "?");
+        error.followed_by(format_args!("{subject} {client} (host {host}, pid {})", holder.pid)).held_by(holder)
+    }
+
+    async fn find_blockers<'a>(&self, awaited: Awaited<'a>) -> Option<Blockers<'a>> {
+        let _turn = self.holder_lookups.try_acquire().ok()?;
+        let session = self.current()?;
+        let lookup = async {
+            match awaited {
+                Awaited::Locks(locks) => blockers_of_locks(&session.client, locks).await,
+                Awaited::Permit(name) => blockers_of_permit(&session.client, name).await,
+            }
+        };
+        self.timer().ok()?.within(LOOKUP_MAX, lookup).await?
+    }
+}
+
+// Both lookups leave out the caller's own session, because it can still be listed with a grant that crossed the
+// cancellation, or with a lock that it merely caches.
+
+async fn blockers_of_locks<'a>(client: &LockClient, locks: &'a [(LockName, Mode)]) -> Option<Blockers<'a>> {
+    for (name, mode) in locks {
+        // A name sorts before all longer names that begin with it.
+        let (page, _) = client.values_page(name.as_str(), None, 1).await.ok()?;
+        let Some(lock) = page.into_iter().find(|lock| lock.name == *name) else { continue };
+        let mut holders: Vec<Holder> = lock.holders.into_iter().map(|held| held.holder).collect();
+        holders.retain(|holder| holder.session != client.session());
+        holders.retain(|holder| *mode == Mode::Exclusive || holder.mode == Mode::Exclusive);
+        if !holders.is_empty() {
+            return Some(Blockers { name, holders });
+        }
+    }
+    None
+}
+
+async fn blockers_of_permit<'a>(client: &LockClient, name: &'a LockName) -> Option<Blockers<'a>> {
+    // The holders come before the waiters, so the first page is enough.
+    let first_page = Listing::Permits { prefix: name.to_string(), after: None, watch: false };
+    let Ok(Listed::Permits { mut permits, .. }) = client.list(first_page).await else { return None };
+    permits.retain(|permit| permit.name == *name && permit.slot.is_some() && permit.session != client.session());
+    if permits.is_empty() {
+        return None;
+    }
+    Some(Blockers { name, holders: permits.into_iter().map(holder_of_permit).collect() })
+}
+
+fn holder_of_permit(PermitEntry { session, client, host, pid, token, since_ms, .. }: PermitEntry) -> Holder {
+    Holder { session, client, host, pid, mode: Mode::Shared, token, since_ms }
+}
