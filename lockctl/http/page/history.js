@@ -13,9 +13,13 @@ const showSpan = spanChoice($('history-span'));
 /** The parameters of the latest request, and its answer if that is on the page. @type {{key: string, history?: History}} */
 let shown = { key: '' };
 
-/** @param {HistoryRecord[]} records */
+/**
+ * For a job, the highlight belongs to the waits of the selected run, because the longest wait is often a standby's.
+ * @param {HistoryRecord[]} records
+ */
 const showLongestWait = (records) => longestWaits(records).slice(0, 1).map((wait) =>
-  element('p', { className: 'notice' }, element('strong', {}, 'Longest wait: '), who(wait), ' waited ',
+  element('p', { className: selectedRun(records) ? 'notice plain' : 'notice' },
+    element('strong', {}, 'Longest wait by any client: '), who(wait), ' waited ',
     element('a', { href: addressOf(wait) }, `${duration(wait)} from ${moment(wait.start_ms)}`), ...showBlockers(wait, records), '.'));
 
 /** Identifies the name and the span in the address. */

@@ -10,29 +10,41 @@ import { instant, moment } from './span.js';
 /** @import { HistoryRecord } from './records.js' */
 
 const WAITS_SHOWN = 5;
+/** A run begins just after the wait that delayed it, but the history's timestamps are only approximate. */
+const START_SLACK_MS = 2000;
 
-/** The session and the start of the run whose waits are on the page. */
+/** Identifies the run whose waits are on the page, and the record through which it was selected. */
 let shownKey = '';
+/** Whether the user has selected that run, and has yet to be shown its waits. */
+let mustScroll = false;
 
 /**
- * The run that the address selects, or else the latest one. Selecting the wait or hold before a run selects that run.
+ * The run that the address selects, or else the latest one. A wait or hold selects the next run of its own session,
+ * or the next run of any session if its own has none.
  * @param {HistoryRecord[]} records Highest number first.
  * @returns {HistoryRecord | undefined}
  */
 export function selectedRun(records) {
   const runs = records.filter((it) => it.kind === 'run');
-  return runs.filter((it) => it.number >= Number(place().get('record') ?? Infinity)).at(-1) ?? runs[0];
+  const number = Number(place().get('record') ?? Infinity);
+  const session = records.find((it) => it.number === number)?.session;
+  const later = runs.filter((it) => it.number >= number).reverse();
+  return later.find((it) => it.session === session) ?? later[0] ?? runs[0];
 }
 
 /** @param {HistoryRecord} run */
 async function showWaits(run) {
   const isRunning = run.outcome === 'ongoing';
-  const { waits, records, notes } = await askWaits({ since: instant(run.start_ms), until: isRunning ? '' : instant(run.end_ms + 1000) });
-  const during = waits.filter((it) => it.start_ms >= run.start_ms && (isRunning || it.start_ms <= run.end_ms));
-  const others = during.filter((it) => it.session !== run.session);
+  const sinceMs = run.start_ms - START_SLACK_MS;
+  const span = { since: instant(sinceMs), until: isRunning ? '' : instant(run.end_ms + 1000) };
+  const { waits, records, notes } = await askWaits(span);
+  const overlapping = waits.filter((it) => it.end_ms >= sinceMs && (isRunning || it.start_ms <= run.end_ms));
+  const own = overlapping.filter((it) => it.session === run.session);
+  const others = overlapping.filter((it) => it.session !== run.session && it.start_ms >= run.start_ms);
   others.sort((one, other) => Number(other.host === run.host) - Number(one.host === run.host));
   /** @param {HistoryRecord} it */
-  const item = (it) => element('li', {}, who(it), ` waited ${duration(it)} for `, recordLink(it), ...showBlockers(it, records), '.');
+  const item = (it) => element('li', {}, who(it), ` waited ${duration(it)} for `, recordLink(it),
+    ...showBlockers(it, records), own.includes(it) && it.number < run.number ? ', before the run could start.' : '.');
   /** @param {string} text */
   const note = (text) => element('p', { className: 'quiet note' }, text);
   /** @param {string} className @param {string} title @param {HistoryRecord[]} found @param {string[]} remarks */
@@ -40,21 +52,27 @@ async function showWaits(run) {
     element('strong', {}, title), ...remarks.map(note), element('ul', {}, ...firstItems(found, WAITS_SHOWN, item)))]);
   const when = `the run of ${moment(run.start_ms)}`;
   return [
-    ...group('notice own', `Waits by this job’s session during ${when}`, during.filter((it) => it.session === run.session)),
-    ...group('notice plain others', `Waits by any ${others.length < during.length ? 'other ' : ''}client during ${when}`, others,
+    ...group('notice own', `Waits by this job’s session for ${when}`, own),
+    ...group('notice plain others', `Waits by any ${own.length > 0 ? 'other ' : ''}client during ${when}`, others,
       'The history does not record whether these belong to this job. Waits on the job’s host are listed first.'),
-    ...(during.length === 0 ? [note(`No waits were recorded during ${when}.`)] : []),
+    ...(own.length + others.length === 0 ? [note(`No waits were recorded for ${when}.`)] : []),
     ...notes.map(note),
   ];
 }
 
 /** @param {HistoryRecord | undefined} run */
 export async function updateRunWaits(run) {
-  const key = run ? `${run.session} ${run.start_ms}` : '';
-  if (key !== shownKey) patch($('run-waits'), []);
+  const key = run ? `${run.session} ${run.number} ${place().get('record')}` : '';
+  if (key !== shownKey) {
+    patch($('run-waits'), []);
+    mustScroll = place().has('record');
+  }
   shownKey = key;
   if (!run) return;
   const content = await showWaits(run).catch((error) =>
     [element('p', { className: 'problem' }, `Cannot load the waits during this run: ${problemOf(error)}`)]);
-  if (key === shownKey) patch($('run-waits'), content);
+  if (key !== shownKey) return;
+  patch($('run-waits'), content);
+  if (mustScroll) $('run-waits').scrollIntoView();
+  mustScroll = false;
 }
