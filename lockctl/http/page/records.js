@@ -13,6 +13,7 @@ import { around, moment } from './span.js';
  * @typedef {{start_ms: number, end_ms: number, start_estimated: boolean, shortest_lease_ms: number | null, impact: string}} Outage
  * @typedef {{since_ms: number, until_ms: number, threshold_ms: number, more: boolean, records: HistoryRecord[],
  *   gaps: Gap[], outages: Outage[], unanswered: string[], next?: string}} History
+ * @typedef {{waits: HistoryRecord[], notes: string[]}} Waits
  */
 
 /** Time for which an answer is reused. Each request reads files on all members. */
@@ -20,7 +21,7 @@ const KEPT_MS = 10_000;
 const FAILURE_KEPT_MS = 2000;
 const RECORDS_MAX = 1000;
 /** Most answers that one search for waits reads. */
-const PAGES_MAX = 5;
+const PAGES_MAX = 20;
 const GAPS_SHOWN = 3;
 const OUTAGES_SHOWN = 5;
 
@@ -85,25 +86,34 @@ export const duration = (record) => `${record.start_estimated ? '≥ ' : ''}${ag
 export const longestWaits = (records) => records.filter((it) => it.kind === 'wait').sort((one, other) => lengthMs(other) - lengthMs(one));
 
 /**
- * The waits in a span, longest first. The members can only select the longest one for each name, so this reads all
- * records. If there are too many, a note says so.
+ * Each wait once, longest first. The last copy of a wait replaces the earlier ones.
+ * @param {HistoryRecord[]} records
+ */
+export function distinctWaits(records) {
+  /** @param {HistoryRecord} it */
+  const key = (it) => `${it.number} ${it.session} ${it.kind} ${it.resource} ${it.name}`;
+  return longestWaits([...new Map(records.map((it) => [key(it), it])).values()]);
+}
+
+/**
+ * The waits in a span, longest first. The members cannot list only the waits, so each page starts at the next one,
+ * which skips any number of holds in between. If there are still too many pages, a note says so.
  * @param {Span} span
+ * @returns {Promise<Waits>}
  */
 export async function askWaits(span) {
   /** @type {HistoryRecord[]} */
-  const records = [];
+  const waits = [];
   let after = '';
   for (let page = 0; page < PAGES_MAX; page += 1) {
-    const history = await askHistory({ ...span, order: 'number', after });
-    records.push(...history.records);
-    if (!history.next) return { waits: longestWaits(records), records, notes: [] };
+    const history = await askHistory({ ...span, order: 'number', skip_to_wait: 'true', after });
+    waits.push(...history.records.filter((it) => it.kind === 'wait'));
+    if (!history.next) return { waits: longestWaits(waits), notes: [] };
     after = history.next;
   }
-  const note = `This covers only the latest ${count(records.length, 'record')}, and the longest wait for each name.`;
-  /** @param {HistoryRecord} it */
-  const key = (it) => `${it.number} ${it.session} ${it.kind} ${it.resource} ${it.name}`;
-  const all = [...records, ...(await askHistory({ order: 'longest_waits', ...span })).records];
-  return { waits: longestWaits([...new Map(all.map((it) => [key(it), it])).values()]), records, notes: [note] };
+  const note = 'Some older waits are missing, apart from the longest one for each name. Try a shorter time range.';
+  const longest = await askHistory({ order: 'longest_waits', ...span });
+  return { waits: distinctWaits([...waits, ...longest.records]), notes: [note] };
 }
 
 /** @param {{outcome: string, status?: number | null}} ended */

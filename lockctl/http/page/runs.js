@@ -4,7 +4,7 @@
 // session of its own, and the history does not record the nesting, so the page cannot say which waits are the job's.
 
 import { $, element, firstItems, patch, place, problemOf, who } from './common.js';
-import { askWaits, duration, recordLink, showBlockers } from './records.js';
+import { askHistory, askWaits, duration, recordLink, showBlockers } from './records.js';
 import { instant, moment } from './span.js';
 
 /** @import { HistoryRecord } from './records.js' */
@@ -37,7 +37,8 @@ async function showWaits(run) {
   const isRunning = run.outcome === 'ongoing';
   const sinceMs = run.start_ms - START_SLACK_MS;
   const span = { since: instant(sinceMs), until: isRunning ? '' : instant(run.end_ms + 1000) };
-  const { waits, records, notes } = await askWaits(span);
+  // The other records are only needed for the values that the blockers had published.
+  const [{ waits, notes }, { records }] = await Promise.all([askWaits(span), askHistory({ ...span, order: 'number' })]);
   const overlapping = waits.filter((it) => it.end_ms >= sinceMs && (isRunning || it.start_ms <= run.end_ms));
   const own = overlapping.filter((it) => it.session === run.session);
   const others = overlapping.filter((it) => it.session !== run.session && it.start_ms >= run.start_ms);

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use lock_client::history::{History, HistoryError};
+use lock_client::SessionId;
+use lock_client::history::{History, HistoryError, HistoryQuery, Order, Position, Record};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -26,10 +27,7 @@ pub(crate) struct HistoryReader {
 
 impl HistoryReader {
     pub(crate) fn new(backend: impl Backend) -> Self {
-        let ask = move |HistoryRequest { query, filter }| -> Answer {
-            let backend = backend.clone();
-            Box::pin(async move { backend.filtered_history(&query, &filter).await })
-        };
+        let ask = move |request| -> Answer { Box::pin(ask_members(backend.clone(), request)) };
         HistoryReader { ask: Box::new(ask), turns: Semaphore::new(QUESTIONS_MAX) }
     }
 
@@ -41,6 +39,23 @@ impl HistoryReader {
             error => Refusal::Unavailable(error.to_string()),
         })
     }
+}
+
+async fn ask_members(backend: impl Backend, request: HistoryRequest) -> Result<History, HistoryError> {
+    let HistoryRequest { query, mut filter, skips_to_wait } = request;
+    if skips_to_wait {
+        // Only this order makes the members ignore holds. It returns just one wait for each name, so it cannot list the
+        // waits, but with a filter by position it finds the next one.
+        let next_wait = HistoryQuery { order: Order::LongestWaits, limit: 1, ..query.clone() };
+        let mut found = backend.filtered_history(&next_wait, &filter).await?;
+        let Some(wait) = found.records.pop() else { return Ok(found) };
+
+        let above_wait = Position::of(&Record { number: wait.number.saturating_add(1), session: SessionId(0), ..wait });
+        if filter.below.as_ref().is_none_or(|below| above_wait < *below) {
+            filter.below = Some(above_wait);
+        }
+    }
+    backend.filtered_history(&query, &filter).await
 }
 
 #[cfg(test)]

@@ -91,6 +91,8 @@ pub(crate) struct Page {
 pub(crate) struct HistoryRequest {
     pub(crate) query: HistoryQuery,
     pub(crate) filter: HistoryFilter,
+    /// Whether the page starts at the next wait, instead of the next record of any kind.
+    pub(crate) skips_to_wait: bool,
 }
 
 /// A list of the web page.
@@ -223,7 +225,8 @@ impl Input<'_> {
     }
 
     pub(crate) fn history(self) -> Result<HistoryRequest, String> {
-        let given = self.with(&["prefix", "name", "kind", "since", "until", "order", "after", "limit"])?;
+        let given =
+            self.with(&["prefix", "name", "kind", "since", "until", "order", "after", "skip_to_wait", "limit"])?;
         let (since_ms, until_ms) = time_span(given.word("since")?, given.word("until")?, &jiff::ZonedDateTime::now())?;
         let names = names(&given)?;
         let orders = [("latest", Some(Order::Latest)), ("longest_waits", Some(Order::LongestWaits)), ("number", None)];
@@ -238,6 +241,10 @@ impl Input<'_> {
                 below.ok_or("'after' requires order=number, and must be the 'next' value of the previous response")?,
             );
         }
+        let skips_to_wait = given.flag("skip_to_wait")?.unwrap_or(false);
+        if skips_to_wait && !filter.by_position {
+            return Err("'skip_to_wait' requires order=number".to_owned());
+        }
         let query = HistoryQuery {
             prefix: names.prefix().to_owned(),
             exact: matches!(names, Names::Exact(_)),
@@ -246,7 +253,7 @@ impl Input<'_> {
             order: order.unwrap_or(Order::Latest),
             limit: u32::try_from(limit(&given)?).unwrap_or(u32::MAX),
         };
-        Ok(HistoryRequest { query, filter })
+        Ok(HistoryRequest { query, filter, skips_to_wait })
     }
 
     /// A request with only a name.
