@@ -28,7 +28,10 @@ function showMatches(title, list, found, show) {
 /** @param {{list: string, text: string}} search */
 export async function updateElsewhere({ list, text }) {
   const key = `${list} ${text}`;
-  if (key !== shown.key) shown = { key, isAsking: false };
+  if (key !== shown.key) {
+    shown = { key, isAsking: false };
+    patch($('elsewhere'), []);
+  }
   const [asked, name, words] = [shown, text.trim(), searchWords(text).join(' ')];
   if (!name || /^session:\d+$/.test(name)) return patch($('elsewhere'), []);
   if (asked.isAsking) return;

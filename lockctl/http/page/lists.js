@@ -10,6 +10,8 @@ import { WAITS } from './waits.js';
 const PAGE = 50;
 /** Pause in typing after which the search begins. */
 const TYPING_MS = 150;
+/** How long the previous rows may stay while another list or search loads, so that fast responses do not flicker. */
+const LOADING_MS = 200;
 const READING = 'The service is still loading all locks. For now, the list shows only those with waiters.';
 
 const line = (...children) => element('p', {}, ...children);
@@ -126,6 +128,20 @@ const wantedQuery = () => JSON.stringify([wanted(), wanted().list === 'waits' &&
 
 /** The query whose rows are on the page. */
 let shown = null;
+/** The list, text and span that the rows or the message on the page belong to. */
+let shownSubject = '';
+
+const wantedSubject = () => JSON.stringify([wanted().list, wanted().text, wanted().list === 'waits' && wantedSpan()]);
+
+/** Removes the rows of another list or search, which would otherwise pass for the result of this one. */
+function dropOtherRows() {
+  if (shownSubject === wantedSubject()) return;
+  shownSubject = wantedSubject();
+  shown = null;
+  markEmpty('list');
+  patch($('notes'), []);
+  showEmpty(['Loading']);
+}
 
 export async function updateList() {
   const search = wanted();
@@ -136,8 +152,11 @@ export async function updateList() {
   updateElsewhere(search);
   const sent = { ...search, text: searchWords(search.text).join(' ') };
   const asked = LISTS[search.list].find?.(sent) ?? ask(`v1/search?${new URLSearchParams(sent)}`);
+  const loading = setTimeout(dropOtherRows, LOADING_MS);
   const [answer, error] = await asked.then((found) => [found], (failure) => [null, failure]);
+  clearTimeout(loading);
   if (query !== wantedQuery()) return;
+  shownSubject = wantedSubject();
   markOld('list', answer?.stale ?? true);
   if (answer) markUpdated('list', 'updated_ms' in answer ? answer.updated_ms : Date.now());
   else if (query !== shown) markEmpty('list');
