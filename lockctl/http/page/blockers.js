@@ -1,6 +1,6 @@
 // Who blocks whom: the chain from a lock to the processes behind it, and possible deadlocks.
 
-import { $, age, ask, count, element, isOutage, nameLink, number, patch, pill, quiet, term, who } from './common.js';
+import { $, age, ask, count, element, isOutage, nameLink, number, patch, pill, quiet, showForced, term, who } from './common.js';
 import { showValue } from './records.js';
 import { moment } from './span.js';
 
@@ -12,7 +12,7 @@ const DEADLOCKS = 'plumeria-deadlocks';
 function lease(holder) {
   if (holder.reservation) return term(holder.reservation);
   if (holder.lease_left_ms === undefined) return '';
-  if (holder.blocked_ms !== null) return pill('bad', `taken by force, available within ${age(holder.blocked_ms)}`);
+  if (holder.blocked_ms !== null) return element('span', {}, ...showForced(holder));
   if (holder.lease_left_ms === null) return pill('bad', 'lease expired, but its locks are not released yet');
   return quiet(`· lease left: ${age(holder.lease_left_ms)}`);
 }

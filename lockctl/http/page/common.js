@@ -119,6 +119,13 @@ export function term({ left_ms: leftMs, forced }) {
 }
 
 /**
+ * Marks a holder whose lock or permit was taken away, but who still blocks it.
+ * @param {{blocked_ms?: number | null}} holder
+ */
+export const showForced = ({ blocked_ms: blockedMs = null }) =>
+  (blockedMs === null ? [] : [' ', pill('bad', `taken by force, available within ${age(blockedMs)}`)]);
+
+/**
  * The words of a search, without the labels and punctuation that come with text copied from the page, such as
  * "backup on db1, pid 4242".
  */

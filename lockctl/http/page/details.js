@@ -1,7 +1,10 @@
 // One lock or semaphore: its holders, waiters and recent changes.
 
 import { showChain } from './blockers.js';
-import { $, NO_DETAILS, age, ask, element, firstItems, isOutage, link, patch, pill, place, problemOf, quiet, term, who } from './common.js';
+import {
+  $, NO_DETAILS, age, ask, element, firstItems, isOutage, link, patch, pill, place, problemOf, quiet, showForced, term,
+  who,
+} from './common.js';
 import { updateForce } from './force.js';
 import { updateHistory } from './history.js';
 import { updateJob } from './jobs.js';
@@ -42,7 +45,8 @@ function section(title, parties, show) {
 function showHolder(it) {
   const value = it.value ? [element('br'), quiet('Value: '), it.value] : [];
   return element('li', { className: 'holder' },
-    element('span', {}, who(it), ` for ${age(it.since_ms)}, ${share(it)}, token ${it.token}`, ...value),
+    element('span', {}, who(it), ` for ${age(it.since_ms)}, ${share(it)}, token ${it.token}`,
+      ...showForced(it), ...value),
     element('button', { type: 'button', className: 'take', value: it.token }, 'Take away …'));
 }
 

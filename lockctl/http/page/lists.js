@@ -1,6 +1,9 @@
 // The lists of locks, jobs, waits and sessions. The service searches and sorts, and the page shows one part.
 
-import { $, age, ask, count, element, link, nameLink, number, patch, pill, place, problemOf, searchWords, term, who } from './common.js';
+import {
+  $, age, ask, count, element, link, nameLink, number, patch, pill, place, problemOf, searchWords, showForced, term,
+  who,
+} from './common.js';
 import { updateElsewhere } from './elsewhere.js';
 import { JOBS } from './jobs.js';
 import { markEmpty, markOld, markUpdated } from './outage.js';
@@ -23,6 +26,7 @@ const position = ({ waiters }, waiter) => (waiters.at(-1).position > waiters.len
 function state(row) {
   if (row.kind === 'semaphore') return `${number(row.used)} of ${number(row.limit)} used`;
   if (row.holder_count === 0) return 'No holder';
+  if (row.holders.filter((it) => 'blocked_ms' in it).length === row.holder_count) return 'Taken by force';
   const reservation = row.holders.find((it) => it.reservation)?.reservation;
   if (reservation) return reservation.borrower === null ? 'Reserved' : 'Reserved, borrowed';
   return (row.use === 'in_use' ? 'In use' : 'Held') + (row.mode === 'shared' ? ', shared' : '');
@@ -33,7 +37,7 @@ function showHolder(it) {
   const lender = reservation?.borrower ? [element('br'), 'borrowed from ',
     element('span', { className: 'client' }, [reservation.holder, reservation.note].filter(Boolean).join(': '))] : [];
   const wait = wanted ? [element('br'), pill('warn', 'waiting'), ' for ', Object.assign(nameLink(wanted), { title: 'Show who is blocking it' })] : [];
-  return line(who(it), ...lender, ...(reservation ? [' ', term(reservation)] : []), ...wait);
+  return line(who(it), ...showForced(it), ...lender, ...(reservation ? [' ', term(reservation)] : []), ...wait);
 }
 
 /** Each column has a title, a class, the cell's content, and its order with that order's direction. */

@@ -4,9 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
 use lock_client::{
-    Deadlock, FencingToken, LockValue, Operator, Party, QueryError, Resource, SessionId, Share, WaitGraph,
+    Deadlock, FencingToken, LockName, LockValue, Operator, Party, Query, QueryAnswer, QueryError, Resource, SessionId,
+    Share, WaitGraph,
 };
 use serde_json::{Value, json};
+
+use crate::cluster::OTHER_ANSWER;
 
 /// Most steps of a chain, cycles, and holders or waiters of one step in an answer.
 const LISTED_MAX: usize = 100;
@@ -47,6 +50,15 @@ async fn holders(reader: &Operator, resource: &Resource) -> Result<Vec<SessionId
             reader.inspect_semaphore(name.as_str()).await?.holders.iter().map(|it| it.session).collect()
         }
     })
+}
+
+/// The holders from which an operator has taken this lock, but which have not confirmed that yet. Each comes with the
+/// longest time for which it can still block the lock, in ms.
+pub(crate) async fn forced_holders(reader: &Operator, name: &LockName) -> Result<BTreeMap<SessionId, u64>, QueryError> {
+    let QueryAnswer::Forced(grants) = reader.query(Query::Forced { name: name.clone() }).await? else {
+        return Err(QueryError::Refused(OTHER_ANSWER.to_owned()));
+    };
+    Ok(grants.into_iter().filter_map(|grant| Some((grant.session, grant.withheld_ms?))).collect())
 }
 
 /// Cycles of sessions that wait for each other.

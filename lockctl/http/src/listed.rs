@@ -1,5 +1,7 @@
 //! Locks, semaphores and reservations, as the service lists them.
 
+use std::collections::BTreeMap;
+
 use lock_client::reservation::Reservation;
 use lock_client::{
     FencingToken, Holder, LockName, LockValue, PermitEntry, PermitSize, SemaphoreEntry, SessionId, Waiter,
@@ -33,12 +35,15 @@ pub(crate) struct ListedHolder {
     #[serde(rename = "use")]
     usage: Usage,
     value: Option<LockValue>,
+    /// After a forced release, the longest time for which this holder can still block the lock.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    blocked_ms: Option<u64>,
 }
 
 impl ListedHolder {
     /// The holder of a job's lock. It uses the lock, because it has not given it up on request.
     pub(crate) fn of_job(holder: Holder, value: Option<LockValue>) -> Self {
-        ListedHolder { holder, usage: Usage::InUse, value }
+        ListedHolder { holder, usage: Usage::InUse, value, blocked_ms: None }
     }
 }
 
@@ -62,13 +67,26 @@ pub(crate) struct HolderOf {
 impl ListedLock {
     /// `is_caller` selects the sessions of this service's callers.
     pub(crate) fn new(lock: WatchedLock, is_caller: impl Fn(SessionId) -> bool) -> Self {
-        let list = |held| ListedHolder { usage: Usage::of(&held, &is_caller), holder: held.holder, value: held.value };
+        let list = |held| ListedHolder {
+            usage: Usage::of(&held, &is_caller),
+            holder: held.holder,
+            value: held.value,
+            blocked_ms: None,
+        };
         let holders = lock.holders.into_iter().map(list).collect();
         ListedLock { name: lock.name, holders, waiters: Some(lock.waiters) }
     }
 
     pub(crate) fn with_waiters(self, has_waiters: bool) -> Self {
         if has_waiters { self } else { ListedLock { waiters: None, ..self } }
+    }
+
+    /// Marks the holders that [`crate::blockers::forced_holders`] has returned for this lock.
+    pub(crate) fn with_forced(mut self, forced: &BTreeMap<SessionId, u64>) -> Self {
+        for listed in &mut self.holders {
+            listed.blocked_ms = forced.get(&listed.holder.session).copied();
+        }
+        self
     }
 
     pub(crate) fn into_holders(self) -> impl Iterator<Item = HolderOf> {

@@ -27,6 +27,9 @@ const PAUSE: Duration = Duration::from_millis(500);
 const OPENS_MAX: usize = 128;
 /// Answer while there is no session with the cluster.
 pub(crate) const NOT_CONNECTED: &str = "the service is not connected to the cluster";
+/// Error message for a response that does not match its query.
+pub(crate) const OTHER_ANSWER: &str =
+    "the cluster sent an unexpected response; check that lock-server and lockctl are the same version";
 
 /// The connection.
 #[derive(Debug)]

@@ -1,5 +1,6 @@
 //! The requests of observers and operators.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use hyper::StatusCode;
@@ -9,6 +10,7 @@ use serde_json::json;
 use super::Api;
 use crate::answers::{self, HttpAnswer, Problem, bad, ok};
 use crate::changes::Change;
+use crate::cluster::OTHER_ANSWER;
 use crate::listed::{self, ListedLock, ListedSemaphore};
 use crate::requests::{Input, Names, Page};
 use crate::routes::{OperatorRoute, ReadRoute};
@@ -100,12 +102,15 @@ impl Api {
         let (mut locks, more) =
             cluster.reader()?.values_page(names.prefix(), after, if is_exact { 1 } else { limit }).await?;
         locks.retain(|lock| names.admits(&lock.name));
-        let parked = match locks.first() {
-            Some(lock) if is_exact => cluster.reader()?.parked(lock).await?,
-            _ => None,
+        let (parked, forced) = match locks.first() {
+            Some(lock) if is_exact => {
+                let reader = cluster.reader()?;
+                tokio::try_join!(reader.parked(lock), blockers::forced_holders(&reader, &lock.name))?
+            }
+            _ => (None, BTreeMap::new()),
         };
-        let locks: Vec<_> =
-            locks.into_iter().map(|lock| ListedLock::new(lock, |session| cluster.is_caller(session))).collect();
+        let list = |lock| ListedLock::new(lock, |session| cluster.is_caller(session)).with_forced(&forced);
+        let locks: Vec<_> = locks.into_iter().map(list).collect();
         let mut answer = json!({ "locks": locks, "more": more && !is_exact });
         if let Some(parked) = parked {
             answer["locks"][0]["parked"] = json!(parked);
@@ -165,8 +170,5 @@ async fn list_jobs(Page { names, after, limit }: Page, reader: &Operator) -> Res
 }
 
 pub(super) fn other_answer() -> Problem {
-    QueryError::Refused(
-        "the cluster sent an unexpected response; check that lock-server and lockctl are the same version".to_owned(),
-    )
-    .into()
+    QueryError::Refused(OTHER_ANSWER.to_owned()).into()
 }

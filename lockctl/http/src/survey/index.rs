@@ -15,7 +15,7 @@ use lock_client::{
 use serde_json::{Value, json};
 
 use super::history::{History, Who};
-use super::holders::HolderFacts;
+use super::holders::{HolderFacts, ShownLocks};
 use super::search::{Matcher, Party, page};
 use crate::listed::{self, Usage};
 use crate::requests::{Search, Sort};
@@ -167,12 +167,13 @@ impl Index {
         locks.map(Row::Lock).chain(semaphores.map(Row::Semaphore))
     }
 
-    /// `is_caller` selects the sessions of this service's callers.
+    /// Adds the locks that it returns to `shown`. `is_caller` selects the sessions of this service's callers.
     pub(super) fn search(
         &self,
         search: &Search,
         now_ms: u64,
         facts: &HolderFacts,
+        shown: &ShownLocks,
         is_caller: impl Fn(SessionId) -> bool,
     ) -> Value {
         let mut matcher = Matcher::new(&search.text);
@@ -182,7 +183,12 @@ impl Index {
             found,
             search,
             |one, other| one.compare(*other, search.sort),
-            |row| row.listed(&mut matcher, now_ms, facts, &is_caller),
+            |row| {
+                if let Row::Lock(lock) = row {
+                    shown.add(&lock.name);
+                }
+                row.listed(&mut matcher, now_ms, facts, &is_caller)
+            },
         )
     }
 }
@@ -367,7 +373,8 @@ mod tests {
                 offset: 0,
                 limit: 9,
             };
-            Index::of_queues(&queues, 1000).search(&search, 1500, &HolderFacts::default(), |_| false)["rows"].take()
+            let index = Index::of_queues(&queues, 1000);
+            index.search(&search, 1500, &HolderFacts::default(), &ShownLocks::default(), |_| false)["rows"].take()
         };
         let all = rows("");
         assert_eq!([&all[0]["used"], &all[0]["limit"], &all[0]["waiter_count"]], [2, 3, 5]);

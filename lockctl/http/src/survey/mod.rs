@@ -25,7 +25,7 @@ use tokio::sync::{Mutex, Notify, OwnedMutexGuard};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
 
-use self::holders::HolderFacts;
+use self::holders::{HolderFacts, ShownLocks};
 use self::index::Index;
 use self::job_list::JobList;
 use self::refreshed::{Latest, Refreshed};
@@ -57,6 +57,7 @@ pub(crate) struct Survey {
     problems: parking_lot::Mutex<BTreeMap<String, (Refusal, u64)>>,
     used: Notify,
     holders: Refreshed<HolderFacts>,
+    shown: Arc<ShownLocks>,
     sessions: Cached<SessionEntry>,
     marks: Cached<Mark>,
     jobs: JobList,
@@ -72,6 +73,7 @@ impl Survey {
             problems: parking_lot::Mutex::default(),
             used: Notify::new(),
             holders: Refreshed::default(),
+            shown: Arc::default(),
             sessions: Cached(Mutex::default()),
             jobs: JobList::default(),
             marks: Cached(Mutex::default()),
@@ -115,7 +117,8 @@ impl Survey {
     async fn spawn_lock_search(&self, prefixes: &Prefixes, search: Search) -> Result<JoinHandle<Value>, Refusal> {
         // This comes first, because `loaded` keeps the watches from updating the index.
         let (reader, scope) = (self.cluster.reader(), Arc::clone(prefixes));
-        let read = async move { HolderFacts::read(&reader?, &scope).await };
+        let shown = Arc::clone(&self.shown);
+        let read = async move { HolderFacts::read(&reader?, &scope, &shown).await };
         let Latest { copy: facts, updated_ms, problem } = self.holders.get(read).await;
         let loaded = self.loaded(prefixes).await?;
         let is_partial = loaded.is_none();
@@ -132,9 +135,10 @@ impl Survey {
             _ => self.now_ms(),
         };
         let cluster = Arc::clone(&self.cluster);
+        let shown = Arc::clone(&self.shown);
         Ok(spawn_blocking(move || {
             let mut found =
-                index.search(&search, now_ms, &facts.unwrap_or_default(), |session| cluster.is_caller(session));
+                index.search(&search, now_ms, &facts.unwrap_or_default(), &shown, |session| cluster.is_caller(session));
             found["updated_ms"] = json!(updated_ms);
             found["stale"] = json!(is_stale);
             found["partial"] = json!(is_partial);
