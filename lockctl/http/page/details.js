@@ -88,6 +88,8 @@ export async function updateDetails() {
   updateHistory(asked);
   const [list, query] = [`${asked.kind}s`, new URLSearchParams(asked)];
   const named = new URLSearchParams({ name: asked.name });
+  // The responses can be far apart during an outage, so the time of the last one says nothing about the others.
+  const askedMs = Date.now();
   const [state, reserved, why, changes] = await Promise.allSettled(
     [`${list}?${named}`, `reservations?${named}&limit=1000`, `why?${query}`, `changes?${query}`].map((path) => ask(`v1/${path}`)));
   if (!isSame(asked, shown)) return;
@@ -99,7 +101,7 @@ export async function updateDetails() {
     markEmpty('details');
     return patch($('details-content'), [element('p', { className: 'problem' }, problemOf(failure))]);
   }
-  markUpdated('details', Date.now());
+  markUpdated('details', askedMs);
   const { holders: listed = [], waiters = [], parked } = state.value[list][0] ?? {};
   const reservations = reserved.value.reservations.filter((it) => it.kind === asked.kind);
   const holders = listed.map((it) => ({ ...it, reservation: reservations.find(({ id }) => id === it.session) }));

@@ -8,7 +8,8 @@ import { ZONE, moment } from './span.js';
 /**
  * @typedef {Client & {name: string, period: {from_ms: number, until_ms: number}, started_ms: number, ended_ms: number | null,
  *   outcome: string, status: number | null, marked: boolean, hung: boolean, overdue: boolean,
- *   schedule: {expression: string, time_zone: string, next_start_ms: number} | null}} Job
+ *   schedule: {expression: string, time_zone: string, next_start_ms: number} | null, seen_ms?: number | null}} Job
+ *   The page adds `seen_ms` to a job from the service's copy, which can be old.
  */
 
 /** @param {Job} job */
@@ -17,7 +18,7 @@ export const showState = (job) => [
 
 /** @param {Job} job */
 function runTime(job) {
-  const end = job.outcome === 'running' ? Date.now() : job.ended_ms;
+  const end = job.outcome === 'running' ? (job.seen_ms ?? Date.now()) : job.ended_ms;
   return end === null ? '–' : age(end - job.started_ms);
 }
 
@@ -40,7 +41,7 @@ export async function findJobs(search) {
     ...(omitted > 0 ? [`The list omits ${number(omitted)} older jobs. To find one, search for the beginning of its name.`] : []),
     `Times are in the time zone ${ZONE}.`,
   ];
-  return { ...found, notes };
+  return { ...found, rows: found.rows.map((job) => ({ ...job, seen_ms: found.updated_ms })), notes };
 }
 
 export const JOBS = {

@@ -162,7 +162,7 @@ export async function updateList() {
   if (query !== wantedQuery()) return;
   shownSubject = wantedSubject();
   markOld('list', answer?.stale ?? true);
-  if (answer) markUpdated('list', 'updated_ms' in answer ? answer.updated_ms : Date.now());
+  if (answer) markUpdated('list', answer.updated_ms);
   else if (query !== shown) markEmpty('list');
   if (answer || query !== shown) patch($('notes'), (answer?.notes ?? []).map((text) => element('p', { className: 'quiet note' }, text)));
   if (answer) show(search, answer);

@@ -52,6 +52,12 @@ function allWaits(span, longest) {
 }
 
 /**
+ * The time up to which a history is known. The members also respond during an outage, but then it ends with a gap.
+ * @param {History} history
+ */
+const knownUntilMs = ({ gaps, until_ms: untilMs }) => gaps.find((gap) => gap.end_ms >= untilMs)?.start_ms ?? untilMs;
+
+/**
  * Answers like `/v1/search`. Without a text, it lists the longest wait for each name. A search covers the other waits too.
  * @param {{text: string, offset: number, limit: number}} search
  */
@@ -67,7 +73,13 @@ export async function findWaits({ text, offset, limit }) {
     const all = [wait.name, ...[wait, ...wait.blockers].flatMap((it) => [it.client, it.host, it.pid])].join(' ').toLowerCase();
     return words.every((word) => all.includes(word));
   });
-  return { rows: found.slice(offset, offset + limit), total: found.length, stale: false, notes: [...notes, ...outageNotes(history), ...omissions(history)] };
+  return {
+    rows: found.slice(offset, offset + limit),
+    total: found.length,
+    stale: false,
+    updated_ms: knownUntilMs(history),
+    notes: [...notes, ...outageNotes(history), ...omissions(history)],
+  };
 }
 
 export const WAITS = {

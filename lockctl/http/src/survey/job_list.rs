@@ -96,7 +96,8 @@ impl JobList {
         Ok(move || {
             // If both lists have a job, the map keeps the newer entry from `further`.
             let by_name: BTreeMap<_, _> = copy.jobs.iter().chain(&further).map(|job| (&job.run.name, job)).collect();
-            let mut found = search::jobs(by_name.into_values(), &search, now_ms());
+            // A job in an old copy may have ended since, so it must not become hung or overdue as the copy ages.
+            let mut found = search::jobs(by_name.into_values(), &search, updated_ms.unwrap_or_else(now_ms));
             found["stale"] = json!(is_stale);
             found["updated_ms"] = json!(updated_ms);
             found["partial"] = json!(is_partial);

@@ -92,7 +92,7 @@ impl Survey {
             List::Locks => self.spawn_lock_search(&prefixes, search).await?,
             List::Sessions => {
                 let sessions = self.sessions.get(self.cluster.reader()?.sessions()).await?;
-                spawn_blocking(move || search::sessions(&sessions, &search))
+                spawn_blocking(move || sessions.search(|rows| search::sessions(rows, &search)))
             }
             List::Jobs => spawn_blocking(self.jobs.prepare(self.cluster.reader()?, prefixes, search).await?),
             List::Marks => {
@@ -100,7 +100,7 @@ impl Survey {
                 // These requests are sent only if the cached list is outdated.
                 let parts = try_join_all(prefixes.iter().map(|prefix| reader.marks(prefix)));
                 let marks = self.marks.get(async { Ok(parts.await?.into_iter().flatten().collect()) }).await?;
-                spawn_blocking(move || search::marks(&marks, &search))
+                spawn_blocking(move || marks.search(|rows| search::marks(rows, &search)))
             }
         };
         searched.await.map_err(|_| {
@@ -316,16 +316,32 @@ impl Rate {
 }
 
 /// A list with the time until which it is used. One reading serves all requests.
-struct Cached<T>(Mutex<Option<(Instant, Arc<[T]>)>>);
+struct Cached<T>(Mutex<Option<(Instant, Arc<Reading<T>>)>>);
+
+struct Reading<T> {
+    rows: Vec<T>,
+    /// When the reading began, in ms since 1970.
+    began_ms: u64,
+}
+
+impl<T> Reading<T> {
+    /// Runs a search, and adds the time of the rows to its answer.
+    fn search(&self, search: impl FnOnce(&[T]) -> Value) -> Value {
+        let mut found = search(&self.rows);
+        found["updated_ms"] = json!(self.began_ms);
+        found
+    }
+}
 
 impl<T> Cached<T> {
-    async fn get(&self, read: impl Future<Output = Result<Vec<T>, QueryError>>) -> Result<Arc<[T]>, QueryError> {
+    async fn get(&self, read: impl Future<Output = Result<Vec<T>, QueryError>>) -> Result<Arc<Reading<T>>, QueryError> {
         let mut cached = self.0.lock().await;
-        if let Some((_, rows)) = cached.as_ref().filter(|(until, _)| Instant::now() < *until) {
-            return Ok(Arc::clone(rows));
+        if let Some((_, reading)) = cached.as_ref().filter(|(until, _)| Instant::now() < *until) {
+            return Ok(Arc::clone(reading));
         }
-        let rows: Arc<[T]> = read.await?.into();
-        *cached = Some((Instant::now() + read_pause(rows.len()), Arc::clone(&rows)));
-        Ok(rows)
+        let began_ms = crate::jobs::now_ms();
+        let reading = Arc::new(Reading { rows: read.await?, began_ms });
+        *cached = Some((Instant::now() + read_pause(reading.rows.len()), Arc::clone(&reading)));
+        Ok(reading)
     }
 }

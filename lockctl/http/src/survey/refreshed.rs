@@ -26,7 +26,7 @@ struct State<T> {
 pub(super) struct Latest<T> {
     /// Result of the last complete reading.
     pub(super) copy: Option<Arc<T>>,
-    /// When that reading ended, in ms since 1970.
+    /// When that reading began, in ms since 1970. Nothing in the copy is older.
     pub(super) updated_ms: Option<u64>,
     /// Why the last reading has failed.
     pub(super) problem: Option<Refusal>,
@@ -50,8 +50,9 @@ impl<T: Default + Send + Sync + 'static> Refreshed<T> {
         if must_read {
             let (state, read) = (self.0.clone(), Box::pin(read));
             drop(tokio::spawn(async move {
+                let began_ms = now_ms();
                 let read = read.await;
-                state.send_modify(|state| state.finish(read));
+                state.send_modify(|state| state.finish(read, began_ms));
             }));
         }
         drop(timeout(LOAD_WAIT, self.0.subscribe().wait_for(|state| !state.is_reading)).await);
@@ -66,12 +67,12 @@ impl<T: Default + Send + Sync + 'static> Refreshed<T> {
 }
 
 impl<T> State<T> {
-    fn finish(&mut self, read: Result<(T, usize), QueryError>) {
+    fn finish(&mut self, read: Result<(T, usize), QueryError>, began_ms: u64) {
         self.is_reading = false;
         self.due = Some(Instant::now() + read_pause(read.as_ref().map_or(0, |(_, rows)| *rows)));
         match read {
             Ok((copy, _)) => {
-                self.latest = Latest { copy: Some(Arc::new(copy)), updated_ms: Some(now_ms()), problem: None };
+                self.latest = Latest { copy: Some(Arc::new(copy)), updated_ms: Some(began_ms), problem: None };
             }
             Err(error) => self.latest.problem = Some(error.into()),
         }
