@@ -13,6 +13,7 @@ export function element<Tag extends keyof HTMLElementTagNameMap>(
   tag: Tag, properties?: Partial<HTMLElementTagNameMap[Tag]>, ...children: Child[]): HTMLElementTagNameMap[Tag];
 export function write(target: Node, text: string): void;
 export function patch(target: Element, children: Child[]): void;
+export function rescueFocus(target: HTMLElement | null | undefined, options?: FocusOptions): void;
 export function ask<Answer>(path: string, options?: { token?: string; body?: object }): Promise<Answer>;
 export function isOutage(error: unknown): boolean;
 export function report(text: string): void;

@@ -89,8 +89,19 @@ function reuseNodes(target, wanted) {
 }
 
 /**
+ * Focuses `target` if the focused element has been removed or hidden. Otherwise a keyboard user would have to start
+ * again from the top of the page.
+ * @param {HTMLElement | null | undefined} target
+ * @param {FocusOptions} [options]
+ */
+export function rescueFocus(target, options) {
+  const focused = document.activeElement;
+  if (focused === document.body || focused.getClientRects().length === 0) target?.focus(options);
+}
+
+/**
  * Gives `target` these children. It keeps the nodes that exist, and with them the selected text. The focus follows its
- * link or button, even if that moves to another row.
+ * link or button, even if that moves to another row. If it disappears, the surrounding region gets the focus.
  */
 export function patch(target, children) {
   const describe = (it) => JSON.stringify([it.tagName, it.className, it.title, it.value, it.textContent]);
@@ -99,6 +110,7 @@ export function patch(target, children) {
   const index = alike().indexOf(document.activeElement);
   reuseNodes(target, [...element('div', {}, ...children).childNodes]);
   alike()[index]?.focus({ preventScroll: true });
+  if (focused) rescueFocus(target.closest('[tabindex]'), { preventScroll: true });
 }
 
 export const quiet = (...children) => element('span', { className: 'quiet' }, ...children);

@@ -2,8 +2,8 @@
 
 import { showChain } from './blockers.js';
 import {
-  $, NO_DETAILS, age, ask, element, firstItems, isOutage, link, patch, pill, place, problemOf, quiet, showForced, term,
-  who,
+  $, NO_DETAILS, age, ask, element, firstItems, isOutage, link, patch, pill, place, problemOf, quiet, rescueFocus,
+  showForced, term, who,
 } from './common.js';
 import { updateForce } from './force.js';
 import { updateHistory } from './history.js';
@@ -121,5 +121,8 @@ addEventListener('hashchange', updateDetails);
 $('details').addEventListener('close', () => {
   if ($('details').open) return;
   if (isSame(wanted(), shown)) history.replaceState(null, '', link({ ...NO_DETAILS, ...listSpan }));
+  // The browser returns the focus to the link that opened the details, but an update may have replaced that link.
+  const sameName = [...$('lists').querySelectorAll('a.name')].find((it) => it.textContent === shown?.name);
+  rescueFocus(sameName ?? $('lists'));
   shown = null;
 });

@@ -1,6 +1,6 @@
 // The form that takes a lock or permit away from its holder.
 
-import { $, Failure, age, ask, isOutage, report, write } from './common.js';
+import { $, Failure, age, ask, isOutage, report, rescueFocus, write } from './common.js';
 import { problemWithToken } from './sign-in.js';
 
 /** @import { Client, Resource } from './common.js' */
@@ -65,6 +65,7 @@ function show() {
   [$('force-fields').hidden, $('force-confirm').hidden] = [isGone, isGone];
   // Closing the form does not stop an earlier request.
   write($('force-cancel'), isGone || result?.status === 'unknown' ? 'Close' : 'Keep it');
+  if (isGone) rescueFocus($('force-cancel'));
 }
 
 /** @param {Grant | null} grant */
@@ -119,7 +120,11 @@ $('details-content').addEventListener('click', ({ target }) => {
   field.focus();
 });
 
-$('force-cancel').addEventListener('click', () => choose(null));
+$('force-cancel').addEventListener('click', () => {
+  const opener = [...$('details-content').querySelectorAll('button')].find((it) => Number(it.value) === chosen?.token);
+  choose(null);
+  rescueFocus(opener ?? $('details-content'));
+});
 $('details').addEventListener('close', () => choose(null));
 
 form.addEventListener('submit', async (event) => {
@@ -142,4 +147,6 @@ form.addEventListener('submit', async (event) => {
   show();
   if (chosen === grant) field.select();
   else if (keyOf(state) === key) $('force-result').scrollIntoView({ block: 'nearest' });
+  // The form lost the focus when it became inert.
+  rescueFocus(chosen === grant ? field : $('force-result'));
 });
