@@ -73,6 +73,9 @@ export async function findWaits({ text, offset, limit }) {
     const all = [wait.name, ...[wait, ...wait.blockers].flatMap((it) => [it.client, it.host, it.pid])].join(' ').toLowerCase();
     return words.every((word) => all.includes(word));
   });
+  /** @param {HistoryRecord} wait */
+  const hasExactName = (wait) => wait.name.toLowerCase() === text.toLowerCase();
+  found.sort((one, other) => Number(hasExactName(other)) - Number(hasExactName(one)));
   return {
     rows: found.slice(offset, offset + limit),
     total: found.length,

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::history::{History, Who};
 use super::holders::{HolderFacts, ShownLocks};
-use super::search::{Matcher, Party, page};
+use super::search::{Matcher, Party, is_exact, page};
 use crate::listed::{self, Usage};
 use crate::requests::{Search, Sort};
 
@@ -182,6 +182,7 @@ impl Index {
         page(
             found,
             search,
+            |row| is_exact(search, row.name().as_str()),
             |one, other| one.compare(*other, search.sort),
             |row| {
                 if let Row::Lock(lock) = row {

@@ -89,14 +89,26 @@ impl Matcher {
     }
 }
 
+/// Whether the search is for exactly this name, apart from case.
+pub(super) fn is_exact(search: &Search, name: &str) -> bool {
+    !name.is_empty() && name.eq_ignore_ascii_case(search.text.trim())
+}
+
 /// The answer to a search. It sorts only the rows that it returns.
+///
+/// A row with exactly the name that was asked for comes first in any order, because no longer search text could
+/// separate it from the names that contain it.
 pub(super) fn page<T: Copy>(
     mut rows: Vec<T>,
     search: &Search,
+    has_exact_name: impl Fn(&T) -> bool,
     compare: impl Fn(&T, &T) -> Ordering,
     list: impl FnMut(T) -> Value,
 ) -> Value {
-    let compare = |one: &T, other: &T| if search.reverse { compare(other, one) } else { compare(one, other) };
+    let compare = |one: &T, other: &T| {
+        let order = if search.reverse { compare(other, one) } else { compare(one, other) };
+        has_exact_name(other).cmp(&has_exact_name(one)).then(order)
+    };
     let (total, end) = (rows.len(), search.offset.saturating_add(search.limit));
     if end < total {
         rows.select_nth_unstable_by(end, compare);
@@ -127,13 +139,14 @@ pub(super) fn sessions(sessions: &[SessionEntry], search: &Search) -> Value {
         };
         order.then_with(|| (&one.client, one.session).cmp(&(&other.client, other.session)))
     };
-    page(found.collect(), search, compare, |session| json!(session))
+    page(found.collect(), search, |session| is_exact(search, &session.client), compare, |session| json!(session))
 }
 
 pub(super) fn marks(marks: &[Mark], search: &Search) -> Value {
     let mut matcher = Matcher::new(&search.text);
     let found = marks.iter().filter(|mark| matcher.matches_run(mark));
-    page(found.collect(), search, |one, other| compare_runs(one, other, search.sort), |mark| json!(mark))
+    let compare = |one: &&Mark, other: &&Mark| compare_runs(one, other, search.sort);
+    page(found.collect(), search, |mark| is_exact(search, mark.name.as_str()), compare, |mark| json!(mark))
 }
 
 /// Returns the page of the jobs that match the search. `now_ms` counts from 1970.
@@ -141,7 +154,7 @@ pub(super) fn jobs<'a>(jobs: impl Iterator<Item = &'a Job>, search: &Search, now
     let mut matcher = Matcher::new(&search.text);
     let found = jobs.filter(|job| matcher.matches_run(&job.run));
     let compare = |one: &&Job, other: &&Job| compare_jobs(one, other, search.sort, now_ms);
-    page(found.collect(), search, compare, |job| listed(job, now_ms))
+    page(found.collect(), search, |job| is_exact(search, job.run.name.as_str()), compare, |job| listed(job, now_ms))
 }
 
 /// Orders jobs like their latest runs. [`Sort::Waiting`] puts the most urgent first, and then those with a schedule.
@@ -189,7 +202,7 @@ mod tests {
             mut rows in prop::collection::vec(any::<u8>(), 0..40), offset in 0..50usize, limit in 1..20usize, reverse: bool,
         ) {
             let search = Search { list: List::Locks, text: String::new(), sort: Sort::Name, reverse, offset, limit };
-            let found = page(rows.clone(), &search, u8::cmp, |row| json!(row));
+            let found = page(rows.clone(), &search, |_| false, u8::cmp, |row| json!(row));
             rows.sort_by_key(|row| if reverse { u8::MAX - row } else { *row });
             prop_assert_eq!(&found["rows"], &json!(rows.iter().skip(offset).take(limit).collect::<Vec<_>>()));
             prop_assert_eq!(&found["total"], &json!(rows.len()));
