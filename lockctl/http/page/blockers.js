@@ -1,6 +1,8 @@
 // Who blocks whom: the chain from a lock to the processes behind it, and possible deadlocks.
 
-import { $, age, ask, count, element, isOutage, nameLink, number, patch, pill, quiet, showForced, term, who } from './common.js';
+import {
+  $, age, asNoun, ask, count, element, isOutage, nameLink, number, patch, pill, quiet, showForced, term, who, whom,
+} from './common.js';
 import { showValue } from './records.js';
 import { moment } from './span.js';
 
@@ -41,13 +43,14 @@ function showHolders(step) {
   const waitsOf = (session) => step.next.filter((next) => waitingSessions(next).includes(session));
   const item = (session, ...text) => element('li', {}, ...text,
     element('ul', { className: 'chain' }, ...waitsOf(session).map((next) => showWait(next, session))));
-  const holders = step.holders.map((it) => item(it.session, `held ${age(it.since_ms)}${it.reservation ? ',' : ' by'} `, who(it), ...showValue(it.value), ' ', lease(it)));
+  const holders = step.holders.map((it) => item(it.session, `held ${age(it.since_ms)} by `, whom(it),
+    ...showValue(it.value), ' ', lease(it)));
   const ahead = new Map(step.next.map(({ waiter }) => [waiter.session, waiter]));
   step.holders.flatMap((it) => waitsOf(it.session)).forEach(({ waiter }) => ahead.delete(waiter.session));
   const others = step.holder_count - step.holders.length;
   return element('ul', { className: 'chain' }, ...holders,
     ...(others > 0 ? [element('li', {}, quiet(`and ${number(others)} more`))] : []),
-    ...[...ahead.values()].map((it) => item(it.session, 'queued behind ', who(it))));
+    ...[...ahead.values()].map((it) => item(it.session, 'queued behind ', whom(it))));
 }
 
 /** The holders in the chain that wait for nothing. The others can go on only after them. */
@@ -70,7 +73,7 @@ export function showChain({ chain, more }, holders) {
   const [last, root] = [more ? [] : ends(chain), tree(hasWaiters ? chain : [waitingHolders(chain, holders), ...chain])];
   // The chain and the holders come from separate requests.
   if (!hasWaiters && root.holders.length === 0) return [];
-  const named = last.slice(0, 3).flatMap((it, index) => [index > 0 ? '; ' : '', who(it), ...showValue(it.value)]);
+  const named = last.slice(0, 3).flatMap((it, index) => [index > 0 ? '; ' : '', whom(it), ...showValue(it.value)]);
   const verdict = (kind, ...text) => element('p', { className: `notice ${kind}` }, ...text);
   return [
     element('h3', {}, `Who is blocking the ${hasWaiters ? 'waiters' : 'holder'}`),
@@ -86,7 +89,8 @@ function showDeadlock({ links }) {
   const inside = (waiter, outer) => (waiter.session === outer.session ? [] : [', started by ', who(outer), ',']);
   const showLink = (link, index) => element('li', {}, who(link.waiter), ...inside(link.waiter, links.at(index - 1).blocker),
     ` has waited ${age(link.waiter.since_ms)} for `, nameLink(link),
-    link.blocker_holds ? ', held by ' : ', behind ', element('span', { className: 'client' }, link.blocker.client), ...showValue(link.blocker.value));
+    link.blocker_holds ? ', held by ' : ', behind ',
+    element('span', { className: 'client' }, asNoun(link.blocker.client)), ...showValue(link.blocker.value));
   return element('div', { className: 'notice' }, element('strong', {}, 'Possible deadlock'), element('ul', {}, ...links.map(showLink)));
 }
 

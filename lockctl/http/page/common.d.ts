@@ -25,6 +25,8 @@ export function count(value: number, noun: string): string;
 export function quiet(...children: Child[]): HTMLElement;
 export function pill(kind: string, text: string): HTMLElement;
 export function who(client: Client): HTMLElement;
+export function whom(client: Client): HTMLElement;
+export function asNoun(client: string): string;
 export function place(): URLSearchParams;
 export function link(changes: Record<string, string>): string;
 export function nameLink(resource: Resource): HTMLAnchorElement;

@@ -124,6 +124,17 @@ export function problemOf(error) {
 export const who = (it) => element('span', { className: 'who' },
   element('span', { className: 'client' }, it.client), ' ', quiet(`on ${it.host}, pid\u00a0${it.pid}`));
 
+/**
+ * A holder's name for use after a word such as "by" or "behind". The cluster calls the holders that have no process
+ * "reserved by Ann" and "parked for 10m by web", which only read well on their own.
+ * @param {string} client
+ */
+export const asNoun = (client) => client.replace(/^reserved by /, 'a reservation for ')
+  .replace(/^parked for /, 'a transfer parked for ');
+
+/** Like `who`, but within a sentence. @param {import('./common.js').Client} it */
+export const whom = (it) => who({ ...it, client: asNoun(it.client) });
+
 /** The rest of a reservation's term. */
 export function term({ left_ms: leftMs, forced }) {
   if (forced) return pill('bad', `taken by force, ends in ${age(leftMs)}`);

@@ -3,7 +3,7 @@
 import { showChain } from './blockers.js';
 import {
   $, NO_DETAILS, age, ask, element, firstItems, isOutage, link, patch, pill, place, problemOf, quiet, rescueFocus,
-  showForced, term, who,
+  showForced, term, who, whom,
 } from './common.js';
 import { updateForce } from './force.js';
 import { updateHistory } from './history.js';
@@ -63,7 +63,8 @@ function showReservation(it) {
 
 function showHistory({ changes, watched_ms: watchedMs }) {
   const items = changes.map((it) => element('li', {},
-    element('span', { className: 'ago' }, `${age(it.ago_ms)} ago`), `${CHANGES[it.change] ?? it.change} `, who(it.by)));
+    element('span', { className: 'ago' }, `${age(it.ago_ms)} ago`),
+    `${CHANGES[it.change] ?? it.change} `, whom(it.by)));
   if (items.length === 0) return [];
   const note = `This list covers the last ${age(watchedMs)}, because changes are only tracked while this page is in use.`;
   return [element('h3', {}, 'Recent changes'), element('ol', {}, ...items), element('p', { className: 'quiet' }, note)];

@@ -1,6 +1,6 @@
 // The form that takes a lock or permit away from its holder.
 
-import { $, Failure, age, ask, isOutage, report, rescueFocus, write } from './common.js';
+import { $, Failure, age, asNoun, ask, isOutage, report, rescueFocus, write } from './common.js';
 import { problemWithToken } from './sign-in.js';
 
 /** @import { Client, Resource } from './common.js' */
@@ -27,7 +27,8 @@ const keyOf = ({ kind, name }) => `${kind} ${name}`;
 /** Shared holders can have the same token. @param {number} token */
 const holdersWith = (token) => (state.holders ?? []).filter((it) => it.token === token);
 /** @param {Holder[]} holders */
-const namesOf = (holders) => holders.map((it) => it.reservation?.holder ?? `${it.client} on ${it.host}`).join(', ');
+const namesOf = (holders) =>
+  holders.map((it) => it.reservation?.holder ?? `${asNoun(it.client)} on ${it.host}`).join(', ');
 
 /** What follows if the operator confirms. @param {Holder[]} losers */
 function consequence(losers) {

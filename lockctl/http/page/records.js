@@ -1,6 +1,6 @@
 // The records of the members' history: how the page asks for them, and its words for them.
 
-import { NO_DETAILS, age, ask, count, element, link, pill, who } from './common.js';
+import { NO_DETAILS, age, ask, count, element, link, pill, whom } from './common.js';
 import { around, moment } from './span.js';
 
 /** @import { Client } from './common.js' */
@@ -136,7 +136,7 @@ export const showValue = (value) => (value ? [' ', element('q', { className: 'cl
  */
 export const showBlockers = (wait, records) => wait.blockers.flatMap((blocker, index) => {
   const hold = records.find((it) => it.value && it.number === blocker.token && it.session === blocker.session && it.name === wait.name);
-  return [index === 0 ? ' behind ' : '; ', who(blocker), ...showValue(hold?.value)];
+  return [index === 0 ? ' behind ' : '; ', whom(blocker), ...showValue(hold?.value)];
 });
 
 /** @param {Gap} gap */

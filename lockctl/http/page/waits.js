@@ -1,6 +1,6 @@
 // The list of the names with the longest waits.
 
-import { $, element, number, pill, who } from './common.js';
+import { $, element, number, pill, who, whom } from './common.js';
 import {
   askHistory, askWaits, distinctWaits, duration, omissions, outageNotes, recordLink, showOutcome,
 } from './records.js';
@@ -96,6 +96,6 @@ export const WAITS = {
     { title: 'Waited', kind: 'number', cell: (wait) => [element('strong', {}, duration(wait))] },
     { title: 'From', kind: 'moment', cell: (wait) => [moment(wait.start_ms)] },
     { title: 'Waiter', cell: (wait) => [who(wait), ...(wait.outcome === 'granted' ? [] : [' ', showOutcome(wait)])] },
-    { title: 'Delayed by', cell: (wait) => wait.blockers.map((it) => element('p', {}, who(it))) },
+    { title: 'Delayed by', cell: (wait) => wait.blockers.map((it) => element('p', {}, whom(it))) },
   ],
 };
