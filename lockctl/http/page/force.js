@@ -6,10 +6,10 @@ import { problemWithToken } from './sign-in.js';
 /** @import { Client, Resource } from './common.js' */
 /**
  * @typedef {{holder: string, borrower: number | null}} Reservation
- * @typedef {Client & {token: number, reservation?: Reservation}} Holder
+ * @typedef {Client & {token: number, blocked_ms?: number | null, reservation?: Reservation}} Holder
  * @typedef {Resource & {holders: Holder[] | null, reservations: Reservation[], parked?: object}} State Without holders while it loads.
  * @typedef {{token: number, names: string, isReservation: boolean}} Grant What the operator wants to end.
- * @typedef {{grant: Grant, text: string, status: 'sending' | 'done' | 'unknown'}} Result
+ * @typedef {{grant: Grant, text: string, status: 'sending' | 'done' | 'unknown', withheldMs?: number | null}} Result
  */
 
 const form = /** @type {HTMLFormElement} */ ($('force'));
@@ -46,10 +46,25 @@ function consequence(losers) {
 /** @param {Grant} grant */
 const goneText = ({ names, token }) => `“${state.name}” is no longer held by ${names} with token ${token}.`;
 
+/**
+ * When the lock will become available. That only applies while the former holder is still listed.
+ * @param {Result} result
+ */
+function forecast({ grant, withheldMs = null }) {
+  const [holder] = holdersWith(grant.token);
+  if (!holder || withheldMs === null) return '';
+  const left = age(holder.blocked_ms ?? withheldMs);
+  if (grant.isReservation) {
+    return ` It will become available within ${left}, once no HTTP client can still be relying on it.`;
+  }
+  return ` It will become available as soon as that client responds, or in ${left} if it does not.`;
+}
+
 /** @param {Result} result */
-function resultText({ grant, text, status }) {
+function resultText(result) {
+  const { grant, text, status } = result;
   const isSettled = status === 'unknown' && state.holders !== null && holdersWith(grant.token).length === 0;
-  return isSettled ? `The forced release was never confirmed, but ${goneText(grant)}` : text;
+  return isSettled ? `The forced release was never confirmed, but ${goneText(grant)}` : text + forecast(result);
 }
 
 function show() {
@@ -96,13 +111,9 @@ async function send({ kind, name }, grant) {
   try {
     /** @type {{ended: {withheld_ms: number | null}[]}} */
     const { ended: [{ withheld_ms: withheldMs }] } = await ask('v1/force-release', { token: field.value, body: { kind, name, token: grant.token } });
-    let next = '';
-    if (withheldMs !== null) {
-      next = grant.isReservation ? ` It will become available within ${age(withheldMs)}, once no HTTP client can still be relying on it.`
-        : ` It will become available as soon as that client responds, or in ${age(withheldMs)} if it does not.`;
-    }
     report(`“${name}” was taken from ${grant.names}`);
-    return { grant, status: 'done', text: `This ${kind === 'lock' ? 'lock' : 'permit'} was taken from ${grant.names}.${next}` };
+    const text = `This ${kind === 'lock' ? 'lock' : 'permit'} was taken from ${grant.names}.`;
+    return { grant, status: 'done', text, withheldMs };
   } catch (error) {
     if (!isOutage(error) || (error instanceof Failure && error.outcome === 'not_executed')) throw error;
     const silent = error instanceof Failure && error.outcome ? 'cluster' : 'service';
