@@ -1,6 +1,6 @@
 // The records of the members' history: how the page asks for them, and its words for them.
 
-import { NO_DETAILS, age, ask, count, element, link, pill, whom } from './common.js';
+import { NO_DETAILS, age, ask, count, element, link, pill, quiet, whom } from './common.js';
 import { around, moment } from './span.js';
 
 /** @import { Client } from './common.js' */
@@ -22,6 +22,8 @@ const FAILURE_KEPT_MS = 2000;
 const RECORDS_MAX = 1000;
 /** Most answers that one search for waits reads. */
 const PAGES_MAX = 20;
+/** Most blockers that the members record for one wait. They do not count the others. */
+const BLOCKERS_MAX = 3;
 const GAPS_SHOWN = 3;
 const OUTAGES_SHOWN = 5;
 
@@ -129,6 +131,10 @@ export const recordLink = (record) => element('a', { className: 'name', href: ad
 /** @param {string | null | undefined} value */
 export const showValue = (value) => (value ? [' ', element('q', { className: 'client' }, value)] : []);
 
+/** Says so if a wait may have had more blockers than its record lists. @param {HistoryRecord} wait */
+export const showOmittedBlockers = (wait) => (wait.blockers.length < BLOCKERS_MAX ? []
+  : [quiet(` and possibly others (only the ${BLOCKERS_MAX} longest are recorded)`)]);
+
 /**
  * The holders that were in the way of a wait, with their values if `records` has their holds.
  * @param {HistoryRecord} wait
@@ -137,7 +143,7 @@ export const showValue = (value) => (value ? [' ', element('q', { className: 'cl
 export const showBlockers = (wait, records) => wait.blockers.flatMap((blocker, index) => {
   const hold = records.find((it) => it.value && it.number === blocker.token && it.session === blocker.session && it.name === wait.name);
   return [index === 0 ? ' behind ' : '; ', whom(blocker), ...showValue(hold?.value)];
-});
+}).concat(showOmittedBlockers(wait));
 
 /** @param {Gap} gap */
 export const gapText = (gap) => `Gap from ${moment(gap.start_ms)} to ${moment(gap.end_ms)}: ${CAUSES[gap.cause] ?? gap.cause}.`;

@@ -2,7 +2,7 @@
 
 import { $, element, number, pill, who, whom } from './common.js';
 import {
-  askHistory, askWaits, distinctWaits, duration, omissions, outageNotes, recordLink, showOutcome,
+  askHistory, askWaits, distinctWaits, duration, omissions, outageNotes, recordLink, showOmittedBlockers, showOutcome,
 } from './records.js';
 import { instant, moment, spanChoice, wantedSpan } from './span.js';
 
@@ -96,6 +96,7 @@ export const WAITS = {
     { title: 'Waited', kind: 'number', cell: (wait) => [element('strong', {}, duration(wait))] },
     { title: 'From', kind: 'moment', cell: (wait) => [moment(wait.start_ms)] },
     { title: 'Waiter', cell: (wait) => [who(wait), ...(wait.outcome === 'granted' ? [] : [' ', showOutcome(wait)])] },
-    { title: 'Delayed by', cell: (wait) => wait.blockers.map((it) => element('p', {}, whom(it))) },
+    { title: 'Delayed by', cell: (wait) => [
+      ...wait.blockers.map((it) => element('p', {}, whom(it))), ...showOmittedBlockers(wait)] },
   ],
 };
