@@ -8,6 +8,10 @@ use super::caller::Process;
 use super::has;
 use crate::program::{Lines, until};
 
+/// WebDriver's codes for keys, for [`Browser::press`].
+pub(crate) const ENTER: char = '\u{e007}';
+pub(crate) const ESCAPE: char = '\u{e00c}';
+
 /// An open page.
 pub(crate) struct Browser {
     /// Address of the browser's session at the driver.
@@ -117,6 +121,13 @@ impl Browser {
     /// Waits for an element, and clicks it.
     pub(crate) fn click(&self, selector: &str) {
         self.wait(&format!("[...document.querySelectorAll('{selector}')].some((it) => !it.click())"));
+    }
+
+    /// Presses a key. Unlike an event from a script, it has the browser's default action.
+    pub(crate) fn press(&self, key: char) {
+        let strokes = ["keyDown", "keyUp"].map(|kind| json!({ "type": kind, "value": key }));
+        let keyboard = json!({ "type": "key", "id": "keyboard", "actions": strokes });
+        send(&format!("{}/actions", self.session), &json!({ "actions": [keyboard] }));
     }
 
     /// The text of the first element with this selector.

@@ -102,3 +102,40 @@ fn focus_stays_on_a_link_whose_row_moves(page: &Browser, service: &Service, sess
     page.shows("#rows .name", "a-new-row");
     assert_eq!(page.value("document.activeElement.textContent"), "db/schema");
 }
+
+#[test]
+fn an_exact_name_comes_first_in_every_list() {
+    let server = Server::start();
+    let service = connected(&server);
+    let [longer, exact] = ["big-report", "report"].map(|name| {
+        let session = service.open(name, 600_000);
+        assert_eq!(service.of(&session, "POST", &format!("/v1/once?name={name}&period=366d")).0, 200);
+        session
+    });
+    let _longest_wait = service.wait_in_background(&exact, "/v1/locks?name=big-report");
+    until("the first wait is long", || service.get("/v1/history?order=longest_waits")["records"][0].is_object());
+    let _shorter_wait = service.wait_in_background(&longer, "/v1/locks?name=report");
+    until("both waits are long", || service.get("/v1/history?order=longest_waits")["records"][1].is_object());
+
+    let Some(page) = Browser::open("about:blank", 1280, "light") else { return };
+    for (list, column) in [("locks", "State"), ("jobs", "Schedule"), ("waits", "Waited"), ("sessions", "Lease")] {
+        page.go(&format!("{}/#list={list}&text=Report", service.url));
+        page.shows("#head", column);
+        page.wait("document.querySelectorAll('#rows tr').length === 2");
+        assert_eq!(page.text("#rows :is(.name, .client)"), "report", "{list}");
+    }
+}
+
+#[test]
+fn a_reservation_reads_as_a_noun_within_a_sentence() {
+    let server = Server::start();
+    let service = connected(&server);
+    call(&service, "POST", "name=staging&holder=Ann&for=1h", 200);
+    let _waits = service.wait_in_background(&service.open("deploy", 600_000), "/v1/locks?name=staging");
+    until("the wait is long", || service.get("/v1/history?order=longest_waits")["records"][0].is_object());
+
+    let Some(page) = Browser::open(&format!("{}/#lock=staging", service.url), 1280, "light") else { return };
+    page.shows("#details-content .notice", "Ultimately blocked by a reservation for Ann");
+    page.shows("#details .chain", "by a reservation for Ann");
+    page.shows("#history .notice", "behind a reservation for Ann");
+}
