@@ -252,7 +252,7 @@ fn one_server_grows_to_three_while_a_client_with_one_variable_keeps_its_lock() {
     let mut holder = Process(holder.stdin(Stdio::piped()).spawn().expect("it starts"));
     until("it holds the lock", || deployment.lockctl("locks").1.contains("held"));
 
-    let mut denied = lockctl("", &["members", "add", "2", &deployment.0.endpoints[1]]);
+    let mut denied = lockctl("", &["members", "add", "2", &deployment.0.endpoints[1].to_string()]);
     denied.env("LOCK_CREDENTIALS", fs::read_to_string(deployment.path("nightly/credentials")).expect("read"));
     let denied = denied.output().expect("it runs");
     let text = String::from_utf8_lossy(&denied.stderr);
