@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::try_join_all;
+use futures::future::join_all;
 use lock_client::reservation::Reservation;
-use lock_client::{LockName, Operator, QueryError, SessionId, WaitGraph};
+use lock_client::{LockName, Operator, QueryError, Resource, SessionId, WaitGraph};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -15,15 +15,17 @@ use crate::{blockers, listed};
 
 /// How long a lock counts as shown after a search has returned it. The page repeats its search every second.
 const SHOWN_FOR: Duration = Duration::from_secs(5);
-/// Most locks that count as shown, which is four pages. Each one costs a query in each reading.
+/// Most locks that count as shown, which is four pages.
 const SHOWN_MAX: usize = 200;
+/// Most shown locks that one reading asks about. Each question is an op in the cluster's log.
+const QUESTIONS_MAX: usize = 5;
 
 #[derive(Default)]
 pub(super) struct HolderFacts {
     graph: WaitGraph,
     /// By the session that holds the lock or permit. That is the reservation's own id, unless the lock is borrowed.
     reservations: BTreeMap<SessionId, Vec<Reservation>>,
-    /// See [`blockers::forced_holders`]. It covers only the [`ShownLocks`].
+    /// See [`blockers::forced_holders`]. It covers the [`ShownLocks`], as of the last question about each.
     forced: BTreeMap<LockName, BTreeMap<SessionId, u64>>,
 }
 
@@ -41,9 +43,7 @@ impl HolderFacts {
                 facts.reservations.entry(holder).or_default().push(reservation);
             }
         }
-        let names = shown.within(prefixes);
-        let forced = try_join_all(names.iter().map(|name| blockers::forced_holders(reader, name))).await?;
-        facts.forced = names.into_iter().zip(forced).collect();
+        facts.forced = shown.read_forced(reader, prefixes).await;
 
         let parties: usize = facts.graph.queues().iter().map(|queue| queue.holders.len() + queue.waiters.len()).sum();
         let rows = parties + facts.reservations.len();
@@ -55,12 +55,23 @@ impl HolderFacts {
         self.reservations.get(&holder)?.iter().find(|reservation| reservation.name == *name)
     }
 
+    /// After a forced release, how long the holder can still block others.
+    fn blocked_ms(&self, resource: &Resource, holder: SessionId) -> Option<u64> {
+        // The graph is up to date, but has only what someone is waiting for.
+        if let Some(queue) = self.graph.queue(resource) {
+            return queue.holders.iter().find(|party| party.session == holder)?.blocked_ms;
+        }
+        let Resource::Lock(name) = resource else { return None };
+        self.forced.get(name)?.get(&holder).copied()
+    }
+
     /// Adds the fields `reservation`, `blocked_ms` and `waits_for` to a holder in a row, where they apply.
-    pub(super) fn describe(&self, name: &LockName, holder: SessionId, fields: &mut Value) {
+    pub(super) fn describe(&self, resource: &Resource, holder: SessionId, fields: &mut Value) {
+        let name = resource.name();
         if let Some(reservation) = self.reservation(name, holder) {
             fields["reservation"] = listed::reservation(reservation);
         }
-        if let Some(blocked_ms) = self.forced.get(name).and_then(|forced| forced.get(&holder)) {
+        if let Some(blocked_ms) = self.blocked_ms(resource, holder) {
             fields["blocked_ms"] = json!(blocked_ms);
         }
         // The graph can be older than the row, and then still has the wait that this grant has ended.
@@ -70,27 +81,58 @@ impl HolderFacts {
     }
 }
 
-/// The locks that recent searches have returned, each with the time of the last such search.
+/// The locks that recent searches have returned.
 ///
-/// The cluster reports a pending forced release only for one name at a time, so the service asks about just those locks
-/// that someone is looking at.
+/// For a lock without waiters, the cluster reports a pending forced release only if it is asked about that name. So the
+/// service asks about the locks that someone is looking at, a few at a time.
 #[derive(Default)]
-pub(super) struct ShownLocks(Mutex<BTreeMap<LockName, Instant>>);
+pub(super) struct ShownLocks(Mutex<BTreeMap<LockName, ShownLock>>);
+
+struct ShownLock {
+    shown: Instant,
+    /// `None` before the first question.
+    asked: Option<Instant>,
+    /// The last answer.
+    forced: BTreeMap<SessionId, u64>,
+}
 
 impl ShownLocks {
     pub(super) fn add(&self, name: &LockName) {
-        let mut shown = self.0.lock();
-        if shown.len() < SHOWN_MAX || shown.contains_key(name) {
-            shown.insert(name.clone(), Instant::now());
+        let mut locks = self.0.lock();
+        if let Some(lock) = locks.get_mut(name) {
+            lock.shown = Instant::now();
+        } else if locks.len() < SHOWN_MAX {
+            locks.insert(name.clone(), ShownLock { shown: Instant::now(), asked: None, forced: BTreeMap::new() });
         }
     }
 
-    /// The locks that are still shown, and that the service may still list.
-    fn within(&self, prefixes: &[String]) -> Vec<LockName> {
-        let mut shown = self.0.lock();
-        shown.retain(|name, at| {
-            at.elapsed() < SHOWN_FOR && prefixes.iter().any(|prefix| name.as_str().starts_with(prefix))
+    /// Asks the next questions, and returns the last answer about each lock. A failed question clears its answer.
+    async fn read_forced(
+        &self,
+        reader: &Operator,
+        prefixes: &[String],
+    ) -> BTreeMap<LockName, BTreeMap<SessionId, u64>> {
+        let names = self.next_questions(prefixes);
+        let answers = join_all(names.iter().map(|name| blockers::forced_holders(reader, name))).await;
+        let mut locks = self.0.lock();
+        for (name, answer) in names.iter().zip(answers) {
+            if let Some(lock) = locks.get_mut(name) {
+                lock.asked = Some(Instant::now());
+                lock.forced = answer.unwrap_or_default();
+            }
+        }
+        locks.iter().map(|(name, lock)| (name.clone(), lock.forced.clone())).collect()
+    }
+
+    /// The locks with the oldest answers, and all that were forced, whose mark must go as soon as it is outdated.
+    fn next_questions(&self, prefixes: &[String]) -> Vec<LockName> {
+        let mut locks = self.0.lock();
+        locks.retain(|name, lock| {
+            lock.shown.elapsed() < SHOWN_FOR && prefixes.iter().any(|prefix| name.as_str().starts_with(prefix))
         });
-        shown.keys().cloned().collect()
+        let (forced, mut others): (Vec<_>, Vec<_>) = locks.iter().partition(|(_, lock)| !lock.forced.is_empty());
+        others.sort_by_key(|(_, lock)| lock.asked);
+        others.truncate(QUESTIONS_MAX);
+        forced.into_iter().chain(others).map(|(name, _)| name.clone()).collect()
     }
 }

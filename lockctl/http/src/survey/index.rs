@@ -208,6 +208,13 @@ macro_rules! party {
 }
 
 impl<'a> Row<'a> {
+    fn resource(self) -> Resource {
+        match self {
+            Row::Lock(lock) => Resource::Lock(lock.name.clone()),
+            Row::Semaphore(semaphore) => Resource::Semaphore(semaphore.name.clone()),
+        }
+    }
+
     fn name(self) -> &'a LockName {
         match self {
             Row::Lock(lock) => &lock.name,
@@ -297,7 +304,7 @@ impl<'a> Row<'a> {
                 let mut listed = json!(Party { since_ms, ..parties[index] });
                 listed["position"] = json!(index + 1);
                 if let Some(facts) = facts {
-                    facts.describe(self.name(), parties[index].session, &mut listed);
+                    facts.describe(&self.resource(), parties[index].session, &mut listed);
                 }
                 listed
             };
