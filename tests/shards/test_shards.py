@@ -1,4 +1,4 @@
-"""The examples of docs/guides/shards.md, as they are published."""
+"""The examples of docs/guides/shards.md. The tests only set the number of shards, and make the work slow to stop."""
 
 import json
 import os
@@ -18,12 +18,36 @@ ROOT = Path(__file__).resolve().parents[2]
 REST_S = 2
 
 
+def edited(example: str, directory: Path, replacements: dict[str, str]) -> Path:
+    text = (ROOT / example).read_text()
+    for old, new in replacements.items():
+        assert text.count(old) == 1
+        text = text.replace(old, new)
+    copy = directory / Path(example).name
+    copy.write_text(text)
+    return copy
+
+
+def python_worker(directory: Path, shards: int) -> list[str]:
+    stop = '        logging.info("stops'
+    edits = {"range(12)": f"range({shards})", stop: "        await asyncio.sleep(0.5)\n" + stop}
+    return [sys.executable, str(edited("clients/python/examples/shards.py", directory, edits))]
+
+
+def go_worker(directory: Path, shards: int) -> list[str]:
+    edits = {", 12\n": f", {shards}\n", "<-ctx.Done()\n": "<-ctx.Done()\ntime.Sleep(time.Second / 2)\n"}
+    source = edited("clients/go/examples/shards/main.go", directory, edits)
+    program = directory / "shards"
+    subprocess.run(["go", "-C", ROOT / "clients/go", "build", "-buildvcs=false", "-o", program, source], check=True)
+    return [str(program)]
+
+
 class Crew:
     """Workers that all append to one log, so its order is that of their events."""
 
-    def __init__(self, directory: Path, members: Members, go: Path, shards: int):
-        self.commands = {"python": [sys.executable, str(ROOT / "clients/python/examples/shards.py")], "go": [str(go)]}
-        self.variables = os.environ | {"LOCK_ENDPOINTS": members.endpoints, "SHARDS": str(shards)}
+    def __init__(self, directory: Path, members: Members, shards: int):
+        self.commands = {"python": python_worker(directory, shards), "go": go_worker(directory, shards)}
+        self.variables = os.environ | {"LOCK_ENDPOINTS": members.endpoints}
         self.log, self.shards = directory / "workers.log", shards
         self.log.touch()
         self.started: list[subprocess.Popen[bytes]] = []
@@ -77,15 +101,6 @@ class Crew:
         return starts
 
 
-@pytest.fixture(scope="module")
-def go(tmp_path_factory):
-    program = tmp_path_factory.mktemp("go") / "shards"
-    subprocess.run(
-        ["go", "-C", ROOT / "clients/go", "build", "-buildvcs=false", "-o", program, "./examples/shards"], check=True
-    )
-    return program
-
-
 @pytest.fixture
 def members(tmp_path):
     cluster = Members(tmp_path, range(9101, 9104))
@@ -97,8 +112,8 @@ def members(tmp_path):
 
 
 @pytest.fixture
-def crew(request, tmp_path, members, go):
-    workers = Crew(tmp_path, members, go, request.param)
+def crew(request, tmp_path, members):
+    workers = Crew(tmp_path, members, request.param)
     yield workers
     for worker in workers.started:
         worker.kill()
@@ -151,3 +166,9 @@ def test_only_the_shards_of_a_worker_that_comes_or_goes_move(crew: Crew, members
         worker.send_signal(signal.SIGCONT)
     crew.active += hanging
     crew.settle()
+
+    # Even the work that lost its lock was allowed to finish its cleanup.
+    for worker in hanging:
+        crew.remove(worker, signal.SIGTERM)
+        log = "\n" + crew.log.read_text()
+        assert log.count(f"\n{worker.pid} stops ") == log.count(f"\n{worker.pid} starts ")

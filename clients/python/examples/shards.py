@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import logging
-import os
 import random
 import signal
 from collections.abc import Coroutine
@@ -12,11 +11,11 @@ import plumeria
 
 PREFIX = "crawler/"
 WORKERS = f"{PREFIX}workers"
-SHARDS = [f"{PREFIX}shards/{n}" for n in range(int(os.environ.get("SHARDS", "12")))]
+SHARDS = [f"{PREFIX}shards/{n}" for n in range(12)]
 
 
 async def work(shard: str, held: plumeria.AsyncHeld) -> None:
-    """Replace this with your own work, and fence its writes with `held`."""
+    """Your own work, which runs until it is cancelled. Fence it with `held`."""
     logging.info("starts %s with token %d", shard, held.token)
     try:
         await asyncio.Event().wait()
@@ -29,9 +28,9 @@ async def until_lost(
 ) -> None:
     """After a loss or a cancellation, this waits until `run` has stopped."""
     async with asyncio.TaskGroup() as tasks:
-        task = tasks.create_task(run)
+        tasks.create_task(run)
         await held.wait_lost()
-        task.cancel()
+        held.check()  # Raises LockLost, so the group cancels `run`, and only once.
 
 
 async def own(client: plumeria.AsyncClient, shard: str) -> None:
@@ -43,16 +42,16 @@ async def own(client: plumeria.AsyncClient, shard: str) -> None:
             await until_lost(held, work(shard, held))
 
 
-def share_of(token: int, workers: plumeria.LockState | None) -> int:
+def share_of(own_id: str, workers: plumeria.LockState | None) -> int:
     """Older workers get the remainder, so a newcomer raises no other worker's share."""
-    tokens = sorted(holder.token for holder in workers.holders) if workers else []
-    if token not in tokens:
+    ids = [holder.value for holder in workers.holders] if workers else []
+    if own_id not in ids:
         return 0
-    each, remainder = divmod(len(SHARDS), len(tokens))
-    return each + (tokens.index(token) < remainder)
+    each, remainder = divmod(len(SHARDS), len(ids))
+    return each + (ids.index(own_id) < remainder)
 
 
-async def balance(client: plumeria.AsyncClient, token: int) -> None:
+async def balance(client: plumeria.AsyncClient, own_id: str) -> None:
     watch = client.watch(PREFIX, prefix=True)
     owned: dict[str, asyncio.Task[None]] = {}
     async with asyncio.TaskGroup() as tasks:
@@ -63,7 +62,7 @@ async def balance(client: plumeria.AsyncClient, token: int) -> None:
                         pass
 
             owned = {shard: task for shard, task in owned.items() if not task.done()}
-            share = share_of(token, watch.locks.get(WORKERS))
+            share = share_of(own_id, watch.locks.get(WORKERS))
             while len(owned) > share:
                 _, task = owned.popitem()
                 task.cancel()
@@ -77,7 +76,9 @@ async def take_part(client: plumeria.AsyncClient) -> None:
     while True:
         with contextlib.suppress(plumeria.LockLost, plumeria.Unavailable):
             async with client.lock(WORKERS, shared=True, cache=False) as me:
-                await until_lost(me, balance(client, me.token))
+                own_id = random.randbytes(8).hex()
+                await me.publish(own_id)
+                await until_lost(me, balance(client, own_id))
         await asyncio.sleep(1)
 
 

@@ -2,15 +2,14 @@
 package main
 
 import (
-	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"log"
 	"math/rand/v2"
 	"os"
 	"os/signal"
 	"slices"
-	"strconv"
 	"sync"
 	"syscall"
 	"time"
@@ -18,9 +17,9 @@ import (
 	plumeria "example.org/plumeria/clients/go"
 )
 
-const prefix, workers = "crawler/", "crawler/workers"
+const prefix, workers, count = "crawler/", "crawler/workers", 12
 
-// Replace this with your own work, and fence its writes with guard. It must return once ctx has ended.
+// Replace this with your own work, and fence its writes with guard. It runs until ctx ends.
 func work(ctx context.Context, guard *plumeria.Guard) error {
 	fmt.Println(os.Getpid(), "starts", guard.Name(), "with token", guard.Token())
 	<-ctx.Done()
@@ -34,7 +33,11 @@ type shard struct {
 	stop context.CancelFunc
 }
 
-func balance(ctx context.Context, client *plumeria.Client, token uint64, count int) error {
+func balance(ctx context.Context, client *plumeria.Client, me *plumeria.Guard) error {
+	id := fmt.Sprintf("%x", rand.Uint64())
+	if err := me.Publish(ctx, id); err != nil {
+		return err
+	}
 	var running sync.WaitGroup
 	defer running.Wait()
 	ctx, stopAll := context.WithCancel(ctx)
@@ -52,7 +55,7 @@ func balance(ctx context.Context, client *plumeria.Client, token uint64, count i
 
 		// Older workers get the remainder, so a newcomer raises no other worker's share.
 		all, share := watch.Lock(workers).Holders, 0
-		if rank := slices.IndexFunc(all, func(it plumeria.Holder) bool { return it.Token == token }); rank >= 0 {
+		if rank := slices.IndexFunc(all, func(it plumeria.Holder) bool { return it.Value == id }); rank >= 0 {
 			share = (count + len(all) - 1 - rank) / len(all)
 		}
 		owned = slices.DeleteFunc(owned, func(it shard) bool { return it.ctx.Err() != nil })
@@ -60,15 +63,17 @@ func balance(ctx context.Context, client *plumeria.Client, token uint64, count i
 			surplus.stop()
 		}
 		for _, number := range rand.Perm(count) {
-			name := prefix + "shards/" + strconv.Itoa(number)
+			name := fmt.Sprint(prefix, "shards/", number)
 			isOwn := func(it shard) bool { return it.name == name }
 			if len(owned) < share && len(watch.Lock(name).Holders) == 0 && !slices.ContainsFunc(owned, isOwn) {
 				ctx, stop := context.WithCancel(ctx)
 				owned = append(owned, shard{name, ctx, stop})
 				running.Go(func() {
 					defer stop()
-					// This fails at once if another worker was faster.
-					_ = client.Do(ctx, name, work, plumeria.MaxWait(0), plumeria.NeverCache)
+					err := client.Do(ctx, name, work, plumeria.MaxWait(0), plumeria.NeverCache)
+					if ctx.Err() == nil && !errors.Is(err, plumeria.ErrInUse) { // Another worker may have been faster.
+						log.Print(name, " has stopped: ", err)
+					}
 				})
 			}
 		}
@@ -79,16 +84,12 @@ func balance(ctx context.Context, client *plumeria.Client, token uint64, count i
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
-	count, err := strconv.Atoi(cmp.Or(os.Getenv("SHARDS"), "12"))
-	if err != nil {
-		log.Fatal(err)
-	}
 	client, err := plumeria.Connect(ctx, plumeria.Config{})
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer client.Close()
-	takePart := func(ctx context.Context, me *plumeria.Guard) error { return balance(ctx, client, me.Token(), count) }
+	takePart := func(ctx context.Context, me *plumeria.Guard) error { return balance(ctx, client, me) }
 	for ctx.Err() == nil {
 		if err := client.Do(ctx, workers, takePart, plumeria.Shared, plumeria.NeverCache); ctx.Err() == nil {
 			log.Print(err)
