@@ -194,7 +194,7 @@ func (c *Client) acquireSet(ctx context.Context, locks map[string]Mode, given []
 	}
 	if len(locks) > wire.SetMax {
 		return nil, invalid("a lock set must contain 1 to %d locks, not %d; acquire them one at a time in sorted order, "+
-			"and then use no lock set on these names in any application, because that can deadlock", wire.SetMax, len(locks))
+			"and never mix that with lock sets on the same names, which can deadlock", wire.SetMax, len(locks))
 	}
 	for _, option := range given {
 		if _, isMode := option.(Mode); isMode {
@@ -236,7 +236,7 @@ func (c *Client) acquire(ctx context.Context, wanted []wantedLock, o options) (*
 	if o.isTry && !o.isJob() && errors.Is(err, ErrInUse) {
 		sleep(c.context, c.refusals.pauseOf(wanted[0].name, time.Now()))
 	}
-	find := func(ctx context.Context, s *session) blockers { return s.blockersOfLocks(ctx, wanted) }
+	find := func(ctx context.Context, s *session) (blockers, error) { return s.blockersOfLocks(ctx, wanted) }
 	return nil, c.withHolder(ctx, o, err, find)
 }
 

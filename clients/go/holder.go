@@ -15,7 +15,9 @@ import (
 // courtesy, so any failure leaves the error unchanged.
 
 const (
-	// Longest time by which a lookup delays the error.
+	// Shortest MaxWait that gets a lookup. Each costs an op, and a caller with a shorter one is polling or shedding load.
+	lookupWaitMin = 50 * time.Millisecond
+	// Longest time by which a lookup delays the error. A shorter MaxWait limits it, too.
 	lookupMax = 250 * time.Millisecond
 	// Most simultaneous lookups of one client. Each reads a whole queue, and thousands of waits can time out together.
 	lookupsMax = 16
@@ -31,19 +33,25 @@ type blockers struct {
 
 // withHolder adds the holder to the error of an expired MaxWait. ctx is the caller's own context.
 func (c *Client) withHolder(ctx context.Context, o options, err error,
-	find func(context.Context, *session) blockers) error {
+	find func(context.Context, *session) (blockers, error)) error {
 	own, isOwn := err.(*Error)
+	if !isOwn || o.maxWait < lookupWaitMin || o.isTry || !errors.Is(err, ErrInUse) || ctx.Err() != nil {
+		return err
+	}
 	s := c.current.Load()
-	if !isOwn || o.maxWait == 0 || o.isTry || s == nil || !errors.Is(err, ErrInUse) || ctx.Err() != nil {
+	if s == nil || s.isListingDenied.Load() {
 		return err
 	}
 	defer c.holderLookups.Add(-1)
 	if c.holderLookups.Add(1) > lookupsMax {
 		return err
 	}
-	limited, cancel := context.WithTimeout(ctx, lookupMax)
+	limited, cancel := context.WithTimeout(ctx, min(o.maxWait, lookupMax))
 	defer cancel()
-	found := find(limited, s)
+	found, failure := find(limited, s)
+	if errors.Is(failure, ErrDenied) {
+		s.isListingDenied.Store(true)
+	}
 	if len(found.holders) == 0 {
 		return err
 	}
@@ -76,11 +84,12 @@ func oneLine(text string) string {
 	}, text)
 }
 
-func (s *session) blockersOfLocks(ctx context.Context, wanted []wantedLock) (found blockers) {
+func (s *session) blockersOfLocks(ctx context.Context, wanted []wantedLock) (blockers, error) {
+	var found blockers
 	for _, one := range wanted {
 		lock, err := s.readLock(ctx, one.name)
 		if err != nil {
-			break
+			return found, err
 		}
 		for _, holder := range lock.Holders {
 			if holder.Session != s.id && (one.mode == Exclusive || holder.Mode == wire.Exclusive) {
@@ -94,19 +103,20 @@ func (s *session) blockersOfLocks(ctx context.Context, wanted []wantedLock) (fou
 			break
 		}
 	}
-	return found
+	return found, nil
 }
 
-func (s *session) blockersOfPermit(ctx context.Context, name string) (found blockers) {
+func (s *session) blockersOfPermit(ctx context.Context, name string) (blockers, error) {
+	var found blockers
 	// The holders come before the waiters, so the first page is enough.
 	page, err := query(ctx, s, wire.ListPermits(name, nil))
 	if err != nil {
-		return found
+		return found, err
 	}
 	for _, permit := range page.Permits {
 		if permit.Name == name && permit.Slot != nil && permit.Session != s.id {
 			found.holders = append(found.holders, permit.Process)
 		}
 	}
-	return found
+	return found, nil
 }

@@ -86,7 +86,7 @@ func (m Semaphore) Do(ctx context.Context, work func(context.Context, *Permit) e
 
 func (m Semaphore) acquire(ctx context.Context) (*Permit, error) {
 	permit, err := m.wait(ctx)
-	find := func(ctx context.Context, s *session) blockers { return s.blockersOfPermit(ctx, m.name) }
+	find := func(ctx context.Context, s *session) (blockers, error) { return s.blockersOfPermit(ctx, m.name) }
 	return permit, m.client.withHolder(ctx, m.given, err, find)
 }
 

@@ -56,6 +56,8 @@ type session struct {
 	waiters, writes uint64
 	// Number of tries that have succeeded since the last one failed, apart from those of cached locks.
 	successfulTries atomic.Int64
+	// Whether a lookup of a holder was denied. Further ones would fill the member's log with denials.
+	isListingDenied atomic.Bool
 	// Locks whose grants other sessions have demanded.
 	yielding map[*lock]struct{}
 	// Locks whose facts have changed.

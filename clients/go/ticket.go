@@ -55,7 +55,7 @@ func (c *Client) acquireWithTicket(ctx context.Context, name string, o options) 
 		return nil, invalid("a ticket can only be used with a single exclusive lock")
 	}
 	guard, err := c.present(ctx, ticket, o)
-	find := func(ctx context.Context, s *session) blockers {
+	find := func(ctx context.Context, s *session) (blockers, error) {
 		return s.blockersOfLocks(ctx, []wantedLock{{name, Exclusive}})
 	}
 	return guard, c.withHolder(ctx, o, err, find)

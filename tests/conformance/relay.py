@@ -13,7 +13,7 @@ from cluster import PORT
 
 # Numbers of calls.
 SUBMIT, RENEW, RENEW_WAITS, LIST_WAITS, FETCH_MAIL = 1, 25, 27, 38, 40
-ATTACH, BEGIN_RUN, AUXILIARY = 24, 28, 100
+READ_LOCKS, ATTACH, BEGIN_RUN, AUXILIARY = 15, 24, 28, 100
 OPENS = (0, 9)
 HELLO_BYTES = 51
 # Length of a welcome that accepts.

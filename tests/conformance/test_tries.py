@@ -7,7 +7,7 @@ import pytest
 
 from cluster import DEADLINE
 from driver import MOMENT, Driver
-from relay import SUBMIT
+from relay import READ_LOCKS, SUBMIT
 from stage import Stage
 
 TRIES = 40
@@ -39,6 +39,21 @@ def test_c6_a_try_of_a_lock_in_use_joins_no_queue(
         # The cancellation of this try's request must not delay the next question.
         time.sleep(0.1)
     raise AssertionError("each try has made a request")
+
+
+def test_c6_only_a_real_wait_looks_up_the_holder_and_needs_no_answer(
+    stage: Stage,
+) -> None:
+    stage.client().take("acquire", "a", "exclusive", -1)
+    relay = stage.relay()
+    client = stage.client(endpoints=relay.address)
+    lookups: list[object] = []
+    relay.held_call = READ_LOCKS
+    relay.holds_back = lookups.append
+    assert not client.can_take("enter", "a", "exclusive", 0)
+    client.ask("enter", "a", "exclusive", 20)
+    assert not lookups
+    assert not client.can_take("enter", "a", "exclusive", 1000)
 
 
 def test_c6_a_try_after_a_release_succeeds(stage: Stage) -> None:

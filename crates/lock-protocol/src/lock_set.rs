@@ -21,7 +21,7 @@ pub enum LockSetError {
     /// The list has too many locks.
     #[error(
         "a lock set must contain 1 to {LOCK_SET_MAX} locks, not {0}; acquire them one at a time in sorted order, and \
-         then use no lock set on these names in any application, because that can deadlock"
+         never mix that with lock sets on the same names, which can deadlock"
     )]
     TooMany(usize),
     /// The names in a received lock set are not in ascending order.

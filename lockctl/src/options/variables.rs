@@ -87,7 +87,7 @@ pub(crate) fn credentials_hint(common: &Common) -> Option<&'static str> {
     if has_other_source || input::variable("LOCK_CREDENTIALS").is_none() {
         return None;
     }
-    Some("this certificate is from LOCK_CREDENTIALS, which overrides lockctl.toml; unset it to use another one")
+    Some("the certificate is from LOCK_CREDENTIALS, which takes precedence over any lockctl.toml")
 }
 
 /// Returns the end of an error about a TLS file, which says where its path may be set. It is empty if the user has

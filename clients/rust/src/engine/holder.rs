@@ -2,13 +2,16 @@
 //!
 //! The wait has left its queues by then (C7). The lookup is only a courtesy, so any failure leaves the error unchanged.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use lock_client::{Holder, Listed, Listing, LockClient, LockName, Mode, PermitEntry};
+use lock_client::{Holder, Listed, Listing, LockClient, LockName, Mode, PermitEntry, QueryError};
 
 use super::{Error, Sessions, Wait};
 
-/// Longest time by which a lookup delays the error.
+/// Shortest timeout that gets a lookup. Each costs an op, and a caller with a shorter one is polling or shedding load.
+const TIMEOUT_MIN: Duration = Duration::from_millis(50);
+/// Longest time by which a lookup delays the error. A shorter timeout limits it, too.
 const LOOKUP_MAX: Duration = Duration::from_millis(250);
 /// Most simultaneous lookups of one client. Each reads a whole queue, and thousands of waits can time out together.
 pub(super) const LOOKUPS_MAX: usize = 16;
@@ -28,6 +31,8 @@ struct Blockers<'a> {
     holders: Vec<Holder>,
 }
 
+type Lookup<'a> = Result<Option<Blockers<'a>>, QueryError>;
+
 impl Sessions {
     /// Passes on the result of an acquire.
     ///
@@ -41,13 +46,15 @@ impl Sessions {
     ) -> Result<T, Error> {
         match (acquired, wait) {
             // The box keeps the future of an acquire small.
-            (Err(error), Wait::AtMost(_)) if error.is_in_use() => Err(Box::pin(self.name_holder(error, awaited)).await),
+            (Err(error), Wait::AtMost(timeout)) if error.is_in_use() && timeout >= TIMEOUT_MIN => {
+                Err(Box::pin(self.name_holder(error, awaited, timeout.min(LOOKUP_MAX))).await)
+            }
             (acquired, _) => acquired,
         }
     }
 
-    async fn name_holder(&self, error: Error, awaited: Awaited<'_>) -> Error {
-        let Some(Blockers { name, mut holders }) = self.find_blockers(awaited).await else { return error };
+    async fn name_holder(&self, error: Error, awaited: Awaited<'_>, limit: Duration) -> Error {
+        let Some(Blockers { name, mut holders }) = self.find_blockers(awaited, limit).await else { return error };
 
         let is_set = matches!(awaited, Awaited::Locks([_, _, ..]));
         let of_lock = if is_set { format!(" of '{name}'") } else { String::new() };
@@ -63,46 +70,53 @@ impl Sessions {
         error.followed_by(format_args!("{subject} {client} (host {host}, pid {})", holder.pid)).held_by(holder)
     }
 
-    async fn find_blockers<'a>(&self, awaited: Awaited<'a>) -> Option<Blockers<'a>> {
+    async fn find_blockers<'a>(&self, awaited: Awaited<'a>, limit: Duration) -> Option<Blockers<'a>> {
         let _turn = self.holder_lookups.try_acquire().ok()?;
         let session = self.current()?;
+        if session.is_listing_denied.load(Ordering::Relaxed) {
+            return None;
+        }
         let lookup = async {
             match awaited {
                 Awaited::Locks(locks) => blockers_of_locks(&session.client, locks).await,
                 Awaited::Permit(name) => blockers_of_permit(&session.client, name).await,
             }
         };
-        self.timer().ok()?.within(LOOKUP_MAX, lookup).await?
+        let found = self.timer().ok()?.within(limit, lookup).await?;
+        if matches!(found, Err(QueryError::Denied(_))) {
+            session.is_listing_denied.store(true, Ordering::Relaxed);
+        }
+        found.ok()?
     }
 }
 
 // Both lookups leave out the caller's own session, because it can still be listed with a grant that crossed the
 // cancellation, or with a lock that it merely caches.
 
-async fn blockers_of_locks<'a>(client: &LockClient, locks: &'a [(LockName, Mode)]) -> Option<Blockers<'a>> {
+async fn blockers_of_locks<'a>(client: &LockClient, locks: &'a [(LockName, Mode)]) -> Lookup<'a> {
     for (name, mode) in locks {
         // A name sorts before all longer names that begin with it.
-        let (page, _) = client.values_page(name.as_str(), None, 1).await.ok()?;
+        let (page, _) = client.values_page(name.as_str(), None, 1).await?;
         let Some(lock) = page.into_iter().find(|lock| lock.name == *name) else { continue };
         let mut holders: Vec<Holder> = lock.holders.into_iter().map(|held| held.holder).collect();
         holders.retain(|holder| holder.session != client.session());
         holders.retain(|holder| *mode == Mode::Exclusive || holder.mode == Mode::Exclusive);
         if !holders.is_empty() {
-            return Some(Blockers { name, holders });
+            return Ok(Some(Blockers { name, holders }));
         }
     }
-    None
+    Ok(None)
 }
 
-async fn blockers_of_permit<'a>(client: &LockClient, name: &'a LockName) -> Option<Blockers<'a>> {
+async fn blockers_of_permit<'a>(client: &LockClient, name: &'a LockName) -> Lookup<'a> {
     // The holders come before the waiters, so the first page is enough.
     let first_page = Listing::Permits { prefix: name.to_string(), after: None, watch: false };
-    let Ok(Listed::Permits { mut permits, .. }) = client.list(first_page).await else { return None };
+    let Listed::Permits { mut permits, .. } = client.list(first_page).await? else { return Ok(None) };
     permits.retain(|permit| permit.name == *name && permit.slot.is_some() && permit.session != client.session());
     if permits.is_empty() {
-        return None;
+        return Ok(None);
     }
-    Some(Blockers { name, holders: permits.into_iter().map(holder_of_permit).collect() })
+    Ok(Some(Blockers { name, holders: permits.into_iter().map(holder_of_permit).collect() }))
 }
 
 fn holder_of_permit(PermitEntry { session, client, host, pid, token, since_ms, .. }: PermitEntry) -> Holder {

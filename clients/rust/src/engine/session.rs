@@ -16,6 +16,8 @@ pub(crate) struct Session {
     usual: LockClient,
     uncached: LockClient,
     history: Arc<History>,
+    /// Whether a lookup of a holder was denied. Further ones would fill the member's log with denials.
+    pub(super) is_listing_denied: AtomicBool,
 }
 
 /// What a session has reported.
@@ -37,7 +39,7 @@ impl Session {
         // Otherwise the report that the session is open could come after that of its end.
         drop(reported.changed().await);
         let (usual, uncached) = (client.with_cache_mode(usual), client.with_cache_mode(CacheMode::Never));
-        Ok(Session { client, usual, uncached, history })
+        Ok(Session { client, usual, uncached, history, is_listing_denied: AtomicBool::new(false) })
     }
 
     /// The handle for a request with this option `cache` (C1).

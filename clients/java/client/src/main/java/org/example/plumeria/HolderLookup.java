@@ -1,5 +1,6 @@
 package org.example.plumeria;
 
+import java.time.Duration;
 import java.util.Iterator;
 import java.util.List;
 import java.util.function.Consumer;
@@ -15,7 +16,9 @@ import org.example.plumeria.wire.Call;
  * or with a lock that it merely caches.
  */
 final class HolderLookup {
-    /** Longest time by which a lookup delays the exception. */
+    /** Shortest timeout that gets a lookup. Each costs an op, and a shorter one means polling or shedding load. */
+    private static final long TIMEOUT_MIN = 50 * Clerk.MS;
+    /** Longest time by which a lookup delays the exception. A shorter timeout limits it, too. */
     static final long TIME_MAX = 250 * Clerk.MS;
     /** Most simultaneous lookups of a client. Each reads a whole queue, and thousands of waits can time out together. */
     private static final int LOOKUPS_MAX = 16;
@@ -36,20 +39,22 @@ final class HolderLookup {
         targets = waiter.targets().iterator();
     }
 
-    static Promise<InUseException> start(Waiter<?> waiter, InUseException timeout) {
+    static Promise<InUseException> start(Waiter<?> waiter, Duration waited, InUseException timeout) {
         HolderLookup lookup = new HolderLookup(waiter, timeout);
-        lookup.begin();
+        lookup.begin(waited.toNanos());
         return lookup.result;
     }
 
-    private void begin() {
-        if (clerk.session == null || clerk.isStopped || clerk.holderLookups >= LOOKUPS_MAX) {
+    private void begin(long waited) {
+        Session session = clerk.session;
+        boolean isWorthAsking = waited >= TIMEOUT_MIN && clerk.holderLookups < LOOKUPS_MAX;
+        if (session == null || session.isListingDenied || clerk.isStopped || !isWorthAsking) {
             result.complete(timeout);
             return;
         }
-        ownSession = clerk.session.id;
+        ownSession = session.id;
         clerk.holderLookups++;
-        Timer limit = clerk.after(TIME_MAX, () -> result.complete(timeout));
+        Timer limit = clerk.after(Math.min(waited, TIME_MAX), () -> result.complete(timeout));
         result.onDone(() -> {
             clerk.holderLookups--;
             limit.cancel();
@@ -99,6 +104,11 @@ final class HolderLookup {
             if (answer.failure() == null) {
                 onAnswer.accept(answer.get());
             } else if (!result.isDone()) {
+                RuntimeException failure = answer.failure();
+                boolean isDenied = failure instanceof RefusedException && !(failure instanceof LimitException);
+                if (isDenied && clerk.session != null) {
+                    clerk.session.isListingDenied = true;
+                }
                 result.complete(timeout);
             }
         });

@@ -62,8 +62,8 @@ public final class LockRequest extends Request<Guard> {
                 (first, second) -> first == second ? first : Mode.EXCLUSIVE);
         if (more.size() > SET_MAX) {
             throw new IllegalArgumentException("a lock set must contain 1 to " + SET_MAX
-                    + " locks; acquire them one at a time in sorted order, and then use no lock set on these names in"
-                    + " any application, because that can deadlock");
+                    + " locks; acquire them one at a time in sorted order, and never mix that with lock sets on"
+ + " the same names, which can deadlock");
         }
         return copy(more, caching, maxHold, outageGrace, null);
     }

@@ -385,7 +385,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
             return await(timeout, use);
         } catch (InUseException e) {
             if (timeout != null && !timeout.isZero()) {
-                clerk.get(() -> HolderLookup.start(waiter(), e)).awaitUninterruptibly(HolderLookup.TIME_MAX);
+                clerk.get(() -> HolderLookup.start(waiter(), timeout, e)).awaitUninterruptibly(HolderLookup.TIME_MAX);
             }
             throw e;
         }
@@ -445,8 +445,8 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
         };
         Runnable schedule = () -> clerk.callbacks.execute(deliver);
         waiter.result.onDone(() -> {
-            if (waiter.hasTimeout && !waiter.isTry && waiter.result.failure() instanceof InUseException inUse) {
-                HolderLookup.start(waiter, inUse).onDone(schedule);
+            if (timeout != null && waiter.result.failure() instanceof InUseException inUse) {
+                HolderLookup.start(waiter, timeout, inUse).onDone(schedule);
             } else {
                 schedule.run();
             }

@@ -25,6 +25,8 @@ final class Session {
     boolean hasBegun;
     /** Whether a test ends the session. No renewal resumes it then. */
     boolean isAbandoned;
+    /** Whether a {@link HolderLookup} was denied. Further ones would fill the member's log with denials. */
+    boolean isListingDenied;
 
     Session(long id, BigInteger nonce, UUID cluster, Lease lease) {
         this.id = id;
