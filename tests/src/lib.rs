@@ -1,5 +1,6 @@
 //! Tests that need more than one crate: simulator, lab, fault campaign and model checks.
 
+pub mod broken_output;
 pub mod campaign;
 pub mod lab;
 pub mod linearizability;

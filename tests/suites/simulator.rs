@@ -1,6 +1,10 @@
 //! Runs fixed seeds of the simulator. `simulate --new-seeds` takes new ones.
 
-use plumeria_tests::simulator::{Counters, Durability, Options, Outcome, Scenario, Workload, report, run};
+use std::sync::Mutex;
+
+use plumeria_tests::simulator::{
+    Counters, Durability, InjectedBug, Options, Outcome, Scenario, Workload, mutants, report, run,
+};
 use test_size::short_or_long;
 
 /// Seeds that together reach every rare branch, found by a search over `BRANCH_RANGE`.
@@ -20,7 +24,6 @@ const DAMAGED_SEEDS: std::ops::RangeInclusive<u64> = 1..=150;
 const INDEX_SEEDS: std::ops::RangeInclusive<u64> = 41..=400;
 /// For each injected bug, the seed that caught it when the list was written. The search starts with
 /// it.
-#[cfg(feature = "mutants")]
 const INJECTED_BUG_SEEDS: &str = include_str!("injected-bug-seeds.txt");
 
 fn expect_whole(seed: u64) -> Outcome {
@@ -152,20 +155,16 @@ fn members_that_start_from_the_index_survive_damage_and_full_logs() {
     expect_branches(INDEX_SEEDS, &options, &names);
 }
 
-/// The cluster recovers from the scenario through this branch. With the injected bug, it violates the rule.
-fn expect_scenario(scenario: Scenario, branch: &str, bug: &str, rule: &str) {
+/// The cluster recovers from the scenario through this branch.
+fn expect_scenario(scenario: Scenario, branch: &str) {
     let options = Options { scenario: Some(scenario), ..Options::default() };
-    let counters = expect_whole_with(1, options.clone()).counters;
+    let counters = expect_whole_with(1, options).counters;
     assert_eq!([branch, "incarnations lost", "healed runs"].map(|name| counters.get(name)), [1, 1, 1]);
-    if cfg!(feature = "mutants") {
-        let failure = run(1, &Options { mutant: Some(bug.to_owned()), ..options }).failure;
-        assert_eq!(failure.map(|violation| violation.rule), Some(rule));
-    }
 }
 
 #[test]
 fn s10_a_member_that_has_lost_a_noted_flush_waits_for_a_majority() {
-    expect_scenario(Scenario::DamagedTail, "damaged stores given up", "ignores-flush-note", "damage is always noticed");
+    expect_scenario(Scenario::DamagedTail, "damaged stores given up");
 }
 
 #[test]
@@ -176,8 +175,7 @@ fn the_loss_of_a_flush_and_of_each_proof_is_reported_as_beyond_the_guarantees() 
 
 #[test]
 fn s14_two_crashed_hosts_that_reach_the_third_late_serve_again() {
-    let rule = "after the faults all members serve and are in sync";
-    expect_scenario(Scenario::LateMirror, "members restored by their guard", "ring-gives-up-early", rule);
+    expect_scenario(Scenario::LateMirror, "members restored by their guard");
 }
 
 #[test]
@@ -192,7 +190,7 @@ fn during_short_pauses_the_views_settle_and_holders_keep_their_locks() {
 #[cfg(feature = "mutants")]
 #[test]
 fn an_election_timeout_that_never_rises_is_caught() {
-    let options = Options { mutant: Some("ignores-pauses".to_owned()), ..Options::default() };
+    let options = InjectedBug::named("ignores-pauses").expect("an injected bug").options();
     let mut violations = (1..=12).filter_map(|seed| run(seed, &options).failure);
     assert!(violations.any(|violation| violation.rule == "the views settle during short pauses"));
 }
@@ -249,10 +247,8 @@ fn l32_the_clients_of_a_failed_primary_do_not_overrun_the_next_one() {
     let counters = expect_whole_with(1, options.clone()).counters;
     assert_eq!(["leases suspended", "sessions lost"].map(|name| counters.get(name)), [0, 0]);
     assert!(counters.get("connections in a storm") >= clients as u64);
-    if cfg!(feature = "mutants") {
-        let failure = run(1, &Options { mutant: Some("stampedes".to_owned()), ..options }).failure;
-        assert_eq!(failure.map(|violation| violation.rule), Some("clients do not overrun a new primary"));
-    }
+    let failure = run(1, &Options { mutant: Some("stampedes".to_owned()), ..options }).failure;
+    assert_eq!(failure.map(|violation| violation.rule), Some("clients do not overrun a new primary"));
 }
 
 /// A member that forgets its promise and votes again under its old incarnation is caught.
@@ -271,7 +267,7 @@ fn a_volatile_member_that_loses_its_memory_and_keeps_its_incarnation_is_caught()
 #[cfg(feature = "mutants")]
 #[test]
 fn assertions_of_the_replica_catch_injected_bugs() {
-    const CAUGHT: [&str; 12] = [
+    const CAUGHT: [&str; 10] = [
         "no-barrier",
         "syncing-counts",
         "learner-counts",
@@ -280,52 +276,55 @@ fn assertions_of_the_replica_catch_injected_bugs() {
         "acks-before-durable",
         "longest-log",
         "own-log-only",
-        "executes-unverified",
-        "two-slots-in-one-view",
         "witness-drops-early",
         "ring-unguarded",
     ];
     rsm::mutant::assert_injected_bugs();
-    let mutants = plumeria_tests::simulator::mutants();
     for name in CAUGHT.into_iter().step_by(short_or_long(4, 1)) {
-        let bug = mutants.iter().find(|bug| bug.name == name).expect("an injected bug");
-        let (workload, durability) = (bug.workload, bug.durability);
-        let options = Options { mutant: Some(name.to_owned()), workload, durability, ..Options::default() };
+        let options = InjectedBug::named(name).expect("an injected bug").options();
         let listed = INJECTED_BUG_SEEDS.lines().filter_map(|line| line.strip_prefix(name)?.trim().parse().ok());
         let mut violations = listed.chain(1..=3_000).filter_map(|seed| run(seed, &options).failure);
         assert!(violations.any(|violation| violation.detail.contains("replica/assertions.rs")), "{name}");
     }
 }
 
-/// Injects each bug. Some seed must catch it. The short run takes every 16th bug.
 #[cfg(feature = "mutants")]
 #[test]
+fn each_invariant_has_an_injected_bug() {
+    let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/src/simulator/invariants");
+    for entry in std::fs::read_dir(directory).expect("the directory of the invariants") {
+        let checker = format!("invariants/{}", entry.expect("an entry").file_name().display());
+        // These two files only pass their observations on to the others.
+        if checker == "invariants/mod.rs" || checker == "invariants/records.rs" {
+            continue;
+        }
+        let has_bug = mutants().iter().any(|bug| bug.checker == Some(checker.as_str()));
+        assert!(has_bug, "{checker} has no injected bug: add one to tests/src/simulator/mutation.rs");
+    }
+}
+
+/// Injects each bug. Its checker must catch it with some seed. The short run takes every sixth bug.
+#[test]
 fn injected_bugs_are_caught() {
-    use std::sync::Mutex;
-
-    use plumeria_tests::simulator::{InjectedBug, mutants};
-
     const SEEDS_MAX: u64 = 3_000;
-    let remaining = Mutex::new(mutants().into_iter().step_by(short_or_long(16, 1)));
+    let remaining = Mutex::new(mutants().into_iter().step_by(short_or_long(6, 1)));
     let escaped = Mutex::new(Vec::new());
     // An injected bug affects only the cores of one thread.
     std::thread::scope(|threads| {
         for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
             threads.spawn(|| {
                 let next = || remaining.lock().expect("a thread that panics fails the test").next();
-                while let Some(InjectedBug { name, workload, durability, .. }) = next() {
-                    let options = Options { mutant: Some(name.to_owned()), workload, durability, ..Options::default() };
-                    let listed =
-                        INJECTED_BUG_SEEDS.lines().filter_map(|line| line.strip_prefix(name)?.trim().parse().ok());
-                    let mut seeds = listed.chain(1..=SEEDS_MAX);
-                    match seeds.find_map(|seed| Some((seed, run(seed, &options).failure?))) {
-                        Some((seed, violation)) => println!("{name} {seed} ({})", violation.rule),
-                        None => escaped.lock().expect("a thread that panics fails the test").push(name),
+                while let Some(bug) = next() {
+                    match bug.catch(INJECTED_BUG_SEEDS, SEEDS_MAX) {
+                        Some(Outcome { seed, failure: Some(violation), .. }) => {
+                            println!("{} {seed} ({})", bug.name, violation.rule);
+                        }
+                        _ => escaped.lock().expect("a thread that panics fails the test").push(bug.name),
                     }
                 }
             });
         }
     });
     let escaped = escaped.into_inner().expect("a thread that panics fails the test");
-    assert_eq!(escaped, Vec::<&str>::new(), "injected bugs that no seed has caught");
+    assert_eq!(escaped, Vec::<&str>::new(), "injected bugs that their checkers have not caught with any seed");
 }

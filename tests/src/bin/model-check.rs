@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::{Parser, ValueEnum};
 use plumeria_tests::model::protocol::Protocol;
 use plumeria_tests::model::search::{Bounds, Report, explore};
-use plumeria_tests::model::{Grain, PaxosBounds, PaxosModel, Scene, ViewBounds, ViewModel};
+use plumeria_tests::model::{Grain, PaxosBounds, PaxosModel, PaxosMutant, Scene, ViewBounds, ViewModel};
 
 /// Checks every schedule within the given bounds.
 #[derive(Debug, Parser)]
@@ -143,25 +143,12 @@ fn paxos(arguments: &Arguments) -> PaxosBounds {
         losses: arguments.losses,
         holds: arguments.holds,
         is_strict: !arguments.lenient,
-        #[cfg(feature = "mutants")]
-        mutant: arguments.mutant.as_ref().map(|name| paxos_mutant(name)),
+        mutant: arguments.mutant.as_deref().map(paxos_mutant),
     }
 }
 
-#[cfg(feature = "mutants")]
-fn paxos_mutant(name: &str) -> plumeria_tests::model::PaxosMutant {
-    use plumeria_tests::model::PaxosMutant as M;
-    let all = [
-        M::AnswersBeforePersist,
-        M::VotesFinishedInstanceAgain,
-        M::ReusesBallotAfterRebirth,
-        M::IgnoresIncarnations,
-        M::ChoosesFreely,
-        M::QuorumOfOne,
-        M::AllOwnRoundZero,
-        M::RepeatsRoundZero,
-    ];
-    all.into_iter().find(|mutant| format!("{mutant:?}") == name).expect("one of paxos::mutant")
+fn paxos_mutant(name: &str) -> PaxosMutant {
+    PaxosMutant::from_str(name, false).expect("one of PaxosMutant, such as hides-votes")
 }
 
 fn views(arguments: &Arguments) -> ViewBounds {

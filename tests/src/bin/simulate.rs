@@ -52,7 +52,7 @@ struct Arguments {
     /// Run only this seed and print its trace.
     #[arg(long, value_name = "SEED")]
     trace: Option<u64>,
-    /// Inject this bug and run seeds until one catches it.
+    /// Inject this bug and run seeds until its checker catches it.
     #[arg(long, value_name = "NAME")]
     mutant: Option<String>,
     /// Inject each bug in turn and print how fast it is caught.
@@ -91,31 +91,30 @@ fn main() -> ExitCode {
         let written = write_test_seeds(dir, arguments.max_seeds);
         return ended("simulate", written.map_err(|error| format!("{}: {error}", dir.display())));
     }
-    let bug = arguments.mutant.as_ref().map(|name| (name, mutants().into_iter().find(|bug| bug.name == name)));
-    if let Some((name, None)) = bug {
+    let bug = arguments.mutant.as_deref().and_then(InjectedBug::named);
+    if let Some(name) = &arguments.mutant
+        && bug.is_none()
+    {
         let names: Vec<&str> = mutants().iter().map(|bug| bug.name).collect();
-        match names.is_empty() {
-            true => eprintln!("this build cannot inject bugs: omit --no-default-features"),
-            false => eprintln!("{name} is not a bug that can be injected; choose one of: {}", names.join(", ")),
-        }
+        eprintln!("{name} is not a bug that this build can inject; choose one of: {}", names.join(", "));
         return ExitCode::from(2);
     }
-    let bug = bug.and_then(|(_, bug)| bug);
+    let needed = bug.map(|bug| bug.options()).unwrap_or_default();
     let options = Options {
         members: arguments.members,
-        workload: arguments.workload.or(bug.and_then(|bug| bug.workload)),
-        durability: arguments.durability.or(bug.and_then(|bug| bug.durability)),
+        workload: arguments.workload.or(needed.workload),
+        durability: arguments.durability.or(needed.durability),
         damage_many: arguments.damage_many,
-        scenario: arguments.scenario,
-        storm: arguments.storm,
-        hung_primary: arguments.hung_primary.map(usize::from),
-        mutant: arguments.mutant.clone(),
+        scenario: arguments.scenario.or(needed.scenario),
+        storm: arguments.storm || needed.storm,
+        hung_primary: arguments.hung_primary.map(usize::from).or(needed.hung_primary),
+        mutant: needed.mutant,
         trace_lines: 0,
     };
-    match arguments.trace {
-        Some(seed) => print_trace(seed, &options),
-        None if bug.is_some() => catch(arguments.first, arguments.max_seeds, &options),
-        None => run_all(&arguments, &options),
+    match (arguments.trace, bug) {
+        (Some(seed), _) => print_trace(seed, &options),
+        (None, Some(bug)) => catch(&bug, arguments.first, arguments.max_seeds, &options),
+        (None, None) => run_all(&arguments, &options),
     }
 }
 
@@ -138,22 +137,23 @@ fn write_test_seeds(dir: &Path, max_seeds: u64) -> std::io::Result<()> {
 
 /// Prints how fast each injected bug is caught.
 fn table(starts: u64, max_seeds: u64) -> ExitCode {
-    println!("| injected bug | of | seeds | seconds | caught as |\n|---|---|---|---|---|");
+    println!("| injected bug | checker | seeds | seconds | caught as |\n|---|---|---|---|---|");
     let mut escaped = 0;
     for bug in mutants() {
-        let InjectedBug { name, workload, durability, .. } = bug;
-        let options = Options { mutant: Some(name.to_owned()), workload, durability, ..Options::default() };
-        let mut hunts: Vec<_> = (0..starts).map(|start| hunt(1 + start * START_STEP, max_seeds, &options)).collect();
+        let name = bug.name;
+        let options = bug.options();
+        let mut hunts: Vec<_> =
+            (0..starts).map(|start| hunt(&bug, 1 + start * START_STEP, max_seeds, &options)).collect();
         hunts.sort_by(|one, other| one.seconds.total_cmp(&other.seconds));
         let median = &hunts[hunts.len() / 2];
-        let of = bug.of;
+        let checker = bug.checker.unwrap_or("any");
         match median.caught.as_ref().and_then(|outcome| outcome.failure.as_ref()) {
             Some(Violation { rule, .. }) => {
-                println!("| `{name}` | {of} | {} | {:.1} | {rule} |", median.seeds, median.seconds);
+                println!("| `{name}` | {checker} | {} | {:.1} | {rule} |", median.seeds, median.seconds);
             }
             None => {
                 escaped += 1;
-                println!("| `{name}` | {of} | more than {} | {:.1} | |", median.seeds, median.seconds);
+                println!("| `{name}` | {checker} | more than {} | {:.1} | |", median.seeds, median.seconds);
             }
         }
     }
@@ -169,17 +169,17 @@ struct Hunt {
 }
 
 #[expect(clippy::disallowed_methods, reason = "the time to detection is measured")]
-fn hunt(start: u64, max_seeds: u64, options: &Options) -> Hunt {
+fn hunt(bug: &InjectedBug, start: u64, max_seeds: u64, options: &Options) -> Hunt {
     let started = Instant::now();
     let seeds = start..start.saturating_add(max_seeds);
-    let caught = seeds.map(|seed| run(seed, options)).find(|outcome| outcome.failure.is_some());
+    let caught = seeds.map(|seed| run(seed, options)).find(|outcome| bug.is_caught_in(outcome));
     let seeds = caught.as_ref().map_or(max_seeds, |outcome| outcome.seed + 1 - start);
     Hunt { seeds, seconds: started.elapsed().as_secs_f64(), caught }
 }
 
 /// Runs seeds until the injected bug is caught.
-fn catch(start: u64, max_seeds: u64, options: &Options) -> ExitCode {
-    let Hunt { seeds, seconds, caught } = hunt(start, max_seeds, options);
+fn catch(bug: &InjectedBug, start: u64, max_seeds: u64, options: &Options) -> ExitCode {
+    let Hunt { seeds, seconds, caught } = hunt(bug, start, max_seeds, options);
     match caught {
         Some(outcome) => {
             println!(

@@ -9,6 +9,7 @@ use rsm::{
 };
 
 use super::facts::{Fact, History};
+use crate::broken_output::OutputBug;
 
 /// Time of all events in the model.
 pub(super) const NOW: Micros = 1_000_000_000;
@@ -25,16 +26,14 @@ pub struct Rules {
     /// A rule to break.
     #[cfg(feature = "mutants")]
     pub mutant: Option<ViewMutant>,
+    /// A bug that corrupts the output of each member.
+    pub output_bug: Option<OutputBug>,
 }
 
 impl Rules {
     /// All rules hold, and everything is checked.
     pub fn strict() -> Rules {
-        Rules {
-            is_strict: true,
-            #[cfg(feature = "mutants")]
-            mutant: None,
-        }
+        Rules { is_strict: true, ..Rules::default() }
     }
 
     /// Whether a lost store returns under its old incarnation.
@@ -208,6 +207,9 @@ impl Member {
             let said = said.or_else(|| cause.downcast_ref::<&str>().map(|said| (*said).to_owned()));
             heard.violation.get_or_insert(format!("a core must not panic: {}", said.unwrap_or_default()));
             return;
+        }
+        if let Some(bug) = self.rules.output_bug {
+            bug.corrupt(&mut out);
         }
         if let Some(line) = out.fault {
             return self.stop(&line, heard);

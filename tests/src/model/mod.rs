@@ -60,9 +60,7 @@ mod views;
 pub use member::Rules;
 #[cfg(feature = "mutants")]
 pub use member::ViewMutant;
-#[cfg(feature = "mutants")]
-pub use paxos::PaxosMutant;
-pub use paxos::{PaxosBounds, PaxosModel};
+pub use paxos::{PaxosBounds, PaxosModel, PaxosMutant};
 pub use quorums::{Found, Without, check_quorums};
 pub use scenes::Scene;
 pub use views::{Grain, ViewBounds, ViewModel};

@@ -11,9 +11,32 @@ use ::paxos::{Decree as _, Durable, Effects as Asked, Message, Node, NodeId, Sen
 use super::plan::Plan;
 use super::protocol::{Choice, Effects, Event, Item, Protocol, Spent};
 
-/// A rule of [`paxos`] to break.
-#[cfg(feature = "mutants")]
-pub type PaxosMutant = ::paxos::mutant::Mutant;
+/// A bug that is injected around each node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum PaxosMutant {
+    /// An acceptor answers without storing its promise or vote.
+    AnswersBeforePersist,
+    /// A promise leaves out the acceptor's earlier vote.
+    HidesVotes,
+    /// The record of a vote drops the promise.
+    ForgetsPromise,
+    /// A node that has lost its store keeps its incarnation.
+    KeepsIncarnation,
+}
+
+impl PaxosMutant {
+    fn corrupt(self, asked: &mut Asked<Plan>) {
+        for (_, message) in &mut asked.send {
+            match (self, message) {
+                (Self::AnswersBeforePersist, Message::Promise { .. } | Message::Accepted { .. }) => {
+                    asked.persist = false;
+                }
+                (Self::HidesVotes, Message::Promise { vote, .. }) => *vote = None,
+                _ => {}
+            }
+        }
+    }
+}
 
 /// Bounds of the model.
 #[derive(Clone, Copy, Debug)]
@@ -36,8 +59,7 @@ pub struct PaxosBounds {
     pub holds: u8,
     /// Whether a node's own records are checked, in addition to the decrees.
     pub is_strict: bool,
-    /// A rule to break.
-    #[cfg(feature = "mutants")]
+    /// A bug to inject.
     pub mutant: Option<PaxosMutant>,
 }
 
@@ -53,7 +75,6 @@ impl Default for PaxosBounds {
             losses: 0,
             holds: 1,
             is_strict: true,
-            #[cfg(feature = "mutants")]
             mutant: None,
         }
     }
@@ -116,12 +137,6 @@ const HOLDS: usize = 2;
 type Brought = Effects<Said, Decided>;
 
 impl PaxosModel {
-    /// Makes the nodes that run on this thread break the chosen rule, if there is one.
-    fn switch_on_mutant(&self) {
-        #[cfg(feature = "mutants")]
-        ::paxos::mutant::switch_on(self.bounds.mutant);
-    }
-
     fn first_plan(&self) -> Plan {
         let acceptors = (1..=self.bounds.nodes as u64).map(|node| (node, incarnation(node, 0))).collect();
         Plan { number: 1, parent: 0, acceptors, tag: 0, owner: self.bounds.owner }
@@ -129,7 +144,10 @@ impl PaxosModel {
 
     /// Carries out a node's output. If it contains a write, its messages and facts follow that
     /// write.
-    fn carry_out(&self, host: &mut Host, asked: Asked<Plan>, held: bool, out: &mut Brought) {
+    fn carry_out(&self, host: &mut Host, mut asked: Asked<Plan>, held: bool, out: &mut Brought) {
+        if let Some(mutant) = self.bounds.mutant {
+            mutant.corrupt(&mut asked);
+        }
         if !asked.persist {
             return self.let_go(host, asked, out);
         }
@@ -150,7 +168,10 @@ impl PaxosModel {
     }
 
     fn write(&self, host: &mut Host, out: &mut Brought) {
-        let (record, asked) = host.waiting.remove(0);
+        let (mut record, asked) = host.waiting.remove(0);
+        if self.bounds.mutant == Some(PaxosMutant::ForgetsPromise) && record.vote.is_some() {
+            record.promised = None;
+        }
         if self.bounds.is_strict {
             out.violation = out.violation.take().or_else(|| goes_back(&host.disk, &record));
         }
@@ -288,7 +309,6 @@ impl Protocol for PaxosModel {
     }
 
     fn run(&self, hosts: &mut [Host], what: Event<'_, Said, Act>, held: bool) -> Brought {
-        self.switch_on_mutant();
         let mut out = Brought::default();
         let Some(host) = hosts.first_mut() else { return out };
         let held = held || !host.waiting.is_empty();
@@ -305,7 +325,9 @@ impl Protocol for PaxosModel {
             }
             Event::Own(Act::LoseStore) => {
                 out.cost[LOSSES] = 1;
-                host.who.incarnation = incarnation(host.who.node, 1);
+                if self.bounds.mutant != Some(PaxosMutant::KeepsIncarnation) {
+                    host.who.incarnation = incarnation(host.who.node, 1);
+                }
                 host.disk = Node::first(self.first_plan());
                 self.restart(host);
             }
@@ -317,7 +339,6 @@ impl Protocol for PaxosModel {
     /// only answer with the decree, which was already sent to all. If the receiver loses its store
     /// later, the message counts as lost.
     fn is_dead(&self, host: &Host, said: &Said) -> bool {
-        #[cfg(feature = "mutants")]
         if self.bounds.mutant.is_some() {
             return false;
         }

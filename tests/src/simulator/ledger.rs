@@ -10,6 +10,7 @@ use rsm::{Entry, Incarnation, StateMachine, Viewstamp};
 
 use super::invariants::{Check, Violation};
 use super::machine::Replicated;
+use super::mutation::Mutation;
 use super::plan::{Plan, Workload};
 use super::workload::register::{CommandId, Register, decode_command};
 
@@ -48,8 +49,8 @@ pub(crate) struct Ledger {
 }
 
 impl Ledger {
-    pub(crate) fn new(plan: &Plan) -> Self {
-        let mut reference = Replicated::new(plan, 0, usize::MAX);
+    pub(crate) fn new(plan: &Plan, mutation: Mutation) -> Self {
+        let mut reference = Replicated::new(plan, 0, usize::MAX).with_bug(mutation);
         // A machine collects effects only while it serves, and the checks read them.
         if let Some(machine) = reference.locks_mut() {
             machine.set_serving(true);

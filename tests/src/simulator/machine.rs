@@ -7,9 +7,13 @@
 use lock_server::machine::Machine;
 use rsm::{SnapshotPart, StateMachine};
 
+use super::mutation::{Bug, Mutation};
 use super::plan::{Plan, Workload};
 use super::workload::kv::Kv;
 use super::workload::register::Register;
+
+/// With [`Bug::LosesOps`], one in this many ops is lost.
+const LOST_ONE_IN: u64 = 8;
 
 /// An executed op, for the checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +45,7 @@ pub(crate) struct Replicated {
     /// The snapshot that is being taken in parts.
     under_way: Option<UnderWay>,
     parted: Parted,
+    bug: Option<Bug>,
 }
 
 /// A snapshot in parts and its expected content.
@@ -70,7 +75,12 @@ impl Replicated {
             Workload::Locks => Service::Locks(Box::new(Machine::new(plan.locks.others.limits))),
         };
         let parted = Parted::default();
-        Replicated { service, op: 0, fresh: Vec::new(), disorder: None, part_bytes, under_way: None, parted }
+        Replicated { service, op: 0, fresh: Vec::new(), disorder: None, part_bytes, under_way: None, parted, bug: None }
+    }
+
+    /// The same machine with the run's injected bug, if that is a bug of a state machine.
+    pub(crate) fn with_bug(self, mutation: Mutation) -> Self {
+        Replicated { bug: mutation.bug(), ..self }
     }
 
     /// Results of snapshots since the last call.
@@ -138,11 +148,15 @@ impl StateMachine for Replicated {
             self.disorder.get_or_insert((self.op, op));
         }
         self.op = op;
-        let (answer, hash) = match &mut self.service {
-            Service::Register(machine) => (machine.apply(op, command), machine.hash()),
-            Service::Kv(machine) => (machine.apply(op, command), machine.hash()),
-            Service::Locks(machine) => (machine.apply(op, command), machine.hash()),
+        let answer = match (&mut self.service, self.bug) {
+            (Service::Register(machine), Some(Bug::LosesOps)) => apply_and_lose_some(machine, op, command),
+            (Service::Kv(machine), Some(Bug::LosesOps)) => apply_and_lose_some(machine, op, command),
+            (Service::Locks(machine), Some(Bug::Table(bug))) => bug.apply(machine, op, command),
+            (Service::Register(machine), _) => machine.apply(op, command),
+            (Service::Kv(machine), _) => machine.apply(op, command),
+            (Service::Locks(machine), _) => machine.apply(op, command),
         };
+        let hash = self.hash();
         self.fresh.push(Executed { op, hash });
         answer
     }
@@ -184,6 +198,9 @@ impl StateMachine for Replicated {
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
         self.op = 0;
         self.under_way = None;
+        if self.bug == Some(Bug::RestoresNothing) {
+            return Ok(());
+        }
         match &mut self.service {
             Service::Register(machine) => machine.restore(snapshot),
             Service::Kv(machine) => machine.restore(snapshot),
@@ -198,4 +215,14 @@ impl StateMachine for Replicated {
             Service::Locks(machine) => machine.hash(),
         }
     }
+}
+
+/// Executes an op with [`Bug::LosesOps`].
+fn apply_and_lose_some(machine: &mut impl StateMachine, op: u64, command: &[u8]) -> Vec<u8> {
+    let before = machine.snapshot();
+    let answer = machine.apply(op, command);
+    if op.is_multiple_of(LOST_ONE_IN) {
+        machine.restore(&before).expect("its own snapshot");
+    }
+    answer
 }

@@ -110,6 +110,7 @@ impl Member {
     pub(crate) fn start(
         &mut self,
         plan: &Plan,
+        mutation: Mutation,
         bootstrap: &Bootstrap,
         dice: &mut Dice,
         run: Run,
@@ -130,7 +131,7 @@ impl Member {
             slept_us: 0,
             sleep: (0, 0),
         };
-        let machine = Replicated::new(plan, plan.ballast_bytes, plan.part_bytes);
+        let machine = Replicated::new(plan, plan.ballast_bytes, plan.part_bytes).with_bug(mutation);
         let recovered = self.store.take_found().ok_or("the store was not recovered")?;
         let mut replica = Replica::new(settings, recovered, machine, dice.number(), clock.read(now))?;
         let ring = self.pair.as_ref().map(|pair| pair.begin(&mut replica, plan.timing, clock.read(now)));

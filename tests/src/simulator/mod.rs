@@ -27,6 +27,7 @@
 //! - Members' clocks jump only in runs without locks, because leases rely on monotonic clocks with
 //!   about the right rate.
 
+mod broken_table;
 mod changes;
 mod counters;
 mod damage;
@@ -141,7 +142,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     mutation::Mutation::default().switch_on();
     let mut failure = match result {
         Ok(check) => check.err(),
-        Err(_) => Some(Violation { rule: "no assertion fails", detail: panic }),
+        Err(_) => Some(Violation::new("no assertion fails", panic)),
     };
     let excluded_loss = failure.take_if(|end| end.rule == Violation::BEYOND_GUARANTEES).map(|end| end.detail);
     world.invariants.counters.add(Violation::BEYOND_GUARANTEES, u64::from(excluded_loss.is_some()));
@@ -163,7 +164,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
 /// trace.
 pub fn report(outcome: &Outcome, options: &Options) -> String {
     const LINES: usize = 60;
-    let Some(Violation { rule, detail }) = &outcome.failure else { return String::new() };
+    let Some(Violation { rule, detail, .. }) = &outcome.failure else { return String::new() };
     let repeated = run(outcome.seed, &Options { trace_lines: LINES, ..options.clone() });
     let members = options.members.map(|members| format!(" --members {members}")).unwrap_or_default();
     let workload = options.workload.map(|workload| format!(" --workload {workload}")).unwrap_or_default();

@@ -1,181 +1,207 @@
-//! Bugs that are injected one at a time, to check that the invariants catch them.
+//! Bugs that are injected one at a time, to prove that each checker of the simulator can fail.
 //!
-//! The bugs are in the crates whose rules they break. The reference machine has the same bug, so a
-//! comparison with it shows nothing. The other invariants must catch the bug.
+//! A checker is a file that reports violations. [`BUGS`] names at least one bug for each file in `invariants/`, and for
+//! the other main checkers. The bugs wrap the real code: see `broken_table.rs`, `workload/locks/broken_client.rs`,
+//! [`crate::broken_output`], and `broken_rules.rs` in `rsm`.
 
-use super::medium_plan::Durability;
-use super::plan::Workload;
+use super::broken_table::TableBug;
+use super::workload::locks::ClientBug;
+use super::{Durability, Options, Outcome, Scenario, Workload};
+use crate::broken_output::OutputBug;
 
-#[cfg(not(feature = "mutants"))]
-pub(crate) use absent::Mutation;
-#[cfg(feature = "mutants")]
-pub(crate) use present::Mutation;
+/// Number of clients that reconnect at once in a storm.
+const STORM_CLIENTS: usize = 50;
 
-/// An injected bug.
+/// All bugs, each with the checker that must catch it.
+const BUGS: &[InjectedBug] = &[
+    // Replication
+    replica("executes-alone").proves("invariants/commit.rs"),
+    replica("acks-before-durable").proves("invariants/speech.rs"),
+    replica("witness-drops-early").proves("invariants/witnesses.rs"),
+    replica("ring-unguarded").proves("invariants/guards.rs").needs(Run::Ring),
+    replica("ignores-pauses").proves("short_pauses.rs").needs(Run::ShortPauses),
+    output("floods", OutputBug::Floods).proves("invariants/bounds.rs"),
+    output("adds-two-members", OutputBug::AddsTwoMembers).proves("invariants/members.rs"),
+    output("forgets-promise", OutputBug::ForgetsPromise).proves("invariants/promises.rs"),
+    output("claims-to-serve", OutputBug::ClaimsToServe).proves("invariants/serving.rs"),
+    output("announces-other-view", OutputBug::AnnouncesOtherView).proves("invariants/views.rs"),
+    output("votes-before-durable", OutputBug::VotesBeforeDurable).proves("invariants/votes.rs"),
+    output("alters-entries", OutputBug::AltersEntries).proves("ledger.rs"),
+    output("answers-twice", OutputBug::AnswersTwice).proves("shell.rs").needs(Run::Register),
+    output("never-joins", OutputBug::NeverJoins).proves("phases.rs"),
+    bug("register-loses-ops", Bug::LosesOps).proves("invariants/answers.rs").needs(Run::Register),
+    bug("kv-loses-ops", Bug::LosesOps).proves("workload/kv.rs").needs(Run::Kv),
+    bug("restores-nothing", Bug::RestoresNothing).proves("invariants/history.rs").needs(Run::Register),
+    bug("accepts-damage", Bug::AcceptsDamage).proves("widespread.rs"),
+    // The lock table
+    table("evicts-at-once", TableBug::EvictsAtOnce).proves("invariants/lock_evictions.rs"),
+    table("forces-at-once", TableBug::ForcesAtOnce).proves("invariants/lock_grants.rs"),
+    table("renews-nothing", TableBug::RenewsNothing).proves("invariants/lock_leases.rs"),
+    table("overtakes-waiters", TableBug::OvertakesWaiters).proves("invariants/lock_order.rs"),
+    table("permit-ignores-weights", TableBug::PermitIgnoresWeights).proves("invariants/lock_permits.rs"),
+    table("hides-waiters", TableBug::HidesWaiters).proves("invariants/lock_queries.rs"),
+    table("ignores-quota", TableBug::IgnoresQuota).proves("invariants/lock_quotas.rs"),
+    table("any-recoverer", TableBug::AnyRecoverer).proves("invariants/lock_recovery.rs"),
+    table("cancel-forgotten", TableBug::CancelForgotten).proves("invariants/lock_requests.rs"),
+    table("term-ends-early", TableBug::TermEndsEarly).proves("invariants/lock_reservations.rs"),
+    table("ignores-delay", TableBug::IgnoresDelay).proves("invariants/lock_retained.rs"),
+    table("failure-marks", TableBug::FailureMarks).proves("invariants/lock_runs.rs"),
+    table("sweeps-nothing", TableBug::SweepsNothing).proves("invariants/lock_sessions.rs"),
+    table("splits-set", TableBug::SplitsSet).proves("invariants/lock_sets.rs"),
+    table("elapsed-twice", TableBug::ElapsedTwice).proves("invariants/lock_time.rs"),
+    table("ignores-raise", TableBug::IgnoresRaise).proves("invariants/lock_tokens.rs"),
+    table("transfer-frees", TableBug::TransferFrees).proves("invariants/lock_transfers.rs"),
+    table("ignores-nonce", TableBug::IgnoresNonce).proves("invariants/lock_truth.rs"),
+    table("hides-releases", TableBug::HidesReleases).proves("invariants/lock_watches.rs"),
+    // Clients, and the resource that their locks protect
+    client("releases-unflushed", ClientBug::ReleasesUnflushed).proves("invariants/lock_clients.rs"),
+    client("grace-ignores-force", ClientBug::GraceIgnoresForce).proves("invariants/lock_guards.rs"),
+    client("tokens-fall", ClientBug::TokensFall).proves("invariants/lock_history.rs"),
+    client("uses-queued", ClientBug::UsesQueued).proves("invariants/lock_holders.rs"),
+    client("overstates-validity", ClientBug::OverstatesValidity).proves("invariants/lock_promises.rs"),
+    client("cached-is-in-use", ClientBug::CachedIsInUse).proves("invariants/lock_questions.rs"),
+    client("ignores-revokes", ClientBug::IgnoresRevokes).proves("workload/locks/rest.rs"),
+    client("stampedes", ClientBug::Stampedes).proves("workload/locks/attaching.rs").needs(Run::Storm),
+    bug("unfenced-resource", Bug::UnfencedResource).proves("invariants/lock_fencing.rs").needs(Run::Locks),
+    // Any checker may catch the other bugs of `rsm`. Its `witness-log-alone` is missing, because that bug only makes a
+    // primary wait until another member takes over.
+    replica("no-barrier"),
+    replica("syncing-counts"),
+    replica("learner-counts"),
+    replica("acks-unverified"),
+    replica("longest-log"),
+    replica("own-log-only"),
+    bug("amnesia", Bug::Amnesia),
+];
+
+/// An injected bug, and how the simulator catches it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InjectedBug {
     /// Name on the command line.
     pub name: &'static str,
-    /// Crate that contains the bug.
-    pub of: &'static str,
-    /// Workload that can show it, or `None` for any.
-    pub workload: Option<Workload>,
-    /// Durability mode that can show it, or `None` for the seed's choice.
-    pub durability: Option<Durability>,
+    /// The file in this directory that must report the violation, or `None` for any.
+    pub checker: Option<&'static str>,
+    bug: Bug,
+    run: Run,
+}
+
+/// What a bug does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Bug {
+    /// The bug with the same name in `rsm::mutant`.
+    Replica,
+    Output(OutputBug),
+    Table(TableBug),
+    Client(ClientBug),
+    /// S10: a member that has lost its store keeps its incarnation.
+    Amnesia,
+    /// A damaged store is used without repair.
+    AcceptsDamage,
+    /// The register or the key-value store answers some ops, and then forgets them.
+    LosesOps,
+    /// S9: a member ignores the state in a snapshot.
+    RestoresNothing,
+    /// The resource that a lock protects ignores fencing tokens.
+    UnfencedResource,
+}
+
+/// The kind of run that can show a bug.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Run {
+    Any,
+    Register,
+    Kv,
+    Locks,
+    Ring,
+    ShortPauses,
+    Storm,
+}
+
+const fn bug(name: &'static str, bug: Bug) -> InjectedBug {
+    InjectedBug { name, checker: None, bug, run: Run::Any }
+}
+
+const fn replica(name: &'static str) -> InjectedBug {
+    bug(name, Bug::Replica)
+}
+
+const fn output(name: &'static str, output: OutputBug) -> InjectedBug {
+    bug(name, Bug::Output(output))
+}
+
+const fn table(name: &'static str, table: TableBug) -> InjectedBug {
+    bug(name, Bug::Table(table)).needs(Run::Locks)
+}
+
+const fn client(name: &'static str, client: ClientBug) -> InjectedBug {
+    bug(name, Bug::Client(client)).needs(Run::Locks)
 }
 
 /// All bugs that this build can inject.
 pub fn mutants() -> Vec<InjectedBug> {
+    BUGS.iter().copied().filter(|injected| cfg!(feature = "mutants") || injected.bug != Bug::Replica).collect()
+}
+
+impl InjectedBug {
+    const fn proves(self, checker: &'static str) -> Self {
+        InjectedBug { checker: Some(checker), ..self }
+    }
+
+    const fn needs(self, run: Run) -> Self {
+        InjectedBug { run, ..self }
+    }
+
+    /// The bug with this name, if this build can inject it.
+    pub fn named(name: &str) -> Option<Self> {
+        mutants().into_iter().find(|bug| bug.name == name)
+    }
+
+    /// The options of a run that has this bug and can show it.
+    pub fn options(&self) -> Options {
+        let options = Options { mutant: Some(self.name.to_owned()), ..Options::default() };
+        match self.run {
+            Run::Any => options,
+            Run::Register => Options { workload: Some(Workload::Register), ..options },
+            Run::Kv => Options { workload: Some(Workload::Kv), ..options },
+            Run::Locks => Options { workload: Some(Workload::Locks), ..options },
+            Run::Ring => Options { durability: Some(Durability::Ring), ..options },
+            Run::ShortPauses => Options { scenario: Some(Scenario::ShortPauses), ..options },
+            Run::Storm => Options { hung_primary: Some(STORM_CLIENTS), storm: true, ..options },
+        }
+    }
+
+    /// Whether the bug's own checker has ended this run. A run in which another one is faster proves nothing about it.
+    pub fn is_caught_in(&self, outcome: &Outcome) -> bool {
+        let Some(violation) = &outcome.failure else { return false };
+        self.checker.is_none_or(|checker| violation.checker.ends_with(&format!("simulator/{checker}")))
+    }
+}
+
+/// The bug of a run, if it has one.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Mutation(Option<InjectedBug>);
+
+impl Mutation {
+    pub(crate) fn named(name: Option<&str>) -> Mutation {
+        Mutation(name.and_then(InjectedBug::named))
+    }
+
+    pub(crate) fn bug(self) -> Option<Bug> {
+        self.0.map(|injected| injected.bug)
+    }
+
+    pub(crate) fn is(self, bug: Bug) -> bool {
+        self.bug() == Some(bug)
+    }
+
+    /// Puts the bug into the replicas of this thread if `rsm` has it, and otherwise removes an earlier one.
     #[cfg(feature = "mutants")]
-    return present::all();
+    pub(crate) fn switch_on(self) {
+        let name = self.0.map(|injected| injected.name);
+        let listed = rsm::mutant::MUTANTS.iter().find(|(listed, _)| Some(*listed) == name);
+        rsm::mutant::switch_on(listed.map(|(_, mutant)| *mutant));
+    }
+
     #[cfg(not(feature = "mutants"))]
-    Vec::new()
-}
-
-#[cfg(feature = "mutants")]
-mod present {
-    use super::{Durability, InjectedBug, Workload};
-
-    /// Bugs that this simulator does not show, with the file and the test that catches each.
-    const ELSEWHERE: [(&str, &str, &str); 6] = [
-        // Needs a primary that is asked for changes twice just before its view starts.
-        (
-            "changes-before-barrier",
-            "rsm/src/core/replica/tests/membership.rs",
-            "s12_the_number_of_voters_changes_only_after_a_view_that_has_started",
-        ),
-        // With this bug, the primary only waits until another member takes over.
-        (
-            "witness-log-alone",
-            "rsm/src/core/replica/tests/witness.rs",
-            "s13_a_new_primary_fetches_a_replicas_log_before_a_witnesss",
-        ),
-        // Needs a coincidence. The tests of `nvm-log` produce it directly, but the simulator needs hundreds
-        // of seeds.
-        ("log-believe-unflushed", "nvm-log/src/tests/mod.rs", "injected_bugs_are_caught"),
-        // Needs many clients. The simulator shows it in a run with `--storm`.
-        (
-            "stampedes",
-            "lock-client/src/shell/tests/session/sharing.rs",
-            "l32_a_client_that_loses_a_primary_with_many_clients_waits_before_it_dials_and_is_patient",
-        ),
-        // Needs a restore.
-        ("reserves-during-wait", "lock-server/src/core/tests/bugs.rs", "each_injected_bug_makes_its_scenario_fail"),
-        // In the simulator, watchers publish values instead of the holders.
-        (
-            "caches-value",
-            "lock-client/src/core/cache/tests/scenarios/turns.rs",
-            "l27_a_grant_with_a_value_serves_no_user_after_its_last_one",
-        ),
-    ];
-
-    /// A damaged store is used without repair.
-    const ACCEPTS_DAMAGE: &str = "accepts-damage";
-
-    /// The bug that is injected.
-    #[derive(Clone, Copy, Debug, Default)]
-    pub(crate) struct Mutation {
-        replica: Option<rsm::mutant::Mutant>,
-        server: Option<lock_server::mutant::Mutant>,
-        client: Option<lock_client::mutant::Mutant>,
-        log: Option<nvm_log::mutant::Mutant>,
-        accepts_damage: bool,
-    }
-
-    /// Bugs that this simulator shows.
-    pub(super) fn all() -> Vec<InjectedBug> {
-        injected_bugs().filter(|bug| !ELSEWHERE.iter().any(|(name, ..)| *name == bug.name)).collect()
-    }
-
-    fn injected_bugs() -> impl Iterator<Item = InjectedBug> {
-        let any = |name, of| InjectedBug { name, of, workload: None, durability: None };
-        let locks = move |name, of| InjectedBug { workload: Some(Workload::Locks), ..any(name, of) };
-        let durability = |name: &str| name.starts_with("ring-").then_some(Durability::Ring);
-        let of_rsm = move |name| InjectedBug { durability: durability(name), ..any(name, "rsm") };
-        let replica = rsm::mutant::MUTANTS.iter().map(|(name, _)| *name).chain([ACCEPTS_DAMAGE]).map(of_rsm);
-        let log = nvm_log::mutant::MUTANTS.iter().map(move |(name, _)| any(name, "nvm-log"));
-        let server = lock_server::mutant::MUTANTS.iter().map(move |(name, _)| locks(name, "lock-server"));
-        let client = lock_client::mutant::MUTANTS.iter().map(move |(name, _)| locks(name, "lock-client"));
-        replica.chain(log).chain(server).chain(client)
-    }
-
-    impl Mutation {
-        /// The bug with this name, or none. Bugs of `nvm-log` are injected at once, because the stores are
-        /// formatted next.
-        pub(crate) fn named(name: Option<&str>) -> Mutation {
-            let mut replica = rsm::mutant::MUTANTS.iter();
-            let mut server = lock_server::mutant::MUTANTS.iter();
-            let mut client = lock_client::mutant::MUTANTS.iter();
-            let mut log = nvm_log::mutant::MUTANTS.iter();
-            let log = log.find(|(listed, _)| Some(*listed) == name).map(|(_, mutant)| *mutant);
-            nvm_log::mutant::switch_on(log);
-            Mutation {
-                log,
-                replica: replica.find(|(listed, _)| Some(*listed) == name).map(|(_, mutant)| *mutant),
-                server: server.find(|(listed, _)| Some(*listed) == name).map(|(_, mutant)| *mutant),
-                client: client.find(|(listed, _)| Some(*listed) == name).map(|(_, mutant)| *mutant),
-                accepts_damage: name == Some(ACCEPTS_DAMAGE),
-            }
-        }
-
-        /// Puts the bug into the other cores of this thread. Without a bug, removes an earlier one.
-        pub(crate) fn switch_on(self) {
-            rsm::mutant::switch_on(self.replica);
-            lock_server::mutant::switch_on(self.server);
-            lock_client::mutant::switch_on(self.client);
-            nvm_log::mutant::switch_on(self.log);
-        }
-
-        /// Whether a member that lost its store keeps its incarnation.
-        pub(crate) fn is_amnesia(self) -> bool {
-            self.replica == Some(rsm::mutant::Mutant::Amnesia)
-        }
-
-        pub(crate) fn accepts_damage(self) -> bool {
-            self.accepts_damage
-        }
-    }
-
-    #[cfg(test)]
-    mod tests {
-        use super::*;
-
-        #[test]
-        fn each_injected_bug_that_the_simulator_misses_has_a_test_in_its_crate() {
-            for (name, file, test) in ELSEWHERE {
-                assert!(
-                    injected_bugs().any(|bug| bug.name == name && file.starts_with(bug.of)),
-                    "{name} is not an injected bug"
-                );
-                let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(file);
-                let text = std::fs::read_to_string(&path).expect("the file of the test that is named");
-                let is_there =
-                    ["fn", "pub(crate) fn"].iter().any(|begin| text.contains(&format!("#[test]\n{begin} {test}()")));
-                assert!(is_there, "{file} has no test {test}, for {name}");
-            }
-        }
-    }
-}
-
-#[cfg(not(feature = "mutants"))]
-mod absent {
-    /// Empty in a build without injected bugs.
-    #[derive(Clone, Copy, Debug, Default)]
-    pub(crate) struct Mutation {}
-
-    impl Mutation {
-        pub(crate) fn named(_: Option<&str>) -> Mutation {
-            Mutation {}
-        }
-
-        pub(crate) fn switch_on(self) {}
-
-        pub(crate) fn is_amnesia(self) -> bool {
-            false
-        }
-
-        pub(crate) fn accepts_damage(self) -> bool {
-            false
-        }
-    }
+    pub(crate) fn switch_on(self) {}
 }

@@ -9,6 +9,7 @@ use rsm::{Identity, Input, MemberId};
 use super::damage;
 use super::invariants::{Check, Violation};
 use super::medium_plan::Durability;
+use super::mutation::Bug;
 use super::plan::Workload;
 use super::ring::Pair;
 use super::store::{End, Reading, Reopened, Store, Unusable};
@@ -227,7 +228,7 @@ impl World {
     pub(crate) fn empty_store(&mut self, index: usize) {
         let mut identity =
             Identity { member: MemberId(index as u64 + 1), incarnation: draw_incarnation(&mut self.dice) };
-        if self.mutation.is_amnesia() {
+        if self.mutation.is(Bug::Amnesia) {
             identity = self.members[index].store.identity;
         }
         self.trace.note(self.now, [7, index as u64, 0], || {

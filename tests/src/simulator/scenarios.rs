@@ -29,16 +29,6 @@ pub enum Scenario {
 }
 
 impl Scenario {
-    /// The scenario that this injected bug needs.
-    pub(crate) fn for_bug(name: &str) -> Option<Scenario> {
-        match name {
-            "ignores-flush-note" => Some(Scenario::DamagedTail),
-            "ring-gives-up-early" => Some(Scenario::LateMirror),
-            "ignores-pauses" => Some(Scenario::ShortPauses),
-            _ => None,
-        }
-    }
-
     pub(crate) fn plan(self, dice: &mut Dice, seed: u64) -> Plan {
         let mut plan = Plan::with_hung_primary(dice, seed, CLIENTS, false);
         (plan.faults, plan.unsafe_us) = (Vec::new(), 0);

@@ -6,6 +6,7 @@ use rsm::{Input, Message, Output, RecordNumber};
 use super::invariants::{Check, Run, Violation};
 use super::medium_plan::Durability;
 use super::member::Member;
+use super::mutation::Bug;
 use super::plan::Workload;
 use super::store::Flushed;
 use super::trace::{brief, brief_record};
@@ -52,6 +53,9 @@ impl World {
         }
         if more {
             self.schedule(1, Event::Wake(index, run));
+        }
+        if let Some(Bug::Output(bug)) = self.mutation.bug() {
+            bug.corrupt(&mut out);
         }
         self.note_output(index, &out);
         if out.needs_skipped {

@@ -20,7 +20,7 @@ use super::damage::Places;
 use super::dice::Dice;
 use super::image::{Image, last_of};
 use super::medium_plan::{Durability, MediumPlan};
-use super::mutation::Mutation;
+use super::mutation::{Bug, Mutation};
 use super::note_file::NoteFile;
 use super::survival::Survival;
 
@@ -474,7 +474,7 @@ impl Store {
         let opened = nvm_log::Store::open_on(self.disk.media(), &self.options);
         let (store, mut recovery) = opened.map_err(|error| Unusable::Refused(error.to_string()))?;
         let outcome = recovery.outcome.clone();
-        if self.mutation.accepts_damage() {
+        if self.mutation.is(Bug::AcceptsDamage) {
             recovery.outcome = Outcome::Clean;
         }
         self.skipped = recovery.skipped.clone();

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Counters, InjectedBug, Options, mutants, run};
+use super::{Counters, InjectedBug, Options, Outcome, mutants, run};
 
 /// A small set of these seeds that together reach every rare branch and op, if all of them do. It tries
 /// only as many as it needs.
@@ -36,11 +36,15 @@ pub fn branch_seeds(seeds: impl Iterator<Item = u64>) -> Vec<u64> {
 /// A seed that catches each injected bug, with the name of the bug. It tries the seed in the `former` list
 /// first. Omits bugs that the first `max_seeds` seeds miss, too.
 pub fn injected_bug_seeds(former: &str, max_seeds: u64) -> Vec<(&'static str, u64)> {
-    let first = |bug: &InjectedBug| {
-        let InjectedBug { name, workload, durability, .. } = *bug;
-        let options = Options { mutant: Some(name.to_owned()), workload, durability, ..Options::default() };
-        let listed = former.lines().filter_map(|line| line.strip_prefix(name)?.trim().parse().ok());
-        listed.chain(1..=max_seeds).find(|seed| run(*seed, &options).failure.is_some())
-    };
-    mutants().iter().filter_map(|bug| Some((bug.name, first(bug)?))).collect()
+    mutants().iter().filter_map(|bug| Some((bug.name, bug.catch(former, max_seeds)?.seed))).collect()
+}
+
+impl InjectedBug {
+    /// A run in which the bug's checker catches it. The search begins with the bug's seed in the list `former`, and
+    /// then tries the first `max_seeds` seeds.
+    pub fn catch(&self, former: &str, max_seeds: u64) -> Option<Outcome> {
+        let options = self.options();
+        let listed = former.lines().filter_map(|line| line.strip_prefix(self.name)?.trim().parse().ok());
+        listed.chain(1..=max_seeds).map(|seed| run(seed, &options)).find(|outcome| self.is_caught_in(outcome))
+    }
 }

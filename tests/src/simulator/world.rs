@@ -144,7 +144,7 @@ pub(crate) struct World {
 impl World {
     pub(crate) fn new(seed: u64, options: &Options) -> World {
         let mut dice = Dice::new(seed);
-        let scenario = options.scenario.or_else(|| Scenario::for_bug(options.mutant.as_deref()?));
+        let scenario = options.scenario;
         let plan = match (scenario, options.hung_primary) {
             (Some(scenario), _) => scenario.plan(&mut dice, seed),
             (None, Some(clients)) => Plan::with_hung_primary(&mut dice, seed, clients, options.storm),
@@ -166,7 +166,7 @@ impl World {
         };
         let asking = if plan.workload == Workload::Locks { 0 } else { plan.clients };
         let clients = (0..asking as u64).map(Client::new).collect();
-        let mut invariants = Invariants::new(Ledger::new(&plan));
+        let mut invariants = Invariants::new(Ledger::new(&plan, mutation));
         invariants.locks.rate_max = plan.clock_rate.1;
         World {
             bootstrap: Bootstrap { name: "simulated".into(), members: listed.collect(), mode: "durable".into() },
@@ -337,7 +337,7 @@ impl World {
         self.runs += 1;
         let run = self.runs;
         member
-            .start(&self.plan, &bootstrap, &mut self.dice, run, self.now)
+            .start(&self.plan, self.mutation, &bootstrap, &mut self.dice, run, self.now)
             .map_err(|line| Violation::new("a core starts from its own store", line))?;
         let identity = member.store.identity;
         let last = member.store.durable.last();

@@ -9,7 +9,6 @@ mod permits;
 mod promises;
 mod random;
 mod random_locks;
-#[cfg(feature = "mutants")]
 mod transfers;
 
 use plumeria_tests::linearizability::{Action, Answer, History, Operation, Violation, check};

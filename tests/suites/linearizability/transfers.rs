@@ -6,20 +6,49 @@ use lock_protocol::{
     ClientIdentity, Command, FencingToken, LockName, Mode, Open, Outcome, Request, RequestNumber, SessionId,
 };
 use lock_server::machine::{Machine, Op, Reply};
-use lock_server::mutant::{self, Mutant};
 use plumeria_tests::linearizability::locks::{Action, Answer, Claim, History, Operation, Transfer, View, check};
 use rsm::StateMachine;
+
+/// A bug that is injected around the lock table (L40).
+#[derive(Clone, Copy)]
+enum Bug {
+    /// A transfer frees the lock like a release.
+    TransferFrees,
+    /// A used ticket takes the lock from its present holder.
+    ClaimsTwice,
+    /// An old ticket claims a lock that was parked again.
+    ClaimIgnoresSecret,
+}
 
 /// A lock table and its history. Op numbers serve as times.
 #[derive(Default)]
 struct Table {
     machine: Machine,
     history: History,
+    bug: Option<Bug>,
+    /// The digest of the latest transfer.
+    parked_with: u128,
 }
 
 impl Table {
-    fn apply(&mut self, op: &[u8]) -> Reply {
-        Reply::decode(&self.machine.apply(self.machine.applied() + 1, op)).expect("a reply")
+    fn apply(&mut self, op: Op) -> Reply {
+        let op = match (self.bug, op) {
+            (Some(Bug::TransferFrees), Op::Transfer { session, floor, request, .. }) => {
+                Op::Request { session, floor, request }
+            }
+            (Some(Bug::ClaimIgnoresSecret), Op::Claim { session, floor, request, quota, .. }) => {
+                Op::Claim { session, floor, request, digest: self.parked_with, quota }
+            }
+            (_, op) => op,
+        };
+        let number = self.machine.applied() + 1;
+        let reply = Reply::decode(&self.machine.apply(number, &op.encode())).expect("a reply");
+        match (self.bug, reply) {
+            (Some(Bug::ClaimsTwice), Reply::Outcome(Outcome::NotHeld)) => {
+                Reply::Outcome(Outcome::Granted { token: FencingToken(number), others_waiting: true })
+            }
+            (_, reply) => reply,
+        }
     }
 
     fn record(&mut self, session: SessionId, action: Action, answer: Answer) {
@@ -30,12 +59,12 @@ impl Table {
     /// A new session asks for the lock, with or without a ticket, and uses it for a moment.
     fn take(&mut self, ticket: Option<u64>) -> Option<(SessionId, FencingToken)> {
         let open = Open { nonce: self.machine.applied().into(), lease_ms: 60_000, identity: ClientIdentity::default() };
-        self.apply(&Op::Open(open).encode());
+        self.apply(Op::Open(open));
         let (session, floor) = (SessionId(self.machine.applied()), RequestNumber(1));
         let request = Request { number: floor, command: Command::Acquire { name: name(), mode: Mode::Exclusive } };
-        let reply = self.apply(&match ticket {
-            Some(from) => Op::Claim { session, floor, request, digest: from.into(), quota: None }.encode(),
-            None => Op::Request { session, floor, request }.encode(),
+        let reply = self.apply(match ticket {
+            Some(from) => Op::Claim { session, floor, request, digest: from.into(), quota: None },
+            None => Op::Request { session, floor, request },
         });
         let token = if let Reply::Outcome(Outcome::Granted { token, .. }) = reply { Some(token.0) } else { None };
         if let Some(from) = ticket {
@@ -50,7 +79,8 @@ impl Table {
     fn transfer(&mut self, (session, token): (SessionId, FencingToken)) -> u64 {
         let (floor, digest) = (RequestNumber(2), token.0.into());
         let request = Request { number: floor, command: Command::Release { name: name(), token, requeue: None } };
-        self.apply(&Op::Transfer { session, floor, request, digest, within_ms: 1000, quota: None }.encode());
+        self.apply(Op::Transfer { session, floor, request, digest, within_ms: 1000, quota: None });
+        self.parked_with = digest;
         self.history.add_transfer("a", Transfer { from: token.0, until: self.machine.applied() + 1000 });
         token.0
     }
@@ -61,8 +91,8 @@ fn name() -> LockName {
 }
 
 /// Another client asks for a parked lock. The job is delivered again during its run, and after it has planned a retry.
-fn history() -> History {
-    let mut table = Table::default();
+fn history(bug: Option<Bug>) -> History {
+    let mut table = Table { bug, ..Table::default() };
     let sender = table.take(None).expect("the lock is free");
     let ticket = table.transfer(sender);
     table.take(None);
@@ -79,10 +109,10 @@ fn history() -> History {
 #[test]
 fn each_injected_bug_of_transfers_and_claims_gives_a_history_that_is_refused() {
     for (file, history, fault) in [
-        ("transfers", history(), None),
-        ("transfer-frees", mutant::with(Mutant::TransferFrees, history), Some("did not keep other clients out")),
-        ("claims-twice", mutant::with(Mutant::ClaimsTwice, history), Some("was claimed twice")),
-        ("claim-ignores-secret", mutant::with(Mutant::ClaimIgnoresSecret, history), Some("was claimed twice")),
+        ("transfers", history(None), None),
+        ("transfer-frees", history(Some(Bug::TransferFrees)), Some("did not keep other clients out")),
+        ("claims-twice", history(Some(Bug::ClaimsTwice)), Some("was claimed twice")),
+        ("claim-ignores-secret", history(Some(Bug::ClaimIgnoresSecret)), Some("was claimed twice")),
     ] {
         let expected = fault.map(|fault| format!("the ticket for lock \"a\" from the grant 2 {fault}"));
         assert_eq!(check(&history, View::Users).err().map(|violation| violation.to_string()), expected);
@@ -97,7 +127,7 @@ fn each_injected_bug_of_transfers_and_claims_gives_a_history_that_is_refused() {
 #[test]
 fn a_claim_with_the_old_token_or_after_another_grant_is_refused() {
     for token in [1, 99] {
-        let mut history = history();
+        let mut history = history(None);
         history.add_claim("a", Claim { from: 1, called: 0, token: Some(token) });
         assert!(check(&history, View::Users).is_err_and(|violation| violation.to_string().ends_with("the next grant")));
     }

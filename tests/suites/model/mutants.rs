@@ -1,5 +1,6 @@
-//! Injects each bug of views and of Paxos and checks that the model checker finds it.
+//! Injects bugs into views and Paxos, to prove that each property of the model checker can fail.
 
+use plumeria_tests::broken_output::OutputBug;
 use plumeria_tests::model::search::{Bounds, Report, explore};
 use plumeria_tests::model::{
     Grain, PaxosBounds, PaxosModel, PaxosMutant, Rules, Scene, ViewBounds, ViewModel, ViewMutant,
@@ -8,14 +9,21 @@ use plumeria_tests::model::{
 /// Enough states to find each bug.
 const STATES: Bounds = Bounds { depth: usize::MAX, states: 600_000 };
 
-fn expect_found(name: &str, report: Report) {
+/// Returns the violated property.
+fn expect_found(name: &str, report: Report) -> String {
     let (rule, trace) = report.violation.unwrap_or_else(|| panic!("{name} is not found in {} states", report.states));
     println!("{name}: {} states, {:.1} s: {rule}\n{}", report.states, report.seconds, trace.join("\n"));
+    rule
+}
+
+fn expect_violated(property: &str, name: &str, report: Report) {
+    let rule = expect_found(name, report);
+    assert!(rule.starts_with(property), "{name} must violate '{property}', but violates '{rule}'");
 }
 
 /// Lenient, so that the search must find real damage and not only a wrong message.
 fn lenient(mutant: ViewMutant) -> ViewBounds {
-    let rules = Rules { is_strict: false, mutant: Some(mutant) };
+    let rules = Rules { is_strict: false, mutant: Some(mutant), output_bug: None };
     ViewBounds { rules, grain: Grain::Start, crashes: 0, beats: false, ..ViewBounds::default() }
 }
 
@@ -41,11 +49,6 @@ fn counting_old_entries_without_a_barrier_is_found() {
 }
 
 #[test]
-fn executing_what_is_not_verified_is_found() {
-    views("executes-unverified", ViewBounds { beats: true, ..lenient(ViewMutant::ExecutesUnverified) });
-}
-
-#[test]
 fn a_store_that_loses_its_memory_and_keeps_its_incarnation_is_found() {
     views("amnesia", ViewBounds { losses: 1, ..lenient(ViewMutant::Amnesia) });
 }
@@ -56,30 +59,19 @@ fn acknowledging_before_it_is_durable_is_found() {
 }
 
 #[test]
-fn a_newcomer_that_counts_at_once_is_found() {
-    views("newcomer-in-sync", ViewBounds { scene: Scene::Relisted, ..lenient(ViewMutant::NewcomerInSync) });
-}
-
-#[test]
-fn a_primary_that_resumes_its_view_is_found() {
-    let bounds = ViewBounds {
-        grain: Grain::Election,
-        views: 2,
-        commands: 0,
-        crashes: 1,
-        holds: 1,
-        frail: 0b10,
-        ..lenient(ViewMutant::ResumesView)
-    };
-    views("resumes-view", bounds);
-}
-
-/// Finds the wrong message itself. Its damage needs more steps than the bound allows.
-#[test]
-fn speaking_in_a_view_before_it_is_durable_is_found() {
-    let mut bounds = ViewBounds { crashes: 1, holds: 1, frail: 0b10, ..lenient(ViewMutant::SpeaksBeforeEntered) };
-    bounds.rules.is_strict = true;
-    views("speaks-before-entered", bounds);
+fn each_corrupted_output_violates_its_property() {
+    for (bug, property) in [
+        (OutputBug::AnnouncesOtherView, "a view number must be decided once"),
+        (OutputBug::AddsTwoMembers, "each view must be allowed to follow the one before"),
+        (OutputBug::AltersEntries, "equal viewstamps must have equal bytes"),
+        (OutputBug::ClaimsToServe, "only one run of one store may serve a view"),
+        (OutputBug::ForgetsPromise, "promise, vote and view must not be taken back"),
+        (OutputBug::VotesBeforeDurable, "a member must report only durable data"),
+    ] {
+        let rules = Rules { output_bug: Some(bug), ..Rules::strict() };
+        let bounds = ViewBounds { rules, views: 2, crashes: 0, beats: false, ..ViewBounds::default() };
+        expect_violated(property, &format!("{bug:?}"), explore(&ViewModel::new(bounds), STATES));
+    }
 }
 
 #[test]
@@ -102,15 +94,23 @@ fn without_any_rule_of_paxos_two_values_are_decided() {
     let quiet = PaxosBounds { crashes: 0, holds: 0, ..PaxosBounds::default() };
     let all = [
         (PaxosMutant::AnswersBeforePersist, PaxosBounds { crashes: 1, holds: 1, ..quiet }),
-        (PaxosMutant::VotesFinishedInstanceAgain, quiet),
-        (PaxosMutant::IgnoresIncarnations, PaxosBounds { losses: 1, ..quiet }),
-        (PaxosMutant::ChoosesFreely, quiet),
-        (PaxosMutant::QuorumOfOne, quiet),
-        (PaxosMutant::AllOwnRoundZero, PaxosBounds { owner: Some(1), ..quiet }),
-        (PaxosMutant::RepeatsRoundZero, PaxosBounds { owner: Some(1), ..quiet }),
+        (PaxosMutant::HidesVotes, quiet),
+        (PaxosMutant::KeepsIncarnation, PaxosBounds { losses: 1, ..quiet }),
     ];
     for (mutant, bounds) in all {
         let bounds = PaxosBounds { is_strict: false, mutant: Some(mutant), ..bounds };
-        expect_found(&format!("{mutant:?}"), explore(&PaxosModel { bounds }, STATES));
+        let report = explore(&PaxosModel { bounds }, STATES);
+        expect_violated("an instance must decide one decree", &format!("{mutant:?}"), report);
+    }
+}
+
+#[test]
+fn a_paxos_node_whose_records_do_not_fit_its_answers_is_found() {
+    for (mutant, property) in [
+        (PaxosMutant::AnswersBeforePersist, "a promise was sent before it was stored"),
+        (PaxosMutant::ForgetsPromise, "a promise or a vote is taken back"),
+    ] {
+        let bounds = PaxosBounds { crashes: 0, holds: 0, mutant: Some(mutant), ..PaxosBounds::default() };
+        expect_violated(property, &format!("{mutant:?}"), explore(&PaxosModel { bounds }, STATES));
     }
 }

@@ -103,7 +103,7 @@ impl World {
             for (user, state) in it.users.iter().enumerate() {
                 for (name, grant) in state.guards() {
                     let is_valid = !opened.session.valid_for(name, grant, clocks).is_zero();
-                    seen.sees(now, (client, user), opened.session.id(), (name, grant), is_valid);
+                    seen.sees(now, (client, user), opened.session.id(), (name, self.mutation.shown(grant)), is_valid);
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! Invariants of every run, one per file.
+//! Invariants of every run, one per file. Each file needs an injected bug in `../mutation.rs` that it catches.
 //!
 //! - A view number is decided once. Its parent is the view before (S1, Paxos): `views`.
 //! - Every in-sync set is a majority (S6): `views`.
@@ -125,6 +125,8 @@ pub struct Violation {
     pub rule: &'static str,
     /// What was observed.
     pub detail: String,
+    /// The source file that has reported it.
+    pub checker: &'static str,
 }
 
 impl Violation {
@@ -137,8 +139,9 @@ impl Violation {
         Violation::new(Violation::BEYOND_GUARANTEES, detail)
     }
 
+    #[track_caller]
     pub(crate) fn new(rule: &'static str, detail: String) -> Self {
-        Violation { rule, detail }
+        Violation { rule, detail, checker: std::panic::Location::caller().file() }
     }
 }
 
@@ -146,6 +149,7 @@ impl Violation {
 pub(crate) type Check = Result<(), Violation>;
 
 /// Reports a violation of the rule unless it holds.
+#[track_caller]
 fn ensure(holds: bool, rule: &'static str, detail: impl FnOnce() -> String) -> Check {
     if holds { Ok(()) } else { Err(Violation::new(rule, detail())) }
 }

@@ -218,7 +218,8 @@ impl World {
         }
         match &self.locks.clients[client].state {
             State::Opening(opener) if opener.line == Some(id) => self.on_packet_while_opening(client, id, packet),
-            State::Open(_) => {
+            State::Open(opened) => {
+                let packet = self.mutation.received(packet, opened.suspended, self.now);
                 self.check_dead_guards(client)?;
                 return self.on_packet_of_session(client, id, packet);
             }

@@ -10,6 +10,7 @@
 //! The simulator replaces only threads, connections, timers and hooks.
 
 mod attaching;
+mod broken_client;
 mod calls;
 pub(crate) mod client;
 mod clock;
@@ -45,6 +46,7 @@ use lock_protocol::{LockName, RecoveryToken, Refusal, SessionId};
 
 use super::super::invariants::{Check, Run};
 use super::super::world::{Event, World};
+pub(crate) use broken_client::ClientBug;
 use calls::{Asking, CallAnswer, CallId, Calls};
 pub(crate) use client::LockClient;
 pub(crate) use edge::Edge;

@@ -213,6 +213,12 @@ impl World {
         match effect {
             ClientEffect::Clerk(effect) => return self.on_clerk_effect(client, effect),
             ClientEffect::Recover(effect) => self.on_recovery_effect(client, effect),
+            ClientEffect::Flush(call) if self.mutation.skips_revoke_hook() => {
+                let it = &self.locks.clients[client];
+                if let Some(opened) = it.opened() {
+                    call.end(&opened.session, it.clock.read(self.now));
+                }
+            }
             ClientEffect::Flush(call) => {
                 let run = self.locks.clients[client].run;
                 let wait = self.dice.between(self.plan.locks.flush_us);

@@ -268,7 +268,7 @@ impl World {
         let (now, it) = (self.now, &mut self.locks.clients[client]);
         let UserState::Has(held) = &mut it.users[user].state else { return };
         for held in held.guards.iter_mut().filter(|_| user.is_multiple_of(2)) {
-            let left_ns = held.guard.valid_for().as_nanos() as u64;
+            let left_ns = self.mutation.valid_for(&held.guard).as_nanos() as u64;
             if left_ns > 0 {
                 held.promised_until = now + it.clock.until(now, it.clock.read(now).boot_ns + left_ns);
             } else if held.promised_until > now {

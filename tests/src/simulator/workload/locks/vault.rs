@@ -9,6 +9,7 @@ use lock_protocol::{FencingToken, LockName, SessionId};
 
 use super::{ClientRun, LockEvent};
 use crate::simulator::invariants::{Check, Violation};
+use crate::simulator::mutation::Bug;
 use crate::simulator::world::{Event, World};
 
 /// The counter of one lock.
@@ -85,7 +86,8 @@ impl World {
         let Some(vault) = self.locks.vaults.get_mut(&ask.name) else { return Ok(None) };
         let note = [20, ask.token.0, vault.value];
         self.trace.note(self.now, note, || format!("  the store of {} is asked: {ask:?}", ask.name));
-        if vault.seen.is_some_and(|(seen, _)| ask.token < seen) {
+        let is_stale = vault.seen.is_some_and(|(seen, _)| ask.token < seen);
+        if is_stale && !self.mutation.is(Bug::UnfencedResource) {
             let what =
                 if ask.write.is_some() { "writes stopped by their token" } else { "reads stopped by their token" };
             self.invariants.counters.hit(what);
