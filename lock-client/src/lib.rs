@@ -176,8 +176,6 @@ pub mod cores;
 mod error;
 mod fork;
 pub mod library;
-#[doc(hidden)]
-pub mod mutant;
 mod refusal_class;
 mod shell;
 

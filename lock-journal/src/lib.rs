@@ -50,8 +50,6 @@ mod folder;
 mod format;
 mod journal;
 mod log;
-#[doc(hidden)]
-pub mod mutant;
 mod objects;
 mod probe;
 mod replay;

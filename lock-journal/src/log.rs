@@ -12,7 +12,6 @@ use object_store::path::Path;
 
 use crate::error::Error;
 use crate::format::SEAL;
-use crate::mutant::{self, Mutant};
 use crate::storage::{Storage, numbered};
 
 /// Maximum size of a transaction's log entry, which contains the changed objects' names and values.
@@ -81,7 +80,7 @@ impl Log {
     /// Deletes entries whose objects are written. The entry `numbers.end` must exist already (J5).
     /// Returns false, and deletes nothing, if another client is sealing the log.
     pub(crate) async fn trim(&self, numbers: Range<u64>) -> Result<bool, Error> {
-        if self.storage.read(&self.closing()).await?.is_some() && !mutant::is(Mutant::TrimsWhileClosing) {
+        if self.storage.read(&self.closing()).await?.is_some() {
             return Ok(false);
         }
         self.delete(numbers).await.map(|()| true)

@@ -6,7 +6,6 @@ use object_store::path::Path;
 
 use crate::error::Error;
 use crate::format::{Object, decode, encode, escape, is_intact};
-use crate::mutant::{self, Mutant};
 use crate::storage::{Storage, numbered};
 
 fn directory(storage: &Storage, name: &str) -> Result<Path, Error> {
@@ -28,13 +27,10 @@ pub(crate) async fn load(storage: &Storage, name: &str) -> Result<Object, Error>
 /// Writes a logged version, unless the object has a later one. Then deletes the older
 /// versions. This needs no lock: if a greater version appears meanwhile, it hides the new file, and
 /// the next write deletes it.
-pub(crate) async fn store(storage: &Storage, name: &str, mut object: Object) -> Result<(), Error> {
+pub(crate) async fn store(storage: &Storage, name: &str, object: Object) -> Result<(), Error> {
     let directory = directory(storage, name)?;
     let mut versions = storage.numbers(&directory).await?;
     let stored = versions.last().copied().unwrap_or(0);
-    if mutant::is(Mutant::IgnoresVersions) {
-        object.version = object.version.max(stored + 1);
-    }
     if stored >= object.version {
         versions.pop();
     }

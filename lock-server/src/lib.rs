@@ -35,7 +35,6 @@
 mod core;
 #[cfg(test)]
 mod error_spec;
-pub mod mutant;
 mod shell;
 
 pub use crate::core::{machine, primary};

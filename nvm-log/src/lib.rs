@@ -95,7 +95,6 @@
 
 mod core;
 pub mod medium;
-pub mod mutant;
 mod shell;
 pub mod sim;
 

@@ -75,11 +75,11 @@ impl<V: Decree> Durable<V> {
     }
 
     /// Phase 2b: votes for `value` in `ballot` unless a higher ballot is promised.
-    pub(crate) fn vote(&mut self, ballot: Ballot, value: &V, check_two_values: bool) -> VoteAnswer {
+    pub(crate) fn vote(&mut self, ballot: Ballot, value: &V) -> VoteAnswer {
         if let Some(higher) = self.promised.filter(|&promised| promised > ballot) {
             return VoteAnswer::Refused(higher);
         }
-        if check_two_values && self.vote.as_ref().is_some_and(|vote| vote.ballot == ballot && vote.value != *value) {
+        if self.vote.as_ref().is_some_and(|vote| vote.ballot == ballot && vote.value != *value) {
             return VoteAnswer::TwoValues;
         }
         self.hear_of(ballot);

@@ -89,7 +89,6 @@ mod acceptor;
 mod ballot;
 mod decree;
 mod message;
-pub mod mutant;
 mod node;
 mod proposer;
 
@@ -98,12 +97,3 @@ pub use ballot::{Ballot, MAX_ROUND, NodeId, Sender};
 pub use decree::{Decree, MAX_ACCEPTORS};
 pub use message::{Effects, Message, Vote};
 pub use node::{Node, ProposeError};
-
-#[cfg(test)]
-extern crate self as paxos;
-#[cfg(test)]
-#[path = "../tests/plan/mod.rs"]
-mod plan;
-#[cfg(test)]
-#[path = "../tests/world/mod.rs"]
-mod world;

@@ -21,7 +21,6 @@ use crate::acceptor::{Durable, VoteAnswer};
 use crate::ballot::{Ballot, MAX_ROUND, NodeId, Sender};
 use crate::decree::{Decree, check_child};
 use crate::message::{Effects, Message, Vote};
-use crate::mutant::{self, Mutant};
 use crate::proposer::{Attempt, Phase};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -102,7 +101,7 @@ impl<V: Decree> Node<V> {
     /// # Errors
     /// See [`ProposeError`].
     pub fn propose(&mut self, value: V) -> Result<Effects<V>, ProposeError> {
-        if !self.takes_part() {
+        if !self.is_acceptor() {
             return Err(ProposeError::NotEligible);
         }
         check_child(&self.durable.last, &value).map_err(ProposeError::InvalidValue)?;
@@ -112,17 +111,13 @@ impl<V: Decree> Node<V> {
             return Err(ProposeError::NotEligible);
         }
         // A node that has lost its store can repeat a round, so the incarnation keeps its ballots distinct.
-        let incarnation = if mutant::is(Mutant::ReusesBallotAfterRebirth) { 0 } else { self.incarnation };
-        let ballot = Ballot { round, proposer: self.node, incarnation };
+        let ballot = Ballot { round, proposer: self.node, incarnation: self.incarnation };
 
         // The node promises its own ballot first. That promise is stored, so no restart can use the ballot again.
         // `vote` is the node's latest vote in this instance, if it has one.
         let vote = self.durable.promise(ballot).expect("its round is higher than all promised ones");
         let mut attempt = Attempt::new(ballot, value.clone());
-        // Only under a mutant does `takes_part` admit a node that is not an acceptor. Its promise must not count.
-        if self.is_acceptor() {
-            attempt.count_promise(self.node, vote);
-        }
+        attempt.count_promise(self.node, vote);
         self.attempt = Some(attempt);
 
         // No ballot is lower than round 0, so there is no earlier vote to ask for. Phase 1 is skipped.
@@ -139,9 +134,8 @@ impl<V: Decree> Node<V> {
     /// The last decree can name one acceptor as the owner of round 0. The owner's first proposal is also its first
     /// promise, which it stores before it sends the value. So it cannot use round 0 twice.
     fn may_use_round_zero(&self) -> bool {
-        let is_owner = self.durable.last.round_zero_owner() == Some(self.node) || mutant::is(Mutant::AllOwnRoundZero);
-        let repeats = |promised: Ballot| promised.round == 0 && mutant::is(Mutant::RepeatsRoundZero);
-        is_owner && self.is_acceptor() && self.durable.promised.is_none_or(repeats)
+        let is_owner = self.durable.last.round_zero_owner() == Some(self.node);
+        is_owner && self.durable.promised.is_none()
     }
 
     /// Sends the current message again to all acceptors that have not answered. Call it every few
@@ -190,7 +184,7 @@ impl<V: Decree> Node<V> {
 
         let open = self.durable.open_instance();
         if instance < open {
-            return self.on_finished_instance(from, message);
+            return self.tell_last(from);
         }
         if instance > open {
             // The sender knows a decree that this node has missed. `false` says that no state must be stored first.
@@ -200,7 +194,7 @@ impl<V: Decree> Node<V> {
         // Only the acceptors of the last decree take part, and only if both sides mean the same decree. A round above
         // `MAX_ROUND` comes from a damaged message. Accepting it would leave no higher round for other attempts.
         let same_chain = parent == self.durable.last.hash();
-        if !same_chain || !self.takes_part() || !self.may_send(from, &message) || ballot.round > MAX_ROUND {
+        if !same_chain || !self.is_acceptor() || !self.may_send(from, &message) || ballot.round > MAX_ROUND {
             return Effects::none();
         }
 
@@ -243,19 +237,12 @@ impl<V: Decree> Node<V> {
         }
     }
 
-    fn on_finished_instance(&mut self, from: Sender, message: Message<V>) -> Effects<V> {
-        match mutant::second_vote(message) {
-            Some(vote) => send(from, vote, true),
-            None => self.tell_last(from),
-        }
-    }
-
     fn on_prepare(&mut self, from: Sender, ballot: Ballot) -> Effects<V> {
         let (instance, parent) = (self.durable.open_instance(), self.durable.last.hash());
         match self.durable.promise(ballot) {
             Ok(vote) => {
                 self.note_own_refusal(ballot);
-                send(from, Message::Promise { instance, parent, ballot, vote }, self.stores_answers())
+                send(from, Message::Promise { instance, parent, ballot, vote }, true)
             }
             Err(promised) => send(from, Message::Refused { instance, parent, ballot, promised }, false),
         }
@@ -266,12 +253,11 @@ impl<V: Decree> Node<V> {
             return Effects::none();
         }
         let (instance, parent) = (self.durable.open_instance(), self.durable.last.hash());
-        let check_two_values = !mutant::is(Mutant::ReusesBallotAfterRebirth);
-        match self.durable.vote(ballot, value, check_two_values) {
+        match self.durable.vote(ballot, value) {
             VoteAnswer::Voted => {
                 self.note_own_refusal(ballot);
                 let value_hash = value.hash();
-                send(from, Message::Accepted { instance, parent, ballot, value_hash }, self.stores_answers())
+                send(from, Message::Accepted { instance, parent, ballot, value_hash }, true)
             }
             VoteAnswer::Refused(promised) => send(from, Message::Refused { instance, parent, ballot, promised }, false),
             VoteAnswer::TwoValues => Effects::none(),
@@ -310,10 +296,9 @@ impl<V: Decree> Node<V> {
     /// Continues the current attempt as far as the counted answers allow.
     fn advance(&mut self) -> Effects<V> {
         let quorum = self.quorum();
-        let free_choice = mutant::is(Mutant::ChoosesFreely);
         let Some(attempt) = &self.attempt else { return Effects::none() };
         let mut effects = Effects::none();
-        if let Some(value) = attempt.value_to_put_forward(quorum, free_choice) {
+        if let Some(value) = attempt.value_to_put_forward(quorum) {
             self.put_forward(value);
             effects = self.retransmit();
         }
@@ -326,14 +311,13 @@ impl<V: Decree> Node<V> {
     /// Phase 2a. The value is stored before the Accept messages are sent. So is the node's own
     /// vote, unless its acceptor has promised a higher ballot in the meantime.
     fn put_forward(&mut self, value: V) {
-        let (is_acceptor, has_one_value) = (self.is_acceptor(), !mutant::is(Mutant::RepeatsRoundZero));
         let attempt = self.attempt.as_mut().expect("advance() calls this with an attempt");
         let ballot = attempt.ballot;
         let before = self.durable.proposal.as_ref().map(|own| own.ballot);
-        assert!(before < Some(ballot) || !has_one_value, "ballot {ballot:?} has a value already");
+        assert!(before < Some(ballot), "ballot {ballot:?} has a value already");
         attempt.put_forward(value.clone());
         self.durable.proposal = Some(Vote { ballot, value: value.clone() });
-        if is_acceptor && self.durable.vote(ballot, &value, has_one_value) == VoteAnswer::Voted {
+        if self.durable.vote(ballot, &value) == VoteAnswer::Voted {
             attempt.count_vote(self.node, value.hash());
         }
     }
@@ -367,28 +351,18 @@ impl<V: Decree> Node<V> {
     fn may_send(&self, from: Sender, message: &Message<V>) -> bool {
         match message {
             Message::Prepare { ballot, .. } | Message::Accept { ballot, .. } => {
-                (self.is_listed(from) && ballot.is_owned_by(from)) || mutant::is(Mutant::ReusesBallotAfterRebirth)
+                self.is_listed(from) && ballot.is_owned_by(from)
             }
             _ => self.is_listed(from),
         }
     }
 
-    fn takes_part(&self) -> bool {
-        self.is_acceptor() || mutant::is(Mutant::ReusesBallotAfterRebirth)
-    }
-
     fn is_listed(&self, who: Sender) -> bool {
-        (self.durable.last.acceptors().iter()).any(|&(node, incarnation)| {
-            node == who.node && (incarnation == who.incarnation || mutant::is(Mutant::IgnoresIncarnations))
-        })
+        self.durable.last.acceptors().contains(&(who.node, who.incarnation))
     }
 
     fn quorum(&self) -> usize {
-        if mutant::is(Mutant::QuorumOfOne) { 1 } else { self.durable.last.quorum().max(1) }
-    }
-
-    fn stores_answers(&self) -> bool {
-        !mutant::is(Mutant::AnswersBeforePersist)
+        self.durable.last.quorum().max(1)
     }
 }
 

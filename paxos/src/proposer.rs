@@ -72,15 +72,15 @@ impl<V: Decree> Attempt<V> {
         }
     }
 
-    /// The value for this ballot, once a quorum has promised. `free_choice` is an injected bug that ignores votes.
-    pub(crate) fn value_to_put_forward(&self, quorum: usize, free_choice: bool) -> Option<V> {
+    /// The value for this ballot, once a quorum has promised.
+    pub(crate) fn value_to_put_forward(&self, quorum: usize) -> Option<V> {
         let Phase::Prepare { own, highest } = &self.phase else { return None };
         if self.granted.len() < quorum {
             return None;
         }
         match highest {
-            Some(vote) if !free_choice => Some(vote.value.clone()),
-            _ => Some(own.clone()),
+            Some(vote) => Some(vote.value.clone()),
+            None => Some(own.clone()),
         }
     }
 

@@ -4,12 +4,12 @@
 mod plan;
 mod world;
 
-use world::Seen;
+use world::{Bug, Seen};
 
 fn run_seeds(nodes: u64, seeds: std::ops::Range<u64>) -> Seen {
     let mut total = Seen::default();
     for seed in seeds {
-        let seen = match world::run(seed, nodes) {
+        let seen = match world::run(seed, nodes, None) {
             Ok(seen) => seen,
             Err(broken) => panic!("seed {seed}, {nodes} nodes: {broken}"),
         };
@@ -48,4 +48,12 @@ fn five_nodes_with_faults_decide_one_decree_per_instance_and_continue_after_them
 fn one_or_two_nodes_with_faults_decide_one_decree_per_instance() {
     run_seeds(1, 0..1_000);
     run_seeds(2, 0..1_000);
+}
+
+#[test]
+fn injected_bugs_are_caught() {
+    for bug in [Bug::AnswersBeforePersist, Bug::HidesVotes, Bug::KeepsIncarnation] {
+        let is_caught = (0..10_000).any(|seed| world::run(seed, 3, Some(bug)).is_err());
+        assert!(is_caught, "{bug:?} is not caught");
+    }
 }

@@ -29,20 +29,20 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("bug-switch", &[]),
     ("wire", &[]),
     ("daemon", &["wire"]),
-    ("nvm-log", &["bug-switch"]),
-    ("paxos", &["bug-switch"]),
+    ("nvm-log", &[]),
+    ("paxos", &[]),
     ("lock-protocol", &["wire"]),
     ("rsm", &["bug-switch", "paxos", "nvm-log", "wire"]),
     ("rsm-service", &["daemon", "rsm", "wire"]),
-    ("lock-client", &["bug-switch", "lock-protocol", "wire"]),
-    ("lock-server", &["bug-switch", "rsm", "rsm-service", "lock-protocol", "wire"]),
+    ("lock-client", &["lock-protocol", "wire"]),
+    ("lock-server", &["rsm", "rsm-service", "lock-protocol", "wire"]),
     ("lock-http", &["daemon", "lock-client", "wire"]),
-    ("lock-journal", &["bug-switch", "lock-client", "wire"]),
+    ("lock-journal", &["lock-client", "wire"]),
     ("lockctl", &["daemon", "lock-client", "lock-http", "wire"]),
     ("plumeria", &["lock-client", "wire"]),
     ("plumeria-node", &["lock-client", "plumeria"]),
     ("plumeria-python", &["lock-client", "plumeria"]),
-    ("yfs", &["bug-switch", "daemon", "lock-client", "lock-server", "rsm", "rsm-service", "wire"]),
+    ("yfs", &["daemon", "lock-client", "lock-server", "rsm", "rsm-service", "wire"]),
     (
         "plumeria-tests",
         &["wire", "nvm-log", "paxos", "lock-protocol", "rsm", "lock-client", "lock-server", "lockctl", "test-cluster"],
@@ -210,10 +210,10 @@ fn code_lines(directory: &str) -> Vec<(String, String)> {
 #[test]
 fn no_product_uses_a_hidden_item_of_the_lock_client() {
     let hidden = code_lines("lock-client/src").into_iter().filter(|(_, line)| line.contains("doc(hidden)"));
-    assert_eq!(hidden.count(), 2, "only the modules `cores` and `mutant` are hidden");
+    assert_eq!(hidden.count(), 1, "only the module `cores` is hidden");
     let products = ["clients/rust", "clients/python", "clients/node", "lockctl", "lockctl/http", "lock-journal", "yfs"];
     for (location, line) in products.iter().flat_map(|product| code_lines(&format!("{product}/src"))) {
-        assert!(!line.contains("cores::") && !line.contains("lock_client::mutant"), "{location}");
+        assert!(!line.contains("cores::"), "{location}");
     }
 }
 

@@ -51,7 +51,6 @@
 mod client;
 mod model;
 mod mount;
-mod mutant;
 mod plural;
 mod program;
 mod store;

@@ -23,7 +23,6 @@ use crate::core::session::nanoseconds;
 use crate::core::session_events::{self, Stage};
 use crate::core::shared_session::{LockTable, SharedSession};
 use crate::core::wait_check::WaitCheck;
-use crate::mutant::{self, Mutant};
 
 /// As a last resort, the client leaves a server that has not answered this many keep-alives of a session.
 const UNANSWERED_MAX: usize = 8;
@@ -277,7 +276,7 @@ impl Exchange {
 
     /// A keep-alive was answered.
     pub(crate) fn on_renewed(&mut self, locks: &impl SharedSession, now: Clocks, renewed: Renewed) {
-        if session_events::on_renewed(locks, now, renewed) && !mutant::is(Mutant::TrustsCallback) {
+        if session_events::on_renewed(locks, now, renewed) {
             self.attach_ns.get_or_insert(now.boot_ns.saturating_add(nanoseconds(NOTICE_GRACE)));
         }
     }

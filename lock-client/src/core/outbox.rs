@@ -28,7 +28,6 @@ use lock_protocol::{
 
 use crate::core::queued::QueuedAcquires;
 use crate::core::tickets::{GrantKey, Tickets, Transfer};
-use crate::mutant::{self, Mutant};
 
 /// Most submissions of a session in flight. More than one hides the round trip, and a small number
 /// lets batches grow under load.
@@ -107,15 +106,9 @@ impl Outbox {
 
     /// Puts a command in, and returns its number.
     pub fn send(&mut self, command: Command) -> RequestNumber {
-        while mutant::is(Mutant::ReusesNumbers) && self.unanswered.contains_key(&RequestNumber(self.next_number)) {
-            self.next_number += 1;
-        }
         let number = RequestNumber(self.choose_number(&command));
         self.next_number = self.next_number.max(number.0 + 1);
-        debug_assert!(
-            number >= self.floor() || self.unanswered.is_empty() || mutant::is_any(),
-            "the floor never falls"
-        );
+        debug_assert!(number >= self.floor() || self.unanswered.is_empty(), "the floor never falls");
         self.unanswered.insert(number, command);
         self.unsent.insert(number);
         number
@@ -316,9 +309,6 @@ impl Outbox {
         let ids: Vec<BatchId> = self.batches.keys().copied().collect();
         for id in ids {
             self.on_unanswered(id);
-        }
-        if mutant::is(Mutant::ReusesNumbers) {
-            self.next_number = self.next_number.saturating_sub(8).max(1);
         }
     }
 }

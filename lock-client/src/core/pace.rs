@@ -10,7 +10,6 @@ use wire::route::DIAL_TIMEOUT_MAX;
 
 use crate::core::connection::Origin;
 use crate::core::session::{DEFAULT_LEASE, SILENCE_MAX, Session};
-use crate::mutant::{self, Mutant};
 
 /// The spread is at most the shortest lease divided by this number.
 const SPREAD_PART: u32 = 5;
@@ -71,7 +70,7 @@ impl Pace {
     }
 
     pub(crate) fn spread(&self) -> Duration {
-        if mutant::is(Mutant::Stampedes) { Duration::ZERO } else { self.announced.min(self.lease / SPREAD_PART) }
+        self.announced.min(self.lease / SPREAD_PART)
     }
 
     /// This client's part of the spread.

@@ -14,7 +14,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use lock_protocol::{Command, FencingToken, LockName, Outcome, PermitSize, Request, RequestNumber};
 
 use crate::core::outbox::Outbox;
-use crate::mutant::{self, Mutant};
 
 /// What the client knows of a permit.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,14 +81,13 @@ impl<W> Permits<W> {
     pub(crate) fn end(&mut self, acquire: RequestNumber, outbox: &mut Outbox) -> Option<Release> {
         let Wanted { name, state, .. } = self.wanted.remove(&acquire)?;
         outbox.queued.remove(acquire, &name);
-        let is_forgotten = state == PermitState::Queued && mutant::is(Mutant::ForgetsQueuedPermit);
-        if state == PermitState::Full || outbox.withdraw(acquire) || is_forgotten {
+        if state == PermitState::Full || outbox.withdraw(acquire) {
             return None;
         }
         let release = (name.clone(), outbox.send(Command::ReleasePermit { name, acquire }));
         self.releases.insert(acquire, release.clone());
         self.releases_by_name.insert(release.clone());
-        debug_assert!(self.releases.len() == self.releases_by_name.len() || mutant::is_any());
+        debug_assert!(self.releases.len() == self.releases_by_name.len());
         Some(release)
     }
 
@@ -150,9 +148,6 @@ impl<W> Permits<W> {
     /// permit, and otherwise the waker of its user, if the user waits.
     pub(crate) fn on_forced(&mut self, acquire: RequestNumber, outbox: &mut Outbox) -> Option<Option<W>> {
         let wanted = self.wanted.get_mut(&acquire)?;
-        if mutant::is(Mutant::IgnoresForcedPermit) {
-            return None;
-        }
         outbox.queued.remove(acquire, &wanted.name);
         let before = std::mem::replace(&mut wanted.state, PermitState::Forced);
         (before != PermitState::Forced).then(|| wanted.waker.take())
@@ -199,7 +194,7 @@ impl<W> Permits<W> {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use super::*;
 
     const GRANTED: PermitState = PermitState::Granted { token: FencingToken(9), slot: 1 };
@@ -235,7 +230,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    pub(crate) fn l34_a_user_that_stops_waiting_releases_its_permit_unless_the_server_cannot_have_it() {
+    fn l34_a_user_that_stops_waiting_releases_its_permit_unless_the_server_cannot_have_it() {
         let mut script = Script::default();
         let unsent = script.acquire(true);
         assert_eq!(script.end(unsent), None);
@@ -269,7 +264,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    pub(crate) fn l23_a_forced_permit_stays_forced_when_its_grant_arrives_later() {
+    fn l23_a_forced_permit_stays_forced_when_its_grant_arrives_later() {
         let mut script = Script::default();
         let acquire = script.acquire(true);
         script.permits.on_forced(acquire, &mut script.outbox);

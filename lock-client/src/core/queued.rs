@@ -4,8 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lock_protocol::{Command, LockName, Request, RequestNumber};
 
-use crate::mutant::{self, Mutant};
-
 /// The locks of a set have the same number, and each is repeated alone.
 type Key = (RequestNumber, LockName);
 
@@ -51,9 +49,6 @@ impl QueuedAcquires {
 
     /// Takes the oldest acquire that has to be repeated.
     pub(crate) fn next_due(&mut self) -> Option<Request> {
-        if mutant::is(Mutant::NeverAsksAgain) {
-            self.due.clear();
-        }
         let key = self.due.pop_first()?;
         Some(Request { number: key.0, command: self.all.get(&key)?.clone() })
     }

@@ -24,7 +24,6 @@ use std::time::Duration;
 use lock_protocol::{KeepAlive, LEASE_MAX, LEASE_MIN, Opened, RequestNumber, SessionId, lease_margin, tick_interval};
 
 use crate::core::clock::Clocks;
-use crate::mutant::{self, Mutant};
 
 /// The lease of a client that asks for no other.
 pub(crate) const DEFAULT_LEASE: Duration = Duration::from_secs(15);
@@ -73,8 +72,8 @@ impl Session {
         if !(LEASE_MIN..=LEASE_MAX).contains(&lease) {
             return None;
         }
-        let margin = if mutant::is(Mutant::NoMargin) { Duration::ZERO } else { lease_margin(lease) };
-        let (lease_ns, margin_ns) = (nanoseconds(lease), nanoseconds(margin));
+        let lease_ns = nanoseconds(lease);
+        let margin_ns = nanoseconds(lease_margin(lease));
         Some(Session {
             id: opened.session,
             lease_ns,
@@ -147,20 +146,12 @@ impl Session {
         // A deadline that has passed unnoticed must end the guards before the lease is extended (L10).
         let mut change = self.on_time(now);
 
-        // The stamp stays as it is, unless a test has switched on this injected bug.
-        let stamp = match self.sent.last_key_value() {
-            Some((&newest, _)) if mutant::is(Mutant::AnyStamp) => newest,
-            _ => stamp,
-        };
         let Some(sent) = self.sent.get(&stamp).copied() else { return change };
         self.on_answered(now.boot_ns.saturating_sub(sent.boot_ns));
         // Only later keep-alives can extend the lease further.
         self.sent = self.sent.split_off(&(stamp + 1));
 
-        // The lease counts from the sending, because the server cannot have renewed it earlier (L2). Two injected bugs
-        // count from the answer instead.
-        let has_bug = mutant::is(Mutant::LeaseFromAnswer) || (!self.live && mutant::is(Mutant::GraceIgnoresExpiry));
-        let sent = if has_bug { now } else { sent };
+        // The lease counts from the sending, because the server cannot have renewed it earlier (L2).
         debug_assert!(sent.boot_ns <= now.boot_ns, "a lease must not begin in the future (L2)");
         let deadline_ns = sent.boot_ns.saturating_add(self.lease_ns - self.margin_ns);
         if deadline_ns >= self.deadline_ns {
@@ -257,7 +248,7 @@ pub(crate) fn nanoseconds(duration: Duration) -> u64 {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use super::*;
 
     const SECOND: u64 = 1_000_000_000;
@@ -273,7 +264,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    pub(crate) fn l2_a_lease_counts_from_the_sending_of_the_stamp_that_was_answered() {
+    fn l2_a_lease_counts_from_the_sending_of_the_stamp_that_was_answered() {
         let mut session = session();
         assert_eq!(session.deadline_ns(), 109 * SECOND);
         let lost = session.keep_alive(at(101), RequestNumber(1));

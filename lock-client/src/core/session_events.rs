@@ -11,7 +11,6 @@ use crate::core::cache::reuse::Caching;
 use crate::core::clock::Clocks;
 use crate::core::session::LeaseChange;
 use crate::core::shared_session::{LockTable, PermitEvents, SharedSession};
-use crate::mutant::{self, Mutant};
 
 /// How far a session's end has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -99,7 +98,7 @@ pub(crate) fn on_renewed(locks: &impl SharedSession, now: Clocks, renewed: Renew
 }
 
 fn on_lease_change(locks: &impl SharedSession, change: LeaseChange) {
-    if change.suspended && !mutant::is(Mutant::ResumeRevivesGuards) {
+    if change.suspended {
         locks.end_term();
         locks.tell(SessionEvent::Suspended);
     }

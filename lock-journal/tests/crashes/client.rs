@@ -6,7 +6,7 @@
 //! | `commit a=1 b=` | `ok`, after it has set `a` and deleted `b` |
 //! | `begin a=1`, later `end` | `ok` for each; a commit in two steps |
 //! | `read a b` | `a=1 b=` |
-//! | `break POINT`, `bug NAME` | `ok` |
+//! | `break POINT` | `ok` |
 //! | `resume` | none |
 //! | `teller` | the output of the example |
 
@@ -17,7 +17,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use lock_client::{Builder, LockClient};
-use lock_journal::{Error, Journal, Transaction, mutant};
+use lock_journal::{Error, Journal, Transaction};
 use parking_lot::Mutex;
 use rustix::process::Signal;
 use test_cluster::DEADLINE;
@@ -175,7 +175,6 @@ impl Process {
             }
             "read" => return read(self.journal(), rest).await,
             "break" => self.store.arm(rest),
-            "bug" => mutant::switch_on(mutant::MUTANTS.iter().find(|(name, _)| *name == rest).map(|(_, bug)| *bug)),
             _ => panic!("unknown command {command}"),
         }
         Ok("ok".to_owned())

@@ -78,28 +78,19 @@ pub(crate) fn the_slower_of_two_recovering_clients_changes_nothing(setup: Setup)
 }
 
 /// A client of a new cluster has listed the log of a living client of the old cluster. That client
-/// appends and trims. Returns its answer to a last commit, and what the new client reads.
-fn append_and_trim_while_sealed(setup: &mut Setup, bug: &str) -> (String, String) {
-    let old = Client::open(setup, LONG_LEASE);
-    old.run(&format!("bug {bug}"));
+/// appends and trims.
+pub(crate) fn a_log_that_grows_while_it_is_sealed_is_replayed_completely(mut setup: Setup) {
+    let old = Client::open(&setup, LONG_LEASE);
     old.run("commit a=1");
     let _old_servers = setup.replace_servers();
-    let new = Client::start(setup, &setup.name, LONG_LEASE);
+    let new = Client::start(&setup, &setup.name, LONG_LEASE);
     new.stop("before put 00000001", "open");
     old.run("commit a=2");
     old.run("commit a=3");
     old.ask("flush");
-    let answer = old.ask("commit a=4");
+    assert_eq!(old.ask("commit a=4"), "Ended");
     assert_eq!(new.ask("resume"), "ok");
-    (answer, new.ask("read a"))
-}
-
-pub(crate) fn a_log_that_grows_while_it_is_sealed_is_replayed_completely(mut setup: Setup) {
-    assert_eq!(append_and_trim_while_sealed(&mut setup, "none"), ("Ended".into(), "a=3".into()));
-}
-
-pub(crate) fn trimming_while_the_log_is_sealed_loses_a_commit(mut setup: Setup) {
-    assert_eq!(append_and_trim_while_sealed(&mut setup, "trims-while-closing"), ("ok".into(), "a=3".into()));
+    assert_eq!(new.ask("read a"), "a=3");
 }
 
 /// Lets a short lease run out. Its session lives on, because the servers do not count their own outage.

@@ -68,10 +68,9 @@ pub(crate) fn a_crash_of_the_recovering_client_during_its_cleanup_loses_nothing(
 }
 
 /// Client 1 deletes d/f, client 2 creates it again, and client 1 dies. Client 3 replays the log of
-/// client 1 while client 2 has the lock of d. Returns what client 3 reads afterwards.
-fn delete_create_and_replay(setup: &Setup, bug: &str) -> String {
-    let [three, two, one] = [LONG_LEASE, LONG_LEASE, SHORT_LEASE].map(|lease| Client::open(setup, lease));
-    three.run(&format!("bug {bug}"));
+/// client 1 while client 2 has the lock of d.
+pub(crate) fn a_replay_does_not_delete_a_file_that_was_created_again(setup: Setup) {
+    let [three, two, one] = [LONG_LEASE, LONG_LEASE, SHORT_LEASE].map(|lease| Client::open(&setup, lease));
     three.run("break report after delete open/");
     one.run("commit d=f d/f=old other=1");
     one.run("commit d=empty d/f=");
@@ -81,15 +80,7 @@ fn delete_create_and_replay(setup: &Setup, bug: &str) -> String {
     one.kill();
     assert_eq!(three.line(), "passed", "client 3 has replayed the log");
     two.run("end");
-    three.ask("read d d/f other")
-}
-
-pub(crate) fn a_replay_does_not_delete_a_file_that_was_created_again(setup: Setup) {
-    assert_eq!(delete_create_and_replay(&setup, "none"), "d=f d/f=new other=1");
-}
-
-pub(crate) fn a_replay_that_ignores_versions_deletes_that_file(setup: Setup) {
-    assert_eq!(delete_create_and_replay(&setup, "ignores-versions"), "d=empty d/f= other=1");
+    assert_eq!(three.ask("read d d/f other"), "d=f d/f=new other=1");
 }
 
 /// Two clients change `b` in turn, and each has a change that is only in its log.

@@ -107,7 +107,6 @@ impl Setup {
     }
 }
 
-/// Has one thread, because an injected bug is switched on for one thread.
 pub(crate) fn runtime() -> Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime")
 }

@@ -13,7 +13,6 @@ use crate::core::layout::{
 };
 use crate::core::snapshot::Stored;
 use crate::medium::{Medium, write_over};
-use crate::mutant::{self, Mutant};
 use crate::{Error, Part};
 
 /// Largest blob for [`crate::Store::set_control`] in bytes.
@@ -203,7 +202,7 @@ impl Record {
         buffer: &mut Vec<u8>,
     ) -> Result<(), Error> {
         self.encode(salt, buffer);
-        let slot = if mutant::is(Mutant::SingleControlSlot) { 0 } else { (self.sequence & 1) as usize };
+        let slot = (self.sequence & 1) as usize;
         for at in layout.controls[slot] {
             write_over(medium, at, buffer).map_err(Error::io("writing the control record"))?;
         }

@@ -9,7 +9,6 @@
 use crate::Error;
 use crate::core::layout::{Layout, checksum, is_possible_position, put, u32_at, u64_at};
 use crate::medium::{Medium, read_whole, write_over};
-use crate::mutant::{self, Mutant};
 
 const BYTES: usize = 64;
 /// Distinguishes a flush mark from a frame header, whose checksum has the same offset and length.
@@ -63,7 +62,6 @@ impl FlushMarks {
             [Some(newest), Some(other)] if newest.sequence == other.sequence.wrapping_add(1) => {
                 newest.reach.max(other.reach)
             }
-            [Some(newest), _] if mutant::is(Mutant::LoneReach) => newest.reach,
             _ => u64::MAX,
         }
     }

@@ -21,7 +21,6 @@ use crate::core::frame::{Class, HEADER, Header, length_of};
 use crate::core::layout::{Geometry, LINE, checksum};
 use crate::core::scanner::Stretch;
 use crate::medium::{Medium, write_over};
-use crate::mutant::{self, Mutant};
 use crate::{Error, Frame};
 
 /// Most bytes that are staged before they are written. It limits the buffer, and writes of this
@@ -248,13 +247,7 @@ impl LogBuffer {
     /// [`STRETCH_MAX_BYTES`].
     #[inline]
     fn add_to_index(&mut self, entry: Entry) {
-        let merged_max_bytes = if mutant::is(Mutant::RewindingTruncate) {
-            // The injected bug needs an entry for each frame.
-            0
-        } else {
-            (self.geometry.log_bytes / STRETCH_PART).min(STRETCH_MAX_BYTES)
-        };
-
+        let merged_max_bytes = (self.geometry.log_bytes / STRETCH_PART).min(STRETCH_MAX_BYTES);
         if let Some(last) = self.entries.back_mut()
             && last.end == entry.position
             && last.position >= self.skipped_end
@@ -348,26 +341,11 @@ impl LogBuffer {
 
     /// Appends a frame that drops every op after this one.
     pub(crate) fn truncate_after(&mut self, medium: &mut impl Medium, op: u64) -> Result<(), Error> {
-        if mutant::is(Mutant::RewindingTruncate) {
-            return self.rewind(medium, op);
-        }
         if self.room() < LINE {
             return Err(Error::Full { need_bytes: LINE, free_bytes: self.room() });
         }
         let header = Header { first_op: op + 1, view: self.last.0, ..self.header(Class::Truncation) };
         self.stage(medium, header, &[])
-    }
-
-    /// An injected bug: truncates by moving the tail back.
-    fn rewind(&mut self, medium: &mut impl Medium, op: u64) -> Result<(), Error> {
-        self.write_rest(medium)?;
-        while self.entries.back().is_some_and(|entry| entry.last_op > op) {
-            self.tail = self.entries.pop_back().map_or(self.tail, |entry| entry.position);
-        }
-        self.cut(op);
-        self.previous = self.entries.back().map_or(self.head.previous, |entry| entry.sum);
-        self.durable = self.durable.min(self.tail);
-        Ok(())
     }
 
     fn header(&self, class: Class) -> Header {
@@ -381,7 +359,7 @@ impl LogBuffer {
             previous: self.previous,
             position: self.tail,
             opening: self.opening,
-            durable_delta: if mutant::is(Mutant::NoFlushMark) { u32::MAX } else { durable_delta },
+            durable_delta,
             first_op: 0,
             view: 0,
             previous_view: 0,
@@ -431,7 +409,7 @@ impl LogBuffer {
     /// Writes all frames and makes them durable.
     pub(crate) fn flush(&mut self, medium: &mut impl Medium) -> Result<(), Error> {
         self.write_rest(medium)?;
-        if self.is_dirty() && !mutant::is(Mutant::NoFlush) {
+        if self.is_dirty() {
             medium.flush().map_err(Error::io("flushing the log"))?;
         }
         self.durable = self.tail;
@@ -452,9 +430,6 @@ impl LogBuffer {
         }
         if let Some(span) = self.live.front_mut() {
             span.first_op = span.first_op.max(self.head.op + 1);
-        }
-        if mutant::is(Mutant::EagerReuse) {
-            self.durable_head = self.head.position;
         }
         true
     }

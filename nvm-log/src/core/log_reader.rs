@@ -38,7 +38,6 @@ use crate::core::frame::{Class, Header};
 use crate::core::log_buffer::LogBuffer;
 use crate::core::scanner::{Link, Scanner, Signs};
 use crate::medium::Medium;
-use crate::mutant::{self, Mutant};
 use crate::{Error, Frame, Identity, SkippedFrames};
 
 /// The condition of a store when it was opened.
@@ -270,9 +269,7 @@ impl<M: Medium> Reading<'_, M> {
     /// it shows which ops were dropped. Every opening drops them again, because the bridge does not
     /// name them.
     fn jump(&mut self, link: Link) -> Result<(), Error> {
-        if let Some(last_op) = self.follows_on(link)?
-            && !(mutant::is(Mutant::BridgeForgetsTruncation) && self.scanner.bridge_at(self.log.tail()).is_some())
-        {
+        if let Some(last_op) = self.follows_on(link)? {
             cut(&mut self.frames, last_op);
             self.log.cut(last_op);
         }

@@ -17,7 +17,6 @@ use crate::core::scanner;
 use crate::core::snapshot;
 use crate::core::superblock::Superblock;
 use crate::medium::{Media, Medium};
-use crate::mutant::{self, Mutant};
 use crate::{Error, FlushMarkMode, Options, Part, SkippedFrames, Store};
 
 impl<M: Medium> Store<M> {
@@ -49,9 +48,7 @@ impl<M: Medium> Store<M> {
         }
         // The record may not be durable. It must be, before the next record overwrites the other
         // slot. Writing it again also covers an earlier flush that failed (see `write_again`).
-        if !mutant::is(Mutant::BelieveUnflushed) {
-            record.write(&mut media.store, geometry.layout, salt, &mut Vec::new())?;
-        }
+        record.write(&mut media.store, geometry.layout, salt, &mut Vec::new())?;
 
         let snapshot = read_snapshot(&media, salt, &mut record)?;
         let (scan, mut skipped) = match scan_from_index(&media.store, &superblock, &record, &marks, options)? {
@@ -61,10 +58,8 @@ impl<M: Medium> Store<M> {
         let Scan { log, mut frames, ending, scanned_frames, scanned_bytes, proven, bridges, .. } = scan;
         let left_behind_op = (log.head() != record.head).then_some(log.head().op);
         let was_fresh = is_fresh(&record, &log, &ending);
-        if !mutant::is(Mutant::BelieveUnflushed) {
-            scanner::write_again(&mut media.store, geometry, proven, log.tail())?;
-            media.store.flush().map_err(Error::io("flushing the log"))?;
-        }
+        scanner::write_again(&mut media.store, geometry, proven, log.tail())?;
+        media.store.flush().map_err(Error::io("flushing the log"))?;
 
         let outcome = outcome(&ending, record.lost, was_fresh);
         let damage = Damage::found(&ending);
@@ -103,8 +98,8 @@ impl<M: Medium> Store<M> {
     /// Makes a new opening number durable, before the first frame with that number is written.
     fn begin_opening(&mut self, options: &Options) -> Result<(), Error> {
         let detail = "the log has been opened more times than its format can count";
-        let next = self.record.opening.checked_add(1).ok_or(Error::Damaged { part: Part::Control, detail })?;
-        self.record.opening = if mutant::is(Mutant::SameOpening) { self.record.opening } else { next };
+        self.record.opening =
+            self.record.opening.checked_add(1).ok_or(Error::Damaged { part: Part::Control, detail })?;
         self.record.opening_position = self.log.tail();
         self.record.boot_id = self.media.store.boot_id();
         self.record.flushes_marks = options.witness == FlushMarkMode::Sync;
@@ -127,7 +122,7 @@ fn scan_from_index<M: Medium>(
     options: &Options,
 ) -> Result<Option<(Scan, Head)>, Error> {
     // The reason for the second condition is below. Testing it here spares such a log a scan.
-    if !options.skip_covered || (!record.bridges.is_empty() && !mutant::is(Mutant::TrustedIndex)) {
+    if !options.skip_covered || !record.bridges.is_empty() {
         return Ok(None);
     }
     let Some(start) = start_after_snapshot(record, superblock) else { return Ok(None) };
@@ -140,7 +135,7 @@ fn scan_from_index<M: Medium>(
     let has_had_damage = is_corrupt(&scan) || !scan.bridges.is_empty();
     // A caller that is short of space needs to know exactly what takes it.
     let is_half_full = scan.log.used_bytes() > superblock.geometry.log_bytes / 2;
-    if (has_had_damage && !mutant::is(Mutant::TrustedIndex)) || is_half_full {
+    if has_had_damage || is_half_full {
         return Ok(None);
     }
     Ok(Some((scan, start)))

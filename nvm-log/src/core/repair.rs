@@ -8,7 +8,6 @@ use crate::core::control::BRIDGES_MAX;
 use crate::core::layout::LINE;
 use crate::core::log_reader::Ending;
 use crate::medium::Medium;
-use crate::mutant::{self, Mutant};
 use crate::{Error, Frame, Store};
 
 /// Damage that an open store has found and that is not repaired.
@@ -51,11 +50,7 @@ impl<M: Medium> Store<M> {
 
         let position = damage.position.unwrap_or(self.log.tail());
         let bridge = self.log.lead_around(position, keep);
-        let mut appended = self.append_repair(keep, suffix);
-        if appended.is_ok() && mutant::is(Mutant::BridgeBeforeRepair) {
-            self.record.bridges.push(bridge);
-            appended = self.store_control().and_then(|()| self.media.store.flush().map_err(Error::io("flushing")));
-        }
+        let appended = self.append_repair(keep, suffix);
         self.poison_on_io(appended)?;
 
         // The new bridge also leads around all bridges that begin at or after its start.

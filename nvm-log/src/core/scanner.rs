@@ -10,7 +10,6 @@ use crate::core::control::{Bridge, Record};
 use crate::core::frame::{Class, HEADER, Header};
 use crate::core::layout::{Geometry, LINE, checksum, u32_at, u64_at};
 use crate::medium::{Medium, read_whole, read_with_gaps, write_over};
-use crate::mutant::{self, Mutant};
 
 /// Bytes read at once. They fit into a processor's cache.
 const WINDOW_BYTES: u64 = 256 << 10;
@@ -92,20 +91,16 @@ impl<'a, M: Medium> Scanner<'a, M> {
     fn header(&mut self, position: u64) -> Result<Option<(Header, u32)>, Error> {
         let (salt, geometry) = (self.salt, self.geometry);
         let bytes = self.window.bytes(position, HEADER as u64)?;
-        if u64_at(bytes, 24) != position && !mutant::is(Mutant::NoLap) {
+        if u64_at(bytes, 24) != position {
             return Ok(None);
         }
         let sum = u32_at(bytes, 0);
-        let Some(mut header) = Header::decode(salt, geometry, bytes) else { return Ok(None) };
-        header.position = position;
+        let Some(header) = Header::decode(salt, geometry, bytes) else { return Ok(None) };
         let fits = header.length() <= geometry.bytes_to_end(position) && position + header.length() <= self.end();
         Ok((self.opening_counts(&header) && fits).then_some((header, sum)))
     }
 
     fn opening_counts(&self, header: &Header) -> bool {
-        if mutant::is(Mutant::NoChain) || mutant::is(Mutant::SameOpening) {
-            return true;
-        }
         if header.position >= self.record.opening_position {
             header.opening == self.record.opening
         } else {
@@ -120,7 +115,7 @@ impl<'a, M: Medium> Scanner<'a, M> {
         }
         let Some((header, sum)) = self.header(link.position)? else { return Ok(None) };
         let chained = header.previous == link.previous && header.opening >= link.opening;
-        if !chained && !mutant::is(Mutant::NoChain) {
+        if !chained {
             return Ok(None);
         }
         self.with_body(header, sum)
@@ -157,7 +152,7 @@ impl<'a, M: Medium> Scanner<'a, M> {
         }
         let salt = self.salt;
         let body = &self.window.bytes(header.position, header.length())?[HEADER..HEADER + header.body_len as usize];
-        let is_whole = checksum(salt, body) == header.body_sum || mutant::is(Mutant::NoBodyChecksum);
+        let is_whole = checksum(salt, body) == header.body_sum;
         Ok(is_whole.then_some((header, sum, body)))
     }
 
@@ -195,10 +190,9 @@ impl<'a, M: Medium> Scanner<'a, M> {
 
     /// Finds the first line from `position` to `end` that contains its own position, as each header does.
     fn next_header_candidate(&mut self, mut position: u64, end: u64) -> Result<Option<u64>, Error> {
-        let accepts_any_position = mutant::is(Mutant::NoLap);
         while position < end {
             for line in self.window.lines(position, end)?.as_chunks::<{ LINE as usize }>().0 {
-                if u64_at(line, 24) == position || accepts_any_position {
+                if u64_at(line, 24) == position {
                     return Ok(Some(position));
                 }
                 position += LINE;

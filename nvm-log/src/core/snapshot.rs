@@ -19,7 +19,6 @@ use crate::core::error::is_full;
 use crate::core::layout::{PAGE, checksum, checksum_on, put, u32_at, u64_at};
 use crate::core::store::check_blob;
 use crate::medium::{Medium, read_whole, write_over};
-use crate::mutant::{self, Mutant};
 use crate::{Error, SnapshotMeta, Store};
 
 /// Bytes under one checksum.
@@ -146,9 +145,6 @@ impl Unfinished {
     }
 
     fn flush(&self, area: &mut impl Medium) -> Result<(), Error> {
-        if mutant::is(Mutant::SwitchBeforeSnapshot) {
-            return Ok(());
-        }
         // Some file systems report only at the flush that they are full.
         area.flush().map_err(|source| self.failed(source))
     }
@@ -314,8 +310,7 @@ impl<M: Medium> Store<M> {
 
     /// Index of the area for the next snapshot.
     fn spare(&self) -> usize {
-        let reuses_newest = mutant::is(Mutant::PartsOverNewest);
-        self.newest().map_or(0, |area| if reuses_newest { area } else { 1 - area })
+        self.newest().map_or(0, |area| 1 - area)
     }
 
     /// The newest snapshot. `None` if it is damaged or no snapshot exists.

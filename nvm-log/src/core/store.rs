@@ -18,7 +18,6 @@ use crate::core::snapshot::Unfinished;
 use crate::core::statistics::Statistics;
 use crate::core::superblock::{Identity, Superblock};
 use crate::medium::{Guarantee, Media, Medium};
-use crate::mutant::{self, Mutant};
 use crate::{Error, FlushMarkMode, Frame, Native, Options, ScrubFiles};
 
 /// Distance in bytes from the tail to the reach of a flush mark, for a large log buffer. An opening
@@ -226,9 +225,6 @@ impl<M: Medium> Store<M> {
             return Ok(());
         }
 
-        if has_new_control && mutant::is(Mutant::ControlBeforeFrames) {
-            self.store_control()?;
-        }
         self.log.flush(&mut self.media.store)?;
         if has_new_control {
             self.flush_control()?;
@@ -246,9 +242,7 @@ impl<M: Medium> Store<M> {
 
     /// Writes and flushes the control record. That frees the space and the bridges before the head that it names.
     fn flush_control(&mut self) -> Result<(), Error> {
-        if !mutant::is(Mutant::ControlBeforeFrames) {
-            self.store_control()?;
-        }
+        self.store_control()?;
         self.media.store.flush().map_err(Error::io("flushing the control record"))?;
 
         self.log.head_is_durable();
@@ -264,10 +258,9 @@ impl<M: Medium> Store<M> {
     }
 
     pub(crate) fn store_control(&mut self) -> Result<(), Error> {
-        let silent = mutant::is(Mutant::NoFlushMark);
         self.record.sequence += 1;
         self.record.head = self.log.head();
-        self.record.durable_position = if silent { 0 } else { self.log.durable() };
+        self.record.durable_position = self.log.durable();
         self.record.durable_op = self.durable_op();
         self.record.write(
             &mut self.media.store,
@@ -284,12 +277,11 @@ impl<M: Medium> Store<M> {
 
     /// Writes a flush mark that lets frames reach some distance beyond a position.
     fn store_mark(&mut self, position: u64) -> Result<(), Error> {
-        let silent = mutant::is(Mutant::NoFlushMark);
         self.unmarked_flushes = 0;
         self.mark = FlushMark {
             sequence: self.mark.sequence.wrapping_add(1),
             opening: self.record.opening,
-            durable_position: if silent { 0 } else { self.log.durable() },
+            durable_position: self.log.durable(),
             durable_op: self.durable_op(),
             control_sequence: self.record.sequence,
             reach: position + (self.log_bytes() / REACH_PART).min(REACH_MAX_BYTES),

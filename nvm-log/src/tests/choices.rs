@@ -18,7 +18,7 @@ pub(super) struct Choices {
 }
 
 impl Choices {
-    /// For the short run, and for the test of one injected bug.
+    /// For the short run, and for the tests of injected bugs.
     pub(super) const FEW: Choices =
         Choices { exhaustive_pieces: 9, exhaustive_lines: 4, header_lines: 0, random: 64, seed: 1 };
     /// For crashes during an opening, of which there are many.

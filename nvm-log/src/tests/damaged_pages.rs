@@ -7,7 +7,6 @@ use super::run::Tearing;
 use super::undo_media::UndoMedia;
 use super::{LOG_BYTES, options};
 use crate::Options;
-use crate::mutant::{self, Mutant};
 use crate::sim::{Event, Images};
 
 /// A medium and the number of a page there.
@@ -188,16 +187,11 @@ fn a_store_for_small_pages_opens_with_large_ones_and_is_refused_without_its_firs
     }
 }
 
-/// These bugs ignore checksums, positions or the durable end. The previous tests must catch them.
 #[test]
-fn injected_bugs_are_caught_with_damaged_pages() {
-    for bug in [Mutant::NoBodyChecksum, Mutant::NoLap, Mutant::NoFlushMark] {
-        let caught = mutant::with(bug, || {
-            std::panic::catch_unwind(|| {
-                let oracle = oracle(Tearing::Sectors(4096))?;
-                ALL.iter().try_for_each(|(_, damage)| damage(&oracle).map(drop))
-            })
-        });
-        assert!(!matches!(caught, Ok(Ok(()))), "{bug:?} is not caught");
+fn an_opening_that_hides_damage_is_caught() {
+    let mut oracle = oracle(Tearing::Sectors(4096)).expect("sound media");
+    oracle.hides_damage = true;
+    for (name, damage) in ALL {
+        assert!(damage(&oracle).is_err(), "{name} is not noticed");
     }
 }

@@ -11,7 +11,7 @@ use super::model::{Model, Progress};
 use super::run::{Run, Step, Tearing, text};
 use super::undo_media::UndoMedia;
 use super::{options, skipped};
-use crate::sim::{Event, cut};
+use crate::sim::{Event, Images, cut};
 use crate::{Store, StoreContents};
 
 /// Scope of a search.
@@ -73,10 +73,36 @@ pub(super) fn crash_everywhere(search: Search, steps: &[Step], then: &[Step]) ->
     let mut run = Run::format(search.tearing, &options());
     run.steps(steps)?;
     let (base, events) = run.disk.history();
+    crash_at_each_event(search, &run, base, &events, then)
+}
+
+/// The same with an injected bug: the store never flushes these media.
+pub(super) fn crash_without_flushes(search: Search, steps: &[Step], media: &[usize]) -> Result<Count, String> {
+    let mut run = Run::format(search.tearing, &options());
+    run.steps(steps).expect("the workload runs without the bug");
+    let (base, mut events) = run.disk.history();
+    for event in &mut events {
+        if let Event::Flush { which } = *event
+            && media.contains(&which)
+        {
+            // The model refers to events by their position, so an empty write takes the place of the flush.
+            *event = Event::Store { which, offset: 0, bytes: Vec::new() };
+        }
+    }
+    crash_at_each_event(search, &run, base, &events, &[])
+}
+
+fn crash_at_each_event(
+    search: Search,
+    run: &Run,
+    base: Images,
+    events: &[Event],
+    then: &[Step],
+) -> Result<Count, String> {
     let media = UndoMedia::new(base);
     let (mut count, mut visited) = (Count::default(), 0);
     let unit_bytes = search.tearing.unit_bytes();
-    walk(&media, unit_bytes, &events, |at, pieces| {
+    walk(&media, unit_bytes, events, |at, pieces| {
         let bounds = run.model.bounds(at);
         search.choices.each(pieces, |keep| {
             visited += 1;
@@ -85,7 +111,7 @@ pub(super) fn crash_everywhere(search: Search, steps: &[Step], then: &[Step]) ->
             apply_kept(&media, pieces, keep);
             let deep = visited % search.deep_every == search.choices.seed % search.deep_every;
             let checked = if deep {
-                life_after(search, &media, &run, bounds, then, &mut count)
+                life_after(search, &media, run, bounds, then, &mut count)
             } else {
                 open(&media).and_then(|found| run.model.explain(&found, bounds).map(drop))
             };

@@ -1,5 +1,5 @@
 //! Simulated crashes at every event of a workload, with every part of the unflushed data, compared
-//! with a model. The tests also inject bugs, one at a time, and check that each is caught.
+//! with a model. Injected bugs prove that the comparison can fail.
 
 #![expect(clippy::single_range_in_vec_init, reason = "an outcome lists the damaged ranges")]
 
@@ -23,15 +23,13 @@ mod skipped;
 mod undo_media;
 mod workloads;
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
 
 use test_size::short_or_long;
 
-use crate::mutant;
 use crate::{Identity, Options};
 use choices::Choices;
-use enumerator::{Count, Search, crash_everywhere};
+use enumerator::{Count, Search, crash_everywhere, crash_without_flushes};
 use run::{Step, Tearing};
 use workloads::again;
 
@@ -52,42 +50,32 @@ fn few(tearing: Tearing) -> Search {
     Search { tearing, choices: Choices::FEW, deep_every: 16 }
 }
 
-/// All checks. At least one of them must catch each injected bug.
-fn all_checks() -> Result<Count, String> {
+#[test]
+fn crashes_repairs_and_flipped_bits_lose_nothing_without_a_report() -> Result<(), String> {
     let (lines, sectors) = (few(Tearing::Lines), few(Tearing::Sectors(512)));
-    let mut count = crash_everywhere(lines, &workloads::equal_frames(), &again())?;
-    count += crash_everywhere(sectors, &workloads::full_log(), &[])?;
-    count += crash_everywhere(lines, &workloads::batches_and_control(), &again())?;
-    count += crash_everywhere(lines, &workloads::truncations(), &again())?;
-    count += crash_everywhere(sectors, &workloads::snapshots(), &again())?;
-    count += crash_everywhere(lines, &workloads::snapshots_in_parts(), &again())?;
-    count += crash_everywhere(few(Tearing::Sectors(4096)), &workloads::parts_across_checksums(), &again())?;
-    count += crash_everywhere(lines, &workloads::process_crashes(), &again())?;
-    count += enumerator::unflushed_then_reopened(lines)?;
-    count += crash_everywhere(few(Tearing::Words), &workloads::everything_together(), &again())?;
-    count += crash_everywhere(sectors, &workloads::laps(), &[])?;
-    count += repairs::crash_in_every_repair(Tearing::Lines)?;
+    crash_everywhere(lines, &workloads::equal_frames(), &again())?;
+    crash_everywhere(sectors, &workloads::full_log(), &[])?;
+    crash_everywhere(lines, &workloads::batches_and_control(), &again())?;
+    crash_everywhere(lines, &workloads::truncations(), &again())?;
+    crash_everywhere(sectors, &workloads::snapshots(), &again())?;
+    crash_everywhere(lines, &workloads::snapshots_in_parts(), &again())?;
+    crash_everywhere(few(Tearing::Sectors(4096)), &workloads::parts_across_checksums(), &again())?;
+    crash_everywhere(lines, &workloads::process_crashes(), &again())?;
+    enumerator::unflushed_then_reopened(lines)?;
+    crash_everywhere(few(Tearing::Words), &workloads::everything_together(), &again())?;
+    crash_everywhere(sectors, &workloads::laps(), &[])?;
+    repairs::crash_in_every_repair(Tearing::Lines)?;
     repairs::a_start_behind_a_bridge_is_not_used()?;
     damage::every_flip()?;
     damage::a_flip_in_every_line_of_a_log_with_padding()?;
-    damage::a_lost_flush_mark_hides_no_damage()?;
-    Ok(count)
+    damage::a_lost_flush_mark_hides_no_damage()
 }
 
-/// The short run takes every fourth bug.
 #[test]
-fn injected_bugs_are_caught() {
-    let mut missed = Vec::new();
-    for bug in mutant::ALL.iter().copied().step_by(short_or_long(4, 1)) {
-        let result = mutant::with(bug, || catch_unwind(AssertUnwindSafe(all_checks)));
-        match result {
-            Ok(Ok(count)) => missed.push((bug, count)),
-            Ok(Err(why)) => println!("{bug:?}: {why}"),
-            Err(_) => println!("{bug:?}: assertion"),
-        }
-    }
-    assert!(missed.is_empty(), "not caught: {missed:?}");
-    all_checks().expect("without a bug nothing is found");
+fn a_store_that_does_not_flush_its_log_or_its_snapshots_is_caught() {
+    let search = few(Tearing::Sectors(512));
+    assert!(crash_without_flushes(search, &workloads::batches_and_control(), &[0]).is_err(), "the log");
+    assert!(crash_without_flushes(search, &workloads::snapshots(), &[1, 2]).is_err(), "the snapshots");
 }
 
 /// Tries each workload on each kind of medium: first all crash images where they are few enough,

@@ -55,6 +55,8 @@ pub(super) struct Oracle {
     whole: StoreContents,
     /// All snapshots, the newest last.
     snapshots: Vec<Snapshot>,
+    /// An injected bug: an opening reports a clean log, whatever it has found.
+    pub(super) hides_damage: bool,
 }
 
 impl Oracle {
@@ -78,7 +80,7 @@ impl Oracle {
         if whole.outcome != Outcome::Clean {
             return Err(format!("the store is not whole: {:?}", whole.outcome));
         }
-        Ok(Oracle { media, history: disk.history(), whole, snapshots })
+        Ok(Oracle { media, history: disk.history(), whole, snapshots, hides_damage: false })
     }
 
     /// Damages the media, checks the store and undoes everything.
@@ -97,11 +99,14 @@ impl Oracle {
 
     fn judge_opening(&self, skip_covered: bool) -> Result<Verdict, String> {
         let opened = Store::open_on(self.media.media(), &Options { skip_covered, ..options() });
-        let (store, found) = match opened {
+        let (store, mut found) = match opened {
             Err(Error::Damaged { .. } | Error::Version { .. }) => return Ok(Verdict::Refused),
             Err(error) if error.is_unreadable() => return Ok(Verdict::Refused),
             opened => opened.map_err(text)?,
         };
+        if self.hides_damage {
+            found.outcome = Outcome::Clean;
+        }
         self.check_promises(&found)?;
         let first_named = match &found.outcome {
             Outcome::Corrupt { ranges } => ranges.iter().map(|range| *range.start()).min().ok_or("nothing is named")?,

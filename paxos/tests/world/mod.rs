@@ -82,7 +82,33 @@ impl Rates {
     }
 }
 
+/// A bug that is injected around the nodes, to prove that the checks can fail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Bug {
+    /// An acceptor answers without storing its promise or vote.
+    AnswersBeforePersist,
+    /// A promise leaves out the acceptor's earlier vote.
+    HidesVotes,
+    /// A node that has lost its store keeps its incarnation.
+    KeepsIncarnation,
+}
+
+impl Bug {
+    fn corrupt(self, effects: &mut Effects<Plan>) {
+        for (_, message) in &mut effects.send {
+            match (self, message) {
+                (Bug::AnswersBeforePersist, Message::Promise { .. } | Message::Accepted { .. }) => {
+                    effects.persist = false;
+                }
+                (Bug::HidesVotes, Message::Promise { vote, .. }) => *vote = None,
+                _ => {}
+            }
+        }
+    }
+}
+
 pub struct World {
+    bug: Option<Bug>,
     rng: Pcg32,
     rates: Rates,
     peers: Vec<Peer>,
@@ -98,8 +124,8 @@ pub struct World {
 }
 
 /// Runs one seed. An error is a broken invariant.
-pub fn run(seed: u64, nodes: u64) -> Result<Seen, String> {
-    let mut world = World::new(seed, nodes);
+pub fn run(seed: u64, nodes: u64, bug: Option<Bug>) -> Result<Seen, String> {
+    let mut world = World::new(seed, nodes, bug);
     for _ in 0..STEPS {
         world.step()?;
     }
@@ -108,7 +134,7 @@ pub fn run(seed: u64, nodes: u64) -> Result<Seen, String> {
 }
 
 impl World {
-    fn new(seed: u64, nodes: u64) -> Self {
+    fn new(seed: u64, nodes: u64, bug: Option<Bug>) -> Self {
         let first = Plan::first(nodes);
         let peers = first
             .acceptors
@@ -125,6 +151,7 @@ impl World {
         let mut rng = Pcg32::seed_from_u64(seed);
         let rates = Rates::draw(&mut rng);
         Self {
+            bug,
             rng,
             rates,
             peers,
@@ -178,7 +205,10 @@ impl World {
 
     fn act(&mut self, peer: usize, action: impl FnOnce(&mut Node<Plan>) -> Effects<Plan>) -> Result<(), String> {
         let Some(node) = &mut self.peers[peer].node else { return Ok(()) };
-        let effects = action(node);
+        let mut effects = action(node);
+        if let Some(bug) = self.bug {
+            bug.corrupt(&mut effects);
+        }
         let durable = node.durable().clone();
         let Effects { persist, send, decided } = effects;
         if persist {
@@ -356,7 +386,9 @@ impl World {
         self.crash(index)?;
         self.seen.rebirths += 1;
         let peer = &mut self.peers[index];
-        peer.incarnation += 1;
+        if self.bug != Some(Bug::KeepsIncarnation) {
+            peer.incarnation += 1;
+        }
         peer.stored = Node::first(told);
         peer.promised = None;
         if self.rng.random_bool(0.5) {

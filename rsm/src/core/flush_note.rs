@@ -11,7 +11,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::mutant::{self, Mutant};
 use crate::{Incarnation, Micros, Replica, StateMachine, StoredState, Viewstamp};
 
 /// An entry that an incarnation has flushed.
@@ -40,6 +39,6 @@ impl FlushNote {
         let applies = self.incarnation == stored.identity.incarnation && view <= self.entry.view;
         // If a truncation is lost too, the log can have more ops than the noted one.
         let ops = (last.op.saturating_add(1).min(self.entry.op), last.op.max(self.entry.op));
-        (applies && last < self.entry && !mutant::is(Mutant::IgnoresFlushNote)).then_some(ops)
+        (applies && last < self.entry).then_some(ops)
     }
 }

@@ -1,8 +1,6 @@
 //! Views: the list of members, which of them are in sync, and which one is primary. Paxos instance
 //! k decides view k.
 //!
-//! A *mutant* is a deliberate bug that a test turns on. In a normal build, `mutant::is` is always false.
-//!
 //! # Why committed entries survive
 //!
 //! The *voters* of a view are all members except learners. With n voters, a majority has q(n) =
@@ -35,7 +33,6 @@ use paxos::{Decree, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::core::limits::ADDRESS_MAX_BYTES;
-use crate::mutant::{self, Mutant};
 use crate::{Change, ClusterId, Incarnation, MemberId};
 
 /// Maximum number of members. More members make commits slower, and seven already tolerate three
@@ -270,9 +267,6 @@ impl View {
             }
             (Change::Remove { .. }, Ok(index)) => {
                 slots.remove(index);
-                if slots.len() > 1 && mutant::is(Mutant::TwoSlotsInOneView) {
-                    slots.remove(usize::from(slots[0].member == self.primary));
-                }
             }
             (Change::Replace { address, .. }, Ok(index)) => {
                 let slot = &mut slots[index];
@@ -348,7 +342,7 @@ impl View {
         membership_changes += removed.count();
 
         // S12: after two changes, the majorities of the two views need not share a member.
-        if membership_changes > 1 && !mutant::is(Mutant::TwoSlotsInOneView) {
+        if membership_changes > 1 {
             return Err("more than one member is added, removed or given a vote".into());
         }
         // The argument in the module documentation assumes the same primary, and the same stores in the other slots.

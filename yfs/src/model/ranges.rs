@@ -12,7 +12,6 @@
 use serde::{Deserialize, Serialize};
 
 use super::change::MountId;
-use crate::mutant::{self, Mutant};
 
 /// Set in the first byte of a wait and in the number of its owner. Offsets of `fcntl` have 63 bits.
 const WAIT_BIT: u64 = 1 << 63;
@@ -163,7 +162,7 @@ impl Ranges {
         let mut ranges = self.clone();
         ranges.0.iter_mut().filter(|lock| owners.contains(&lock.owner)).for_each(|lock| lock.owner.mount = mount);
         owners.iter().filter(|owner| owner.mount != mount).for_each(|owner| ranges.forget(owner.mount));
-        (is_listed || mutant::is(Mutant::TakesBackUsedLock)).then_some(ranges)
+        is_listed.then_some(ranges)
     }
 
     /// Unlocks a range of an owner.

@@ -6,7 +6,6 @@ use lock_protocol::{FencingToken, Mode, Outcome, RequestNumber, Requeued};
 
 use super::notices::may_keep;
 use super::{AcquireRefusal, CachedLock, Effect, FirstTurn, Grant, LocalWaiter, State, Step};
-use crate::mutant::{self, Mutant};
 
 impl<W> CachedLock<W> {
     /// Takes in a new grant, and serves the waiters. If another session wants the lock, the grant yields at once.
@@ -42,7 +41,7 @@ impl<W> CachedLock<W> {
         match self.state.clone() {
             State::Asking { number, mode, .. } if number == answered => self.on_acquire(number, mode, outcome, step),
             State::Claiming(claim) if claim.number == answered => self.on_claim(claim, outcome, step),
-            State::Cancelling { acquire, cancel } => self.on_cancel(acquire, cancel, answered, outcome, step),
+            State::Cancelling { acquire, cancel } => self.on_cancel(acquire, cancel, answered),
             State::Releasing { number, token, requeue } if number == answered => {
                 self.on_release(number, token, requeue, outcome, step);
             }
@@ -64,13 +63,8 @@ impl<W> CachedLock<W> {
         mut acquire: Option<RequestNumber>,
         mut cancel: Option<RequestNumber>,
         answered: RequestNumber,
-        outcome: Outcome,
-        step: &mut Step<'_, W>,
     ) {
         if acquire == Some(answered) {
-            if matches!(outcome, Outcome::Granted { .. }) && mutant::is(Mutant::KeepsCancelledGrant) {
-                return self.on_acquire(answered, Mode::Shared, outcome, step);
-            }
             acquire = None;
         }
         if cancel == Some(answered) {
@@ -111,9 +105,6 @@ impl<W> CachedLock<W> {
             Outcome::Queued => self.on_queued(number, mode, step),
             // The acquire has overtaken a release, or the session has a grant that the client does not know. The client
             // does not use this grant. It releases the grant and asks for a new one.
-            Outcome::AlreadyHeld { token, mode } if mutant::is(Mutant::UsesAlreadyHeld) => {
-                self.granted(token, mode, false, step);
-            }
             Outcome::AlreadyHeld { token, .. } => {
                 self.release(token, self.wanted_mode(), step);
             }

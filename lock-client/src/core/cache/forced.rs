@@ -11,7 +11,6 @@
 use lock_protocol::{Command, FencingToken};
 
 use super::{CachedLock, Grant, State, Step};
-use crate::mutant::{self, Mutant};
 
 impl<W> CachedLock<W> {
     /// Takes in the notice that an operator has ended the grant with this token. Makes its guards invalid, and
@@ -21,9 +20,6 @@ impl<W> CachedLock<W> {
     pub fn on_forced(&mut self, token: FencingToken, valid_until_ns: u64, step: &mut Step<'_, W>) {
         if token <= self.forced {
             return self.on_forced_again(token, valid_until_ns, step);
-        }
-        if self.injected_bug_ignores_force(step.live) {
-            return self.confirm(token, step);
         }
 
         // Tokens only grow, so this grant and all earlier ones are dead.
@@ -55,12 +51,6 @@ impl<W> CachedLock<W> {
             }
             _ => self.confirm(token, step),
         }
-    }
-
-    /// Whether a test has switched on a bug that keeps the guards valid. `is_live` says whether the lease is in force.
-    fn injected_bug_ignores_force(&self, is_live: bool) -> bool {
-        let is_suspended = !is_live && self.has_graces();
-        mutant::is(Mutant::IgnoresForce) || (is_suspended && mutant::is(Mutant::GraceIgnoresForce))
     }
 
     /// Takes in a repeated notice. Confirms the end if the reported validity is over, even if guards remain.

@@ -4,14 +4,13 @@
 use lock_protocol::{Command, FencingToken, Mode};
 
 use super::{CachedLock, Effect, Grant, State, Step};
-use crate::mutant::{self, Mutant};
 
 impl<W> CachedLock<W> {
     /// Runs the revoke hook if a user has had the grant. After the hook, the client keeps the lock
     /// in the mode `to`, or releases it if `to` is `None`.
     pub(super) fn flush(&mut self, grant: Grant, to: Option<Mode>, step: &mut Step<'_, W>) {
         self.state = State::Flushing { grant, to, revoked: to.is_none() };
-        if grant.used && !mutant::is(Mutant::ReleasesUnflushed) {
+        if grant.used {
             step.effects.push(Effect::Flush { from: grant.mode, to, token: grant.token });
         } else {
             self.on_flushed(grant.token, step);
@@ -43,7 +42,7 @@ impl<W> CachedLock<W> {
     }
 
     pub(super) fn release(&mut self, token: FencingToken, requeue: Option<Mode>, step: &mut Step<'_, W>) {
-        debug_assert!(!self.has_users() || mutant::is_any(), "a user relies on {} (L28)", self.name);
+        debug_assert!(!self.has_users(), "a user relies on {} (L28)", self.name);
         let (number, requeue) = match self.send_transfer(token, step) {
             Some(number) => (number, None),
             None => (step.outbox.send(Command::Release { name: self.name.clone(), token, requeue }), requeue),

@@ -78,7 +78,6 @@ use lock_protocol::{Command, FencingToken, LockName, Mode, RequestNumber};
 
 use crate::core::grace::Grace;
 use crate::core::queued::QueuedAcquires;
-use crate::mutant::{self, Mutant};
 pub use effect::GuardKey;
 pub(crate) use effect::{AcquireRefusal, Effect, Step, Upgrade, WaiterId};
 use promise::StaleUsers;
@@ -235,7 +234,6 @@ impl<W> CachedLock<W> {
     /// Whether the grant may have a value.
     fn has_value(&self) -> bool {
         matches!(self.state, State::Held { grant, .. } if grant.token <= self.published)
-            && !mutant::is(Mutant::CachesValue)
     }
 
     /// Whether the current users allow another one in this mode. If there are none, a grant with
@@ -294,13 +292,7 @@ impl<W> CachedLock<W> {
     pub fn settle(&mut self, step: &mut Step<'_, W>) {
         self.advance(step);
         self.note_contention(step.now_ns);
-        debug_assert!(
-            self.is_sound() || mutant::is_any(),
-            "{} has {} users in {:?}",
-            self.name,
-            self.users,
-            self.state
-        );
+        debug_assert!(self.is_sound(), "{} has {} users in {:?}", self.name, self.users, self.state);
     }
 
     /// Whether the users fit each other and the state, and the grant in use is not dead (L23). Only assertions call it.
@@ -472,8 +464,9 @@ impl<W> CachedLock<W> {
 
             // A lock that yields serves only a few more users. The limit does not apply to a user that has claimed
             // this grant with a ticket, because the ticket cannot obtain another one.
-            let is_limited = front.want != Want::Claimed && !mutant::is(Mutant::AdmitsForEver);
-            if is_limited && let Some(yielding) = yielding {
+            if front.want != Want::Claimed
+                && let Some(yielding) = yielding
+            {
                 if !yielding.admits(front.id, step.now_ns) {
                     return;
                 }

@@ -11,7 +11,6 @@ use lock_protocol::{Command, Mode, Outcome};
 
 use super::notices::may_keep;
 use super::{CachedLock, Effect, FirstTurn, Grant, GuardKey, State, Step, Upgrade, Upgrader};
-use crate::mutant::{self, Mutant};
 
 impl<W> CachedLock<W> {
     /// Turns an exclusive guard into a shared one. A dead guard stays dead.
@@ -31,7 +30,7 @@ impl<W> CachedLock<W> {
         // A user that has lost its lease may still rely on the shared grant. Either it was promised more time (L28), or
         // its *block*, the code that the library runs under the lock, has not ended (C11).
         let has_lost_users = self.stale.is_some() || self.is_kept_for_block();
-        let is_alone = (self.users == 1 && !has_lost_users) || mutant::is(Mutant::UpgradesBesideReaders);
+        let is_alone = self.users == 1 && !has_lost_users;
         // `step.live` says whether the lease is in force. An upgrade must not overtake local waiters (L14).
         let is_valid = step.live && self.is_alive(guard);
         if !is_valid || !is_alone || !self.waiters.is_empty() {

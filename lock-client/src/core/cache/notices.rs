@@ -6,7 +6,6 @@
 use lock_protocol::{FencingToken, Mode, RequestNumber};
 
 use super::{CachedLock, FirstTurn, State, Step, Yielding};
-use crate::mutant::{self, Mutant};
 
 /// Whether a revoke with this target lets the session keep a grant in this mode.
 pub(super) fn may_keep(target: Option<Mode>, mode: Mode) -> bool {
@@ -20,7 +19,6 @@ impl<W> CachedLock<W> {
         // A revoked lock *yields*: it serves a few more local waiters for a short time, and is then given back (L14).
         // Only a grant that has just arrived owes its first waiter a turn beyond that time.
         let requested = self.yielding(target, step.now_ns, FirstTurn::NotOwed);
-        let token = self.revoked_token(token);
         let is_news = match &mut self.state {
             State::Held { grant, yielding } if grant.token == token => {
                 // A late copy of a revoke can ask for a downgrade that is already done.
@@ -64,7 +62,7 @@ impl<W> CachedLock<W> {
                 self.confirm(token, step);
                 true
             }
-            State::Unknown if !mutant::is(Mutant::IgnoresUnknownGrant) => {
+            State::Unknown => {
                 // With `None`, the release does not ask for the lock again.
                 self.release(token, None, step);
                 true
@@ -112,14 +110,6 @@ impl<W> CachedLock<W> {
         }
     }
 
-    /// Returns `token`, unless a test has switched on the injected bug.
-    fn revoked_token(&self, token: FencingToken) -> FencingToken {
-        match &self.state {
-            State::Held { grant, .. } if mutant::is(Mutant::RevokeAnyToken) => grant.token,
-            _ => token,
-        }
-    }
-
     /// Stores a revoke until its grant arrives. Returns false and keeps the stored revoke, unless this one names a
     /// later grant or leaves the session less of the same grant.
     fn remember(&mut self, token: FencingToken, target: Option<Mode>) -> bool {
@@ -144,9 +134,6 @@ impl<W> CachedLock<W> {
             // The notice came before the answer to the release.
             State::Releasing { number, requeue: Some(mode), .. } if number == acquire => {
                 self.granted(token, mode, others_waiting, step);
-            }
-            State::Cancelling { .. } if mutant::is(Mutant::KeepsCancelledGrant) => {
-                self.granted(token, Mode::Shared, others_waiting, step);
             }
             _ => {}
         }

@@ -9,7 +9,6 @@
 use lock_protocol::FencingToken;
 
 use super::{CachedLock, GuardKey, State};
-use crate::mutant::{self, Mutant};
 
 /// Users whose guards are invalid, and who may still rely on a promise. Those without a grace period belong
 /// to one lease term, because the lock serves no new user before they have stopped.
@@ -63,7 +62,7 @@ impl<W> CachedLock<W> {
 
     /// Counts this number of users of the current lease term as stale, if they have a promise.
     pub(super) fn make_stale(&mut self, count: u32) {
-        if count > 0 && self.promised_ns > 0 && !mutant::is(Mutant::BreaksPromise) {
+        if count > 0 && self.promised_ns > 0 {
             let stale =
                 self.stale.get_or_insert(StaleUsers { count: 0, term: self.term, until_ns: 0, is_awaited: false });
             stale.count += count;

@@ -3,7 +3,6 @@
 use lock_protocol::{LockName, Mode, RequestNumber};
 
 use super::{CachedLock, State};
-use crate::mutant::{self, Mutant};
 
 impl<W> CachedLock<W> {
     /// The lock's name.
@@ -47,8 +46,7 @@ impl<W> CachedLock<W> {
     pub(crate) fn has_valid_user_against(&self, mode: Mode, live_term: Option<u64>) -> bool {
         // The users of a forced grant still count, and so does one that has given up its guard for an upgrade.
         let has_grant = matches!(self.state, State::Held { .. } | State::Flushing { .. } | State::Downgrading { .. });
-        let is_used = self.is_used_against(mode) || mutant::is(Mutant::CachedIsInUse);
-        has_grant && is_used && !self.closed && live_term == Some(self.term)
+        has_grant && self.is_used_against(mode) && !self.closed && live_term == Some(self.term)
     }
 
     /// Whether it is cached: the session holds it, and no user has it or waits for it.

@@ -25,7 +25,6 @@ use crate::core::search::{LeftState, Search};
 use crate::core::session_events::Stage;
 use crate::core::shared_session::{LockTable, SharedSession};
 use crate::core::upkeep;
-use crate::mutant::{self, Mutant};
 
 impl<L: SharedSession> Clerk<L> {
     /// Does what is due on the spare connections.
@@ -183,14 +182,10 @@ impl<L: SharedSession> Clerk<L> {
 
     /// Sends the greeting, which attaches as many sessions as fit into one request.
     fn offer(&mut self, socket: SocketId) {
-        let proofs = self.sessions.proofs(self.sessions_to_attach().take(SESSIONS_IN_CALL_MAX));
+        let proofs = self.sessions.proofs(self.sessions.ids().take(SESSIONS_IN_CALL_MAX));
         self.offered.retain(|earlier, _| self.pool.spare(*earlier).is_some());
         self.offered.insert(socket, proofs.iter().map(|proof| proof.session).collect());
         self.effects.push(ClerkEffect::AttachAt(socket, proofs));
-    }
-
-    fn sessions_to_attach(&self) -> impl Iterator<Item = SessionId> {
-        self.sessions.ids().take(if mutant::is(Mutant::AttachesOne) { 1 } else { usize::MAX })
     }
 
     /// Takes in the answer to an offer. If the member has accepted it, the sessions move to that connection.
@@ -231,7 +226,7 @@ impl<L: SharedSession> Clerk<L> {
         (self.peer, self.search, self.is_disconnected) = (peer, None, false);
         self.fruitless_moves += 1;
         self.upkeep.restart();
-        let sessions = self.sessions_to_attach().collect();
+        let sessions = self.sessions.ids().collect();
         let mut connection = Connection::new(now_ns, sessions, Origin::Reconnect, &self.pool.pace);
         connection.on_attach_sent(offered, now_ns);
         self.connection = Some(connection);

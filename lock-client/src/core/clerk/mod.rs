@@ -32,8 +32,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lock_protocol::{
-    Mail, Question, Refusal, Renewed, RenewedSessions, RenewedWaits, RequestNumber, SessionId, SessionNotices,
-    Submission, ViewSummary,
+    Mail, Question, Refusal, RenewedSessions, RenewedWaits, RequestNumber, SessionId, SessionNotices, Submission,
+    ViewSummary,
 };
 
 use crate::core::addresses::{Addresses, Peer};
@@ -48,7 +48,6 @@ use crate::core::session::{DEFAULT_LEASE, nanoseconds};
 use crate::core::session_events::{self, Stage};
 use crate::core::shared_session::{LockTable, SharedSession};
 use crate::core::upkeep::Upkeep;
-use crate::mutant::{self, Mutant};
 pub use messages::{ClerkEffect, ClerkEvent};
 use schedule::{Entry, Schedule};
 
@@ -339,8 +338,7 @@ impl<L: SharedSession> Clerk<L> {
         }
         for (session, is_live) in sessions.into_iter().zip(live) {
             let Some(Entry { locks, exchange, .. }) = self.sessions.wake(session) else { continue };
-            let counts_as_live = is_live || Self::injected_bug_ignores_eviction(locks);
-            if !counts_as_live {
+            if !is_live {
                 locks.end(Stage::Lost);
                 continue;
             }
@@ -354,11 +352,6 @@ impl<L: SharedSession> Clerk<L> {
             self.effects.push(ClerkEffect::Serve);
         }
         Ok(())
-    }
-
-    /// Whether a test has switched on the bug that lets a suspended session ignore its eviction.
-    fn injected_bug_ignores_eviction(locks: &L) -> bool {
-        mutant::is(Mutant::GraceIgnoresEviction) && !locks.session().is_live()
     }
 
     /// The server sends mail only as an answer, so the next fetch follows at once.
@@ -399,15 +392,12 @@ impl<L: SharedSession> Clerk<L> {
         if let Some(connection) = &mut self.connection {
             connection.on_renewed(now.boot_ns);
         }
-        let RenewedWaits { renewed: RenewedSessions { mut answers, load }, versions } = match answer {
+        let RenewedWaits { renewed: RenewedSessions { answers, load }, versions } = match answer {
             Ok(renewed) => renewed,
             // A busy server is no reason to leave. The next keep-alives follow at their usual time.
             Err(Refusal::Busy(_)) => return Ok(()),
             Err(refusal) => return Err(refusal.into()),
         };
-        if mutant::is(Mutant::SharesRenewal) {
-            self.share_first_renewal(&mut answers);
-        }
 
         let mut result = Ok(());
         for (index, (session, answer)) in answers.into_iter().enumerate() {
@@ -436,21 +426,8 @@ impl<L: SharedSession> Clerk<L> {
         result
     }
 
-    /// The injected bug against L31: the first successful renewal counts for all sessions.
-    fn share_first_renewal(&self, answers: &mut Vec<(SessionId, Result<Renewed, Refusal>)>) {
-        if let Some((_, first)) = answers.iter().find(|(_, answer)| answer.is_ok()).cloned() {
-            *answers = self.sessions.ids().map(|session| (session, first.clone())).collect();
-        }
-    }
-
     /// The server has refused the keep-alive of one session. Returns an error if the client must leave the server.
     fn on_renewal_refused(exchange: &mut Exchange, locks: &L, now: Clocks, refusal: Refusal) -> Result<(), Departure> {
-        if refusal == Refusal::SessionGone && Self::injected_bug_ignores_eviction(locks) {
-            let stamp = locks.session().keep_alive(now, RequestNumber(0)).stamp;
-            exchange.on_renewed(locks, now, Renewed { stamp, notices: Vec::new(), more: false });
-            return Ok(());
-        }
-
         // A busy server is not silent, so this keep-alive does not count as unanswered.
         if matches!(refusal, Refusal::Busy(_)) {
             locks.session().on_refused();

@@ -14,7 +14,7 @@
 
 mod clerk;
 mod oracle;
-pub(crate) mod session;
+mod session;
 mod users;
 
 use std::sync::Arc;

@@ -22,7 +22,6 @@ use super::snapshot::Walk;
 use super::statistics::Statistics;
 use super::table::{OpContext, Table};
 use super::time::ServiceTime;
-use crate::mutant::{self, Mutant};
 
 /// Op numbers are below this, so that fencing tokens are exact in programs that read JSON numbers
 /// as floating point.
@@ -209,9 +208,7 @@ impl Machine {
         if let Some(refusal) = self.refusal_after_restore() {
             return refusal;
         }
-        if let Some((session, entry)) = self.sessions.by_nonce(open.nonce)
-            && !mutant::is(Mutant::IgnoresNonce)
-        {
+        if let Some((session, entry)) = self.sessions.by_nonce(open.nonce) {
             return Reply::Opened(Opened { session, lease_ms: lease_ms(entry.lease) });
         }
 

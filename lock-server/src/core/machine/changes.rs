@@ -13,7 +13,6 @@ use super::lock::Grant;
 use super::sessions::Ending;
 use super::table::OpContext;
 use crate::core::prefixes::Prefixes;
-use crate::mutant::{self, Mutant};
 
 /// The watched prefixes, and the changes since they were last taken.
 #[derive(Clone, Debug)]
@@ -107,10 +106,6 @@ impl OpContext<'_> {
     pub(super) fn report_waiting(&mut self, name: &LockName, session: SessionId, mode: Mode) {
         self.report_change(name, |context| {
             let ClientIdentity { client, host, pid } = context.identity(session);
-            if mutant::is(Mutant::WatchTellsEarly) {
-                let token = FencingToken(context.op);
-                return LockChange::Granted(Holder { session, client, host, pid, mode, token, since_ms: 0 });
-            }
             LockChange::Waiting(Waiter { session, client, host, pid, mode, since_ms: 0 })
         });
     }

@@ -24,7 +24,6 @@ use super::history::Recorder;
 use super::lock::{Demand, FullLock, Grant, Lock, LockBefore};
 use super::reservations::NO_REQUEST;
 use super::steps::step;
-use crate::mutant::{self, Mutant};
 
 /// A lock with more holders is widely held. For other locks, the op enters the holders into the
 /// index one by one, which takes some µs. The limit is small in tests, because their machines have
@@ -177,7 +176,7 @@ impl Effects {
     fn follow_holder(&mut self, name: &LockName, lock: &FullLock, grant: &Grant, is_told: bool) {
         match lock.demand().target(grant.mode()) {
             Some(target) => {
-                let token = revoked_token(grant, lock.holders.values());
+                let token = grant.token();
                 self.revoke(Revoke { session: grant.session, name: name.clone(), token, target }, is_told);
             }
             None => self.withdraw(grant.session, name),
@@ -352,14 +351,8 @@ impl Machine {
         if target.is_some() && self.sessions.reservations.of_lock(name).is_some() {
             target = None;
         }
-        Some(Revoke { session, name: name.clone(), token: revoked_token(grant, lock.holders()), target })
+        Some(Revoke { session, name: name.clone(), token: grant.token(), target })
     }
-}
-
-/// The fencing token that a revoke names: that of the holder's own grant.
-fn revoked_token<'a>(grant: &Grant, holders: impl Iterator<Item = &'a Grant>) -> FencingToken {
-    let newest = if mutant::is(Mutant::RevokesNewest) { holders.map(Grant::token).max() } else { None };
-    newest.unwrap_or(grant.token())
 }
 
 fn behind<T>(last: Option<&T>) -> (Bound<&T>, Bound<&T>) {

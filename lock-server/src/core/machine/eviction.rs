@@ -16,7 +16,6 @@ use super::semaphores::PermitState;
 use super::sessions::{Ending, Sessions};
 use super::sweep::SWEEP_MAX_STEPS;
 use super::time::ServiceTime;
-use crate::mutant::{self, Mutant};
 
 /// When an evicted session ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,8 +31,7 @@ impl Sessions {
     ///
     /// Below level 7, an evicted session can be chosen too. Old log entries replay through that rule.
     pub(super) fn is_eligible(&self, session: SessionId) -> bool {
-        let skips_evicted = self.has_level_7 && !mutant::is(Mutant::ChoosesEvicted);
-        self.live(session).is_some_and(|entry| !(entry.is_evicted && skips_evicted))
+        self.live(session).is_some_and(|entry| !(entry.is_evicted && self.has_level_7))
     }
 }
 
@@ -59,7 +57,7 @@ impl Machine {
         // parked lock has no client.
         let permits = self.semaphores.of_session(session).map_or(0, |owned| owned.counts.held);
         let holds_nothing = entry.held.is_empty() && permits == 0 && !is_recovering;
-        if now || holds_nothing || entry.is_parking || mutant::is(Mutant::EvictsAtOnce) {
+        if now || holds_nothing || entry.is_parking {
             self.statistics.forced += entry.held.len() as u64;
             // `Abandoned` has the effect of an expiry, so a lock delay or a required recovery still applies.
             self.end_now(session, Ending::Abandoned);
@@ -68,7 +66,7 @@ impl Machine {
 
         // The session keeps what it holds, but leaves its queues, where it would only delay others.
         let lease_left_ms = ServiceTime(entry.deadline_us).ms_since(self.time.0);
-        let more = if mutant::is(Mutant::EvictedWaits) { false } else { self.end_some_waits(session) };
+        let more = self.end_some_waits(session);
         Reply::Evicted { answer: Evicted::Ending { lease_left_ms }, more }
     }
 
@@ -112,7 +110,6 @@ impl Machine {
                 let (table, mut context) = self.table_and_context();
                 table.leave(&mut context, session, command.name());
             }
-            _ if mutant::is(Mutant::WithdrawalHidesGrant) => {}
             (granted @ (Outcome::Granted { .. } | Outcome::PermitGranted { .. }), _) => return granted,
             _ => {}
         }

@@ -31,7 +31,6 @@ use super::op::Reply;
 use super::sessions::Sessions;
 use super::sweep::SWEEP_MAX_STEPS;
 use super::{Machine, time::ServiceTime};
-use crate::mutant::{self, Mutant};
 
 /// Most unconfirmed forced grants of a session. All of them fit into one answer to a keep-alive,
 /// with room for revokes.
@@ -161,7 +160,7 @@ impl Machine {
 
         let mut ended = Vec::new();
         for grant in grants {
-            if now || mutant::is(Mutant::ForcesAtOnce) {
+            if now {
                 self.free_blocked(grant.session, name);
             }
             ended.extend(self.forced_grant(grant.session, name));
@@ -256,8 +255,7 @@ impl Machine {
     /// The notices about forced grants of one session. Every answer to a keep-alive must contain
     /// all of them.
     pub(super) fn forced_notices(&self, session: SessionId) -> impl Iterator<Item = Notice> {
-        let entry = if mutant::is(Mutant::ForcesSilently) { None } else { self.sessions.live(session) };
-        let forced = entry.into_iter().flat_map(|entry| &entry.forced);
+        let forced = self.sessions.live(session).into_iter().flat_map(|entry| &entry.forced);
         forced.map(|(name, forced)| Notice::Forced { name: name.clone(), token: forced.token })
     }
 

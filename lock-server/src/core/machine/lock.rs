@@ -14,7 +14,6 @@ use lock_protocol::{FencingToken, Mode, RequestNumber, SessionId};
 
 use super::queue::Queue;
 use super::values::GrantValue;
-use crate::mutant;
 
 /// A period in which a session holds a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -198,7 +197,7 @@ impl Lock {
 
     /// Returns to the short form if it can express the lock.
     pub(super) fn compact(&mut self) {
-        debug_assert!(self.is_sound() || mutant::is_any(), "{self:?}");
+        debug_assert!(self.is_sound(), "{self:?}");
         let Lock::Full(full) = self else { return };
         if full.holders.len() != 1 || !full.queue.is_empty() || !full.values.is_empty() {
             return;

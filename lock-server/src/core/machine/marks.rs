@@ -33,7 +33,6 @@ use super::runs::{DonePeriod, Run};
 use super::schedule_change::{has_other_timetable, may_replace};
 use super::versioned::Versioned;
 use super::{JobFault, Machine, Reply};
-use crate::mutant::{self, Mutant};
 
 /// Time for which a mark is stored beyond the length of its period.
 const MARK_GRACE: Duration = Duration::from_secs(24 * 3600);
@@ -161,23 +160,20 @@ impl Machine {
         // The operator learns of a changed schedule, whether the attempt is refused here or replaces the mark below.
         let is_schedule_changed = stored.done().is_some_and(|done| has_other_timetable(&run, stored, done.period));
 
-        // Refuse a period that is done or lies before it. Only an injected bug skips these checks.
-        let skips_checks = mutant::is(Mutant::MarkGoesBack) && stored.done().is_some_and(|done| done.period != period);
-        if !skips_checks {
-            if let Some(done) = stored.done()
-                && !may_follow(&run, done, is_schedule_changed, time_ms)
-            {
-                let taken = Marked::Taken(done.clone());
-                if is_schedule_changed {
-                    self.note_fault(name, JobFault::ScheduleChanged);
-                }
-                return taken;
+        // Refuse a period that is done or lies before it.
+        if let Some(done) = stored.done()
+            && !may_follow(&run, done, is_schedule_changed, time_ms)
+        {
+            let taken = Marked::Taken(done.clone());
+            if is_schedule_changed {
+                self.note_fault(name, JobFault::ScheduleChanged);
             }
-            // A late copy of a failed attempt must not replace the attempt that followed it. Without
-            // `marks_on_success`, even a failed run makes its period done, so the check above refuses the copy.
-            if run.marks_on_success && is_same_session && number < stored.number {
-                return Marked::NotHeld;
-            }
+            return taken;
+        }
+        // A late copy of a failed attempt must not replace the attempt that followed it. Without `marks_on_success`,
+        // even a failed run makes its period done, so the check above refuses the copy.
+        if run.marks_on_success && is_same_session && number < stored.number {
+            return Marked::NotHeld;
         }
         if only_check {
             return Marked::Yours;
@@ -248,7 +244,7 @@ impl Machine {
         let before = self.remove_mark(&name);
         if let Some(before) = &before {
             debug_assert!(
-                before.done().is_none_or(|done| done.period.from_ms() < period.from_ms()) || mutant::is_any(),
+                before.done().is_none_or(|done| done.period.from_ms() < period.from_ms()),
                 "L35: the mark of '{name}' does not advance"
             );
             // Only the old mark shows a missed start or an unreported end, so these faults are counted here.

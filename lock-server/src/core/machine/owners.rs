@@ -15,7 +15,6 @@ use lock_protocol::{Amounts, Command, Outcome, SessionId};
 
 use super::Machine;
 use super::limits::{PERMIT_ENTRIES, entries_of_acquire};
-use crate::mutant::{self, Mutant};
 
 /// A client identity. Empty if the op named none.
 pub(super) type Owner = Arc<str>;
@@ -85,7 +84,7 @@ impl Machine {
     pub(super) fn beyond_quota(&self, session: SessionId, more: u64, most: Option<u64>) -> Option<String> {
         let (most, entry) = (most?, self.sessions.get(session)?);
         // Sessions without an owner can belong to different clients.
-        let is_alone = entry.owner.is_empty() || mutant::is(Mutant::QuotaPerSession);
+        let is_alone = entry.owner.is_empty();
         let used = if is_alone { entry.entries } else { self.sessions.owners.of(&entry.owner).lock_entries };
         (more > 0 && used + more > most).then(|| quota_reached("lock-entries", most, &entry.owner))
     }
@@ -96,7 +95,6 @@ impl Machine {
             // The session gets `AlreadyHeld`, which takes nothing.
             Command::Acquire { name, .. } if self.sessions.get(session)?.held.contains(name) => 0,
             Command::Acquire { name, mode } => entries_of_acquire(self.table.must_queue(name, *mode)),
-            Command::AcquireAll { .. } if mutant::is(Mutant::QuotaIgnoresSets) => 1,
             Command::AcquireAll { set } => {
                 // A lock set that has to wait for one lock waits in the queues of all its locks (L19).
                 let must_queue = set.iter().any(|(name, mode)| self.table.must_queue(name, mode));

@@ -33,7 +33,6 @@ use super::requests::{limit_reached, no_entries_left};
 use super::sessions::{Ending, Session, Sessions};
 use super::table::pass_on;
 use super::time::{ServiceTime, tick_cap_us};
-use crate::mutant::{self, Mutant};
 
 /// Precedes the sender's name in the name of a parking session, as in "parked for 10m by shop".
 const BY: &str = " by ";
@@ -70,10 +69,6 @@ impl Machine {
         quota: Option<u64>,
     ) -> Outcome {
         let Command::Release { ref name, token, requeue } = request.command else { return denied(ONLY_EXCLUSIVE) };
-        if mutant::is(Mutant::TransferFrees) {
-            return self.release(session, name, token, request.number, requeue);
-        }
-
         if self.forced(session, name).is_some() {
             // An operator has taken the lock, so it cannot be parked. The request shows that the sender has stopped
             // using the lock, so it confirms the forced release (L23).
@@ -141,7 +136,7 @@ impl Machine {
     pub(super) fn claim(&mut self, session: SessionId, request: &Request, digest: u128, quota: Option<u64>) -> Outcome {
         let Command::Acquire { name, mode: Mode::Exclusive } = &request.command else { return denied(ONLY_EXCLUSIVE) };
         let Some(claimer) = self.sessions.live(session) else { return Outcome::NotHeld };
-        let Some((parking, holder)) = self.holder_for_claim(session, name, digest) else { return Outcome::NotHeld };
+        let Some((parking, holder)) = self.holder_for_claim(name, digest) else { return Outcome::NotHeld };
         // A recovery group can keep a dead holder's exclusive locks until its work is recovered. A parked lock lacks
         // that protection. No client of a group may transfer or claim, even one that requires no recovery itself.
         if claimer.group().is_some() {
@@ -169,22 +164,15 @@ impl Machine {
         }
 
         let granted = self.replace_holder(name, parking, session, request.number);
-        // Ending the parking session uses the ticket up. Only with the injected bug `ClaimsTwice` can the old holder be
-        // a client.
-        if self.sessions.is_parking(parking) {
-            self.end_now(parking, Ending::Closed);
-        }
+        // Ending the parking session uses the ticket up.
+        self.end_now(parking, Ending::Closed);
         granted
     }
 
     /// The parking session that holds the lock, if `digest` is the hash of its ticket's secret.
-    fn holder_for_claim(&self, claimer: SessionId, name: &LockName, digest: u128) -> Option<(SessionId, &Session)> {
+    fn holder_for_claim(&self, name: &LockName, digest: u128) -> Option<(SessionId, &Session)> {
         let (grant, holder) = self.exclusive_holder(name)?;
-        let may_claim = if holder.has_ticket() {
-            holder.nonce == digest || mutant::is(Mutant::ClaimIgnoresSecret)
-        } else {
-            mutant::is(Mutant::ClaimsTwice) && grant.session != claimer && holder.forced.is_empty()
-        };
+        let may_claim = holder.has_ticket() && holder.nonce == digest;
         if may_claim { Some((grant.session, holder)) } else { None }
     }
 
@@ -195,7 +183,7 @@ impl Machine {
         let (shared_name, before) = (entry.key().clone(), entry.get().before_change());
         let lock = entry.get_mut().full(context.op);
         context.end_grant(lock, from, name);
-        debug_assert!(lock.holders.is_empty() || mutant::is_any(), "L40: '{name}' changes hands beside another holder");
+        debug_assert!(lock.holders.is_empty(), "L40: '{name}' changes hands beside another holder");
 
         let token = FencingToken(context.op);
         let grant = Grant::new(to, acquire, context.now_us, token, Mode::Exclusive);

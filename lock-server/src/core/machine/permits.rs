@@ -23,7 +23,6 @@ use super::semaphores::{Permit, PermitCounts, PermitState};
 use super::sessions::Ending;
 use super::statistics::Durations;
 use super::time::ServiceTime;
-use crate::mutant::{self, Mutant};
 
 /// Most unconfirmed forced permits of a session.
 pub(super) const FORCED_PERMITS_MAX: usize = 128;
@@ -165,7 +164,7 @@ impl Machine {
         {
             let Some(waiter) = self.semaphores.remove(token) else { return };
             debug_assert!(
-                self.semaphores.has_room_for(name, waiter.size) || mutant::is_any(),
+                self.semaphores.has_room_for(name, waiter.size),
                 "L33: a grant exceeds its limit for '{name}'"
             );
             self.note_permit(token, &waiter, Ended::Granted);
@@ -213,7 +212,7 @@ impl Machine {
             self.effects.report(|| Effect::Permit { session, notice });
         }
 
-        if force.now || mutant::is(Mutant::ForcesPermitAtOnce) {
+        if force.now {
             self.free_blocked_permit(token);
             return Reply::Forced(vec![ForcedGrant { session, withheld_ms: None }]);
         }

@@ -33,7 +33,6 @@ use super::op::Reply;
 use super::sessions::{Session, Sessions};
 use super::sweep::SWEEP_MAX_STEPS;
 use super::time::ServiceTime;
-use crate::mutant::{self, Mutant};
 
 /// A recovery that is not done. Its bytes are part of snapshots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -222,13 +221,8 @@ impl Sessions {
     }
 }
 
-/// Whether a report counts: the recovery is assigned to this session, with this token (L25).
-fn may_report(assigned: (SessionId, RecoveryToken), report: &RecoveryReport) -> bool {
-    assigned == (report.session, report.token) || mutant::is(Mutant::AnyRecoverer)
-}
-
 impl Machine {
-    /// Executes a report about a recovery, if it comes from the session that has the assignment.
+    /// Executes a report about a recovery, if it comes from the session that has the assignment (L25).
     pub(super) fn on_recovery(&mut self, report: RecoveryReport) -> Reply {
         if self.sessions.live(report.session).is_none() {
             return Reply::SessionGone;
@@ -240,7 +234,7 @@ impl Machine {
         let Turn::Assigned { to, token, .. } = recovery.turn else {
             return Reply::Recovery(RecoveryAnswer::NotAssigned);
         };
-        if !may_report((to, token), &report) {
+        if report.session != to || report.token != token {
             return Reply::Recovery(RecoveryAnswer::NotAssigned);
         }
 

@@ -16,7 +16,6 @@ use super::limits::{Limits, PLACE_ENTRIES, WINDOW_WITHOUT_ROOM, entries_of_acqui
 use super::lock::Grant;
 use super::table::{Acquired, Relation};
 use super::window::{Admission, Done};
-use crate::mutant::{self, Mutant};
 
 impl Machine {
     /// `quota` is the most lock entries of the session's owner.
@@ -46,12 +45,7 @@ impl Machine {
         let Some(entry) = self.sessions.live(session).filter(|entry| !entry.is_evicted && !entry.is_parking) else {
             return Outcome::SessionGone;
         };
-        let admission = match entry.window.admit(request.number, window) {
-            Admission::Repeated(_) if mutant::is(Mutant::ExecutesTwice) => Admission::New,
-            Admission::BelowFloor if mutant::is(Mutant::IgnoresFloor) => Admission::New,
-            admission => admission,
-        };
-        match admission {
+        match entry.window.admit(request.number, window) {
             Admission::BelowFloor => self.below_floor(session, request),
             Admission::BeyondWindow => limit_reached("request numbers above the session's floor", window),
             Admission::Repeated(Done::CancelledAhead) => self.after_its_cancel(session, request, execute),
@@ -100,7 +94,6 @@ impl Machine {
     /// lock's entry has the outcome.
     fn record(&mut self, session: SessionId, request: &Request, outcome: &Outcome) {
         let done = match (&request.command, outcome) {
-            (_, Outcome::Queued) if mutant::is(Mutant::StaleQueued) => Done::Outcome(outcome.clone()),
             (Command::Acquire { .. } | Command::AcquireAll { .. }, Outcome::Granted { .. } | Outcome::Queued) => {
                 Done::Acquire
             }
@@ -396,7 +389,7 @@ impl Machine {
         let (table, mut context) = self.table_and_context();
         match relation {
             Relation::Waits { acquire: waiting } if waiting == acquire => table.leave(&mut context, session, name),
-            Relation::Holds(grant) if grant.acquire == acquire && !mutant::is(Mutant::CancelKeeps) => {
+            Relation::Holds(grant) if grant.acquire == acquire => {
                 table.release(&mut context, session, name, None);
             }
             _ => {}
@@ -408,7 +401,6 @@ impl Machine {
     fn cancel_ahead(&mut self, session: SessionId, acquire: RequestNumber, window: u64) -> Outcome {
         if let Some(entry) = self.sessions.live(session)
             && entry.window.admit(acquire, window) == Admission::New
-            && !mutant::is(Mutant::CancelForgotten)
         {
             self.sessions.record(session, acquire, Done::CancelledAhead);
         }
@@ -420,16 +412,11 @@ impl Machine {
         self.table.relation(session, name, place)
     }
 
-    /// The grant that a request may change.
+    /// The grant that a release, downgrade or upgrade with this fencing token may change. Late requests name earlier
+    /// grants, and must not end the current one.
     pub(super) fn current_grant(&self, session: SessionId, name: &LockName, token: FencingToken) -> Option<&Grant> {
-        self.table.get(name)?.holder(session).filter(|grant| may_change(grant, token))
+        self.table.get(name)?.holder(session).filter(|grant| grant.token() == token)
     }
-}
-
-/// Whether a release, downgrade or upgrade with this fencing token may change the session's current
-/// grant. Late requests name earlier grants, and must not end this one.
-fn may_change(current: &Grant, token: FencingToken) -> bool {
-    current.token() == token || mutant::is(Mutant::ReleaseUnchecked)
 }
 
 impl From<Acquired> for Outcome {

@@ -29,7 +29,6 @@ use super::op::Reply;
 use super::recovery::{Recovery, Turn};
 use super::sessions::{Ending, Session, Sessions};
 use super::time::ServiceTime;
-use crate::mutant::{self, Mutant};
 
 /// Why the exclusive locks of a dead session are still held. Its bytes are part of snapshots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -112,10 +111,6 @@ pub(super) fn retention_of(session: &Session, ending: Ending, now: ServiceTime) 
         None => session.exclusive - blocked,
     };
     if retained == 0 {
-        return None;
-    }
-
-    if mutant::is(Mutant::FreesUnrecovered) || (recovery.is_none() && mutant::is(Mutant::IgnoresDelay)) {
         return None;
     }
     Some(Retention { until_us, recovery, swept: Swept::Nothing })

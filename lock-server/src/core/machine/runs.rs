@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 use super::Machine;
 use super::marks::StoredMark;
 use super::owners::Owner;
-use crate::mutant::{self, Mutant};
 
 /// Most faults that wait for [`Machine::take_job_faults`]. Later ones are dropped.
 const FAULTS_MAX: usize = 1024;
@@ -120,8 +119,7 @@ impl Machine {
         // A run that has ended keeps its outcome, and a report of `Running` does not end a run. A repeated report
         // changes nothing, but succeeds again.
         let before = self.job_of(stored).outcome;
-        let can_end = before == RunOutcome::Running || (before == RunOutcome::Lost && mutant::is(Mutant::EndsLostRun));
-        if !can_end || outcome == RunOutcome::Running {
+        if before != RunOutcome::Running || outcome == RunOutcome::Running {
             return before == outcome;
         }
 
@@ -131,8 +129,7 @@ impl Machine {
         stored.changed = self.applied;
 
         // Some jobs count a period as done only after a success, so that a failed run can be retried.
-        let has_succeeded = outcome == RunOutcome::Succeeded || mutant::is(Mutant::FailureMarks);
-        if has_succeeded && stored.run.done != DonePeriod::OfThisRun {
+        if outcome == RunOutcome::Succeeded && stored.run.done != DonePeriod::OfThisRun {
             stored.run.done = DonePeriod::OfThisRun;
             self.permit_statistics.marked += 1;
         }

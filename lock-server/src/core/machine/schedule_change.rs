@@ -14,7 +14,6 @@ use std::time::Duration;
 use lock_protocol::{BeginRun, Mark, PERIOD_LEAD_MAX, Period};
 
 use super::marks::StoredMark;
-use crate::mutant::{self, Mutant};
 
 /// Whether the run's period overlaps the period that is `done` because the two have different timetables.
 ///
@@ -33,7 +32,7 @@ pub(super) fn may_replace(run: &BeginRun, done: &Mark, time_ms: u64) -> bool {
     let period = run.mark.period;
     // A period that ended long ago can be a program's own number, such as that of a batch.
     let is_current = Duration::from_millis(time_ms.saturating_sub(period.until_ms())) <= PERIOD_LEAD_MAX;
-    let follows_run = period.from_ms() > done.started_ms || mutant::is(Mutant::ChangeRepeatsRun);
+    let follows_run = period.from_ms() > done.started_ms;
     (run.schedule.is_some() || is_current) && follows_run && period.from_ms() > done.period.from_ms()
 }
 

@@ -22,7 +22,6 @@ use lock_protocol::{FencingToken, LockName, PermitSize, RequestNumber, SessionId
 use serde::{Deserialize, Serialize};
 
 use super::versioned::Versioned;
-use crate::mutant::{self, Mutant};
 
 /// A permit that is held, waited for, or not confirmed. Its bytes are part of snapshots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -141,7 +140,7 @@ impl Semaphores {
     /// The slot for a new request, if it need not wait.
     pub(super) fn slot_at_once(&self, name: &LockName, size: PermitSize) -> Option<u32> {
         let Some(semaphore) = self.by_name.get(name) else { return Some(0) };
-        if !semaphore.waiters.is_empty() && !mutant::is(Mutant::PermitOvertakes) {
+        if !semaphore.waiters.is_empty() {
             return None;
         }
         semaphore.slot_for(size)
@@ -221,8 +220,7 @@ impl Semaphore {
     /// The lowest free slot, if the request fits. It is below the limit, because each holder has a
     /// weight of at least 1.
     fn slot_for(&self, size: PermitSize) -> Option<u32> {
-        let used = if mutant::is(Mutant::PermitIgnoresWeights) { self.holders.len() as u64 } else { self.used };
-        size.fits(used).then(|| self.slots.lowest_free())
+        size.fits(self.used).then(|| self.slots.lowest_free())
     }
 
     fn enter(&mut self, token: FencingToken, permit: &Permit) {
@@ -230,7 +228,7 @@ impl Semaphore {
             self.waiters.insert(token);
             return;
         };
-        debug_assert!(!self.slots.is_taken(slot) || mutant::is_any(), "L33: two permits have the slot {slot}");
+        debug_assert!(!self.slots.is_taken(slot), "L33: two permits have the slot {slot}");
         self.holders.insert(token);
         self.used += u64::from(permit.size.weight());
         self.slots.take(slot);

@@ -26,7 +26,6 @@ use super::statistics::Statistics;
 use super::time::ServiceTime;
 use super::versioned::Versioned;
 use super::window::{Done, Window};
-use crate::mutant::{self, Mutant};
 
 /// Names of clients and hosts are cut to this size.
 const IDENTITY_MAX_BYTES: usize = 255;
@@ -310,40 +309,23 @@ impl Sessions {
         }
     }
 
-    /// What [`Mutant::Revives`] does to a dead session.
-    fn revive(&mut self, id: SessionId) {
-        if let Some(session) = self.by_id.get_mut(&id).filter(|session| session.dead) {
-            self.unswept.remove(&id);
-            (session.dead, session.deadline_us) = (false, 0);
-        }
-    }
-
     /// Renews a lease for a keep-alive. Returns false if the session is dead, evicted, parking or unknown.
     ///
     /// `floor` is the client's lowest request number without an answer. The outcomes below it are forgotten.
     pub(super) fn renew(&mut self, op: u64, id: SessionId, floor: RequestNumber, now: ServiceTime) -> bool {
-        if mutant::is(Mutant::Revives) {
-            self.revive(id);
-        }
-
         // A session that an operator has ended must expire (L38). A parking session has no client.
         let Some(session) = self.by_id.get_mut(&id) else { return false };
-        let is_evicted = session.is_evicted && !mutant::is(Mutant::RenewsEvicted);
-        if session.dead || session.is_parking || is_evicted {
+        if session.dead || session.is_parking || session.is_evicted {
             return false;
         }
 
-        debug_assert!(
-            !has_expired(session.deadline_us, now) || mutant::is_any(),
-            "L7: a keep-alive revives session {id}"
-        );
+        debug_assert!(!has_expired(session.deadline_us, now), "L7: a keep-alive revives session {id}");
         session.changed = op;
         // Outcomes are stored to answer repeated requests. Each counts as one entry for the cluster's memory limit.
         let forgotten_outcomes = session.raise_floor(floor);
         self.entries.subtract(forgotten_outcomes);
 
-        let lease = if mutant::is(Mutant::ExpiresEarly) { session.lease * 3 / 4 } else { session.lease };
-        let until_us = now.renewed_until(lease);
+        let until_us = now.renewed_until(session.lease);
         // The first deadline of a session includes a margin, so it can be later. A renewal never shortens a lease.
         if until_us > session.deadline_us {
             self.deadlines.remove(&(session.deadline_us, id));
@@ -364,10 +346,7 @@ impl Sessions {
     /// Remembers the outcome of a live session's request.
     pub(super) fn record(&mut self, id: SessionId, number: RequestNumber, done: Done) {
         if let Some(session) = self.by_id.get_mut(&id).filter(|session| !session.dead) {
-            debug_assert!(
-                number >= session.window.floor() || mutant::is_any(),
-                "L20: a request below the floor was executed"
-            );
+            debug_assert!(number >= session.window.floor(), "L20: a request below the floor was executed");
             let before = session.window.len();
             session.window.record(number, done);
             self.entries.add(session.window.len() - before);
@@ -507,8 +486,7 @@ impl Sessions {
             "session {id} is removed while it is live or has locks"
         );
         self.unswept.remove(&id);
-        let is_counted = !session.is_parking && !mutant::is(Mutant::QuotaLeaks);
-        self.owners.change(&session.owner, |used| used.sessions -= u64::from(is_counted));
+        self.owners.change(&session.owner, |used| used.sessions -= u64::from(!session.is_parking));
         self.parking_count -= usize::from(session.is_parking);
         if self.nonces.get(&session.nonce) == Some(&id) {
             self.nonces.remove(&session.nonce);

@@ -41,7 +41,6 @@ use super::lock::{FullLock, Grant, Lock};
 use super::queue::{Queue, Waiter};
 use super::steps::step;
 use super::table::{Acquired, OpContext, Table, pass_on};
-use crate::mutant::{self, Mutant};
 
 /// The lock sets that wait, by place.
 #[derive(Clone, Debug, Default)]
@@ -128,7 +127,7 @@ impl Table {
     fn is_free(&self, name: &LockName, place: u64, mode: Mode) -> bool {
         step();
         let Some(Lock::Full(lock)) = self.get(name) else { return false };
-        lock.admits(mode) && (!lock.queue.is_blocked(place, mode) || mutant::is(Mutant::SetsOvertake))
+        lock.admits(mode) && !lock.queue.is_blocked(place, mode)
     }
 
     fn grant_set(&mut self, context: &mut OpContext<'_>, place: u64) {
@@ -144,7 +143,7 @@ impl Table {
             let (shared_name, _) = context.remove_waiter(waiter.session, name);
             let token = FencingToken(context.op);
             let grant = Grant::new(waiter.session, waiter.acquire, context.now_us, token, mode);
-            debug_assert!(lock.admits(mode) || mutant::is_any(), "L19: a lock set gets '{name}' while it is in use");
+            debug_assert!(lock.admits(mode), "L19: a lock set gets '{name}' while it is in use");
             lock.holders.insert(waiter.session, grant);
             context.report_grant(name, &grant);
             context.add_holder(waiter.session, shared_name, mode);

@@ -23,7 +23,6 @@ use super::sets::Sets;
 use super::statistics::Statistics;
 use super::values::GrantValue;
 use super::versioned::Versioned;
-use crate::mutant::{self, Mutant};
 
 /// The locks that are held or waited for.
 #[derive(Clone, Debug, Default)]
@@ -293,7 +292,7 @@ impl Table {
         let grant = grant.unwrap_or_else(|| panic!("session {session} upgrades '{name}' without holding it"));
 
         // An upgrade never waits, because two holders that both upgrade would wait for each other (L15).
-        let is_only_holder = lock.holders().nth(1).is_none() || mutant::is(Mutant::UpgradesBesideOthers);
+        let is_only_holder = lock.holders().nth(1).is_none();
         let is_queue_empty = lock.queue().is_none_or(Queue::is_empty);
         if !is_only_holder || !is_queue_empty {
             return None;
@@ -343,7 +342,7 @@ fn grant_free(
     acquire: RequestNumber,
     mode: Mode,
 ) -> Acquired {
-    let token = FencingToken(if mutant::is(Mutant::TokenRestarts) { 1 } else { context.op });
+    let token = FencingToken(context.op);
     let shared_name = entry.key().clone();
     let grant = Grant::new(session, acquire, context.now_us, token, mode);
     entry.insert(Lock::Simple(grant));
@@ -371,7 +370,7 @@ pub(super) fn pass_on(
     while let Some((place, head)) = next_single(lock) {
         // A dead session is not eligible. From cluster level 7 on, neither is one that an operator is ending. Its
         // waiter leaves the queue without a grant, even if the lock is held.
-        let is_eligible = context.sessions.is_eligible(head.session) || mutant::is(Mutant::GrantsDead);
+        let is_eligible = context.sessions.is_eligible(head.session);
         if is_eligible && !lock.admits(head.mode) {
             break;
         }
@@ -403,17 +402,6 @@ pub(super) fn pass_on(
 /// Returns the first waiter that does not belong to a lock set, with its place in the queue. Returns `None` if there is
 /// no such waiter, or if an earlier set blocks it. A shared set blocks only exclusive waiters.
 fn next_single(lock: &FullLock) -> Option<(u64, Waiter)> {
-    // These two injected bugs break the order of arrival.
-    let singles = || lock.queue.iter().map(|(place, waiter)| (place, *waiter)).filter(|(_, waiter)| !waiter.is_set);
-    if mutant::is(Mutant::LastComeFirst) {
-        return singles().last();
-    }
-    if mutant::is(Mutant::SharedOvertakes)
-        && let Some(next) = singles().find(|(_, waiter)| lock.admits(waiter.mode))
-    {
-        return Some(next);
-    }
-
     let (place, waiter) = lock.queue.first_single()?;
     if lock.queue.is_blocked(place, waiter.mode) {
         return None;
@@ -439,12 +427,12 @@ impl OpContext<'_> {
 
     pub(super) fn add_holder(&mut self, session: SessionId, name: LockName, mode: Mode) {
         debug_assert!(
-            self.sessions.may_hold(session, &name) || mutant::is_any(),
+            self.sessions.may_hold(session, &name),
             "L43: the reserved lock '{name}' goes to session {session}"
         );
         self.sessions.charge(session, 1);
         let session = self.session(session);
-        debug_assert!(!session.dead || mutant::is_any(), "L7: '{name}' is granted to a dead session");
+        debug_assert!(!session.dead, "L7: '{name}' is granted to a dead session");
         session.exclusive += u64::from(mode == Mode::Exclusive);
         assert!(session.held.insert(name), "a session holds a lock twice");
     }
@@ -473,9 +461,6 @@ impl OpContext<'_> {
     }
 
     fn remove_value(&mut self, lock: &mut FullLock, session: SessionId) {
-        if mutant::is(Mutant::KeepsValue) {
-            return;
-        }
         if let Some(value) = lock.values.remove(&session) {
             self.sessions.refund(session, value.entries());
         }

@@ -9,8 +9,6 @@ use std::time::Duration;
 
 use lock_protocol::{LEASE_MAX, tick_interval};
 
-use crate::mutant::{self, Mutant};
-
 /// Service time since the cluster was bootstrapped, µs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ServiceTime(pub(super) u64);
@@ -18,8 +16,7 @@ pub(super) struct ServiceTime(pub(super) u64);
 impl ServiceTime {
     /// Adds the elapsed time of a tick, cut to the cap for this lease (L4).
     pub(super) fn advance(&mut self, elapsed_us: u64, lease: Option<Duration>) {
-        let has_no_cap = [Mutant::NoCap, Mutant::ClockFirst, Mutant::FormerTerm].into_iter().any(mutant::is);
-        let cap_us = if has_no_cap { u64::MAX } else { tick_cap_us(lease.unwrap_or(LEASE_MAX)) };
+        let cap_us = tick_cap_us(lease.unwrap_or(LEASE_MAX));
         self.0 = self.0.saturating_add(elapsed_us.min(cap_us));
     }
 

@@ -9,7 +9,6 @@
 use rsm::{Payload, StateMachine, StoredState};
 
 use super::{Machine, Op, Reply};
-use crate::mutant::{self, Mutant};
 
 /// A raise stays below this number. That leaves 2^52 ops until floating-point numbers round a token.
 pub(super) const FLOOR_END: u64 = 1 << 52;
@@ -49,10 +48,7 @@ impl Machine {
     }
 
     pub(super) fn on_raise_tokens(&mut self, floor: u64) -> Reply {
-        if mutant::is(Mutant::RaiseLowers) {
-            self.applied -= self.token_offset.take().unwrap_or(0);
-        }
-        let is_plausible = floor < FLOOR_END || mutant::is(Mutant::RaiseUnbounded);
+        let is_plausible = floor < FLOOR_END;
         let step = if is_plausible { floor.saturating_sub(self.applied) } else { 0 };
         self.token_offset = Some(self.token_offset() + step);
         self.applied += step;

@@ -21,7 +21,6 @@ use std::collections::btree_map::Entry;
 use std::ops::{Bound, RangeBounds};
 
 use super::snapshot::Format;
-use crate::mutant::{self, Mutant};
 
 /// An object that is not in the snapshot counts as this many bytes, so that a part ends even if
 /// there is little to write.
@@ -98,7 +97,7 @@ impl<K: Ord + Clone, V: Object<K>> Versioned<K, V> {
     /// Saves an object's record before its first change, if a running snapshot still has to write it.
     fn save(&mut self, key: &K) {
         let Some(frozen) = &mut self.frozen else { return };
-        if frozen.passed.as_ref() >= Some(key) || mutant::is(Mutant::SnapshotTears) {
+        if frozen.passed.as_ref() >= Some(key) {
             return;
         }
         if let Some(object) = self.objects.get(key)
@@ -149,7 +148,7 @@ impl<K: Ord + Clone, V: Object<K>> Versioned<K, V> {
                 // The saved record shows the object as it was when the snapshot began.
                 bytes.extend_from_slice(&record);
             } else if let Some(object) = object
-                && (object.changed() <= frozen.op || mutant::is(Mutant::SnapshotTears))
+                && object.changed() <= frozen.op
             {
                 object.write(&key, frozen.format, bytes);
             } else {

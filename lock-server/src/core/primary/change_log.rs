@@ -23,7 +23,6 @@ use std::time::Duration;
 use lock_protocol::{Changes, LockChange, LockEvent, LockName, PermitChanges, PermitEvent, WatchPosition};
 
 use crate::core::prefixes::Prefixes;
-use crate::mutant::{self, Mutant};
 
 /// Most bytes of changes in the log. If there are more, the oldest changes are dropped.
 const LOG_MAX_BYTES: usize = 64 << 20;
@@ -206,7 +205,7 @@ impl<N: Clone, E: Logged> ChangeLog<N, E> {
     pub fn fetch(&mut self, prefix: &str, position: WatchPosition, now: Duration) -> E::Answer {
         let mut next = self.next();
         let Some(watch) = self.prefixes.get_mut(prefix) else { return E::LOST };
-        if !watch.continues(position, next) && !mutant::is(Mutant::WatchSkipsLost) {
+        if !watch.continues(position, next) {
             return E::LOST;
         }
         watch.fetched = now;
@@ -220,9 +219,6 @@ impl<N: Clone, E: Logged> ChangeLog<N, E> {
             let (event, _) = &self.events[usize::try_from(number - self.first).expect("it is in the log")];
             bytes += event.size_bytes();
             changes.push(event.clone());
-        }
-        if mutant::is(Mutant::WatchRepeats) && !changes.is_empty() {
-            next -= 1;
         }
         E::next(changes, WatchPosition { watch: watch.number, next })
     }

@@ -19,7 +19,6 @@ use lock_protocol::{LockName, NOTICES_MAX, Notice, SessionId};
 
 use super::{CALL_LOST, Call};
 use crate::core::machine::{Machine, Revoke};
-use crate::mutant::{self, Mutant};
 
 /// Time until a revoke is repeated. It begins with the shorter time and doubles up to the longer
 /// one.
@@ -125,9 +124,6 @@ impl Revoker {
     /// Records the work that an event causes. [`Revoker::next_action`] returns that work.
     pub fn on_event(&mut self, now: Duration, event: RevokerEvent) {
         match event {
-            RevokerEvent::Serving | RevokerEvent::Lost if mutant::is(Mutant::LostRevoke) => {}
-            RevokerEvent::Connected(_) if mutant::is(Mutant::LostRevoke) || mutant::is(Mutant::RevokesOnce) => {}
-
             RevokerEvent::Serving => self.derive_all(),
             // Finishes the current round first. If each lost event began a new round, a client that
             // causes many of them could keep the last revokes from being found.
@@ -335,9 +331,6 @@ impl Revoker {
 
     fn call(&mut self, now: Duration, session: SessionId, notices: Vec<Notice>) -> Option<Call> {
         let asked = self.asked.get_mut(&session)?;
-        if mutant::is(Mutant::RevokesOnce) {
-            self.schedule.remove(&(asked.look_at, session));
-        }
         self.last_call += 1;
         asked.flight = Some((self.last_call, now + CALL_LOST));
         Some(Call { session, number: self.last_call, notices })

@@ -32,7 +32,6 @@ use super::RawTime;
 use super::answers::refusal_of;
 use super::returns::Returns;
 use crate::core::machine::{Machine, Op, Reply};
-use crate::mutant::{self, Mutant};
 
 /// Keep-alives in one tick op. Each takes at most 20 bytes, so an op is smaller than
 /// [`rsm::limits::COMMAND_MAX_BYTES`]. More keep-alives go into further ops, which add no time.
@@ -82,13 +81,6 @@ impl Counting {
     fn from(now: Duration, since: RawTime) -> Self {
         Counting { last: since, before: now, next: None, is_idle: false }
     }
-
-    /// The clock reading when the next tick is due, for [`Mutant::ClockFirst`].
-    fn reading_when_due(&self) -> RawTime {
-        let planned = self.next.unwrap_or(self.before).saturating_sub(self.before);
-        let since_start = self.last.since(RawTime::from_ns(0)) + planned;
-        RawTime::from_ns(u64::try_from(since_start.as_nanos()).unwrap_or(u64::MAX))
-    }
 }
 
 /// The tick under way.
@@ -133,7 +125,6 @@ impl<A> Ticker<A> {
     /// barrier was executed.
     pub fn begin(&mut self, now: Duration, since: RawTime) {
         let since = match &self.counting {
-            Some(earlier) if mutant::is(Mutant::FormerTerm) => earlier.last,
             // A tick that was closed after `since` has already counted the time before its own
             // clock reading.
             Some(earlier) => since.max(earlier.last),
@@ -184,8 +175,8 @@ impl<A> Ticker<A> {
     pub fn close(&mut self, read_clock: impl FnOnce() -> RawTime) -> Option<Op> {
         let counting = self.counting.as_mut().filter(|_| self.is_serving && self.uncommitted.is_none())?;
         let taken = std::mem::take(&mut self.waiting);
-        let reading = if mutant::is(Mutant::ClockFirst) { counting.reading_when_due() } else { read_clock() };
-        let elapsed = reading.since(counting.last) * if mutant::is(Mutant::ElapsedTwice) { 2 } else { 1 };
+        let reading = read_clock();
+        let elapsed = reading.since(counting.last);
         counting.last = reading;
         counting.before = counting.next.take().unwrap_or(counting.before);
         let elapsed = self.returns.service_time(elapsed);
@@ -221,10 +212,6 @@ impl<A> Ticker<A> {
                 None
             }
         };
-        let mut taken = taken;
-        if mutant::is(Mutant::AnswersLater) {
-            taken.append(&mut self.waiting);
-        }
         let next = (!rest.is_empty()).then(|| self.submit(Duration::ZERO, rest));
         (Renewals { waiting: taken, exceptions }, next)
     }
@@ -360,9 +347,6 @@ impl<A> Renewals<A> {
 /// session has more. Returns them for as many of the first sessions as one visit to the replica
 /// thread should take, and for at least one.
 pub fn notices_of(machine: &Machine, sessions: &[SessionId]) -> Vec<(Vec<Notice>, bool)> {
-    if mutant::is(Mutant::LostRevoke) || mutant::is(Mutant::RevokesOnce) {
-        return sessions.iter().map(|_| (Vec::new(), false)).collect();
-    }
     let mut count = 0;
     let mut found = Vec::new();
     for &session in sessions {

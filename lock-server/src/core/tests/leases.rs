@@ -12,16 +12,16 @@ use test_size::Random;
 
 use super::{Primary, X, ms, name, token};
 use crate::core::machine::Op;
-use crate::mutant::{self, Mutant};
 
 const RUNS: u64 = 150;
 const STEPS: u64 = 250;
 
 /// Runs one client. Returns by how much a lease ended too early at worst, and how many leases
 /// ended.
-fn run(seed: u64) -> (Duration, u64) {
+fn run(seed: u64, bug: Option<fn(&mut Op)>) -> (Duration, u64) {
     let mut random = Random(seed);
     let mut primary = Primary::new();
+    primary.bug = bug;
     let lease = ms([500, 700, 2_000, 15_000][random.below(4) as usize]);
     let lease_ms = u64::try_from(lease.as_millis()).expect("some seconds");
     let (mut session, mut nonce, mut good_until) = (primary.open(0, lease_ms), 0, lease);
@@ -91,7 +91,7 @@ fn tick_slowly(
 fn no_lease_ends_before_its_client_expects_it_over_pauses_outages_and_fail_overs() {
     let mut ended = 0;
     for seed in 0..RUNS {
-        let (early, deaths) = run(seed);
+        let (early, deaths) = run(seed, None);
         assert_eq!(early, Duration::ZERO, "seed {seed}");
         ended += deaths;
     }
@@ -99,21 +99,21 @@ fn no_lease_ends_before_its_client_expects_it_over_pauses_outages_and_fail_overs
 }
 
 #[test]
-fn each_injected_bug_of_service_time_ends_a_lease_too_early_in_some_run() {
-    let bugs =
-        [Mutant::ClockFirst, Mutant::ElapsedTwice, Mutant::FormerTerm, Mutant::AnswersLater, Mutant::ExpiresEarly];
-    for mutant in bugs {
-        let first = mutant::with(mutant, || (0..RUNS).find(|&seed| run(seed).0 > Duration::ZERO));
-        assert!(first.is_some(), "{mutant:?} is not noticed");
-        println!("{mutant:?}: seed {first:?}");
+fn a_tick_that_counts_its_time_twice_is_caught() {
+    fn count_twice(op: &mut Op) {
+        if let Op::Tick { elapsed_us, .. } = op {
+            *elapsed_us *= 2;
+        }
     }
+    assert!((0..RUNS).any(|seed| run(seed, Some(count_twice)).0 > Duration::ZERO));
 }
 
 /// An operator takes a lock by force at a random time. Returns by how much the next session held it
 /// too early, and whether it held it.
-fn run_forced(seed: u64) -> (Duration, bool) {
+fn run_forced(seed: u64, bug: Option<fn(&mut Op)>) -> (Duration, bool) {
     let mut random = Random(seed);
     let mut primary = Primary::new();
+    primary.bug = bug;
     let lease = ms([500, 2_000, 15_000][random.below(3) as usize]);
     let lease_ms = u64::try_from(lease.as_millis()).expect("some seconds");
     let [holder, next] = [primary.open(1, lease_ms), primary.open(2, 3_600_000)];
@@ -156,13 +156,19 @@ fn run_forced(seed: u64) -> (Duration, bool) {
 fn a_forced_lock_passes_on_only_after_its_holder_has_stopped_relying_on_it() {
     let mut passed = 0;
     for seed in 0..2 * RUNS {
-        let (early, has_passed) = run_forced(seed);
+        let (early, has_passed) = run_forced(seed, None);
         assert_eq!(early, Duration::ZERO, "seed {seed}");
         passed += u64::from(has_passed);
     }
     assert!(passed > RUNS, "only {passed} locks passed on");
-    for mutant in [Mutant::ForcesAtOnce, Mutant::ForcesSilently] {
-        let noticed = mutant::with(mutant, || (0..2 * RUNS).any(|seed| run_forced(seed).0 > Duration::ZERO));
-        assert!(noticed, "{mutant:?} is not noticed");
+}
+
+#[test]
+fn a_forced_release_that_never_waits_is_caught() {
+    fn force_at_once(op: &mut Op) {
+        if let Op::ForceRelease(force) = op {
+            force.now = true;
+        }
     }
+    assert!((0..2 * RUNS).any(|seed| run_forced(seed, Some(force_at_once)).0 > Duration::ZERO));
 }

@@ -1,33 +1,27 @@
 //! Scenarios of a primary: its cores and the machine together, with a clock that the test moves.
-//! [`bugs`] checks that the tests notice if a rule is missing. L numbers are those of the rules in
-//! `lock-protocol`:
+//! [`rules`] has short scenarios for many rules. L numbers are those of the rules in `lock-protocol`:
 //!
-//! - L1, L4, L5: [`leases`], [`duties`]; injected bugs: clock-first, elapsed-twice, former-term,
-//!   no-cap, answers-later.
-//! - L3, L7: `sessions`; injected bugs: ignores-nonce, revives, grants-dead.
-//! - L6, L8: [`duties`].
-//! - L11, L12, L20: `requests`; injected bugs: stale-queued, cancel-keeps, cancel-forgotten,
-//!   executes-twice, ignores-floor.
-//! - L15: `locks`; injected bugs: upgrades-beside-others.
-//! - L16: [`duties`]; injected bugs: lost-revoke, revokes-once.
-//! - L19: `sets`; injected bugs: sets-overtake.
-//! - L23: [`force`]; injected bugs: forces-at-once, forces-silently.
+//! - L1, L4, L5: [`leases`], [`duties`].
+//! - L3, L7: `sessions`.
+//! - L6, L8, L16: [`duties`].
+//! - L11, L12, L20: `requests`.
+//! - L15: `locks`.
+//! - L19: `sets`.
+//! - L23: [`force`].
 //! - L24: `restored`.
-//! - L25: [`recovery`]; injected bugs: frees-unrecovered, any-recoverer.
-//! - L26, L27: [`watches`]; injected bugs: watch-skips-lost, watch-repeats, watch-tells-early,
-//!   keeps-value.
-//! - L33, L35: [`permits`]; injected bugs: permit-overtakes, permit-ignores-weights,
-//!   forces-permit-at-once, mark-goes-back.
+//! - L25: [`recovery`].
+//! - L26, L27: [`watches`].
+//! - L33, L35: [`permits`].
 //!
 //! Names without a link are test scripts of the machine.
 
-mod bugs;
 mod duties;
 mod force;
 mod leases;
 mod permits;
 mod recovery;
 mod restored_reservations;
+mod rules;
 mod watches;
 mod widely_held;
 
@@ -82,6 +76,8 @@ pub(crate) struct Primary {
     pub(crate) connected: BTreeSet<SessionId>,
     /// Whether clients leave calls unanswered.
     pub(crate) is_deaf: bool,
+    /// An injected bug, which changes each op before the machine executes it.
+    pub(crate) bug: Option<fn(&mut Op)>,
     op: u64,
     next_number: u64,
 }
@@ -104,12 +100,17 @@ impl Primary {
             calls: Vec::new(),
             connected: BTreeSet::new(),
             is_deaf: false,
+            bug: None,
             op: 0,
             next_number: 1,
         }
     }
 
     pub(crate) fn apply(&mut self, op: &Op) -> Reply {
+        let mut op = op.clone();
+        if let Some(bug) = self.bug {
+            bug(&mut op);
+        }
         self.op += 1;
         let reply = self.machine.apply(self.op, &op.encode());
         let news = news(self.machine.take_effects());

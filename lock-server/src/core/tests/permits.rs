@@ -1,4 +1,4 @@
-//! Scenarios of permits and marks for the injected bugs. Each returns whether it goes wrong.
+//! Scenarios of permits and marks.
 
 use lock_protocol::{Command, ForceRelease, Marked, Outcome, Period, PermitSize, SetMark};
 
@@ -12,25 +12,29 @@ fn acquire(primary: &mut Primary, weight: u32) -> Outcome {
     primary.ask(session, Command::AcquirePermit { name: name("a"), size, wait: true })
 }
 
-pub(super) fn small_request_overtakes_a_large_one() -> bool {
+#[test]
+fn l33_a_small_request_does_not_overtake_a_large_one() {
     let mut primary = Primary::new();
-    [1, 3, 1].map(|weight| acquire(&mut primary, weight))[2] != Outcome::Queued
+    assert_eq!([1, 3, 1].map(|weight| acquire(&mut primary, weight))[2], Outcome::Queued);
 }
 
-pub(super) fn weights_exceed_the_limit() -> bool {
+#[test]
+fn l33_the_weights_of_the_holders_stay_within_the_limit() {
     let mut primary = Primary::new();
-    [2, 2].map(|weight| acquire(&mut primary, weight))[1] != Outcome::Queued
+    assert_eq!([2, 2].map(|weight| acquire(&mut primary, weight))[1], Outcome::Queued);
 }
 
-pub(super) fn forced_permit_passes_on_before_its_holder_knows() -> bool {
+#[test]
+fn l23_a_forced_permit_counts_until_its_holder_knows() {
     let mut primary = Primary::new();
     let Outcome::PermitGranted { token, .. } = acquire(&mut primary, 3) else { panic!("it is free") };
     primary.apply(&Op::ForcePermit(ForceRelease { name: name("a"), token, now: false }));
-    acquire(&mut primary, 1) != Outcome::Queued
+    assert_eq!(acquire(&mut primary, 1), Outcome::Queued);
 }
 
 /// L35: a host with a slow clock comes between two hosts that are in the next period.
-pub(super) fn period_has_two_starts() -> bool {
+#[test]
+fn l35_a_slow_clock_does_not_give_a_period_a_second_start() {
     let mut primary = Primary::new();
     let session = primary.open(1, 60_000);
     let token = token(&primary.acquire(session, "a", X));
@@ -39,5 +43,5 @@ pub(super) fn period_has_two_starts() -> bool {
         let mark = SetMark { session, name: name("a"), token, number, period, started_ms: from_ms, only_check: false };
         primary.apply(&Op::SetMark(mark))
     });
-    replies[2] == Reply::Marked(Marked::Yours)
+    assert_ne!(replies[2], Reply::Marked(Marked::Yours));
 }

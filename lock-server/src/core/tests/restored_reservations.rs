@@ -1,4 +1,4 @@
-//! The scenario of the injected bug that needs a restore, which the simulator does not have.
+//! Reservations across a restore, which the simulator does not have.
 
 use lock_protocol::reservation::{ReservationAnswer, ReservationCall, Take, Term};
 use rsm::StateMachine;
@@ -7,13 +7,14 @@ use super::{ms, name};
 use crate::core::machine::{Machine, Op, Reply};
 
 /// L44: the old cluster has promised a lock after the backup. Another holder asks the restored cluster at once.
-pub(super) fn lock_is_promised_twice() -> bool {
+#[test]
+fn l44_a_restored_cluster_does_not_promise_a_lock_twice() {
     let mut old = Machine::default();
     assert!(is_promised(&mut old, "kept", "alice"));
     let backup = old.snapshot();
     assert!(is_promised(&mut old, "lost", "alice"));
     let mut new = Machine::restored(&backup, 1_000, ms(5_000)).expect("a snapshot");
-    is_promised(&mut new, "lost", "bob")
+    assert!(!is_promised(&mut new, "lost", "bob"));
 }
 
 fn is_promised(machine: &mut Machine, lock: &str, holder: &str) -> bool {

@@ -71,7 +71,8 @@ fn publish(primary: &mut Primary, session: SessionId, lock: &str, token: u64, va
 }
 
 /// L26: a watcher does not fetch until the server deletes its prefix. Then a session takes a lock.
-pub(super) fn watcher_misses_a_change() -> bool {
+#[test]
+fn l26_a_watcher_whose_prefix_was_deleted_misses_no_change() {
     let mut primary = Primary::new();
     let session = primary.open(1, 60_000);
     let mut watcher = Watcher::new(&mut primary.machine);
@@ -80,11 +81,12 @@ pub(super) fn watcher_misses_a_change() -> bool {
     watcher.log.watch("", ms(90_000), || ());
     primary.machine.watch("");
     watcher.fetch(&mut primary.machine, ms(90_000));
-    watcher.view != state(&primary.machine)
+    assert_eq!(watcher.view, state(&primary.machine));
 }
 
 /// L26: a session acquires three locks, and a watcher fetches the changes after each acquire.
-pub(super) fn watcher_gets_a_change_twice() -> bool {
+#[test]
+fn l26_a_watcher_gets_each_change_once() {
     let mut primary = Primary::new();
     let session = primary.open(1, 60_000);
     let mut watcher = Watcher::new(&mut primary.machine);
@@ -92,23 +94,25 @@ pub(super) fn watcher_gets_a_change_twice() -> bool {
         primary.acquire(session, lock, X);
         watcher.fetch(&mut primary.machine, ms(1));
     }
-    !watcher.events.is_sorted_by(|one, next| one.op < next.op)
+    assert!(watcher.events.is_sorted_by(|one, next| one.op < next.op));
 }
 
 /// L26: a session waits for a lock that another one holds.
-pub(super) fn watcher_sees_a_holder_that_still_waits() -> bool {
+#[test]
+fn l26_a_watcher_does_not_see_a_waiter_as_a_holder() {
     let mut primary = Primary::new();
     let [one, two] = [1, 2].map(|nonce| primary.open(nonce, 60_000));
     let mut watcher = Watcher::new(&mut primary.machine);
     primary.acquire(one, "a", X);
     primary.acquire(two, "a", X);
     watcher.fetch(&mut primary.machine, ms(1));
-    watcher.view != state(&primary.machine)
+    assert_eq!(watcher.view, state(&primary.machine));
 }
 
 /// L27: a leader publishes its address and resigns. Later it is the leader again and has published
 /// nothing yet.
-pub(super) fn value_outlives_its_grant() -> bool {
+#[test]
+fn l27_a_value_ends_with_its_grant() {
     let mut primary = Primary::new();
     let [one, two] = [1, 2].map(|nonce| primary.open(nonce, 60_000));
     let first = token(&primary.acquire(one, "a", X));
@@ -118,7 +122,7 @@ pub(super) fn value_outlives_its_grant() -> bool {
     let second = state(&primary.machine)[&name("a")].holders[0].holder.token;
     primary.acquire(one, "a", X);
     primary.release(two, "a", second);
-    state(&primary.machine)[&name("a")].holders[0].value.is_some()
+    assert!(state(&primary.machine)[&name("a")].holders[0].value.is_none());
 }
 
 #[test]

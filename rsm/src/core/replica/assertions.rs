@@ -9,17 +9,22 @@
 //! that contradicts the state is ignored, or is a fault with a reason.
 
 use super::Replica;
+#[cfg(any(test, feature = "mutants"))]
+use super::broken_rules::require;
 use super::roles::Role;
 use crate::{Kind, MemberId, SlotState, StateMachine, View, Viewstamp};
 
+#[cfg(not(any(test, feature = "mutants")))]
 #[track_caller]
 fn require(holds: bool, rule: &str) {
-    assert!(holds || crate::mutant::hides_assertions(), "{rule}");
+    assert!(holds, "{rule}");
 }
 
 #[track_caller]
 fn debug_require(holds: bool, rule: &str) {
-    debug_assert!(holds || crate::mutant::hides_assertions(), "{rule}");
+    if cfg!(debug_assertions) {
+        require(holds, rule);
+    }
 }
 
 impl<M: StateMachine> Replica<M> {

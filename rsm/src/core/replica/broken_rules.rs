@@ -9,6 +9,13 @@ use crate::core::log::Log;
 use crate::mutant::{self, Mutant};
 use crate::{MemberId, SlotState, View, Viewstamp};
 
+/// Replaces the check in `assertions.rs`. The replica's assertions would catch these bugs before any other checker
+/// could, so they ignore them unless the test has called [`mutant::assert_injected_bugs`].
+#[track_caller]
+pub(super) fn require(holds: bool, rule: &str) {
+    assert!(holds || mutant::hides_assertions(), "{rule}");
+}
+
 /// The last committed viewstamp. By the real rule (S3), in-sync members that are a majority have acknowledged it. It is
 /// also not below the `barrier`, the view's first entry. Each injected bug drops one of these conditions.
 pub(super) fn committed(

@@ -33,7 +33,6 @@ use super::pace::Backoff;
 use super::roles::{Phase, Progress, Role};
 use crate::core::limits::{CHUNK_MAX_BYTES, SNAPSHOT_MAX_BYTES};
 use crate::core::log::Log;
-use crate::mutant::{self, Mutant};
 use crate::{MemberId, Message, Micros, Output, Record, RecordNumber, SnapshotImage, StateMachine, Viewstamp};
 
 /// A member that was offered a snapshot and does not ask for it within this many intervals of its
@@ -354,7 +353,6 @@ impl<M: StateMachine> Replica<M> {
     fn install(&mut self, image: SnapshotImage, out: &mut Output) {
         // A witness stores the bytes only for others (S13).
         if !self.is_witness()
-            && !mutant::is(Mutant::TransferForgets)
             && let Err(problem) = self.state.restore(&image)
         {
             let line = format!(

@@ -15,7 +15,6 @@ use std::collections::VecDeque;
 use super::Replica;
 use super::roles::Role;
 use crate::core::limits::HASHES_KEPT;
-use crate::mutant::{self, Mutant};
 use crate::{Entry, MemberId, Message, Micros, Output, Payload, SnapshotImage, StateMachine, Viewstamp};
 
 /// The advice for a member whose state has diverged.
@@ -134,9 +133,7 @@ impl<M: StateMachine> Replica<M> {
     /// the entry does not count as executed, and the caller stops the member (S9).
     fn execute_entry(&mut self, entry: &Entry, out: &mut Output) {
         assert_eq!(entry.previous, self.state.executed, "entries are executed in order, without gaps");
-        if let Payload::Batch(commands) = &entry.payload
-            && (matches!(self.role, Role::Primary(_)) || !mutant::is(Mutant::BackupsNeverExecute))
-        {
+        if let Payload::Batch(commands) = &entry.payload {
             for (op, command) in (entry.first_op()..).zip(commands) {
                 let answer = self.state.machine.apply(op, command);
                 if self.state.machine.unknown_op().is_some() {

@@ -21,7 +21,6 @@ use std::collections::BTreeSet;
 
 use super::roles::Role;
 use super::{Identity, Replica};
-use crate::mutant::{self, Mutant};
 use crate::{MemberId, Message, Micros, Output, StateMachine, View};
 
 /// Maximum number of rounds, one retransmit time apart, in which a leaving member tells the others
@@ -65,7 +64,7 @@ impl<M: StateMachine> Replica<M> {
     /// `listed_in` is the last view that did.
     pub(super) fn begin_leaving(&mut self, now: Micros, listed_in: u64, out: &mut Output) {
         self.role = Role::Leaving(Leaving::new(Some(listed_in)));
-        if self.view_number() > listed_in + 1 || mutant::is(Mutant::LeavesUntold) {
+        if self.view_number() > listed_in + 1 {
             self.leave(out); // Later views were decided without this member, so the others know.
         } else {
             self.tell_of_last_view(now, out);

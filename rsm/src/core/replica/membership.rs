@@ -24,7 +24,6 @@ use paxos::Decree;
 
 use super::Replica;
 use super::roles::Role;
-use crate::mutant::{self, Mutant};
 use crate::{Change, ChangeError, Kind, Micros, Output, Rejection, Slot, SlotState, StateMachine, Tag, View};
 
 /// After this many stall times a change is answered as unknown, or as not made if it was never
@@ -94,9 +93,7 @@ impl<M: StateMachine> Replica<M> {
     /// The view, if this member is its primary and serves.
     fn serving_view(&self) -> Option<View> {
         match &self.role {
-            Role::Primary(primary) if primary.is_serving || mutant::is(Mutant::ChangesBeforeBarrier) => {
-                self.view().cloned()
-            }
+            Role::Primary(primary) if primary.is_serving => self.view().cloned(),
             _ => None,
         }
     }
@@ -179,7 +176,7 @@ impl<M: StateMachine> Replica<M> {
             Some(progress) => Some(progress.heard_at),
             None => self.contacts.heard_at(slot.member),
         };
-        view.in_sync().filter(|slot| last_sign(slot) >= Some(since) || mutant::is(Mutant::ListedCountsAsAlive)).count()
+        view.in_sync().filter(|slot| last_sign(slot) >= Some(since)).count()
     }
 
     /// Proposes the waiting change if the view still allows it. Returns whether a proposal was

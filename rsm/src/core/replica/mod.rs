@@ -67,7 +67,6 @@ mod tests;
 
 use std::sync::Arc;
 
-use crate::mutant::{self, Mutant};
 use crate::{
     ClusterId, Control, Entry, Identity, Incarnation, Input, Kind, MemberId, Message, Micros, Output, Record,
     RecordNumber, Rejection, Send, Settings, SnapshotImage, StateMachine, View, Viewstamp,
@@ -246,7 +245,7 @@ impl<M: StateMachine> Replica<M> {
             self.send(from.member, Message::Paxos(paxos::Message::Fetch { above: number }), out);
             return;
         }
-        if theirs < number && !mutant::is(Mutant::TakesLateTransfers) {
+        if theirs < number {
             if expects_an_answer(&message) {
                 self.send_last_view(from.member, out);
             }

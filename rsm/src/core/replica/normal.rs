@@ -9,8 +9,7 @@
 //! and `acked`. A member answers with a *mismatch* if the entries do not continue its log. The primary
 //! then tries again from an earlier viewstamp, the *probe*.
 //!
-//! The *suspect time* is the silence after which a member is suspected to be down. A *mutant* is a deliberate bug that
-//! a test turns on. In a normal build, `mutant::is` is always false.
+//! The *suspect time* is the silence after which a member is suspected to be down.
 //!
 //! A member computes an acknowledgement when data becomes durable, because one that was queued with the write could
 //! outlive the view in which it was true. Uncommitted entries are limited to a part of the log, because a member that
@@ -39,7 +38,6 @@ use super::{Replica, rule};
 use crate::core::limits::{
     BATCH_MAX_BYTES, BATCH_MAX_OPS, COMMAND_MAX_BYTES, MESSAGE_MAX_BYTES, WAITING_MAX_COMMANDS, WINDOW_ENTRIES,
 };
-use crate::mutant::{self, Mutant};
 use crate::{
     Entry, MemberId, Message, Micros, Output, Payload, Record, Rejection, StateMachine, Tag, Timing, Viewstamp,
 };
@@ -234,8 +232,7 @@ impl<M: StateMachine> Replica<M> {
         commit: Viewstamp,
         out: &mut Output,
     ) {
-        let is_from_primary = self.is_primary_of_view(from) || mutant::is(Mutant::TakesLateTransfers);
-        if !is_from_primary || !matches!(self.role, Role::Backup(_)) {
+        if !self.is_primary_of_view(from) || !matches!(self.role, Role::Backup(_)) {
             return;
         }
         self.hear_primary(now);
@@ -435,8 +432,7 @@ impl<M: StateMachine> Replica<M> {
     /// Executes what the primary has committed, up to `commit`, but only the part that this member
     /// has verified (S9).
     pub(super) fn learn_commit(&mut self, commit: Viewstamp, out: &mut Output) {
-        let verified = if mutant::is(Mutant::ExecutesUnverified) { self.log.last() } else { self.log.verified() };
-        let upto = commit.min(verified);
+        let upto = commit.min(self.log.verified());
         self.assert_may_execute(upto);
         self.learn(upto, out);
     }

@@ -15,7 +15,6 @@
 //! for no flush and no answer. `election_timeout.rs` chooses it.
 
 use crate::Micros;
-use crate::mutant::{self, Mutant};
 
 /// Ratio of a timeout to the measured time. A step has two flushes, and each may wait for an
 /// earlier one.
@@ -77,9 +76,6 @@ pub(crate) struct FailedAttempt {
 impl Pace {
     /// The timeout for one step, in µs. It is at least `shortest`.
     pub(super) fn timeout(&self, shortest: Micros) -> Micros {
-        if mutant::is(Mutant::FixedPatience) {
-            return shortest;
-        }
         let measured = self.flushes.estimate.max(self.commits.estimate);
         (MARGIN * measured).max(self.assumed).min(STEP_MAX).max(shortest)
     }

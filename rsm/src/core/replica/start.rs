@@ -19,11 +19,10 @@ use super::leaving::Leaving;
 use super::pace::Pace;
 use super::random::Random;
 use super::records::Records;
-use super::roles::{Backup, Bootstrapper, Primary, Role};
+use super::roles::{Backup, Bootstrapper, Role};
 use super::snapshots::Snapshots;
 use super::{OwnLog, Replica};
 use crate::core::log::Log;
-use crate::mutant::{self, Mutant};
 use crate::{Bootstrap, Entry, Identity, Kind, Micros, Settings, StateMachine, StoredState, View, Viewstamp};
 
 /// The advice for a data directory whose contents are inconsistent.
@@ -114,8 +113,6 @@ impl<M: StateMachine> Replica<M> {
         self.listed_in = Some(view.number);
         if view.primary != self.identity.member {
             self.role = Role::Backup(Backup::new(now));
-        } else if mutant::is(Mutant::ResumesView) {
-            self.role = Role::Primary(Box::new(Primary::new(now, self.identity.member, self.log.last())));
         } else {
             // S8: messages of the earlier run may have named entries that this log has lost. Their
             // op numbers must not be used again.

@@ -4,8 +4,7 @@
 //! A *syncing* member is a voter whose new store has to catch up. A *learner* is an added member without a vote yet.
 //! The *order of succession* is that of the member numbers, starting after the primary and wrapping around.
 //!
-//! The *suspect time* is the silence after which a member is suspected to be down. A *mutant* is a deliberate bug that
-//! a test turns on. In a normal build, `mutant::is` is always false.
+//! The *suspect time* is the silence after which a member is suspected to be down.
 //!
 //! Whoever proposes a view promotes the members that have caught up, and a restarted primary checks with them first.
 //! Otherwise, losing one more store could leave the cluster without a majority for good. For the same reason, a primary
@@ -35,7 +34,6 @@ use super::pace::Setback;
 use super::roles::{Backup, Primary, Role};
 use super::{Identity, Replica};
 use crate::core::limits::ADDRESS_MAX_BYTES;
-use crate::mutant::{self, Mutant};
 use crate::{Kind, MemberId, Message, Micros, Output, Slot, SlotState, StateMachine, View};
 
 /// A member keeps up with the primary if it was heard within a tick, and at most this many entries
@@ -138,7 +136,7 @@ impl<M: StateMachine> Replica<M> {
                 let members = |view: &View| view.slots.iter().map(|slot| slot.member).collect::<BTreeSet<_>>();
                 let changed = members(own).symmetric_difference(&members(value)).count() as u64;
                 let is_reachable = changed <= value.number.abs_diff(own.number);
-                own.cluster == value.cluster && (is_reachable || mutant::is(Mutant::TwoSlotsInOneView))
+                own.cluster == value.cluster && is_reachable
             }
             None => value.cluster.may_be_named(&self.settings.founding.name),
         };
@@ -182,7 +180,7 @@ impl<M: StateMachine> Replica<M> {
         }
         self.listed_in = Some(view.number);
         // The control record is the last record that was asked for.
-        self.records.enter_view(if mutant::is(Mutant::SpeaksBeforeEntered) { 0 } else { self.records.last() });
+        self.records.enter_view(self.records.last());
         self.debug_assert_entered(&view, was_listed_in);
         if view.primary == me {
             self.role = Role::Primary(Box::new(Primary::new(now, me, self.log.last())));
@@ -222,12 +220,7 @@ impl<M: StateMachine> Replica<M> {
         out: &mut Output,
     ) -> bool {
         let Some(view) = self.view() else { return false };
-        let mut value = view.successor(primary, promoted, replaced);
-        if mutant::is(Mutant::NewcomerInSync) {
-            for slot in &mut value.slots {
-                slot.standing = SlotState::InSync;
-            }
-        }
+        let value = view.successor(primary, promoted, replaced);
         self.propose_view(now, value, out)
     }
 
@@ -309,7 +302,7 @@ impl<M: StateMachine> Replica<M> {
         // predecessor must not replace it.
         let last_sign = self.contacts.last_sign(slot.member);
         let grace = ALIVE_WITHIN * self.settings.timing.suspect + self.pause_allowance();
-        last_sign.is_some_and(|at| now < at + grace) || mutant::is(Mutant::IgnoresRestarts)
+        last_sign.is_some_and(|at| now < at + grace)
     }
 
     /// Lets a serving primary propose the next view, if it has something to change.
@@ -331,7 +324,7 @@ impl<M: StateMachine> Replica<M> {
         let promotable = self.promotable(now, SlotState::Syncing);
         let Role::Primary(primary) = &mut self.role else { return };
         // S12: the voters may change only after a view that has started.
-        if !primary.is_serving && !mutant::is(Mutant::ChangesBeforeBarrier) {
+        if !primary.is_serving {
             return;
         }
 

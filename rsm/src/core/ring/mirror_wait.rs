@@ -8,7 +8,6 @@
 
 use super::RingMember;
 use crate::core::repair::{Damaged, Repair};
-use crate::mutant::{self, Mutant};
 use crate::{Control, Identity, MemberId, MemoryId, Micros, StoredState, Timing, View};
 
 /// Time in µs for which a member prefers a silent mirror to a serving primary. The mirror's process may be starting.
@@ -56,7 +55,7 @@ impl MirrorWait {
     /// counts.
     pub fn gives_up(&self, search: &mut Repair) -> bool {
         let primary_serves = search.take_verdict().is_some();
-        self.is_refused || (self.is_overdue && (primary_serves || mutant::is(Mutant::RingGivesUpEarly)))
+        self.is_refused || (self.is_overdue && primary_serves)
     }
 }
 

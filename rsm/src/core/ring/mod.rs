@@ -71,7 +71,6 @@ use std::collections::BTreeMap;
 pub use order::Ring;
 use serde::{Deserialize, Serialize};
 
-use crate::mutant::{self, Mutant};
 use crate::{Identity, Incarnation, Kind, MemberId, Micros, SlotState, Timing, View, Viewstamp};
 
 /// Maximum lag, in ops, at which a member may join the ring. The members that it mirrors wait for
@@ -298,13 +297,11 @@ impl RingMember {
     /// Raises the bound after a report of the mirror, and names the mirror in the record if it is
     /// new. See points 1 and 3 in the module documentation.
     fn take_stored(&mut self, now: Micros, from: Mirror, stored: Viewstamp, out: &mut RingOutput) {
-        let view = if mutant::is(Mutant::RingOldBound) { self.ring.view } else { stored.view };
-        let stored = Viewstamp { view, ..stored };
         if stored.view != self.ring.view {
             return;
         }
         if self.mirror != Some(from) {
-            if stored < self.promised && !mutant::is(Mutant::RingAnyRecord) {
+            if stored < self.promised {
                 return;
             }
             self.mirror = Some(from);

@@ -31,7 +31,6 @@ use super::machine::{Head, Store, Upgraded};
 use super::replays::Removed;
 use super::rows::{Base, Changes, Rows};
 use crate::model::service::{Marker, Totals};
-use crate::mutant::{self, Mutant};
 
 const MARKER_START: &[u8; 4] = b"YFS\x02";
 /// First byte of [`Saved`].
@@ -208,7 +207,7 @@ impl Store {
     /// The next part of a marker. It is empty until the database includes the op (Y8).
     pub(super) fn marker_part(&mut self, marker: Marker) -> SnapshotPart {
         self.finish_checkpoint(false);
-        if self.progress.durable >= marker.op || mutant::is(Mutant::MarksEarly) {
+        if self.progress.durable >= marker.op {
             return SnapshotPart { bytes: marker.to_snapshot(), is_last: true };
         }
         self.checkpoint();

@@ -47,7 +47,6 @@ use crate::model::change::{
 };
 use crate::model::inode::{Ino, Inode, Time};
 use crate::model::service::Totals;
-use crate::mutant::{self, Mutant};
 
 /// Objects that are removed together with their inode. [`Command::Reap`] removes further ones.
 const REMOVED_AT_ONCE: usize = 64;
@@ -343,21 +342,15 @@ impl Store {
     ///
     /// A refused record removes the mount (Y3). The records before it stay executed.
     fn commit(&mut self, id: MountId, number: u64, mut records: Vec<Record>, is_replay: bool) -> Result<Done, Denial> {
-        let last = match self.head.mounts.get(&id) {
-            Some(mount) => mount.last_record,
-            None if mutant::is(Mutant::AcceptsRemoved) => number - 1,
-            None => return Err(Denial::Fenced),
-        };
+        let last = self.head.mounts.get(&id).ok_or(Denial::Fenced)?.last_record;
         // Records must be executed in order, and those after `last` and before `number` are missing.
         if number > last + 1 {
             return Err(Denial::Gap(last));
         }
 
         // A mount repeats a commit whose answer was lost. The records that were executed are skipped (Y1).
-        if !mutant::is(Mutant::ExecutesTwice) {
-            let executed = usize::try_from(last + 1 - number).unwrap_or(usize::MAX);
-            records.drain(..executed.min(records.len()));
-        }
+        let executed = usize::try_from(last + 1 - number).unwrap_or(usize::MAX);
+        records.drain(..executed.min(records.len()));
 
         // This denial changes nothing and keeps the mount, which stores its extents again and repeats the commit (Y6).
         let mut changes = records.iter().flat_map(|record| &record.changes);
@@ -404,8 +397,8 @@ impl Store {
     }
 
     /// Like [`Store::make`], but also refuses a change of a file that another mount has removed (Y13).
-    fn make_replayed(&mut self, id: MountId, mut record: Record) -> Result<(), Denial> {
-        replays::check(&self.image, &mut record)?;
+    fn make_replayed(&mut self, id: MountId, record: Record) -> Result<(), Denial> {
+        replays::check(&self.image, &record)?;
         self.make(id, record)
     }
 
@@ -413,9 +406,7 @@ impl Store {
         if !self.head.mounts.contains_key(&id) {
             return Err(Denial::Fenced);
         }
-        if !mutant::is(Mutant::ForgetsReaders) {
-            records::register(&mut self.image, locks, self.head.lock_services);
-        }
+        records::register(&mut self.image, locks, self.head.lock_services);
         Ok(Done::Claimed)
     }
 
@@ -440,7 +431,7 @@ impl Store {
     fn free_unused(&mut self, inodes: impl IntoIterator<Item = Ino>) {
         for ino in inodes {
             let is_open = self.head.mounts.values().any(|mount| mount.open.contains(&ino));
-            if is_open && !mutant::is(Mutant::RemovesOpen) {
+            if is_open {
                 continue;
             }
             let is_unnamed = self.image.inode(ino).is_some_and(|inode| inode.links == 0);

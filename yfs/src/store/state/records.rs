@@ -13,7 +13,6 @@ use super::keys::{Key, Part};
 use crate::model::change::{Change, Denial, Record, Token};
 use crate::model::inode::Ino;
 use crate::model::limits::{BLOCK_BYTES, EXTENT_MAX_BLOCKS, NAME_MAX_BYTES};
-use crate::mutant::{self, Mutant};
 
 /// What a record says about open and unnamed inodes.
 #[derive(Debug, Default)]
@@ -107,10 +106,8 @@ pub(super) fn is_late(image: &Image, record: &Record) -> bool {
 
 /// Checks that no mount has used newer locks of these inodes (Y2).
 fn check_locks(image: &Image, locks: &[(Ino, Token)], lock_service: u32) -> Result<(), Denial> {
-    let is_stale = |(ino, token): &&(Ino, Token)| {
-        let is_old = image.known(*ino).is_some_and(|known| known.lock > (lock_service, *token));
-        is_old && !mutant::is(Mutant::AcceptsOldLocks)
-    };
+    let is_stale =
+        |(ino, token): &&(Ino, Token)| image.known(*ino).is_some_and(|known| known.lock > (lock_service, *token));
     locks.iter().find(is_stale).map_or(Ok(()), |(ino, _)| Err(Denial::StaleLock(*ino)))
 }
 

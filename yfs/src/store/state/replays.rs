@@ -11,7 +11,6 @@ use super::image::Image;
 use super::records;
 use crate::model::change::{Change, Denial, MountId, Record};
 use crate::model::inode::Ino;
-use crate::mutant::{self, Mutant};
 
 /// Removed mounts that the store remembers. Each takes a few bytes in every checkpoint.
 const REMOVED_MAX: usize = 10_000;
@@ -36,45 +35,21 @@ impl Removed {
     /// `None` if the mount still exists, or if the store has forgotten it.
     pub(super) fn last_record(&self, mount: MountId) -> Option<u64> {
         let (_, last) = self.0.iter().rev().find(|(removed, _)| *removed == mount)?;
-        Some(last.saturating_sub(mutant::is(Mutant::ReplaysTwice).into()))
+        Some(*last)
     }
 }
 
 /// Refuses a replayed change of a file that another mount has removed. A commit would skip it. A file that had
 /// no name before is no conflict: it has ended with the session.
-pub(super) fn check(image: &Image, record: &mut Record) -> Result<(), Denial> {
-    if mutant::is(Mutant::ReplaysAfterRead) || mutant::is(Mutant::ReplaysAfterChange) {
-        take_newest_tokens(image, record);
-    }
-
+pub(super) fn check(image: &Image, record: &Record) -> Result<(), Denial> {
     let named = record.changes.iter().find_map(|change| match change {
         Change::Update(ino, inode) if inode.links > 0 => Some(*ino),
         _ => None,
     });
     let Some(ino) = named else { return Ok(()) };
     let is_removed = records::is_late(image, record);
-    if is_removed && !mutant::is(Mutant::SkipsRemovedFile) {
+    if is_removed {
         return Err(Denial::StaleLock(ino));
     }
     Ok(())
-}
-
-/// Implements two injected bugs, which only tests enable. It raises the tokens of a record to the newest that the store
-/// has seen, so that the record passes Y2.
-///
-/// `ReplaysAfterChange` does this for each inode. `ReplaysAfterRead` does it only if the record's update is newer than
-/// the stored inode, which means that other mounts have at most read it.
-fn take_newest_tokens(image: &Image, record: &mut Record) {
-    let is_newer = |ino: Ino, change: &Change| match (change, image.inode(ino)) {
-        (Change::Update(updated, inode), Some(stored)) => *updated == ino && inode.changed > stored.changed,
-        _ => false,
-    };
-    for (ino, token) in &mut record.locks {
-        let passes = mutant::is(Mutant::ReplaysAfterChange) || record.changes.iter().any(|it| is_newer(*ino, it));
-        if let Some(known) = image.known(*ino)
-            && passes
-        {
-            *token = known.lock.1.max(*token);
-        }
-    }
 }

@@ -7,7 +7,6 @@ use super::machine::Store;
 use super::snapshot::Snapshot;
 use crate::model::change::Command;
 use crate::model::service::{DATABASE_REVISION, Marker, PATCH_REVISION, REPLAY_REVISION};
-use crate::mutant::{self, Mutant};
 
 /// A snapshot that is being written.
 #[derive(Debug)]
@@ -19,7 +18,7 @@ pub(super) enum UnderWay {
 impl StateMachine for Store {
     fn apply(&mut self, op: u64, command: &[u8]) -> Vec<u8> {
         self.progress.applied = op;
-        if op <= self.progress.included && !mutant::is(Mutant::RepeatsOps) {
+        if op <= self.progress.included {
             return Vec::new();
         }
         let Ok(decoded) = postcard::from_bytes::<Command>(command) else {

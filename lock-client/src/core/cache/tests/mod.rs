@@ -3,4 +3,4 @@
 use super::*;
 
 pub(crate) mod interleavings;
-pub(crate) mod scenarios;
+mod scenarios;

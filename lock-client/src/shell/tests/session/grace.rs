@@ -93,7 +93,7 @@ fn c14_a_block_keeps_its_lock_after_the_end_of_its_grace() {
 }
 
 #[test]
-pub(crate) fn c14_a_forced_release_during_the_suspension_loses_the_guard() {
+fn c14_a_forced_release_during_the_suspension_loses_the_guard() {
     script(|mut script| {
         script.use_with_grace();
         script.suspend_for(1_000);
@@ -105,7 +105,7 @@ pub(crate) fn c14_a_forced_release_during_the_suspension_loses_the_guard() {
 }
 
 #[test]
-pub(crate) fn c14_the_end_of_the_session_loses_a_suspended_guard() {
+fn c14_the_end_of_the_session_loses_a_suspended_guard() {
     script(|mut script| {
         script.use_with_grace();
         script.suspend_for(1_000);
@@ -117,7 +117,7 @@ pub(crate) fn c14_the_end_of_the_session_loses_a_suspended_guard() {
 }
 
 #[test]
-pub(crate) fn c14_an_answer_whose_own_lease_is_over_confirms_nothing() {
+fn c14_an_answer_whose_own_lease_is_over_confirms_nothing() {
     script(|mut script| {
         script.use_with_grace();
         script.suspend_for(1_000);

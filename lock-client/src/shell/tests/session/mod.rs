@@ -1,15 +1,15 @@
 //! Scripts: one client, event by event. The script acts as the server and sets the clock.
 
 mod caching;
-pub(crate) mod grace;
+mod grace;
 mod hot;
 mod loan;
-pub(crate) mod promises;
-pub(crate) mod sharing;
+mod promises;
+mod sharing;
 mod silence;
 mod slow;
 mod spares;
-pub(crate) mod waits;
+mod waits;
 
 use std::assert_matches;
 use std::collections::BTreeMap;
@@ -434,7 +434,7 @@ fn l21_a_guard_says_how_long_it_is_valid_and_becomes_invalid_without_any_event()
 }
 
 #[test]
-pub(crate) fn l9_the_client_treats_its_lease_as_over_a_margin_earlier_than_the_server() {
+fn l9_the_client_treats_its_lease_as_over_a_margin_earlier_than_the_server() {
     script(|mut script| {
         script.use_lock(5);
         script.advance(9_500);
@@ -462,7 +462,7 @@ fn l9_a_step_of_real_time_ends_guards_only_if_it_uses_up_the_lease() {
 }
 
 #[test]
-pub(crate) fn l10_guards_that_died_with_the_lease_stay_dead_when_the_lease_is_renewed() {
+fn l10_guards_that_died_with_the_lease_stay_dead_when_the_lease_is_renewed() {
     script(|mut script| {
         script.use_lock(5);
         script.advance(9_000);
@@ -559,7 +559,7 @@ fn a_request_whose_answer_was_lost_is_sent_again_under_the_same_number() {
 }
 
 #[test]
-pub(crate) fn request_numbers_continue_after_a_broken_connection() {
+fn request_numbers_continue_after_a_broken_connection() {
     script(|mut script| {
         script.use_lock(5);
         script.disconnect();
@@ -587,7 +587,7 @@ fn a_grant_notice_that_overtakes_the_answer_queued_is_not_lost() {
 }
 
 #[test]
-pub(crate) fn l16_a_session_is_attached_again_if_a_revoke_comes_only_with_a_keep_alive() {
+fn l16_a_session_is_attached_again_if_a_revoke_comes_only_with_a_keep_alive() {
     script(|mut script| {
         script.use_lock(5);
         script.effects.retain(|effect| matches!(effect, ClientEffect::Clerk(ClerkEffect::Renew(_))));

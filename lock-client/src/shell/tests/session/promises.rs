@@ -47,7 +47,7 @@ impl Script {
 }
 
 #[test]
-pub(crate) fn l28_after_a_step_of_the_time_of_day_a_lock_in_use_is_kept_for_the_reported_time() {
+fn l28_after_a_step_of_the_time_of_day_a_lock_in_use_is_kept_for_the_reported_time() {
     script(|mut script| {
         script.promise();
         script.acquire(Shared, 'b');
@@ -172,7 +172,7 @@ impl Script {
 }
 
 #[test]
-pub(crate) fn l10_a_permit_that_died_with_the_lease_stays_dead_when_the_lease_is_renewed() {
+fn l10_a_permit_that_died_with_the_lease_stays_dead_when_the_lease_is_renewed() {
     script(|mut script| {
         let permit = script.permit();
         script.now.real_ns += 9_000 * MS;
@@ -185,7 +185,7 @@ pub(crate) fn l10_a_permit_that_died_with_the_lease_stays_dead_when_the_lease_is
 
 /// A user's thread asks for the validity while the clerk's thread takes in a renewal with a forced release.
 #[test]
-pub(crate) fn l28_a_lock_or_permit_that_was_taken_by_force_never_reports_the_renewed_lease() {
+fn l28_a_lock_or_permit_that_was_taken_by_force_never_reports_the_renewed_lease() {
     let run = || {
         let mut script = Script::new(LIMITS, false);
         let permit = script.permit();

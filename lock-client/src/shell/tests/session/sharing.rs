@@ -49,7 +49,7 @@ fn granted_lease(KeepAlive { stamp, .. }: KeepAlive) -> Result<Renewed, Refusal>
 }
 
 #[test]
-pub(crate) fn l30_no_session_sends_on_a_new_connection_before_all_are_attached() {
+fn l30_no_session_sends_on_a_new_connection_before_all_are_attached() {
     script(|mut script| {
         let _companions = script.companions(2);
         script.disconnect();
@@ -88,7 +88,7 @@ fn a_client_follows_a_primary_that_stops_sending_notices_to_its_successor() {
 }
 
 #[test]
-pub(crate) fn l31_an_answer_renews_or_ends_only_the_session_that_it_names() {
+fn l31_an_answer_renews_or_ends_only_the_session_that_it_names() {
     script(|mut script| {
         let companions = script.companions(3);
         script.renew_all(granted_lease);
@@ -189,7 +189,7 @@ fn a_release_gets_the_next_turn_while_other_sessions_wait_for_room_for_their_acq
 }
 
 #[test]
-pub(crate) fn l32_a_client_that_loses_a_primary_with_many_clients_waits_before_it_dials_and_is_patient() {
+fn l32_a_client_that_loses_a_primary_with_many_clients_waits_before_it_dials_and_is_patient() {
     script(|mut script| {
         let stamp = script.stamps()[0];
         let answer = Ok(Renewed { stamp, notices: Vec::new(), more: false });

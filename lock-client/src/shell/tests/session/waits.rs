@@ -58,7 +58,7 @@ fn l11_an_idle_waiter_causes_no_request_and_a_failover_causes_one_list() {
 }
 
 #[test]
-pub(crate) fn l11_an_acquire_that_the_list_lacks_is_repeated_until_it_has_an_answer() {
+fn l11_an_acquire_that_the_list_lacks_is_repeated_until_it_has_an_answer() {
     script(|mut script| {
         script.queue();
         script.renew_at(1);

@@ -14,7 +14,6 @@ use crate::core::machine::lock::{FullLock, Grant};
 use crate::core::machine::queue::Waiter;
 use crate::core::machine::sessions::{Session, Sessions};
 use crate::core::machine::table::OpContext;
-use crate::mutant::{self, Mutant};
 
 impl OpContext<'_> {
     /// Gives a reserved lock that no borrower holds to the first waiting borrower, or else to its reservation.
@@ -42,9 +41,6 @@ impl OpContext<'_> {
         if is_held_by_reservation {
             return None;
         }
-        if mutant::is(Mutant::LosesReturn) && reservation.0 != self.op {
-            return None;
-        }
         Some(self.grant_reserved(lock, name, reservation, NO_REQUEST))
     }
 
@@ -56,10 +52,7 @@ impl OpContext<'_> {
         session: SessionId,
         acquire: RequestNumber,
     ) -> Grant {
-        debug_assert!(
-            lock.holders.is_empty() || mutant::is_any(),
-            "L43: the reserved lock '{name}' gets a second holder"
-        );
+        debug_assert!(lock.holders.is_empty(), "L43: the reserved lock '{name}' gets a second holder");
         let grant = Grant::new(session, acquire, self.now_us, FencingToken(self.op), Mode::Exclusive);
         lock.holders.insert(session, grant);
         self.report_grant(name, &grant);

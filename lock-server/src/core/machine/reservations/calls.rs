@@ -22,7 +22,6 @@ use crate::core::machine::owners::quota_reached;
 use crate::core::machine::semaphores::{Permit, PermitState};
 use crate::core::machine::sessions::{Ending, Session};
 use crate::core::machine::{Machine, SWEEP_MAX_STEPS};
-use crate::mutant::{self, Mutant};
 
 type Answer = Result<ReservationAnswer, Refusal>;
 
@@ -49,10 +48,7 @@ impl Machine {
     ) -> Answer {
         // While a restored cluster waits, clients of the old cluster can still rely on their locks (L44).
         let can_grant_or_promise = matches!(call, ReservationCall::Take(_) | ReservationCall::Extend { .. });
-        if can_grant_or_promise
-            && let Some(Reply::Busy(reason)) = self.refusal_after_restore()
-            && !mutant::is(Mutant::ReservesDuringWait)
-        {
+        if can_grant_or_promise && let Some(Reply::Busy(reason)) = self.refusal_after_restore() {
             return Err(Refusal::Busy(reason));
         }
 
@@ -189,7 +185,7 @@ impl Machine {
         let is_promised = stored.promised_until_us > self.time.0;
         match take_over {
             TakeOver::Never => false,
-            TakeOver::AfterPromise => !is_promised || mutant::is(Mutant::BreaksPromise),
+            TakeOver::AfterPromise => !is_promised,
             TakeOver::Now => true,
         }
     }
@@ -298,7 +294,7 @@ impl Machine {
             "L41: a repeated take of '{name}' gets another id"
         );
         debug_assert!(
-            take.permit.is_some() || self.sessions.reservations.of_lock(name).is_none() || mutant::is_any(),
+            take.permit.is_some() || self.sessions.reservations.of_lock(name).is_none(),
             "L43: '{name}' gets a second reservation"
         );
 
@@ -338,7 +334,7 @@ impl Machine {
 
     /// Lets a reservation last for at least `term`, makes a promise if that is wanted and allowed, and answers.
     fn extend(&mut self, id: SessionId, term: Term, wants_promise: bool) -> ReservationAnswer {
-        debug_assert!(self.waits_after_restore().is_none() || mutant::is_any(), "L44: a term begins during the wait");
+        debug_assert!(self.waits_after_restore().is_none(), "L44: a term begins during the wait");
         self.sessions.lengthen(self.applied, id, term, self.time);
 
         // A reservation whose lock is borrowed has no grant to promise. One that is ending must not delay its end.
@@ -352,12 +348,7 @@ impl Machine {
     }
 
     /// Ends a reservation for its owner. The answer lists it, or is empty if it had ended before.
-    fn on_free(&mut self, mut id: SessionId, owner: &str) -> Answer {
-        if mutant::is(Mutant::FreesLaterTake) {
-            let ids = self.sessions.reservations.by_name.iter().map(|(_, other)| *other);
-            id = ids.filter(|other| *other >= id).min().unwrap_or(id);
-        }
-
+    fn on_free(&mut self, id: SessionId, owner: &str) -> Answer {
         // Refuses the call of another identity.
         self.own_reservation(id, owner)?;
         let Some(freed) = self.reservation(id) else {

@@ -34,7 +34,6 @@ use super::semaphores::Semaphores;
 use super::sessions::{Ending, Session, Sessions};
 use super::table::Table;
 use super::time::{ServiceTime, micros, tick_cap_us};
-use crate::mutant::{self, Mutant};
 
 /// Stands for the acquire in the grant of a reservation. Clients begin with the number 1.
 pub(super) const NO_REQUEST: RequestNumber = RequestNumber(0);
@@ -197,8 +196,6 @@ impl Sessions {
     fn has_its_resource(&self, id: SessionId, resource: &Resource, table: &Table, semaphores: &Semaphores) -> bool {
         match resource {
             Resource::Semaphore(_) => semaphores.of_session(id).is_some_and(|owned| owned.counts.held == 1),
-            // An injected bug can lose the lock. Its test must reach the consequences, instead of a refused snapshot.
-            Resource::Lock(_) if mutant::is_any() => true,
             Resource::Lock(name) => {
                 let Some(grant) = table.get(name).and_then(|lock| lock.holders().next()) else { return false };
                 grant.session == id || self.get(grant.session).is_some_and(Session::is_borrower)
@@ -226,7 +223,7 @@ impl Sessions {
     fn lengthen(&mut self, op: u64, id: SessionId, term: Term, now: ServiceTime) {
         let Some(session) = self.get_mut(id) else { return };
         debug_assert!(!session.is_evicted, "L42: reservation {id} is extended after an operator has ended it");
-        let term = if mutant::is(Mutant::TermEndsEarly) { term.duration() / 2 } else { term.duration() };
+        let term = term.duration();
 
         // The margin keeps the term from ending early in real time. It covers a fast clock, and the time from before
         // this op that the next tick adds.
@@ -251,7 +248,7 @@ impl Sessions {
         let promise = term.duration().min(PROMISE_MAX);
         // Like a term, a promise gets a margin for a fast clock and for the next tick.
         let until_us = now.delayed_until(promise + promise / DRIFT_DIVISOR, session.lease);
-        debug_assert!(until_us <= session.deadline_us || mutant::is_any(), "L42: a promise outlasts the term of {id}");
+        debug_assert!(until_us <= session.deadline_us, "L42: a promise outlasts the term of {id}");
 
         session.changed = op;
         let stored = session.reservation_mut()?;
@@ -273,7 +270,7 @@ impl Machine {
             self.statistics.forced += 1;
         }
 
-        if now || until_us <= self.time.0 || mutant::is(Mutant::BreaksPromise) {
+        if now || until_us <= self.time.0 {
             self.end_now(id, Ending::Abandoned);
             return Some(Evicted::Ended);
         }

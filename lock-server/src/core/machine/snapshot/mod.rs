@@ -54,7 +54,6 @@ use super::table::Table;
 use super::time::ServiceTime;
 use super::tokens::FLOOR_END;
 use super::versioned::Object;
-use crate::mutant::{self, Mutant};
 
 /// "PLUMLK", then the version of the format.
 const MAGIC_NAME: [u8; 7] = *b"PLUMLK\x00";
@@ -379,10 +378,7 @@ impl Object<SessionId> for Session {
     }
 
     fn write(&self, id: &SessionId, format: Format, bytes: &mut Vec<u8>) {
-        let mut v3 = SessionRecordV3::of(*id, self);
-        if mutant::is(Mutant::SnapshotForgets) {
-            v3.done.clear();
-        }
+        let v3 = SessionRecordV3::of(*id, self);
         match format {
             Format::V3 => put(bytes, &v3),
             Format::V6 | Format::V7 | Format::V8 | Format::V9 | Format::V10 | Format::V11 => {

@@ -1,7 +1,6 @@
 //! S12: a member that is removed while its vote is needed.
 
 use super::script::Script;
-use crate::mutant::Mutant;
 use crate::{Change, MemberId, Message};
 
 fn is_decided(message: &Message) -> bool {
@@ -10,8 +9,8 @@ fn is_decided(message: &Message) -> bool {
 
 /// View 2 removes member 4 of four members. Its proposer, member 1, has failed. Member 4 has
 /// decided the view with the votes of 2, 3 and its own. Of the others, only member 3 knows it.
-fn decided_by_the_removed_member(mutant: Option<Mutant>) -> Script {
-    let mut script = Script::serving(4, mutant);
+fn decided_by_the_removed_member() -> Script {
+    let mut script = Script::serving(4, None);
     script.commit("x");
     script.lose(|_, to, message| to == 1 && matches!(message, Message::Paxos(paxos::Message::Accepted { .. })));
     script.change(1, Change::Remove { member: MemberId(4) });
@@ -21,37 +20,28 @@ fn decided_by_the_removed_member(mutant: Option<Mutant>) -> Script {
     script.lose(|_, to, message| to == 2 && is_decided(message));
     script.propose(4, 4);
     script.deliver();
-    assert_eq!((script.view(2).number, script.view(3).number), (1, if mutant.is_none() { 2 } else { 1 }));
+    assert_eq!((script.view(2).number, script.view(3).number), (1, 2));
     script
 }
 
-/// Member 3, the only one of the remaining three that knows the view, loses its store. Returns
-/// whether the others ever serve, as three members tolerate one failure.
-fn the_others_serve(mutant: Option<Mutant>) -> bool {
-    let mut script = decided_by_the_removed_member(mutant);
+/// Member 3, the only one of the remaining three that knows the view, loses its store. The others must still serve,
+/// because three members tolerate one failure.
+#[test]
+fn s12_a_removed_member_stays_until_a_majority_knows() {
+    let mut script = decided_by_the_removed_member();
     script.run(3000);
-    assert_eq!(script.faults.contains_key(&4), mutant.is_some(), "{:?}", script.faults);
-    if mutant.is_some() {
-        script.lose_store(4); // it has reported that it was removed
-    }
+    assert!(!script.faults.contains_key(&4), "{:?}", script.faults);
     script.lose_store(3);
     script.start(1);
     script.heal();
     script.run(3000);
-    let serves = script.primary().is_some();
-    assert!(!serves || script.faults[&4].contains("it was removed"), "it stops, too");
-    serves
-}
-
-#[test]
-fn s12_a_removed_member_stays_until_a_majority_knows() {
-    assert!(the_others_serve(None));
-    assert!(!the_others_serve(Some(Mutant::LeavesUntold)), "the scenario notices");
+    assert!(script.primary().is_some());
+    assert!(script.faults[&4].contains("it was removed"), "it stops, too");
 }
 
 #[test]
 fn s12_a_leaving_member_continues_after_a_restart() {
-    let mut script = decided_by_the_removed_member(None);
+    let mut script = decided_by_the_removed_member();
     for _ in 0..2 {
         let line = script.members[&4].status().waits_for.expect("it does not serve");
         assert!(
@@ -70,7 +60,7 @@ fn s12_a_leaving_member_continues_after_a_restart() {
 
 #[test]
 fn s12_a_leaving_member_hears_only_of_durable_views() {
-    let mut script = decided_by_the_removed_member(None);
+    let mut script = decided_by_the_removed_member();
     script.hold_disk(2, true);
     script.heal();
     script.run(1000);
@@ -82,7 +72,7 @@ fn s12_a_leaving_member_hears_only_of_durable_views() {
 
 #[test]
 fn s12_a_leaving_member_that_reaches_no_other_stops_and_reports_that_its_store_is_needed() {
-    let mut script = decided_by_the_removed_member(None);
+    let mut script = decided_by_the_removed_member();
     script.isolate(4);
     script.run(95_000);
     assert!(!script.faults.contains_key(&4));

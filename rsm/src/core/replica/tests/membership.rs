@@ -118,8 +118,8 @@ fn s12_adding_a_member_while_another_is_down_does_not_stop_the_service() {
 
 /// An entry is committed on members 1, 2 and 3 of five. Members 4 and 5 do not have it, but hear
 /// from the primary.
-fn three_of_five_hold_an_entry(mutant: Option<Mutant>) -> Script {
-    let mut script = Script::serving(5, mutant);
+fn three_of_five_hold_an_entry() -> Script {
+    let mut script = Script::serving(5, None);
     script.lose(|_, to, message| to >= 4 && matches!(message, Message::Append { .. }));
     script.commit("e");
     script
@@ -134,8 +134,9 @@ fn e_is_lost(mut script: Script) -> bool {
     !script.journal(primary).contains(&"e".to_owned())
 }
 
-fn five_four_three_without_a_start(mutant: Option<Mutant>) -> bool {
-    let mut script = three_of_five_hold_an_entry(mutant);
+#[test]
+fn s12_the_number_of_voters_changes_only_after_a_view_that_has_started() {
+    let mut script = three_of_five_hold_an_entry();
     script.lose(|_, to, message| {
         to >= 4 && matches!(message, Message::Append { .. }) || matches!(message, Message::Report { .. })
     });
@@ -144,28 +145,15 @@ fn five_four_three_without_a_start(mutant: Option<Mutant>) -> bool {
     assert_eq!(script.primary(), None, "the view cannot start, because no report arrives");
     let tag = script.change(1, remove(3));
     script.run(100);
-    if mutant.is_none() {
-        assert_eq!(script.changes[&tag], Err(ChangeError::ViewChanging));
-    }
-    e_is_lost(script)
-}
-
-#[test]
-fn s12_the_number_of_voters_changes_only_after_a_view_that_has_started() {
-    assert!(!five_four_three_without_a_start(None));
-    assert!(five_four_three_without_a_start(Some(Mutant::ChangesBeforeBarrier)), "the scenario notices");
-}
-
-fn two_members_removed_at_once(mutant: Option<Mutant>) -> bool {
-    let mut script = three_of_five_hold_an_entry(mutant);
-    script.make(remove(2)).expect("n shrinks");
-    e_is_lost(script)
+    assert_eq!(script.changes[&tag], Err(ChangeError::ViewChanging));
+    assert!(!e_is_lost(script));
 }
 
 #[test]
 fn s12_a_view_removes_at_most_one_member() {
-    assert!(!two_members_removed_at_once(None));
-    assert!(two_members_removed_at_once(Some(Mutant::TwoSlotsInOneView)), "the scenario notices");
+    let mut script = three_of_five_hold_an_entry();
+    script.make(remove(2)).expect("n shrinks");
+    assert!(!e_is_lost(script));
 }
 
 fn learner_commits(mutant: Option<Mutant>) -> bool {

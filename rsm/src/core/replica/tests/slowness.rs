@@ -2,7 +2,6 @@
 
 use super::script::Script;
 use crate::core::replica::pace::Setback;
-use crate::mutant::Mutant;
 use crate::{Input, MemberId, Message, Record};
 
 /// Durations of a flush and of a message, in ms.
@@ -66,14 +65,6 @@ fn timeouts_grow_if_the_cluster_becomes_slow_when_its_primary_fails() {
         script.expect_within(time_for(15, speed), &what, |script| script.primary().is_some());
         assert_stable(&mut script, speed);
     }
-}
-
-#[test]
-fn fixed_timeouts_elect_no_primary_with_slow_flushes() {
-    let mut script = Script::serving(3, Some(Mutant::FixedPatience));
-    slow_down_all(&mut script, 3, (500, 0));
-    script.kill(1);
-    assert!(!script.holds_within(30_000, |script| script.primary().is_some()));
 }
 
 #[test]

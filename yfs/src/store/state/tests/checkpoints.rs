@@ -9,7 +9,6 @@ use super::memory_disk::Table;
 use super::scripts::{FILE, with_file};
 use super::*;
 use crate::model::blocks::start_of;
-use crate::mutant::{self, Mutant};
 use crate::store::state::check::Checker;
 use crate::store::state::keys::{self, Key, Part};
 use crate::store::state::rows::{Order, Row, Rows};
@@ -48,8 +47,9 @@ fn commands(random: &mut Pcg64) -> Vec<Vec<u8>> {
     commands.iter().map(|command| keys::encode(command).into()).collect()
 }
 
-/// Compares a member that never finishes a checkpoint with one that takes snapshots and crashes at any time.
-fn run(seed: u64) -> Result<(), String> {
+/// Compares a member that never finishes a checkpoint with one that takes snapshots and crashes at any time. The
+/// second one executes its ops through `apply`, which can inject a bug.
+fn run(seed: u64, apply: fn(&mut Store, u64, &[u8]) -> Vec<u8>) -> Result<(), String> {
     let random = &mut Pcg64::seed_from_u64(seed);
     let commands = commands(random);
     let mut reference = MemoryDisk::default().store();
@@ -80,7 +80,7 @@ fn run(seed: u64) -> Result<(), String> {
             _ => {
                 let op = done as u64 + 1;
                 let is_skipped = store.external_op().is_some_and(|included| included >= op);
-                let answer = store.apply(op, &commands[done]);
+                let answer = apply(&mut store, op, &commands[done]);
                 let is_ahead = store.external_op().is_some_and(|included| included > op);
                 if !is_skipped && answer != results[done].0 || !is_ahead && store.hash() != results[done].1 {
                     return Err(format!("seed {seed}: op {op} has another result"));
@@ -98,14 +98,16 @@ fn run(seed: u64) -> Result<(), String> {
 
 #[test]
 fn y10_answers_hashes_and_state_do_not_depend_on_checkpoints_and_crashes() {
-    (0..short_or_long(40, 2000)).for_each(|seed| run(seed).expect("the members agree"));
+    (0..short_or_long(40, 2000)).for_each(|seed| run(seed, Store::apply).expect("the members agree"));
 }
 
 #[test]
-fn y8_y9_injected_bugs_are_noticed() {
-    for bug in [Mutant::MarksEarly, Mutant::RepeatsOps] {
-        assert!((0..200).any(|seed| mutant::with(bug, || run(seed)).is_err()), "{bug:?}");
+fn y9_a_member_that_repeats_the_ops_in_its_database_is_caught() {
+    fn apply_again(store: &mut Store, op: u64, command: &[u8]) -> Vec<u8> {
+        store.progress.included = op - 1;
+        store.apply(op, command)
     }
+    assert!((0..200).any(|seed| run(seed, apply_again).is_err()));
 }
 
 #[test]

@@ -17,7 +17,6 @@ use rand_pcg::rand_core::{Rng, SeedableRng};
 use test_size::short_or_long;
 
 use super::*;
-use crate::mutant::{self, Mutant};
 
 const FILES: u64 = 3;
 const MOUNTS: usize = 3;
@@ -45,7 +44,17 @@ struct Host {
     written: u64,
 }
 
+/// A bug that is injected around the store, to prove that the check at the end can fail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Bug {
+    /// Y2: only changes count as a use of a lock, not reading.
+    ForgetsReaders,
+    /// Y13: the last executed record of a removed mount counts as not executed.
+    ReplaysTwice,
+}
+
 struct World {
+    bug: Option<Bug>,
     random: Pcg64Mcg,
     script: Script,
     hosts: Vec<Host>,
@@ -72,13 +81,14 @@ struct World {
 }
 
 impl World {
-    fn new(seed: u64) -> Self {
+    fn new(seed: u64, bug: Option<Bug>) -> Self {
         let mut script = Script::with_replays();
         let creator = script.join(1);
         let files = (0..FILES).map(|file| Ino(2 + file));
         let create = |ino| record(&[(ino, 1)], vec![Change::Create(ino, file(1))]);
         script.commit(creator, 1, files.map(create).collect()).expect("created");
         World {
+            bug,
             random: Pcg64Mcg::seed_from_u64(seed),
             script,
             hosts: (0..MOUNTS).map(|_| Host::default()).collect(),
@@ -166,7 +176,8 @@ impl World {
         self.next_token += 1;
         let token = self.next_token;
         self.locks.insert(ino, (host, session));
-        if self.script.run(&Command::Claim { mount, locks: vec![(ino, token)] }).is_err() {
+        let locks = if self.bug == Some(Bug::ForgetsReaders) { Vec::new() } else { vec![(ino, token)] };
+        if self.script.run(&Command::Claim { mount, locks }).is_err() {
             self.resume(host, false);
             return false;
         }
@@ -229,7 +240,10 @@ impl World {
         self.recover(session);
         self.join(host);
         let executed = self.script.run(&Command::CountExecuted(mount.expect("it had a mount")));
-        let Ok(Done::Executed(Some(executed))) = executed else { panic!("{executed:?}") };
+        let Ok(Done::Executed(Some(mut executed))) = executed else { panic!("{executed:?}") };
+        if self.bug == Some(Bug::ReplaysTwice) {
+            executed = executed.saturating_sub(1);
+        }
         log.drain(..(executed.saturating_sub(written) as usize).min(log.len()));
         if is_refused {
             let has_conflict = |(ino, token): &(Ino, Token)| self.claimed[ino] > *token;
@@ -277,23 +291,22 @@ impl World {
     }
 }
 
-fn run(seed: u64) -> Result<usize, String> {
-    let mut world = World::new(seed);
+fn run(seed: u64, bug: Option<Bug>) -> Result<usize, String> {
+    let mut world = World::new(seed, bug);
     (0..STEPS).for_each(|_| world.step());
     world.check().map_err(|problem| format!("seed {seed}: {problem}"))
 }
 
 #[test]
 fn no_line_is_lost_or_overwritten() {
-    let replayed: usize = (0..short_or_long(200, 2000)).map(|seed| run(seed).expect("the files are right")).sum();
+    let replayed: usize = (0..short_or_long(200, 2000)).map(|seed| run(seed, None).expect("the files are right")).sum();
     assert!(replayed > 200, "{replayed}");
 }
 
 #[test]
 fn injected_bugs_are_noticed() {
-    let commits = [Mutant::ExecutesTwice, Mutant::AcceptsOldLocks, Mutant::ForgetsReaders, Mutant::AcceptsRemoved];
-    for bug in commits.into_iter().chain([Mutant::ReplaysTwice, Mutant::ReplaysAfterRead, Mutant::ReplaysAfterChange]) {
-        let is_noticed = (0..2000).any(|seed| mutant::with(bug, || run(seed)).is_err());
+    for bug in [Bug::ForgetsReaders, Bug::ReplaysTwice] {
+        let is_noticed = (0..2000).any(|seed| run(seed, Some(bug)).is_err());
         assert!(is_noticed, "{bug:?}");
     }
 }

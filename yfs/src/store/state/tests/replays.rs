@@ -3,7 +3,6 @@
 use super::*;
 use crate::model::ranges::{Kind, Owner, RangeLock, Ranges};
 use crate::model::service::{Ask, StoreAnswer};
-use crate::mutant::{self, Mutant};
 use crate::store::state::answers::answer;
 use crate::store::state::checkpoints::Saved;
 
@@ -41,7 +40,6 @@ fn a_change_of_a_removed_file_ends_a_replay_unless_the_file_had_no_name() {
         script.run(&Command::Replay { mount, number: 1, records }) == Err(Denial::StaleLock(FILE))
     };
     assert_eq!([is_refused(1), is_refused(0)], [true, false]);
-    assert!(!mutant::with(Mutant::SkipsRemovedFile, || is_refused(1)));
 }
 
 fn stored_locks(script: &Script) -> Ranges {
@@ -77,10 +75,6 @@ fn takes_back(is_confirmed: bool, rival_byte: Option<u64>) -> bool {
 #[test]
 fn y14_a_file_lock_is_not_taken_back_after_another_mount_has_had_it() {
     let outcomes =
-        || [true, false].map(|is_confirmed| [None, Some(1), Some(0)].map(|byte| takes_back(is_confirmed, byte)));
-    let expected = [[true, true, false], [true, false, false]];
-    assert_eq!(outcomes(), expected);
-    for bug in [Mutant::TakesBackUsedLock, Mutant::AcceptsOldLocks] {
-        assert_ne!(mutant::with(bug, outcomes), expected, "{bug:?}");
-    }
+        [true, false].map(|is_confirmed| [None, Some(1), Some(0)].map(|byte| takes_back(is_confirmed, byte)));
+    assert_eq!(outcomes, [[true, true, false], [true, false, false]]);
 }

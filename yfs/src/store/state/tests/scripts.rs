@@ -15,7 +15,6 @@ use crate::model::change::BucketAddress;
 use crate::model::limits::{BLOCK_BYTES, BLOCKS_MAX};
 use crate::model::patches::{Patched, Patches};
 use crate::model::service::{Ask, StoreAnswer};
-use crate::mutant::{self, Mutant};
 
 pub(super) const FILE: Ino = Ino(2);
 
@@ -49,14 +48,11 @@ fn y1_a_repeated_commit_has_no_effect_and_a_later_one_waits_for_it() {
 
 #[test]
 fn y2_a_change_under_an_old_lock_is_refused_after_another_mount_has_read_the_file() {
-    let refused = || {
-        let (mut script, slow) = with_file();
-        let other = script.join(2);
-        script.run(&Command::Claim { mount: other, locks: vec![(FILE, 9)] }).expect("registered");
-        script.commit(slow, 2, vec![record(&[(FILE, 5)], vec![write(FILE, b"late")])])
-    };
-    assert_eq!(refused(), Err(Denial::StaleLock(FILE)));
-    assert!(mutant::with(Mutant::ForgetsReaders, refused).is_ok(), "the test notices the injected bug");
+    let (mut script, slow) = with_file();
+    let other = script.join(2);
+    script.run(&Command::Claim { mount: other, locks: vec![(FILE, 9)] }).expect("registered");
+    let late = script.commit(slow, 2, vec![record(&[(FILE, 5)], vec![write(FILE, b"late")])]);
+    assert_eq!(late, Err(Denial::StaleLock(FILE)));
 }
 
 #[test]
@@ -85,14 +81,11 @@ fn y4_a_file_without_a_name_exists_until_the_last_mount_has_closed_it() {
 }
 
 #[test]
-fn y4_removing_an_open_file_is_noticed() {
-    let data = || {
-        let (mut script, mount) = with_file();
-        let unlinked = vec![write(FILE, b"x"), Change::Update(FILE, file(0)), Change::Open(FILE)];
-        script.commit(mount, 2, vec![record(&[(FILE, 5)], unlinked)]).expect("unlinked");
-        script.data(FILE)
-    };
-    assert_eq!((data(), mutant::with(Mutant::RemovesOpen, data)), (b"x".to_vec(), Vec::new()));
+fn y4_a_file_that_one_record_unlinks_and_opens_keeps_its_data() {
+    let (mut script, mount) = with_file();
+    let unlinked = vec![write(FILE, b"x"), Change::Update(FILE, file(0)), Change::Open(FILE)];
+    script.commit(mount, 2, vec![record(&[(FILE, 5)], unlinked)]).expect("unlinked");
+    assert_eq!(script.data(FILE), b"x");
 }
 
 #[test]

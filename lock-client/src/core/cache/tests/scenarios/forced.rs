@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-pub(crate) fn l23_the_end_of_a_grant_by_force_is_confirmed_without_a_flush_when_its_guard_is_dropped() {
+fn l23_the_end_of_a_grant_by_force_is_confirmed_without_a_flush_when_its_guard_is_dropped() {
     let mut script = Script::cached(Exclusive, 5);
     script.lock.start_cached(Exclusive, 0, 2).expect("it is cached");
     script.force(5);

@@ -7,12 +7,12 @@ use lock_protocol::{Outcome, Requeued};
 use super::*;
 use script::{Script, VALID_UNTIL_NS, granted, released};
 
-pub(crate) mod forced;
-pub(crate) mod mode_change;
+mod forced;
+mod mode_change;
 mod script;
 pub(crate) mod sets;
 mod transfer;
-pub(crate) mod turns;
+mod turns;
 
 use Mode::{Exclusive, Shared};
 
@@ -46,7 +46,7 @@ fn c1_a_revoke_loses_a_trial_but_a_rest_does_not() {
 }
 
 #[test]
-pub(crate) fn l45_a_lock_is_in_use_only_under_a_valid_guard_that_conflicts() {
+fn l45_a_lock_is_in_use_only_under_a_valid_guard_that_conflicts() {
     let mut script = Script::cached(Exclusive, 5);
     let answers =
         |script: &Script, term| [Shared, Exclusive].map(|mode| script.lock.has_valid_user_against(mode, term));
@@ -65,7 +65,7 @@ pub(crate) fn l45_a_lock_is_in_use_only_under_a_valid_guard_that_conflicts() {
 }
 
 #[test]
-pub(crate) fn a_revoked_free_lock_is_flushed_and_then_released() {
+fn a_revoked_free_lock_is_flushed_and_then_released() {
     let mut script = Script::cached(Exclusive, 5);
     assert!(script.revoke(5, None));
     assert!(script.sent().is_empty(), "nothing leaves before the flush");
@@ -75,7 +75,7 @@ pub(crate) fn a_revoked_free_lock_is_flushed_and_then_released() {
 }
 
 #[test]
-pub(crate) fn a_late_notice_about_an_earlier_grant_changes_nothing() {
+fn a_late_notice_about_an_earlier_grant_changes_nothing() {
     let mut script = Script::cached(Exclusive, 5);
     assert!(!script.revoke(4, None));
     script.notice(1, 4);
@@ -180,7 +180,7 @@ fn l11_a_lost_place_in_the_queue_leads_to_a_new_acquire() {
 }
 
 #[test]
-pub(crate) fn l12_an_acquire_without_a_waiter_is_cancelled_and_its_grant_is_not_used() {
+fn l12_an_acquire_without_a_waiter_is_cancelled_and_its_grant_is_not_used() {
     let mut script = Script::new();
     let id = script.wait('a', Exclusive);
     let (acquire, _) = script.sent_one();
@@ -197,7 +197,7 @@ pub(crate) fn l12_an_acquire_without_a_waiter_is_cancelled_and_its_grant_is_not_
 }
 
 #[test]
-pub(crate) fn l12_a_revoke_of_an_unknown_grant_is_answered_with_a_release() {
+fn l12_a_revoke_of_an_unknown_grant_is_answered_with_a_release() {
     let mut script = Script::new();
     assert!(script.revoke(7, None));
     let (number, text) = script.sent_one();
@@ -264,7 +264,7 @@ fn releasing(token: u64) -> (Script, u64) {
 }
 
 #[test]
-pub(crate) fn l13_an_acquire_that_overtakes_its_release_does_not_get_the_old_token() {
+fn l13_an_acquire_that_overtakes_its_release_does_not_get_the_old_token() {
     let (mut script, release) = releasing(5);
     script.wait('b', Exclusive);
     let (acquire, _) = script.sent_one();

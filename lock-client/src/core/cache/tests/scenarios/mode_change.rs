@@ -143,7 +143,7 @@ fn an_upgrade_that_could_deadlock_returns_the_shared_guard() {
 }
 
 #[test]
-pub(crate) fn an_upgrade_beside_a_local_user_or_waiter_or_under_a_revoke_is_refused_at_once() {
+fn an_upgrade_beside_a_local_user_or_waiter_or_under_a_revoke_is_refused_at_once() {
     let mut script = Script::used(Shared, 5);
     script.lock.start_cached(Shared, 0, 3).expect("it is cached");
     assert_eq!(script.upgrade(5), Upgrade::Refused, "both would wait for each other");

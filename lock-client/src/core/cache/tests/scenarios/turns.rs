@@ -4,7 +4,7 @@
 use super::*;
 
 #[test]
-pub(crate) fn l14_after_a_revoke_at_most_sixteen_users_that_waited_before_are_served() {
+fn l14_after_a_revoke_at_most_sixteen_users_that_waited_before_are_served() {
     let mut script = Script::new();
     script.wait('x', Exclusive);
     let (number, _) = script.sent_one();
@@ -124,7 +124,7 @@ fn a_released_lock_stays_with_the_users_that_share_it() {
 }
 
 #[test]
-pub(crate) fn l27_a_grant_with_a_value_serves_no_user_after_its_last_one() {
+fn l27_a_grant_with_a_value_serves_no_user_after_its_last_one() {
     let mut script = Script::cached(Shared, 5);
     script.lock.start_cached(Shared, 0, 1).expect("it is cached");
     script.lock.on_published(FencingToken(5));

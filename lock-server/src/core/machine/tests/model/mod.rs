@@ -38,6 +38,20 @@ fn the_machine_does_the_same_as_the_model_over_random_ops() {
 }
 
 #[test]
+#[should_panic(expected = "assertion `left == right` failed: op ")]
+fn a_machine_that_ignores_keep_alives_is_caught() {
+    let mut run = Run::new(0);
+    run.bug = Some(|op| {
+        if let Op::Tick { keep_alives, .. } = op {
+            keep_alives.clear();
+        }
+    });
+    for _ in 0..OPS_PER_RUN {
+        run.step();
+    }
+}
+
+#[test]
 fn random_bytes_are_answered_and_malformed_ones_do_not_change_the_state() {
     let mut run = Run::new(1);
     let mut random = Random(2);

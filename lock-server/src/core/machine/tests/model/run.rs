@@ -37,6 +37,8 @@ pub(super) struct Run {
     /// Whether sessions use permits and marks. Then snapshots have format 8.
     has_permits: bool,
     pub(super) permit_view: PermitView,
+    /// An injected bug, which changes each op for the machines but not for the model.
+    pub(super) bug: Option<fn(&mut Op)>,
 }
 
 impl Run {
@@ -62,6 +64,7 @@ impl Run {
             has_values: seed.is_multiple_of(3),
             has_permits: matches!(seed % 5, 1 | 2),
             permit_view: PermitView::new(),
+            bug: None,
         }
     }
 
@@ -239,8 +242,12 @@ impl Run {
         let op = self.any_op();
         self.last = op.clone();
         let repeated = self.is_executed(&op);
-        let bytes = op.encode();
-        assert_eq!(Op::decode(&bytes).as_ref(), Ok(&op));
+        let mut executed = op.clone();
+        if let Some(bug) = self.bug {
+            bug(&mut executed);
+        }
+        let bytes = executed.encode();
+        assert_eq!(Op::decode(&bytes), Ok(executed));
         let number = self.model.op + 1;
         let expected = self.model.step(&op);
         let reply = self.primary.apply(number, &bytes);

@@ -72,6 +72,16 @@ fn reservations_do_the_same_as_the_model_over_random_ops() {
     assert!(missing.is_empty(), "no run has reached {missing:?}");
 }
 
+#[test]
+#[should_panic(expected = "seed 0, op ")]
+fn a_machine_that_counts_time_twice_is_caught() {
+    let mut run = Run::new(0);
+    run.counts_time_twice = true;
+    for _ in 0..ROUNDS_PER_RUN * STEPS_PER_ROUND {
+        run.step();
+    }
+}
+
 /// The entry of [`CASES`] for a call with this answer.
 fn case_of(call: &ReservationCall, answer: &calls::Answer) -> String {
     let call_name = match call {

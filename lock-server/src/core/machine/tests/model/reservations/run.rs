@@ -35,6 +35,8 @@ pub(super) struct Run {
     last_op: String,
     /// See [`super::CASES`].
     pub(super) reached: BTreeSet<String>,
+    /// An injected bug: the machine counts the time of each tick twice.
+    pub(super) counts_time_twice: bool,
 }
 
 impl Run {
@@ -46,6 +48,7 @@ impl Run {
             model: Model::default(),
             last_op: String::new(),
             reached: BTreeSet::new(),
+            counts_time_twice: false,
         };
         run.machine.set_serving(true);
         // The longest lease caps a tick. This idle session outlasts the run, so service time counts each tick in full.
@@ -305,7 +308,13 @@ impl Run {
     }
 
     fn apply(&mut self, op: &Op) -> Reply {
-        Reply::decode(&self.execute(op, &op.encode())).expect("a reply")
+        let mut executed = op.clone();
+        if self.counts_time_twice
+            && let Op::Tick { elapsed_us, .. } = &mut executed
+        {
+            *elapsed_us *= 2;
+        }
+        Reply::decode(&self.execute(op, &executed.encode())).expect("a reply")
     }
 
     /// Also advances the model's op number, so the machine must execute each op before the model does.
