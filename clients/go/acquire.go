@@ -269,7 +269,7 @@ func (s *session) acquireCached(ctx context.Context, wanted wantedLock, o *optio
 	defer s.mu.Unlock()
 	l := s.locks[wanted.name]
 	o.isOfHook = s.isCallOfHook(flushed)
-	if !s.servesAtOnce(l, wanted.mode, o.caching) || s.refuses(*o) || len(s.lostBlocks[wanted.name]) > 0 {
+	if !s.servesAtOnce(l, wanted.mode, o.caching) || s.refuses(*o) || len(s.staleSections[wanted.name]) > 0 {
 		return nil
 	}
 	if s.config.Listener != nil {
@@ -323,8 +323,8 @@ func (s *session) acquire(ctx context.Context, wanted []wantedLock, o options, g
 		if o.isOfHook = s.isCallOfHook(flushed); s.refuses(o) {
 			return nil, s.refusesUsers
 		}
-		if lost, name := s.lostBlockBefore(wanted, g); lost != nil {
-			if err := s.awaitLostBlock(ctx, lost, name, o, g); err != nil {
+		if lost, name := s.staleSectionBefore(wanted, g); lost != nil {
+			if err := s.awaitStaleSection(ctx, lost, name, o, g); err != nil {
 				return nil, err
 			}
 			continue
@@ -341,8 +341,8 @@ func (s *session) acquire(ctx context.Context, wanted []wantedLock, o options, g
 			guard := &Guard{hold: h}
 			h.handOut(guard)
 			return guard, nil
-		case errBehindLostBlock, errAgainstLostBlock:
-			g.isUnrelated = err == errAgainstLostBlock
+		case errBehindStaleSection, errAgainstStaleSection:
+			g.isUnrelated = err == errAgainstStaleSection
 		default:
 			return nil, err
 		}

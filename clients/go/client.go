@@ -61,7 +61,7 @@ func Connect(ctx context.Context, config Config) (*Client, error) {
 	// fmt calls no method of a value in an unexported field, so the client must not keep these copies of the key.
 	config.Credentials, config.line = "", credentials{}
 	c := &Client{config: config, certificates: certificates}
-	c.route.configured, c.lineage.lostBlocks = config.Endpoints, map[string][]*hold{}
+	c.route.configured, c.lineage.staleSections = config.Endpoints, map[string][]*hold{}
 	c.lineage.tries = pendingTries{}
 	c.lineage.longWaits.logged = map[string]struct{}{}
 	c.context, c.cancel = context.WithCancel(context.Background())

@@ -219,7 +219,7 @@ func (l *lock) onForced(token uint64) {
 		return
 	}
 	l.forced = token
-	l.forceLostBlocks(token)
+	l.forceStaleSections(token)
 	if l.grant != nil && l.grant.token <= token {
 		l.session.force(func(h *hold) bool { return h.uses(l) })
 	}
@@ -359,7 +359,7 @@ func (l *lock) giveBack() {
 	mustRelease := g.isSpent || g.isSingleUse || !g.isUsed() || g.demand == demandRelease || needsNewGrant
 	switch {
 	case l.users == 0 && mustRelease:
-		l.warnIfUnderLostBlock()
+		l.warnIfUnderStaleSection()
 		g.isSpent = true
 		l.flush(false)
 	case g.demand == demandShare && !l.isExclusive && !g.isSpent && !needsNewGrant:

@@ -58,7 +58,7 @@ func (s *session) isHeld(kind UseKind, name string) bool {
 		return s.firstUser(func(h *hold) bool { return h.permit != nil && h.name == name }) != nil
 	}
 	l := s.locks[name]
-	return l != nil && l.users > 0 || len(s.lostBlocks[name]) > 0
+	return l != nil && l.users > 0 || len(s.staleSections[name]) > 0
 }
 
 // onObtained allows a further warning for the names of this hold.

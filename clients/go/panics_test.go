@@ -151,7 +151,7 @@ func TestC12SeededPanicsExitsAndCancellationsLeaveNoLockAndNoValidGuard(t *testi
 	until(t, "no user and no lock", client, func(s *session) bool {
 		s.evict(&s.cache.explicit, 0)
 		s.settle()
-		return s.holds.Len()+s.waiting+len(s.locks)+len(s.permits.all)+len(s.lostBlocks)+len(s.yielding) == 0
+		return s.holds.Len()+s.waiting+len(s.locks)+len(s.permits.all)+len(s.staleSections)+len(s.yielding) == 0
 	})
 	watch := c.connect(t, Config{}).Watch("")
 	expectEvents(t, watch, EventState)

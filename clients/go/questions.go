@@ -42,7 +42,7 @@ func (s *session) skipsFirstQuestion(wanted []wantedLock) bool {
 	defer s.mu.Unlock()
 	for _, one := range wanted {
 		l := s.locks[one.name]
-		if l != nil && (l.grant != nil || l.waiters.Len() > 0) || len(s.lostBlocks[one.name]) > 0 {
+		if l != nil && (l.grant != nil || l.waiters.Len() > 0) || len(s.staleSections[one.name]) > 0 {
 			return true
 		}
 	}

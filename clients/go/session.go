@@ -94,7 +94,7 @@ type lineage struct {
 	// The mutex of each session.
 	mu sync.Mutex
 	// Stale critical sections by the name of each of their locks (C11).
-	lostBlocks map[string][]*hold
+	staleSections map[string][]*hold
 	tries      pendingTries
 	// Greatest token or session id so far. The cluster takes both from one counter.
 	greatestToken uint64

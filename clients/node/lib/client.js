@@ -201,7 +201,7 @@ class Client {
     const isPlain = maxHold === undefined && !outageGrace && ticket === undefined;
     const token = isPlain ? client.acquireCached(key, name, isShared, cache, purpose) : null;
     try {
-      if (token === null && purpose === BLOCK && client.hasLostBlock(name)) purpose = await this.#purposeBeside([name]);
+      if (token === null && purpose === BLOCK && client.hasStaleSection(name)) purpose = await this.#purposeBeside([name]);
       const grant = token !== null
         ? { key, token, name, mode }
         : (await waiting(client, name, 'lock', () =>
@@ -234,7 +234,7 @@ class Client {
     const name = typed(() => client.nameIn(ticket));
     /** @type {native.Purpose} */
     let purpose = callback ? BLOCK : GUARD;
-    if (callback && client.hasLostBlock(name)) purpose = await this.#purposeBeside([name]);
+    if (callback && client.hasStaleSection(name)) purpose = await this.#purposeBeside([name]);
     const { timeout, maxHold, outageGrace } = options;
     const grant = await waiting(client, name, 'lock', () => wait(() => client.claim(ticket, timeout, maxHold, outageGrace, purpose), options.signal));
     const lock = Held.allow(new Lock(client, grant, this.#uses.count(grant)), options.allow);
@@ -273,7 +273,7 @@ class Client {
     /** @type {(list: readonly string[], isShared: boolean) => [string, boolean][]} */
     const pairs = (list, isShared) => list.map((name) => [name, isShared]);
     const all = [...pairs(names, false), ...pairs(shared, true)];
-    const lost = [...names, ...shared].filter((name) => this.#client.hasLostBlock(name));
+    const lost = [...names, ...shared].filter((name) => this.#client.hasStaleSection(name));
     const purpose = lost.length > 0 ? await this.#purposeBeside(lost) : BLOCK;
     const grants = await waiting(this.#client, all[0]?.[0], 'lock', () =>
       waitForGrant((ms) => this.#client.acquire(all, ms, cache, maxHold, outageGrace, purpose), options));
@@ -305,7 +305,7 @@ class Client {
     const schedule = scheduleOf(options);
     checkWork('the job', job, options);
     this.#hook?.refuseInside();
-    const purpose = this.#client.hasLostBlock(name) ? await this.#purposeBeside([name]) : BLOCK;
+    const purpose = this.#client.hasStaleSection(name) ? await this.#purposeBeside([name]) : BLOCK;
     const turn = await waiting(this.#client, name, 'run', () => wait(() => this.#client.runOnce(name, schedule, retry, maxHold, outageGrace, purpose)));
     if (turn.status !== 'ran') return { status: turn.status, by: turn.by };
     this.#uses.count(turn.grant);

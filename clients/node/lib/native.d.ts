@@ -117,7 +117,7 @@ export class Client {
   succeeded(key: number): Operation<void>;
   tokenWasRead(key: number): void;
   endGrant(name: string, token: number): boolean;
-  hasLostBlock(name: string): boolean;
+  hasStaleSection(name: string): boolean;
   loss(key: number): Loss | null;
   check(key: number): Loss | null;
   mustWait(key: number): boolean;

@@ -227,8 +227,8 @@ impl Client {
 
     /// Whether a callback has lost this lock and still runs.
     #[napi]
-    pub fn has_lost_block(&self, name: String) -> bool {
-        LockName::new(name).is_ok_and(|name| self.client.has_lost_block(&name))
+    pub fn has_stale_section(&self, name: String) -> bool {
+        LockName::new(name).is_ok_and(|name| self.client.has_stale_section(&name))
     }
 
     /// Returns why the lock is lost, or null if it is valid or suspended.

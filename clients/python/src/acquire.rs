@@ -184,8 +184,8 @@ pub(crate) fn begin_once(
 fn purpose_of_block(this: &Bound<'_, Request>, caller: Caller) -> Purpose {
     let mut purpose = Purpose::Block;
     for name in this.get().names() {
-        if this.get().client.get().client.has_lost_block(name) {
-            match purpose_beside_lost_block(this, name, caller) {
+        if this.get().client.get().client.has_stale_section(name) {
+            match purpose_beside_stale_section(this, name, caller) {
                 Purpose::NestedBlock => return Purpose::NestedBlock,
                 // Another lock of the set can still make the nesting certain.
                 Purpose::MaybeNestedBlock => purpose = Purpose::MaybeNestedBlock,
@@ -200,7 +200,7 @@ fn purpose_of_block(this: &Bound<'_, Request>, caller: Caller) -> Purpose {
 }
 
 /// Like [`purpose_of_block`], for one lock that has a stale critical section.
-fn purpose_beside_lost_block(this: &Bound<'_, Request>, name: &LockName, caller: Caller) -> Purpose {
+fn purpose_beside_stale_section(this: &Bound<'_, Request>, name: &LockName, caller: Caller) -> Purpose {
     let py = this.py();
     let mut purpose = Purpose::Block;
     for hold in &copy_holds(this, name, |hold| hold.block.is_some()) {

@@ -87,9 +87,9 @@ impl Client {
         self.local.lock().get()?.sessions.acquire_cached(request, purpose)
     }
 
-    /// See [`Sessions::has_lost_block`].
-    pub fn has_lost_block(&self, name: &LockName) -> bool {
-        self.sessions().has_lost_block(name)
+    /// See [`Sessions::has_stale_section`].
+    pub fn has_stale_section(&self, name: &LockName) -> bool {
+        self.sessions().has_stale_section(name)
     }
 
     /// See [`Sessions::end_grant`].

@@ -96,16 +96,16 @@ impl Sessions {
                 // These futures send no request before they are awaited.
                 let acquire = pin!(locks(client, &request.locks, wait, started));
                 let acquire = pin!(claim_or(client, ticket, acquire));
-                if !purpose.passes_lost_blocks() {
-                    self.after_lost_blocks(&request.locks, wait, started, warning).await?;
+                if !purpose.passes_stale_sections() {
+                    self.after_stale_sections(&request.locks, wait, started, warning).await?;
 
                     // Another block of this client can become a stale critical section during the wait, and delay this
                     // acquire. `after_losses` adds no wait. Once the lease has run out, it calls the closure, and again
                     // at each change of the lease.
-                    let warn_of_lost_block = || {
+                    let warn_of_stale_section = || {
                         self.warn_if_excluded(&request.locks, warning);
                     };
-                    after_losses(&session.client, warn_of_lost_block, acquire).await?
+                    after_losses(&session.client, warn_of_stale_section, acquire).await?
                 } else {
                     // A nested block or a manual guard may be inside a stale critical section. The session normally
                     // keeps the lock for that block, so a plain acquire could wait forever. `passing` lifts that rule
@@ -142,7 +142,7 @@ impl Sessions {
         }
 
         // Another block can have lost one of the locks since the check before the request.
-        purpose.passes_lost_blocks() || self.excluding(&request.locks).is_none()
+        purpose.passes_stale_sections() || self.excluding(&request.locks).is_none()
     }
 
     /// Like [`Sessions::acquire`], for the manual guard of one lock. The result is no [`Held`], so it has no maximum
@@ -196,8 +196,8 @@ impl Sessions {
         let request = &Request { locks: vec![(ticket.name().clone(), Mode::Exclusive)], cache, max_hold };
         let warning = &Once::new();
         let attempt = |session: Arc<Session>| async move {
-            if !purpose.passes_lost_blocks() {
-                let admitted = pin!(self.after_lost_blocks(&request.locks, wait, started, warning));
+            if !purpose.passes_stale_sections() {
+                let admitted = pin!(self.after_stale_sections(&request.locks, wait, started, warning));
                 self.unless_stuck(&request.locks, purpose, wait, session.client.lease(), admitted).await?;
             }
             let guard = claim_within(session.caching(cache), ticket, &limits).await?;

@@ -129,11 +129,11 @@ impl Sessions {
         grace: Duration,
     ) -> Result<(Arc<Session>, Result<Once, OnceError>), Error> {
         let lock = [(job.name.clone(), Mode::Exclusive)];
-        let may_pass = purpose.passes_lost_blocks();
+        let may_pass = purpose.passes_stale_sections();
         if !may_pass {
             // A stale critical section counts as a run that is still active.
             let warning = std::sync::Once::new();
-            let is_excluded = self.after_lost_blocks(&lock, Wait::Try, Instant::now(), &warning).await.is_err();
+            let is_excluded = self.after_stale_sections(&lock, Wait::Try, Instant::now(), &warning).await.is_err();
             if is_excluded {
                 self.check_not_closed()?;
                 return Ok((session, Ok(Once::Active(None))));
@@ -161,7 +161,7 @@ impl Sessions {
         }
 
         let mut may_begin = held.keep_for_block(|block| !block.is_lost());
-        if may_begin && !purpose.passes_lost_blocks() {
+        if may_begin && !purpose.passes_stale_sections() {
             // Another block can have lost the lock since the check before the request.
             may_begin = self.excluding(&[(job.name.clone(), Mode::Exclusive)]).is_none();
         }

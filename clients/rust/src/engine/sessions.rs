@@ -11,7 +11,7 @@ use wire::readable;
 
 use super::blocks::{Block, Blocks};
 use super::holder::LOOKUPS_MAX;
-use super::lost_blocks::FormerLocks;
+use super::stale_sections::FormerLocks;
 use super::observation::LongWaits;
 use super::session::Session;
 use super::status::Reporter;

@@ -9,14 +9,14 @@ use super::{CachedLock, State};
 
 impl<W> CachedLock<W> {
     /// Sets the greatest token that a stale critical section keeps, or 0. Call [`CachedLock::settle`] if it has fallen.
-    pub(crate) fn set_lost_block(&mut self, token: FencingToken) {
+    pub(crate) fn set_stale_section(&mut self, token: FencingToken) {
         // The field stays `None` after the close, which does not wait for blocks.
-        if self.lost_block.is_some() {
-            self.lost_block = Some(token);
+        if self.stale_section.is_some() {
+            self.stale_section = Some(token);
         }
     }
 
     pub(crate) fn is_kept_for_block(&self) -> bool {
-        matches!(self.state, State::Held { grant, .. } if Some(grant.token) == self.lost_block)
+        matches!(self.state, State::Held { grant, .. } if Some(grant.token) == self.stale_section)
     }
 }

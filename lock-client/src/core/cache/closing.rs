@@ -32,7 +32,7 @@ impl<W> CachedLock<W> {
 
         // The guards are invalid. The close waits only for the times that they have promised, not for their drops.
         self.wait_for_stale_users(false);
-        self.lost_block = None;
+        self.stale_section = None;
         self.expire_promise(step.now_ns);
 
         match self.state {

@@ -169,7 +169,7 @@ pub struct CachedLock<W> {
     stale: Option<StaleUsers>,
     /// Greatest fencing token under which a stale critical section runs, or 0. `None` after the close, which does
     /// not wait for blocks.
-    lost_block: Option<FencingToken>,
+    stale_section: Option<FencingToken>,
     waiters: VecDeque<LocalWaiter<W>>,
     next_waiter: u64,
     /// The lock set that asked for the grant, until its user is served.
@@ -208,7 +208,7 @@ impl<W> CachedLock<W> {
             term,
             promised_ns: 0,
             stale: None,
-            lost_block: Some(FencingToken(0)),
+            stale_section: Some(FencingToken(0)),
             // Most locks never have two waiters, and an empty queue would grow to four places.
             waiters: VecDeque::with_capacity(1),
             next_waiter: 0,

@@ -21,7 +21,7 @@ pub struct LockId(usize);
 pub struct RunningBlock {
     lock: BlockedLock,
     key: GuardKey,
-    follows_lost_block: bool,
+    follows_stale_section: bool,
 }
 
 impl RunningBlock {
@@ -29,8 +29,8 @@ impl RunningBlock {
     pub fn begin(guard: &LockGuard) -> Self {
         let (key, mut list) = (guard.key(), guard.local.uses.lock());
         list.running.push(key);
-        let follows_lost_block = list.running[0].term < key.term;
-        RunningBlock { lock: BlockedLock(Arc::clone(&guard.local)), key, follows_lost_block }
+        let follows_stale_section = list.running[0].term < key.term;
+        RunningBlock { lock: BlockedLock(Arc::clone(&guard.local)), key, follows_stale_section }
     }
 
     /// Whether its lease term or its grace period has ended. If that happened before it began, the grant may be gone.
@@ -39,8 +39,8 @@ impl RunningBlock {
     }
 
     /// Whether a block of an earlier lease term ran under the lock when this one began.
-    pub fn follows_lost_block(&self) -> bool {
-        self.follows_lost_block
+    pub fn follows_stale_section(&self) -> bool {
+        self.follows_stale_section
     }
 
     /// See [`BlockedLock::id`].

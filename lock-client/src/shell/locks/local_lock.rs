@@ -519,7 +519,7 @@ impl LocalLock {
             if cache.has_graces() {
                 cache.end_graces(|began, grace| self.lease.has_outlasted(began, grace));
             }
-            cache.set_lost_block(self.uses.kept(|key| self.lease.has_lost(key.term, key.grace, term)));
+            cache.set_stale_section(self.uses.kept(|key| self.lease.has_lost(key.term, key.grace, term)));
         }
         cache
     }

@@ -163,12 +163,12 @@ fn c11_a_lost_block_keeps_its_grant_from_revokes_and_local_waiters() {
     let mut script = Script::cached(Shared, 5);
     let token = script.lock.start_cached(Shared, 0, 2).expect("it is cached");
     script.lock.suspend(1);
-    script.lock.set_lost_block(token);
+    script.lock.set_stale_section(token);
     script.revoke(5, None);
     script.wait('b', Shared);
     script.step(|lock, step| lock.end_revoke_before(30, step));
     assert!(script.effects.is_empty() && script.sent().is_empty());
-    script.lock.set_lost_block(FencingToken(0));
+    script.lock.set_stale_section(FencingToken(0));
     script.step(|lock, step| lock.settle(step));
     assert_eq!(script.flush(), None);
 }

@@ -27,7 +27,7 @@ final class Blocks {
     /** The block counts until its release, but at most for this time. */
     void onLost(HoldState block, long limit) {
         lost.put(block, clerk.after(limit, () -> end(block)));
-        block.locks.forEach(lock -> lock.lostBlocks.add(block));
+        block.locks.forEach(lock -> lock.staleSections.add(block));
         for (LocalLock lock : block.locks) {
             List.copyOf(lock.waiters).forEach(this::excludeIfNeeded);
             lock.claims().forEach(this::excludeIfNeeded);
@@ -35,13 +35,13 @@ final class Blocks {
     }
 
     void excludeIfNeeded(LockWaiter waiter) {
-        if (!waiter.meetsLostBlock()) {
+        if (!waiter.meetsStaleSection()) {
             return;
         }
         waiter.leave();
         waiter.number = 0;
         excluded.add(waiter);
-        waiter.warnOfLostBlock();
+        waiter.warnOfStaleSection();
         if (waiter.isTry) {
             waiter.fail(new InUseException(waiter.name));
         }
@@ -63,7 +63,7 @@ final class Blocks {
         }
         timer.cancel();
         for (LocalLock lock : block.locks) {
-            lock.lostBlocks.remove(block);
+            lock.staleSections.remove(block);
             clerk.touch(lock);
         }
         List.copyOf(excluded).forEach(this::admitIfAllowed);
@@ -71,14 +71,14 @@ final class Blocks {
     }
 
     private void admitIfAllowed(LockWaiter waiter) {
-        if (!waiter.meetsLostBlock() && excluded.remove(waiter)) {
+        if (!waiter.meetsStaleSection() && excluded.remove(waiter)) {
             waiter.enqueue();
         }
     }
 
     /** Whether a stale critical section has a grant of the current session. */
     boolean keepAnyGrant() {
-        return lost.keySet().stream().flatMap(block -> block.locks.stream()).anyMatch(LocalLock::isUnderLostBlock);
+        return lost.keySet().stream().flatMap(block -> block.locks.stream()).anyMatch(LocalLock::isUnderStaleSection);
     }
 
     /** Whether any block, lost or not, depends on the session's renewals. */

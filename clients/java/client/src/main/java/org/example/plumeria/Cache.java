@@ -45,7 +45,7 @@ final class Cache {
                 || !clerk.isLive
                 || clerk.isClosing
                 || !lock.waiters.isEmpty()
-                || !lock.lostBlocks.isEmpty()
+                || !lock.staleSections.isEmpty()
                 || !lock.admits(mode, caching)
                 || lock.heldGrant().isWanted) {
             return Optional.empty();

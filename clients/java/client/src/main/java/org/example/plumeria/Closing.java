@@ -119,7 +119,7 @@ final class Closing {
 
     private static List<LocalLock> idleLocks(Clerk clerk) {
         return clerk.locks.values().stream()
-                .filter(lock -> (lock.users == 0 && !lock.isUnderLostBlock()) || lock.isInHook)
+                .filter(lock -> (lock.users == 0 && !lock.isUnderStaleSection()) || lock.isInHook)
                 .toList();
     }
 

@@ -52,7 +52,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     /** The waiters that have not learned yet that the lock is in use. */
     final Set<LockWaiter> uninformed = new LinkedHashSet<>();
     /** See {@link Blocks}. */
-    final List<HoldState> lostBlocks = new ArrayList<>();
+    final List<HoldState> staleSections = new ArrayList<>();
     /** Number of holds that rely on the grant, including invalid ones with a promise (L28). */
     int users;
     /** Monotonic time at which the last user stopped. */
@@ -159,16 +159,16 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         clerk.touch(this);
     }
 
-    boolean isUnderLostBlock() {
+    boolean isUnderStaleSection() {
         Grant held = grant;
-        return !lostBlocks.isEmpty()
+        return !staleSections.isEmpty()
                 && held != null
-                && lostBlocks.stream().anyMatch(block -> block.token == held.token);
+                && staleSections.stream().anyMatch(block -> block.token == held.token);
     }
 
     /** A program that acquires again after a loss gets a new grant, even inside its stale critical section. */
-    private boolean isKeptForLostBlock() {
-        return isUnderLostBlock() && waiters.stream().noneMatch(LockWaiter::passesLostBlocks);
+    private boolean isKeptForStaleSection() {
+        return isUnderStaleSection() && waiters.stream().noneMatch(LockWaiter::passesStaleSections);
     }
 
     /** A renewal that was sent at this time has listed all revokes. Without one, the other session has given up. */
@@ -222,7 +222,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
             forced = token;
             if (isForced()) {
                 clerk.force(hold -> hold.locks.contains(this));
-                lostBlocks.stream()
+                staleSections.stream()
                         .filter(block -> block.token == token)
                         .toList()
                         .forEach(clerk.blocks::end);
@@ -275,23 +275,23 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
                 first.dissolve();
             }
         }
-        if (isKeptForLostBlock()) {
+        if (isKeptForStaleSection()) {
             // A shared block does not conflict with a shared lost one, but needs a new grant.
-            waiters.forEach(LockWaiter::warnOfLostBlock);
+            waiters.forEach(LockWaiter::warnOfStaleSection);
         }
         if (!uninformed.isEmpty() && !isHeldTentatively() && isKnownInUse()) {
             List.copyOf(uninformed).forEach(Waiter::onInUse);
             uninformed.clear();
         }
         due = clerk.setDue(this, due, nextStep().due);
-        if (isBlank() && waiters.isEmpty() && !isInHook && lostBlocks.isEmpty() && !hasClaims()) {
+        if (isBlank() && waiters.isEmpty() && !isInHook && staleSections.isEmpty() && !hasClaims()) {
             clerk.locks.remove(name, this);
         }
     }
 
     /** Whether a waiter may report "in use": this client needs the lock, or the primary has queued it (L18). */
     private boolean isKnownInUse() {
-        return users > 0 || isInHook || place != null || isBehindBusySet() || isKeptForLostBlock();
+        return users > 0 || isInHook || place != null || isBehindBusySet() || isKeptForStaleSection();
     }
 
     private boolean isBehindBusySet() {
@@ -356,7 +356,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         while (first != null && held.hasTurn(first.arrival, clerk.now) && first.tryStart()) {
             first = front();
         }
-        if (users > 0 || isInHook || (first != null && isAssembling(first)) || isKeptForLostBlock()) {
+        if (users > 0 || isInHook || (first != null && isAssembling(first)) || isKeptForStaleSection()) {
             return;
         }
 
@@ -373,7 +373,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         }
 
         // The grant goes back. A failed hook repeats this step, and must not repeat the warning.
-        if (isUnderLostBlock() && held.failures == 0) {
+        if (isUnderStaleSection() && held.failures == 0) {
             clerk.log(
                     Level.WARNING,
                     "'" + name + "': a critical section that lost the lock is still running, "

@@ -30,7 +30,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
     /** Whether this block counts as nested in a lost one. */
     private boolean isNested;
 
-    private boolean hasWarnedOfLostBlock;
+    private boolean hasWarnedOfStaleSection;
     /** Null unless this is a try that asks the holders. */
     private @Nullable Inquiry inquiry;
 
@@ -78,7 +78,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
     @Override
     void join() {
         List<HoldState> lost = new ArrayList<>();
-        modes.keySet().forEach(wanted -> lost.addAll(clerk.lock(wanted).lostBlocks));
+        modes.keySet().forEach(wanted -> lost.addAll(clerk.lock(wanted).staleSections));
         isNested = !lost.isEmpty()
                 && use != Use.TASK
                 && lost.stream().anyMatch(block -> block.runner == Thread.currentThread());
@@ -95,7 +95,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
         if (blocksCaller) {
             locks.forEach(this::warnOfOwnBlock);
         }
-        if (lost.isEmpty() || result.isDone() || hasTimeout || passesLostBlocks()) {
+        if (lost.isEmpty() || result.isDone() || hasTimeout || passesStaleSections()) {
             return;
         }
         // Any thread can continue asynchronous work, so this call may be a part of it and would then wait for itself.
@@ -136,7 +136,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
     }
 
     private void failIfStuck() {
-        if (locks.stream().anyMatch(lock -> !lock.lostBlocks.isEmpty())) {
+        if (locks.stream().anyMatch(lock -> !lock.staleSections.isEmpty())) {
             fail(new InUseException(name, STUCK));
         }
     }
@@ -162,18 +162,18 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
     }
 
     /** Whether this is a manual acquire, or a block that counts as nested in a lost one. */
-    boolean passesLostBlocks() {
+    boolean passesStaleSections() {
         return use == Use.BARE
                 || isNested
                 || (use == Use.BLOCK
                         && locks.stream()
-                                .flatMap(lock -> lock.lostBlocks.stream())
+                                .flatMap(lock -> lock.staleSections.stream())
                                 .anyMatch(block -> block.runner == runner));
     }
 
-    void warnOfLostBlock() {
-        if (!hasWarnedOfLostBlock) {
-            hasWarnedOfLostBlock = true;
+    void warnOfStaleSection() {
+        if (!hasWarnedOfStaleSection) {
+            hasWarnedOfStaleSection = true;
             clerk.log(
                     Level.WARNING,
                     "the lock '" + name + "' is in use by a critical section in this client that lost the lock "
@@ -182,11 +182,11 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
         }
     }
 
-    boolean meetsLostBlock() {
+    boolean meetsStaleSection() {
         for (LocalLock lock : locks) {
-            for (HoldState block : lock.lostBlocks) {
+            for (HoldState block : lock.staleSections) {
                 if (mode(lock) == Mode.EXCLUSIVE || block.mode(lock) == Mode.EXCLUSIVE) {
-                    return !passesLostBlocks();
+                    return !passesStaleSections();
                 }
             }
         }

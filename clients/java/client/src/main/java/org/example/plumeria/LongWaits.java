@@ -90,6 +90,6 @@ final class LongWaits {
             return clerk.holds().stream().anyMatch(hold -> hold.permit != null && hold.name.equals(name));
         }
         LocalLock lock = clerk.locks.get(name);
-        return lock != null && (lock.users > 0 || !lock.lostBlocks.isEmpty());
+        return lock != null && (lock.users > 0 || !lock.staleSections.isEmpty());
     }
 }

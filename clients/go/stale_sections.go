@@ -29,11 +29,11 @@ type gate struct {
 
 // These errors send a waiter from the queue to the gate.
 var (
-	errBehindLostBlock  = errors.New("a critical section that lost the lock is still running")
-	errAgainstLostBlock = errors.New("a critical section that lost the lock is still running in a conflicting mode")
+	errBehindStaleSection  = errors.New("a critical section that lost the lock is still running")
+	errAgainstStaleSection = errors.New("a critical section that lost the lock is still running in a conflicting mode")
 )
 
-const lostBlockReason = "in use by a critical section in this client that lost the lock but is still running"
+const staleSectionReason = "in use by a critical section in this client that lost the lock but is still running"
 
 const stuckReason = "gave up waiting for a critical section in this client that lost the lock but is still running " +
 	"(possible deadlock). Make that critical section stop when its context is cancelled, and retry from outside " +
@@ -57,7 +57,7 @@ func (s *session) loseAll(reason string, promised time.Duration, selects func(*h
 // closeGate makes the hold a stale critical section, and sends the waiters that may not pass it from the queues to the
 // gate.
 func (h *hold) closeGate() {
-	lost := h.session.lostBlocks
+	lost := h.session.staleSections
 	h.stopped = make(chan struct{})
 	for _, l := range h.locks {
 		lost[l.name] = append(lost[l.name], h)
@@ -65,10 +65,10 @@ func (h *hold) closeGate() {
 			if w.mayPass {
 				continue
 			}
-			cause := errBehindLostBlock
+			cause := errBehindStaleSection
 			for _, want := range w.wants {
 				if h.conflictsWith(wantedLock{want.lock.name, want.mode}) {
-					cause = errAgainstLostBlock
+					cause = errAgainstStaleSection
 				}
 			}
 			w.finish(cause)
@@ -83,7 +83,7 @@ func (h *hold) openGate() {
 	}
 	close(h.stopped)
 	h.stopped = nil
-	lost := h.session.lostBlocks
+	lost := h.session.staleSections
 	for _, l := range h.locks {
 		lost[l.name] = without(lost[l.name], h)
 		if len(lost[l.name]) == 0 {
@@ -107,10 +107,10 @@ func (h *hold) hasGrantOf(l *lock) bool {
 }
 
 // isKept reports whether the grant must stay for a stale critical section.
-func (l *lock) isKept() bool { return l.waiters.Len() == 0 && l.isUnderLostBlock() }
+func (l *lock) isKept() bool { return l.waiters.Len() == 0 && l.isUnderStaleSection() }
 
-func (l *lock) isUnderLostBlock() bool {
-	for _, h := range l.session.lostBlocks[l.name] {
+func (l *lock) isUnderStaleSection() bool {
+	for _, h := range l.session.staleSections[l.name] {
 		if h.hasGrantOf(l) {
 			return true
 		}
@@ -118,9 +118,9 @@ func (l *lock) isUnderLostBlock() bool {
 	return false
 }
 
-// warnIfUnderLostBlock runs when the grant begins to go back. A failed hook repeats that step.
-func (l *lock) warnIfUnderLostBlock() {
-	if !l.grant.hasWarned && l.isUnderLostBlock() {
+// warnIfUnderStaleSection runs when the grant begins to go back. A failed hook repeats that step.
+func (l *lock) warnIfUnderStaleSection() {
+	if !l.grant.hasWarned && l.isUnderStaleSection() {
 		l.grant.hasWarned = true
 		l.session.client.warn("plumeria: %q: a critical section that lost the lock is still running, and may "+
 			"overlap with the next holder; make it stop when the lock is lost",
@@ -128,9 +128,9 @@ func (l *lock) warnIfUnderLostBlock() {
 	}
 }
 
-// forceLostBlocks ends the stale critical sections of a grant that an operator took.
-func (l *lock) forceLostBlocks(token uint64) {
-	for _, h := range slices.Clone(l.session.lostBlocks[l.name]) {
+// forceStaleSections ends the stale critical sections of a grant that an operator took.
+func (l *lock) forceStaleSections(token uint64) {
+	for _, h := range slices.Clone(l.session.staleSections[l.name]) {
 		if h.session == l.session && h.token == token {
 			h.openGate()
 			h.dismiss()
@@ -138,14 +138,14 @@ func (l *lock) forceLostBlocks(token uint64) {
 	}
 }
 
-// lostBlockBefore returns a stale critical section for which the caller must wait, and the name of the lock, or nil.
-func (s *session) lostBlockBefore(wanted []wantedLock, g *gate) (blocker *hold, name string) {
+// staleSectionBefore returns a stale critical section for which the caller must wait, and the name of the lock, or nil.
+func (s *session) staleSectionBefore(wanted []wantedLock, g *gate) (blocker *hold, name string) {
 	if g.mayPass {
 		return nil, ""
 	}
 	var stack ownStack
 	for _, one := range wanted {
-		for _, h := range s.lostBlocks[one.name] {
+		for _, h := range s.staleSections[one.name] {
 			// A call inside the work of the stale critical section would wait for itself.
 			if !g.isMet && stack.runs(h) {
 				g.mayPass = true
@@ -160,15 +160,15 @@ func (s *session) lostBlockBefore(wanted []wantedLock, g *gate) (blocker *hold, 
 	return blocker, name
 }
 
-// awaitLostBlock waits until the stale critical section h or the session ends, or the caller gives up.
+// awaitStaleSection waits until the stale critical section h or the session ends, or the caller gives up.
 // It unlocks the session while it waits. If it returns nil, the caller must check everything again.
-func (s *session) awaitLostBlock(ctx context.Context, h *hold, name string, o options, g *gate) error {
+func (s *session) awaitStaleSection(ctx context.Context, h *hold, name string, o options, g *gate) error {
 	if !g.isMet {
 		g.isMet, g.givesUp = true, s.now.mono+s.lease.length
-		s.client.warn("plumeria: %q is %s; make it stop when the lock is lost", name, lostBlockReason)
+		s.client.warn("plumeria: %q is %s; make it stop when the lock is lost", name, staleSectionReason)
 	}
 	if o.isTry {
-		return &Error{Name: name, Kind: ErrInUse, Reason: "it is " + lostBlockReason}
+		return &Error{Name: name, Kind: ErrInUse, Reason: "it is " + staleSectionReason}
 	}
 	var stuck <-chan time.Time
 	if _, hasDeadline := ctx.Deadline(); !hasDeadline && !g.isUnrelated {
@@ -189,7 +189,7 @@ func (s *session) awaitLostBlock(ctx context.Context, h *hold, name string, o op
 	case <-closing:
 		return errClosed
 	case <-ctx.Done():
-		return endedInUse(name, ctx.Err(), "it is "+lostBlockReason)
+		return endedInUse(name, ctx.Err(), "it is "+staleSectionReason)
 	}
 	return nil
 }

@@ -41,7 +41,7 @@ impl Purpose {
     }
 
     /// Whether the use may begin beside a stale critical section.
-    pub(super) fn passes_lost_blocks(self) -> bool {
+    pub(super) fn passes_stale_sections(self) -> bool {
         matches!(self, Purpose::Guard | Purpose::NestedBlock)
     }
 }
@@ -82,14 +82,14 @@ impl Sessions {
     }
 
     /// Whether a block with an invalid guard runs under this lock. Only then does [`Purpose::NestedBlock`] matter.
-    pub fn has_lost_block(&self, name: &LockName) -> bool {
+    pub fn has_stale_section(&self, name: &LockName) -> bool {
         self.blocked(name).any(|lock| lock.has_invalid_block())
     }
 
     /// The quick check for a block under a cached lock. If it fails, the block must acquire the slow way.
     #[inline]
     pub(crate) fn is_clear(&self, name: &LockName, block: &RunningBlock) -> bool {
-        !block.is_lost() && !block.follows_lost_block() && self.former.named(name).is_empty()
+        !block.is_lost() && !block.follows_stale_section() && self.former.named(name).is_empty()
     }
 
     /// One of these locks that has a conflicting stale critical section, and the wanted mode.
@@ -148,7 +148,7 @@ impl Sessions {
     }
 
     /// Waits until no stale critical section conflicts with these locks.
-    pub(super) async fn after_lost_blocks(
+    pub(super) async fn after_stale_sections(
         &self,
         locks: &[(LockName, Mode)],
         wait: Wait,
