@@ -75,7 +75,7 @@ type options struct {
 	// Whether maxHold applies.
 	hasMaxHold bool
 	// See the fields of hold.
-	isBlock, isOfHook bool
+	isSection, isOfHook bool
 	// The call cancels a ticket, so it is not a use.
 	isCancellation bool
 }
@@ -139,7 +139,7 @@ func (c *Client) TryAcquire(ctx context.Context, name string, given ...Option) (
 // [ErrInUse] after one lease, because the stale work may be waiting for it. [Client.Acquire] does not wait for stale
 // work: the client releases its grant and requests a new one.
 func (c *Client) Do(ctx context.Context, name string, work func(context.Context, *Guard) error, given ...Option) error {
-	guard, err := c.acquireOne(ctx, name, given, options{isBlock: true})
+	guard, err := c.acquireOne(ctx, name, given, options{isSection: true})
 	if err != nil {
 		return markNotStarted(err)
 	}
@@ -169,7 +169,7 @@ func (c *Client) TryAcquireAll(ctx context.Context, locks map[string]Mode, given
 // DoAll is like [Client.Do], but acquires a lock set as [Client.AcquireAll] does.
 func (c *Client) DoAll(ctx context.Context, locks map[string]Mode, work func(context.Context, *Guard) error,
 	given ...Option) error {
-	guard, err := c.acquireSet(ctx, locks, given, options{isBlock: true})
+	guard, err := c.acquireSet(ctx, locks, given, options{isSection: true})
 	if err != nil {
 		return markNotStarted(err)
 	}
@@ -250,7 +250,7 @@ func (c *Client) acquireUncached(ctx context.Context, wanted []wantedLock, o opt
 	for i, one := range wanted {
 		names[i] = one.name
 	}
-	g := gate{mayPass: !o.isBlock}
+	g := gate{mayPass: !o.isSection}
 	o.beginTry(c)
 	if o.isTry {
 		o.try = tryOfLocks(wanted, o)

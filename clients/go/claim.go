@@ -24,7 +24,7 @@ func (c *Client) Claim(ctx context.Context, ticket string, given ...Option) (*Gu
 
 // DoClaim is like [Client.Do], but acquires the lock as [Client.Claim] does.
 func (c *Client) DoClaim(ctx context.Context, ticket string, work func(context.Context, *Guard) error, given ...Option) error {
-	guard, err := c.claim(ctx, ticket, options{isBlock: true}.with(c, given))
+	guard, err := c.claim(ctx, ticket, options{isSection: true}.with(c, given))
 	if err != nil {
 		return markNotStarted(err)
 	}
@@ -63,7 +63,7 @@ func (c *Client) present(ctx context.Context, ticket wire.Ticket, o options) (*G
 	}
 	ctx, cancel := o.limitWait(ctx)
 	defer cancel()
-	g := gate{mayPass: !o.isBlock}
+	g := gate{mayPass: !o.isSection}
 	o.beginTry(c)
 	wanted := []wantedLock{{ticket.Name, Exclusive}}
 	// A plain claim reports a spent ticket instead of a lock in use.

@@ -36,7 +36,7 @@ func (s *session) close() error {
 		s.stopUsers(limit)
 		err = s.flushAll()
 	}
-	if h := s.firstUser(isBlock); err == nil && h != nil && s.ended == nil {
+	if h := s.firstUser(isSection); err == nil && h != nil && s.ended == nil {
 		s.releaseUnused()
 		err = &Error{Name: h.name, Kind: ErrInUse,
 			Reason: fmt.Sprintf("a critical section was still running %v after Close was called; its lock will be "+
@@ -61,12 +61,12 @@ func (s *session) adoptUsersOfHooks() {
 	}
 }
 
-// isBlock selects running work for which the session still has a lock or permit.
-func isBlock(h *hold) bool {
+// isSection selects running work for which the session still has a lock or permit.
+func isSection(h *hold) bool {
 	if slices.ContainsFunc(h.locks, h.hasGrantOf) {
-		return h.isBlock
+		return h.isSection
 	}
-	return h.isBlock && !h.isRetired
+	return h.isSection && !h.isRetired
 }
 
 // users returns the selected holds that do not belong to a hook.
@@ -100,7 +100,7 @@ func (s *session) waitUntil(limit time.Duration, isDone func() bool) bool {
 	return true
 }
 
-// stopUsers makes all guards invalid, and waits for their users. Afterwards only blocks that have not
+// stopUsers makes all guards invalid, and waits for their users. Afterwards only critical sections that have not
 // stopped by the monotonic limit keep their locks.
 func (s *session) stopUsers(limit time.Duration) {
 	valid := s.users(func(h *hold) bool { return h.err == nil })
@@ -108,21 +108,21 @@ func (s *session) stopUsers(limit time.Duration) {
 		h.lose(ErrClosed, ErrClosed.Error())
 	}
 	s.settle()
-	// A block can use manual guards, so they count until the blocks have ended.
-	s.waitUntil(limit, func() bool { return s.firstUser(isBlock) == nil })
+	// A critical section can use manual guards, so they count until the sections have ended.
+	s.waitUntil(limit, func() bool { return s.firstUser(isSection) == nil })
 	for _, h := range valid {
-		if !h.isBlock {
+		if !h.isSection {
 			h.dismiss()
 		}
 	}
 	s.spend(s.needsFlush())
 	// Invalid holds get no new promise, so the limit is not reached (L28).
 	s.waitUntil(s.now.mono+2*s.lease.length, func() bool {
-		return s.firstUser(func(h *hold) bool { return !h.isBlock && h.promised > s.now.mono }) == nil
+		return s.firstUser(func(h *hold) bool { return !h.isSection && h.promised > s.now.mono }) == nil
 	})
 }
 
-// needsFlush returns the used grants, except those of running blocks.
+// needsFlush returns the used grants, except those of running critical sections.
 func (s *session) needsFlush() map[*lock]*grant {
 	used := map[*lock]*grant{}
 	for _, l := range s.locks {
@@ -130,7 +130,7 @@ func (s *session) needsFlush() map[*lock]*grant {
 			used[l] = l.grant
 		}
 	}
-	for _, h := range s.users(isBlock) {
+	for _, h := range s.users(isSection) {
 		for _, l := range h.locks {
 			if h.hasGrantOf(l) {
 				delete(used, l)
@@ -169,9 +169,9 @@ func (s *session) flushAll() error {
 	return nil
 }
 
-// releaseUnused gives back all locks and permits that no block uses, while the session stays open.
+// releaseUnused gives back all locks and permits that no critical section uses, while the session stays open.
 func (s *session) releaseUnused() {
-	for _, h := range s.users(func(h *hold) bool { return !h.isBlock }) {
+	for _, h := range s.users(func(h *hold) bool { return !h.isSection }) {
 		h.release()
 	}
 	grants := map[*lock]*grant{}

@@ -14,7 +14,7 @@ func (p *Permit) warnIfDropped() { runtime.AddCleanup(p, (*hold).warnIfHeld, p.h
 // handOut notes the handle of a hold that the program must release itself. A cleanup would slow down each
 // use of a cached lock, so only a handle that is still held at the next step of the timer gets one.
 func (h *hold) handOut(own handle) {
-	if !h.isBlock && h.entry != nil {
+	if !h.isSection && h.entry != nil {
 		h.handle = own
 		h.session.holds.MoveToFront(h.entry)
 	}

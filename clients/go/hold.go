@@ -28,10 +28,11 @@ type hold struct {
 	// The user is a revoke hook, or has been started by one.
 	isHook bool
 	// The user is a function that the library calls, so its end is known (C5).
-	isBlock bool
+	isSection bool
 	// The user is a run-once job, which needs the grant to record its end.
 	isJob bool
-	// Only the library has the hold, for example before and after the work of a block. The lock is not in use (L45).
+	// Only the library has the hold, for example before and after the work of a critical section. The lock is not in
+	// use (L45).
 	isUnused bool
 	// The program may never get the hold, because it cancels a ticket, or its job is not yet known to be due.
 	isTentative bool
@@ -225,8 +226,8 @@ func (h *hold) mode(position int) Mode { return Mode(h.shared >> position & 1) }
 
 func (s *session) begin(h *hold, o options) {
 	h.session, h.entry, h.allowed = s, s.holds.PushBack(h), o.allowed
-	h.caching, h.isHook, h.isBlock, h.grace = o.caching, o.isOfHook, o.isBlock, o.grace
-	h.isUnused = o.isBlock || o.isCancellation
+	h.caching, h.isHook, h.isSection, h.grace = o.caching, o.isOfHook, o.isSection, o.grace
+	h.isUnused = o.isSection || o.isCancellation
 	if own := o.observation; own != nil {
 		h.observation, own.isGranted, own.granted = own, true, s.now.mono
 	}
@@ -351,12 +352,12 @@ func (h *hold) cancelAtEnd(cancel *context.CancelFunc) {
 	}
 }
 
-// workKind tells the work of a block from other work that depends on a hold.
+// workKind tells the work of a critical section from other work that depends on a hold.
 type workKind uint8
 
 const (
-	// The program has the block's lock from the start of this work to its end.
-	blockWork workKind = iota
+	// The program has the critical section's lock from the start of this work to its end.
+	sectionWork workKind = iota
 	otherWork
 )
 
@@ -373,14 +374,14 @@ func (h *hold) run(ctx context.Context, kind workKind, work func(context.Context
 	s := h.session
 	s.enter()
 	h.cancelAtEnd(&cancel)
-	if kind == blockWork {
+	if kind == sectionWork {
 		h.isUnused = false
 	}
 	s.mu.Unlock()
 	defer func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if kind == blockWork {
+		if kind == sectionWork {
 			h.isUnused = true
 		}
 		// With the mutex, so that no question gets a yes after the program has seen the context end.
@@ -398,7 +399,7 @@ func (h *hold) do(ctx context.Context, work func(context.Context) error) (err er
 			err = withLoss(ctx, err, loss)
 		}
 	}()
-	if err = h.run(ctx, blockWork, work); err == nil && h.grace > 0 {
+	if err = h.run(ctx, sectionWork, work); err == nil && h.grace > 0 {
 		err, hasResult = h.confirmWork(ctx), true
 	}
 	return err

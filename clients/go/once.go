@@ -157,7 +157,7 @@ func (c *Client) runJob(ctx context.Context, job Job, work func(context.Context,
 	if err := job.Period.check(); err != nil {
 		return once, err
 	}
-	o := options{isTry: true, isBlock: true, maxHold: job.MaxHold, hasMaxHold: job.MaxHold != 0}
+	o := options{isTry: true, isSection: true, maxHold: job.MaxHold, hasMaxHold: job.MaxHold != 0}
 	o.periodLeft = job.Period.End.Sub(time.Unix(0, int64(c.config.clock().wall)))
 	for _, option := range given {
 		switch option.(type) {
@@ -206,7 +206,7 @@ func (c *Client) runJob(ctx context.Context, job Job, work func(context.Context,
 	}
 	guard.onRunConfirmed()
 	once.Ran = true
-	err = guard.run(ctx, blockWork, func(ctx context.Context) error { return work(ctx, Run{guard, job.Period}) })
+	err = guard.run(ctx, sectionWork, func(ctx context.Context) error { return work(ctx, Run{guard, job.Period}) })
 	if err != nil {
 		return once, err
 	}

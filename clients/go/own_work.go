@@ -31,15 +31,15 @@ func (o *ownStack) runs(h *hold) bool {
 	return strings.Contains(o.trace, fmt.Sprintf("\n%s(%p, ", function, h))
 }
 
-// stopOwnWork makes manual guards of the blocks that run on the calling goroutine, because a close cannot
-// wait for its own caller (C5). If the trace omits a frame, the close waits for that block as for any other.
+// stopOwnWork makes manual guards of the critical sections that run on the calling goroutine, because a close cannot
+// wait for its own caller (C5). If the trace omits a frame, the close waits for that section as for any other.
 func (s *session) stopOwnWork() {
 	var stack ownStack
 	s.enter()
 	defer s.mu.Unlock()
-	for _, h := range s.users(isBlock) {
+	for _, h := range s.users(isSection) {
 		if stack.runs(h) {
-			h.isBlock = false
+			h.isSection = false
 			if h.err != nil {
 				h.openGate()
 				h.dismiss()

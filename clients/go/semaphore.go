@@ -76,7 +76,7 @@ func (m Semaphore) TryAcquire(ctx context.Context) (*Permit, error) {
 
 // Do is like [Client.Do], but acquires a permit.
 func (m Semaphore) Do(ctx context.Context, work func(context.Context, *Permit) error) error {
-	m.given.isBlock = true
+	m.given.isSection = true
 	permit, err := m.acquire(ctx)
 	if err != nil {
 		return markNotStarted(err)

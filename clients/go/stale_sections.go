@@ -7,12 +7,12 @@ import (
 	"time"
 )
 
-// A stale critical section is a block that still runs after its lease or session has ended (C11). Two invariants apply:
+// A critical section is stale if it still runs after its lease or session has ended (C11). Two invariants apply:
 //
-//   - The session keeps the block's grant while the lock has no local waiter.
-//   - Only waiters that may pass the block are in the lock's queue. All others wait outside, at a gate.
+//   - The session keeps the section's grant while the lock has no local waiter.
+//   - Only waiters that may pass the section are in the lock's queue. All others wait outside, at a gate.
 //
-// A manual acquire and a nested block may pass, because the stale critical section can be waiting for them.
+// A manual acquire and a nested section may pass, because the stale critical section can be waiting for them.
 // Nesting goes by goroutine rather than by context, because applications pass contexts to background work.
 
 // gate has the state of one call that stale critical sections can delay. It outlasts a session.
@@ -22,7 +22,8 @@ type gate struct {
 	// Monotonic time at which a call without a deadline fails. Go cannot tell whether the stale work is waiting for
 	// the caller's goroutine, which would be a deadlock.
 	givesUp time.Duration
-	// Whether the call already conflicted with the block before the loss. Then the block does not wait for it.
+	// Whether the call already conflicted with the critical section before the loss. Then the section does not wait for
+	// it.
 	isUnrelated bool
 	mayPass     bool
 }
@@ -47,7 +48,7 @@ func (s *session) loseAll(reason string, promised time.Duration, selects func(*h
 			return false
 		}
 		h.promised = max(h.promised, promised)
-		if h.isBlock && h.permit == nil {
+		if h.isSection && h.permit == nil {
 			h.closeGate()
 		}
 		return true

@@ -30,7 +30,7 @@ func (c *outageClient) outage(t *testing.T) {
 	until(t, "a renewal", c.Client, func(s *session) bool { return s.isLive })
 }
 
-// doing starts a block that returns its token.
+// doing starts a critical section that returns its token.
 func doing(ctx context.Context, client *Client, name string, options ...Option) *future[uint64] {
 	return start(func() (token uint64, err error) {
 		err = client.Do(ctx, name, func(_ context.Context, guard *Guard) error {
@@ -83,7 +83,7 @@ func TestC11APossiblyNestedBlockWithoutADeadlineFailsAfterALease(t *testing.T) {
 	patient.isPendingFor(t, quietTime)
 	expect(t, stop(), ErrLost, "")
 	for _, waiting := range []*future[uint64]{earlier, patient} {
-		// On a busy machine, the short lease can end again during a block.
+		// On a busy machine, the short lease can end again during a critical section.
 		token, _ = waiting.get()
 		rises(t, 0, token)
 	}

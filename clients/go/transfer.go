@@ -54,9 +54,9 @@ func (g *Guard) Transfer(within time.Duration) (ticket string, err error) {
 	if err != nil {
 		return "", err
 	}
-	if g.isBlock && len(g.cancels) > 0 {
-		// In a block, cancels[0] cancels the context of the program's function. A successful transfer must not
-		// call it, because the function may still have to commit a transaction and to enqueue the ticket.
+	if g.isSection && len(g.cancels) > 0 {
+		// In a critical section, cancels[0] cancels the context of the program's function. A successful transfer must
+		// not call it, because the function may still have to commit a transaction and to enqueue the ticket.
 		stopWork := *g.cancels[0]
 		g.cancels = g.cancels[1:]
 		defer func() {

@@ -1,7 +1,7 @@
 //! Building blocks for a client library that runs critical sections for its users, as the `plumeria` crate does.
 //!
-//! A *block* is code that the library runs under a lock. The session keeps a lost lock from other users until its block
-//! has ended (C11). Applications need none of this, and it can change in any version.
+//! A *block* is code that the library runs under a lock. The session keeps a lost lock from other users until its
+//! section has ended (C11). Applications need none of this, and it can change in any version.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use futures::future::{Either, select};
 
 use crate::core::cache::CachedLock;
 use crate::shell::background::Background;
-pub use crate::shell::locks::blocks::{BlockedLock, LockId, Pass, RunningBlock};
+pub use crate::shell::locks::sections::{BlockedLock, LockId, Pass, RunningSection};
 pub use crate::shell::locks::receipt::Receipt;
 use crate::shell::validity;
 use crate::{FencingToken, LockClient, LockGuard, OnceError, Run, Ticket, TransferError};
@@ -24,7 +24,7 @@ pub fn start_hooks_without_io(client: &LockClient) {
     }
 }
 
-/// The lock with this name, if blocks run under it.
+/// The lock with this name, if critical sections run under it.
 pub fn blocked_lock(client: &LockClient, name: &str) -> Option<BlockedLock> {
     client.parts().locks.table.find(name).and_then(BlockedLock::of)
 }
@@ -39,7 +39,7 @@ pub fn has_permit(client: &LockClient, name: &crate::LockName) -> bool {
     client.parts().permits.is_granted(name)
 }
 
-/// All locks under which blocks run.
+/// All locks under which critical sections run.
 pub fn blocked_locks(client: &LockClient) -> Vec<BlockedLock> {
     client.parts().locks.table.locals().into_iter().filter_map(BlockedLock::of).collect()
 }
@@ -62,7 +62,7 @@ pub async fn after_losses<T>(client: &LockClient, check: impl Fn(), wait: impl F
     }
 }
 
-/// Like [`LockGuard::transfer`], for a guard that a block has borrowed. Its drop then has no effect.
+/// Like [`LockGuard::transfer`], for a guard that a critical section has borrowed. Its drop then has no effect.
 pub async fn park(guard: &LockGuard, within: Duration) -> Result<Ticket, TransferError> {
     guard.park(within).await
 }

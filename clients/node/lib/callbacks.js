@@ -64,7 +64,7 @@ class Callbacks {
     await nextTurn();
     const waiting = namesOfCallers();
     for (const { run, locks } of this.#runners) {
-      if (waiting.has(run.name)) locks.forEach(Held.endBlock);
+      if (waiting.has(run.name)) locks.forEach(Held.endSection);
     }
   }
 
@@ -89,7 +89,7 @@ class Callbacks {
         if (this.#running++ === 0 && !this.#isClosed) keepAlive(1);
         try {
           signal?.throwIfAborted();
-          for (const lock of locks) Held.beginBlock(lock);
+          for (const lock of locks) Held.beginSection(lock);
           value = await callback();
           if (locks.length > 0) checkResult(value, Reflect.get(locks[0], ALLOWED));
           if (locks.some(Held.needsConfirmation)) await Promise.all(locks.map(Held.confirmEnd));

@@ -34,12 +34,12 @@ const { watch } = require('./watch.js');
 /** Requests after which one waits for a turn of the event loop. A loop over a cached lock would starve timers and I/O. */
 const REQUESTS_PER_TURN = 1024;
 /**
- * The values of `native.Purpose`. A block is a callback under a lock, and a guard is a lock that the program releases
- * itself. The purpose decides whether a request waits for a stale critical section, which has lost its lock but still
- * runs (C11). `BLOCK` waits. `GUARD` and `NESTED_BLOCK` do not, because the stale critical section may be waiting for
- * them. `MAYBE_NESTED_BLOCK` waits too, but fails after one lease unless it has a timeout.
+ * The values of `native.Purpose`. A critical section is a callback under a lock, and a guard is a lock that the program
+ * releases itself. The purpose decides whether a request waits for a stale critical section, which has lost its lock
+ * but still runs (C11). `SECTION` waits. `GUARD` and `NESTED_SECTION` do not, because the stale critical section may be
+ * waiting for them. `MAYBE_NESTED_SECTION` waits too, but fails after one lease unless it has a timeout.
  */
-const [GUARD, BLOCK, NESTED_BLOCK, MAYBE_NESTED_BLOCK] = /** @type {const} */ ([0, 1, 2, 3]);
+const [GUARD, SECTION, NESTED_SECTION, MAYBE_NESTED_SECTION] = /** @type {const} */ ([0, 1, 2, 3]);
 
 const { allow, callback: CALLBACK, count, date, flag, logger, mode, object, signal, text, texts, textOrTexts, time } = RULES;
 // The options of each kind of call, with the rule for each value.
@@ -163,7 +163,7 @@ class Client {
    */
   async request(name, ...rest) {
     const [options, callback] = optionsAndCallback(rest);
-    const lock = await this.#acquire(name, options, BLOCK);
+    const lock = await this.#acquire(name, options, SECTION);
     return await this.#callbacks.run(lock ? [lock] : [], options.signal, () => callback(lock));
   }
 
@@ -201,7 +201,7 @@ class Client {
     const isPlain = maxHold === undefined && !outageGrace && ticket === undefined;
     const token = isPlain ? client.acquireCached(key, name, isShared, cache, purpose) : null;
     try {
-      if (token === null && purpose === BLOCK && client.hasStaleSection(name)) purpose = await this.#purposeBeside([name]);
+      if (token === null && purpose === SECTION && client.hasStaleSection(name)) purpose = await this.#purposeBeside([name]);
       const grant = token !== null
         ? { key, token, name, mode }
         : (await waiting(client, name, 'lock', () =>
@@ -233,7 +233,7 @@ class Client {
     const client = this.#client;
     const name = typed(() => client.nameIn(ticket));
     /** @type {native.Purpose} */
-    let purpose = callback ? BLOCK : GUARD;
+    let purpose = callback ? SECTION : GUARD;
     if (callback && client.hasStaleSection(name)) purpose = await this.#purposeBeside([name]);
     const { timeout, maxHold, outageGrace } = options;
     const grant = await waiting(client, name, 'lock', () => wait(() => client.claim(ticket, timeout, maxHold, outageGrace, purpose), options.signal));
@@ -256,7 +256,7 @@ class Client {
    * @param {string[]} names
    */
   async #purposeBeside(names) {
-    return (await this.#callbacks.enclose(names)) ? NESTED_BLOCK : MAYBE_NESTED_BLOCK;
+    return (await this.#callbacks.enclose(names)) ? NESTED_SECTION : MAYBE_NESTED_SECTION;
   }
 
   /**
@@ -274,7 +274,7 @@ class Client {
     const pairs = (list, isShared) => list.map((name) => [name, isShared]);
     const all = [...pairs(names, false), ...pairs(shared, true)];
     const lost = [...names, ...shared].filter((name) => this.#client.hasStaleSection(name));
-    const purpose = lost.length > 0 ? await this.#purposeBeside(lost) : BLOCK;
+    const purpose = lost.length > 0 ? await this.#purposeBeside(lost) : SECTION;
     const grants = await waiting(this.#client, all[0]?.[0], 'lock', () =>
       waitForGrant((ms) => this.#client.acquire(all, ms, cache, maxHold, outageGrace, purpose), options));
     const locks = grants?.map((grant) => Held.allow(new Lock(this.#client, grant, this.#uses.count(grant, cache)), options.allow)) ?? [];
@@ -305,7 +305,7 @@ class Client {
     const schedule = scheduleOf(options);
     checkWork('the job', job, options);
     this.#hook?.refuseInside();
-    const purpose = this.#client.hasStaleSection(name) ? await this.#purposeBeside([name]) : BLOCK;
+    const purpose = this.#client.hasStaleSection(name) ? await this.#purposeBeside([name]) : SECTION;
     const turn = await waiting(this.#client, name, 'run', () => wait(() => this.#client.runOnce(name, schedule, retry, maxHold, outageGrace, purpose)));
     if (turn.status !== 'ran') return { status: turn.status, by: turn.by };
     this.#uses.count(turn.grant);

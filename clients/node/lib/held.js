@@ -44,11 +44,11 @@ class Held {
   #readLate;
   #hasGrace;
   #isTokenRead = false;
-  #isBlock = false;
+  #isSection = false;
   #isEndConfirmed = false;
   #isReleased = false;
   /**
-   * Resolves when the release of a block has left the process.
+   * Resolves when the release of a critical section has left the process.
    * @type {Promise<void> | undefined}
    */
   #sent;
@@ -102,9 +102,9 @@ class Held {
    * Makes a close of the client wait for the release. Throws if the use is lost.
    * @param {Held} held
    */
-  static beginBlock(held) {
-    held.#isBlock = true;
-    held.#note(held.#client.beginBlock(held.#key));
+  static beginSection(held) {
+    held.#isSection = true;
+    held.#note(held.#client.beginSection(held.#key));
     if (held.#loss) throw held.#loss;
   }
 
@@ -112,12 +112,12 @@ class Held {
    * Lets a close of the client go on without the release.
    * @param {Held} held
    */
-  static endBlock(held) {
-    held.#client.endBlock(held.#key);
+  static endSection(held) {
+    held.#client.endSection(held.#key);
   }
 
   /**
-   * Returns what the end of a block must wait for after the release, if anything.
+   * Returns what the end of a critical section must wait for after the release, if anything.
    * @param {Held} held
    */
   static sent(held) {
@@ -125,7 +125,7 @@ class Held {
   }
 
   /**
-   * Whether the end of a successful block must confirm the use.
+   * Whether the end of a successful critical section must confirm the use.
    * @param {Held} held
    */
   static needsConfirmation(held) {
@@ -133,7 +133,8 @@ class Held {
   }
 
   /**
-   * Confirms the use after the work of its block has succeeded. The release reports a loss, so this does not.
+   * Confirms the use after the work of its critical section has succeeded. The release reports a loss, so this does
+   * not.
    * @param {Held} held
    */
   static async confirmEnd(held) {
@@ -205,7 +206,7 @@ class Held {
   release() {
     if (this.#isReleased) return;
     // If this call overflows the stack, the lock is still held, and the program can release it again.
-    const ending = this.#client.release(this.#key, this.#isBlock);
+    const ending = this.#client.release(this.#key, this.#isSection);
     this.#isReleased = true;
     if (ending) {
       const { loss, sent } = ending;

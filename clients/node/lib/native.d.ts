@@ -10,7 +10,7 @@ export type Operation<T> = number & { [result]?: T };
 /** A manual guard, a callback, a callback that a lost one of the same lock awaits, or one that it may await. */
 export type Purpose = 0 | 1 | 2 | 3;
 
-/** By the program, by the library before one of its steps, or at the end of a block. */
+/** By the program, by the library before one of its steps, or at the end of a critical section. */
 export type Confirmation = 0 | 1 | 2;
 
 export class Operations {
@@ -122,10 +122,10 @@ export class Client {
   check(key: number): Loss | null;
   mustWait(key: number): boolean;
   confirm(key: number, confirmation: Confirmation, isInTransaction: boolean): Operation<void>;
-  beginBlock(key: number): Loss | null;
-  endBlock(key: number): void;
+  beginSection(key: number): Loss | null;
+  endSection(key: number): void;
   validFor(key: number): number;
-  release(key: number, isBlock: boolean): { loss?: Loss; sent?: Operation<void> } | null;
+  release(key: number, isSection: boolean): { loss?: Loss; sent?: Operation<void> } | null;
   publish(key: number, value: string): Operation<void>;
   lost(key: number): Operation<void>;
   holdsLocks(): boolean;

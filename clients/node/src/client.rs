@@ -269,16 +269,16 @@ impl Client {
 
     /// Makes a close wait for the release. Returns the same as `loss`.
     #[napi]
-    pub fn begin_block(&self, key: Key) -> Option<Loss> {
-        self.with_held(key, |held| if held.begin_block() { check_not_lost(held) } else { Err(held.loss()) })
+    pub fn begin_section(&self, key: Key) -> Option<Loss> {
+        self.with_held(key, |held| if held.begin_section() { check_not_lost(held) } else { Err(held.loss()) })
             .err()
             .map(Into::into)
     }
 
-    /// Takes back `begin_block`.
+    /// Takes back `begin_section`.
     #[napi]
-    pub fn end_block(&self, key: Key) {
-        self.held.with(key, |held| held.end_block());
+    pub fn end_section(&self, key: Key) {
+        self.held.with(key, |held| held.end_section());
     }
 
     #[napi]
@@ -286,13 +286,13 @@ impl Client {
         self.held.with(key, |held| to_ms(held.valid_for())).unwrap_or_default()
     }
 
-    /// Frees the lock. Returns null if it was valid and a block has nothing to wait for.
+    /// Frees the lock. Returns null if it was valid and a critical section has nothing to wait for.
     #[napi]
-    pub fn release(&self, key: Key, is_block: bool) -> Option<Ending> {
+    pub fn release(&self, key: Key, is_section: bool) -> Option<Ending> {
         let held = self.held.remove(key)?;
         let loss = held.release().err().map(Loss::from);
-        // A block ends only after its release has left the process (C2).
-        let must_wait = is_block && held.is_sending();
+        // A critical section ends only after its release has left the process (C2).
+        let must_wait = is_section && held.is_sending();
         let sent = if must_wait { Some(self.pending.start(held.sent().map(Ok))) } else { None };
         if loss.is_none() && sent.is_none() {
             return None;
@@ -431,8 +431,8 @@ impl Drop for Client {
 fn purpose_of(number: u32) -> Purpose {
     match number {
         0 => Purpose::Guard,
-        3 => Purpose::MaybeNestedBlock,
-        _ => Purpose::block(number == 2),
+        3 => Purpose::MaybeNestedSection,
+        _ => Purpose::section(number == 2),
     }
 }
 

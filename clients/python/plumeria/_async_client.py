@@ -12,7 +12,7 @@ from plumeria._async_locks import (
     AsyncTicketLock,
     current_task,
     finish,
-    task_of_block,
+    task_of_section,
 )
 from plumeria._decorators import AsyncLockDecorator, by_name
 from plumeria._functions import has_finished
@@ -184,7 +184,7 @@ class AsyncClient(BaseClient):
         self._session.prepare(takes_lock=True)
         try:
             with self._session.waiting(name, "run"):
-                turn = lock._begin_once(run, periods, retry, task_of_block())
+                turn = lock._begin_once(run, periods, retry, task_of_section())
                 status, by = await wait_async(turn)
             if status != "ran":
                 return OnceResult(status, None, *(by or (None, None, None)))

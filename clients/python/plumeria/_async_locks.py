@@ -30,11 +30,11 @@ if TYPE_CHECKING:
     from plumeria._native import Ending, Released
 
 
-# This task and its nearest ancestors, if they have entered a block. The native module
-# reads it to find out whether a stale critical section may be waiting for the caller.
-# A stale critical section is an `async with` block that has lost its lock and still
-# runs (C11).
-_block_tasks: ContextVar[tuple[int, ...]] = ContextVar("block_tasks", default=())
+# This task and its nearest ancestors, if they have entered a critical section. The
+# native module reads it to find out whether a stale critical section may be waiting for
+# the caller. A stale critical section is an `async with` block that has lost its lock
+# and still runs (C11).
+_section_tasks: ContextVar[tuple[int, ...]] = ContextVar("section_tasks", default=())
 _ANCESTORS_MAX = 16
 _NOT_AWAITED = (
     "acquire() was not awaited, so it has acquired nothing; use "
@@ -74,11 +74,11 @@ def current_task() -> int:
         return 0
 
 
-def task_of_block() -> int:
-    """Like `current_task`, and records in `_block_tasks` that it enters a block."""
-    task, tasks = current_task(), _block_tasks.get()
+def task_of_section() -> int:
+    """Like `current_task`, but also records the task in `_section_tasks`."""
+    task, tasks = current_task(), _section_tasks.get()
     if task not in tasks:
-        _block_tasks.set((*tasks[-_ANCESTORS_MAX:], task))
+        _section_tasks.set((*tasks[-_ANCESTORS_MAX:], task))
     return task
 
 
@@ -291,7 +291,7 @@ class AsyncLock(_native.LockRequest, Awaiting[AsyncHeld]):
     _empty = AsyncHeld
 
     async def __aenter__(self) -> AsyncHeld:
-        locks = await self._enter(task_of_block(), sys._getframe(1))
+        locks = await self._enter(task_of_section(), sys._getframe(1))
         return locks[0]
 
     @property
@@ -324,7 +324,7 @@ class AsyncLockSet(_native.SetRequest, Awaiting[AsyncHeld]):
     _empty = AsyncHeld
 
     async def __aenter__(self) -> dict[str, AsyncHeld]:
-        locks = await self._enter(task_of_block(), sys._getframe(1))
+        locks = await self._enter(task_of_section(), sys._getframe(1))
         return {held.name: held for held in locks}
 
     async def confirm(self) -> None:

@@ -4,16 +4,16 @@
 //! wherever a signal handler raises.
 //!
 //! - A *hold* is the client's record of one successful acquire of one lock.
-//! - A *block* is the code under a `with` statement, or a run-once job. A *stale critical section* is a block that
-//!   still runs after the loss of its lock. The argument `block` is the place that enters a block, or `None` for a call
-//!   of `acquire()`.
+//! - A *block* is the code under a `with` statement, or a run-once job. A *stale critical section* is a section that
+//!   still runs after the loss of its lock. The argument `section` is the place that enters a section, or `None` for a
+//!   call of `acquire()`.
 //! - A *ticket* obtains a lock that its holder has transferred (C13). With an *outage grace*, the end of the lease only
 //!   *suspends* a use for some time, instead of ending it (C14).
 //! - `this` is the Python lock object, and `caller` is the id of the calling thread or task.
 //! - `empty` has the `Held` objects that Python has made in advance. The acquire fills them.
 //!
-//! A block is identified by its frame rather than its thread or task, because FastAPI enters and exits the same block
-//! on different pool threads.
+//! A section is identified by its frame rather than its thread or task, because FastAPI enters and exits the same
+//! section on different pool threads.
 //!
 //! `Request::holds` locks a mutex, under which no Python code may run. Examining a frame can run Python code. So these
 //! functions first copy the holds that they need, and then examine the copies.
@@ -65,7 +65,7 @@ pub(crate) fn take(
     this: &Bound<'_, Request>,
     empty: Py<Held>,
     caller: Caller,
-    block: Option<Site>,
+    section: Option<Site>,
 ) -> PyResult<Option<Py<Held>>> {
     let (request, py) = (this.get(), this.py());
 
@@ -81,7 +81,7 @@ pub(crate) fn take(
                     return Ok(None);
                 }
                 // `empty` stays empty, but `_undo` needs it to find this hold instead of the outer one.
-                add(this, held.clone_ref(py), Some(empty), caller, block)?;
+                add(this, held.clone_ref(py), Some(empty), caller, section)?;
                 return Ok(Some(held));
             }
         }
@@ -93,12 +93,12 @@ pub(crate) fn take(
         return Ok(None);
     }
 
-    // The fast path need not find out whether this block is nested in a stale critical section. If a stale critical
-    // section is in the way, `acquire_cached` returns `None`, and the slow path decides.
-    let purpose = if block.is_some() { Purpose::Block } else { Purpose::Guard };
+    // The fast path need not find out whether this critical section is nested in a stale critical section. If a stale
+    // critical section is in the way, `acquire_cached` returns `None`, and the slow path decides.
+    let purpose = if section.is_some() { Purpose::Section } else { Purpose::Guard };
     let Some(lock) = client.client.acquire_cached(&request.request, purpose) else { return Ok(None) };
     empty.get().fill(lock);
-    add(this, empty.clone_ref(py), None, caller, block)?;
+    add(this, empty.clone_ref(py), None, caller, section)?;
     acquisitions::record(this, slice::from_ref(&empty), caller)?;
     Ok(Some(empty))
 }
@@ -112,7 +112,7 @@ pub(crate) fn begin(
     empty: Vec<Py<Held>>,
     timeout: Option<Duration>,
     caller: Caller,
-    block: Option<Site>,
+    section: Option<Site>,
 ) -> PyResult<Operation> {
     let request = this.get();
     // An object from `Client.claim` only presents its ticket, and does not wait for other holders.
@@ -122,18 +122,18 @@ pub(crate) fn begin(
     }
     warn_of_dropped(this)?;
 
-    let is_block = block.is_some();
-    let purpose = if is_block { purpose_of_block(this, caller) } else { Purpose::Guard };
+    let is_section = section.is_some();
+    let purpose = if is_section { purpose_of_section(this, caller) } else { Purpose::Guard };
     let object = this.clone().unbind();
     // The poll that obtains the locks runs this before it returns to Python.
     let record = move |py: Python<'_>, locks: Vec<binding::Held>| {
-        add_all(object.bind(py), locks, &empty, caller, block.as_ref())?;
+        add_all(object.bind(py), locks, &empty, caller, section.as_ref())?;
         Ok(py.None())
     };
 
     let mut client = request.client.get().client.with_grace(request.grace);
     // `acquire()` returns False after a timeout, so nobody would see the holder.
-    if !is_block {
+    if !is_section {
         client = client.without_holder();
     }
     let wait = Wait::of(timeout);
@@ -158,18 +158,18 @@ pub(crate) fn begin_once(
     periods: &Periods,
     retry: bool,
     caller: Caller,
-    block: Option<Site>,
+    section: Option<Site>,
 ) -> PyResult<Operation> {
     let (request, object) = (this.get(), this.clone().unbind());
     let period = periods.current().map_err(exception)?;
     let job = Job { name: request.name().clone(), period, retry, max_hold: request.request.max_hold };
     let is_regular = matches!(periods, Periods::Every { .. });
-    let purpose = purpose_of_block(this, caller);
+    let purpose = purpose_of_section(this, caller);
     let turn = request.client.get().client.with_grace(request.grace).run_once(job, purpose, is_regular);
     Ok(Operation::converting(turn, move |py, turn| match turn {
         Turn::Run(lock) => {
             empty.get().fill(lock);
-            add(object.bind(py), empty.clone_ref(py), None, caller, block)?;
+            add(object.bind(py), empty.clone_ref(py), None, caller, section)?;
             acquisitions::record(object.bind(py), &[empty], caller)?;
             ("ran", py.None()).into_py_any(py)
         }
@@ -177,49 +177,50 @@ pub(crate) fn begin_once(
     }))
 }
 
-/// Decides how a new block treats stale critical sections of its locks (C11).
+/// Decides how a new critical section treats stale critical sections of its locks (C11).
 ///
-/// A plain `Block` waits until they end. That would deadlock inside such a block, so a `NestedBlock` does not wait.
-/// If the nesting is only possible, the result is `MaybeNestedBlock`, which fails after one lease without a timeout.
-fn purpose_of_block(this: &Bound<'_, Request>, caller: Caller) -> Purpose {
-    let mut purpose = Purpose::Block;
+/// A plain `Section` waits until they end. That would deadlock inside such a section, so a `NestedSection` does not
+/// wait. If the nesting is only possible, the result is `MaybeNestedSection`, which fails after one lease without a
+/// timeout.
+fn purpose_of_section(this: &Bound<'_, Request>, caller: Caller) -> Purpose {
+    let mut purpose = Purpose::Section;
     for name in this.get().names() {
         if this.get().client.get().client.has_stale_section(name) {
             match purpose_beside_stale_section(this, name, caller) {
-                Purpose::NestedBlock => return Purpose::NestedBlock,
+                Purpose::NestedSection => return Purpose::NestedSection,
                 // Another lock of the set can still make the nesting certain.
-                Purpose::MaybeNestedBlock => purpose = Purpose::MaybeNestedBlock,
+                Purpose::MaybeNestedSection => purpose = Purpose::MaybeNestedSection,
                 _ => {}
             }
-        } else if is_inside_own_block(this, name, caller) {
-            // The enclosing block is not lost, but it can lose its lock during this wait.
-            return Purpose::NestedBlock;
+        } else if is_inside_own_section(this, name, caller) {
+            // The enclosing critical section is not lost, but it can lose its lock during this wait.
+            return Purpose::NestedSection;
         }
     }
     purpose
 }
 
-/// Like [`purpose_of_block`], for one lock that has a stale critical section.
+/// Like [`purpose_of_section`], for one lock that has a stale critical section.
 fn purpose_beside_stale_section(this: &Bound<'_, Request>, name: &LockName, caller: Caller) -> Purpose {
     let py = this.py();
-    let mut purpose = Purpose::Block;
-    for hold in &copy_holds(this, name, |hold| hold.block.is_some()) {
+    let mut purpose = Purpose::Section;
+    for hold in &copy_holds(this, name, |hold| hold.section.is_some()) {
         if hold.is_used_by(py, caller, &Stack::current(py)) {
-            return Purpose::NestedBlock;
+            return Purpose::NestedSection;
         }
-        // The block is in a suspended generator or in a parent task, which may be waiting for the caller.
+        // The critical section is in a suspended generator or in a parent task, which may be waiting for the caller.
         if hold.caller == caller || descends_from(py, hold.caller).unwrap_or(false) {
-            purpose = Purpose::MaybeNestedBlock;
+            purpose = Purpose::MaybeNestedSection;
         }
     }
     purpose
 }
 
 /// Whether the call comes from inside a `with` statement or job that the same caller has entered for this lock.
-fn is_inside_own_block(this: &Bound<'_, Request>, name: &LockName, caller: Caller) -> bool {
+fn is_inside_own_section(this: &Bound<'_, Request>, name: &LockName, caller: Caller) -> bool {
     let py = this.py();
-    let blocks = copy_holds(this, name, |hold| hold.block.is_some() && hold.caller == caller);
-    blocks.iter().any(|hold| hold.ends_in_its_frame(py) && hold.is_used_by(py, caller, &Stack::current(py)))
+    let sections = copy_holds(this, name, |hold| hold.section.is_some() && hold.caller == caller);
+    sections.iter().any(|hold| hold.ends_in_its_frame(py) && hold.is_used_by(py, caller, &Stack::current(py)))
 }
 
 /// Copies the holds of a lock that `is_wanted` selects. That function runs under the mutex.
@@ -228,9 +229,9 @@ fn copy_holds(this: &Bound<'_, Request>, name: &LockName, is_wanted: impl Fn(&Ho
     holds.of(name).iter().filter(|hold| is_wanted(hold)).map(|hold| hold.clone_ref(this.py())).collect()
 }
 
-/// Whether this task has started the calling one after it had entered a block.
+/// Whether this task has started the calling one after it had entered a critical section.
 fn descends_from(py: Python<'_>, task: Caller) -> PyResult<bool> {
-    py.import("plumeria._async_locks")?.getattr("_block_tasks")?.call_method0("get")?.contains(task)
+    py.import("plumeria._async_locks")?.getattr("_section_tasks")?.call_method0("get")?.contains(task)
 }
 
 /// Warns if one of the locks has a hold that the program cannot end, because only holds refer to its lock object.
@@ -261,7 +262,7 @@ fn warn_of_dropped(this: &Bound<'_, Request>) -> PyResult<()> {
 /// Returns a copy of the oldest hold that `acquire()` has made for a plain lock or a set.
 fn oldest_bare_hold(this: &Bound<'_, Request>, name: &LockName) -> Option<Hold> {
     let mut holds = this.get().holds();
-    let oldest = holds.of(name).iter().find(|hold| hold.block.is_none() && matches!(hold.kind, Kind::Locks))?;
+    let oldest = holds.of(name).iter().find(|hold| hold.section.is_none() && matches!(hold.kind, Kind::Locks))?;
     Some(oldest.clone_ref(this.py()))
 }
 
@@ -280,11 +281,11 @@ fn add_all(
     locks: Vec<binding::Held>,
     empty: &[Py<Held>],
     caller: Caller,
-    block: Option<&Site>,
+    section: Option<&Site>,
 ) -> PyResult<()> {
     for (lock, held) in locks.into_iter().zip(empty) {
         held.get().fill(lock);
-        add(this, held.clone_ref(this.py()), None, caller, block.map(|site| site.clone_ref(this.py())))?;
+        add(this, held.clone_ref(this.py()), None, caller, section.map(|site| site.clone_ref(this.py())))?;
     }
     acquisitions::record(this, empty, caller)
 }
@@ -292,13 +293,13 @@ fn add_all(
 /// Records a hold. For a reentry, `held` is the object of the outer hold, and `unused` is the one that stays empty.
 ///
 /// # Errors
-/// A block must not begin, because the client is being closed. The hold is recorded all the same.
+/// A critical section must not begin, because the client is being closed. The hold is recorded all the same.
 fn add(
     this: &Bound<'_, Request>,
     held: Py<Held>,
     unused: Option<Py<Held>>,
     caller: Caller,
-    block: Option<Site>,
+    section: Option<Site>,
 ) -> PyResult<()> {
     held.get().is_strict.store(this.get().client.get().is_strict, Ordering::Relaxed);
     if this.get().allowed != 0 {
@@ -308,10 +309,10 @@ fn add(
     let (request, kind) = (this.clone().into_any().unbind(), this.get().kind);
     let owner = Owner::current(this.py(), caller);
     let context_mark = if matches!(kind, Kind::Reentrant) { ContextMark::set(this.py()) } else { None };
-    let hold = Hold { caller, owner, context_mark, block, held, unused, request, kind };
+    let hold = Hold { caller, owner, context_mark, section, held, unused, request, kind };
 
-    // A close either waits for the block, or the block does not begin (B5).
-    let may_begin = hold.block.is_none() || hold.lock().begin_block();
+    // A close either waits for the critical section, or the section does not begin (B5).
+    let may_begin = hold.section.is_none() || hold.lock().begin_section();
     this.get().holds().add(hold);
     if may_begin { Ok(()) } else { Err(about(this.get().name(), Class::Closed.new_err("the client is closed"))) }
 }
@@ -338,7 +339,8 @@ fn reenter(this: &Bound<'_, Request>, caller: Caller) -> PyResult<Option<Py<Held
     }
     check_is_nested(this, &outer)?;
 
-    // The nested use shares the outage grace of the outer one, so the end of its block must confirm the lock (C14).
+    // The nested use shares the outage grace of the outer one, so the end of its critical section must confirm the lock
+    // (C14).
     if outer.lock().has_grace() {
         request.has_joined_grace.store(true, Ordering::Relaxed);
     }
@@ -354,7 +356,7 @@ pub(crate) fn outer_hold(this: &Bound<'_, Request>, name: &LockName, caller: Cal
         holds.of(name).iter().rfind(|hold| hold.is_made_by(py, caller) && !hold.lock().is_inherited())?.clone_ref(py)
     };
 
-    // A plain lock has no owner: its block may have moved on to another thread.
+    // A plain lock has no owner: its critical section may have moved on to another thread.
     let is_still_used = matches!(newest.kind, Kind::Reentrant) || newest.is_used_by(py, caller, &Stack::current(py));
     if is_still_used { Some(newest) } else { None }
 }
@@ -366,7 +368,7 @@ fn check_is_nested(this: &Bound<'_, Request>, outer: &Hold) -> PyResult<()> {
     // The outer hold has left a mark in a context variable, which the code that it calls usually sees.
     let lacks_mark = outer.context_mark.as_ref().is_some_and(|mark| !mark.is_visible(py));
     // A child task inherits that mark. But unlike a generator, a coroutine is on the stack whenever its task runs.
-    let is_in_coroutine = match &outer.block {
+    let is_in_coroutine = match &outer.section {
         Some(site) => site.is_plain_coroutine(py)? && site.ends_in_its_frame(py),
         None => false,
     };
@@ -374,7 +376,7 @@ fn check_is_nested(this: &Bound<'_, Request>, outer: &Hold) -> PyResult<()> {
         return Ok(());
     }
 
-    // If the outer block is on the stack, the call is really nested, despite these signs.
+    // If the outer critical section is on the stack, the call is really nested, despite these signs.
     if !encloses_call(outer, &Stack::current(py)) {
         py.import("plumeria._mistakes")?.call_method1("reject_shared_thread", (this,))?;
     }
@@ -390,8 +392,8 @@ pub(crate) fn confirm_outer(this: &Bound<'_, Request>, caller: Caller) -> PyResu
 
 /// Raises `Deadlock` if a wait without a timeout could never end (C8).
 ///
-/// A deadlock is certain only if the request conflicts with blocks that cannot end before this call returns. These
-/// are the enclosing blocks, and those of coroutines whose thread the call blocks.
+/// A deadlock is certain only if the request conflicts with critical sections that cannot end before this call returns.
+/// These are the enclosing sections, and those of coroutines whose thread the call blocks.
 fn check_no_deadlock(this: &Bound<'_, Request>, caller: Caller) -> PyResult<()> {
     let (request, py) = (this.get(), this.py());
     for (name, mode) in &request.request.locks {
@@ -436,10 +438,11 @@ fn holds_that_outlast_call(this: &Bound<'_, Request>, name: &LockName, caller: C
     holds
 }
 
-/// Whether only the frame of its block can end this hold of the caller, and that frame waits for the current call.
+/// Whether only the frame of its critical section can end this hold of the caller, and that frame waits for the current
+/// call.
 fn cannot_end_during_call(py: Python<'_>, hold: &Hold, caller: Caller, stack: &Stack<'_>) -> bool {
     // Another thread can end a hold that `acquire()` or an `ExitStack` has made (C8).
-    let Some(site) = &hold.block else { return false };
+    let Some(site) = &hold.section else { return false };
     if !site.ends_in_its_frame(py) {
         return false;
     }
@@ -447,8 +450,8 @@ fn cannot_end_during_call(py: Python<'_>, hold: &Hold, caller: Caller, stack: &S
         return true;
     }
 
-    // The block is suspended. A generator can continue on another thread, but a coroutine needs this thread's event
-    // loop. After an error in these checks, the deadlock is not certain.
+    // The critical section is suspended. A generator can continue on another thread, but a coroutine needs this
+    // thread's event loop. After an error in these checks, the deadlock is not certain.
     site.is_coroutine(py).unwrap_or(false) && blocks_its_thread(py, caller).unwrap_or(false)
 }
 
@@ -457,9 +460,9 @@ fn blocks_its_thread(py: Python<'_>, caller: Caller) -> PyResult<bool> {
     py.import("threading")?.call_method0("get_ident")?.eq(caller)
 }
 
-/// Whether the hold belongs to a block whose frame is on the stack of the current call.
+/// Whether the hold belongs to a critical section whose frame is on the stack of the current call.
 fn encloses_call(hold: &Hold, stack: &Stack<'_>) -> bool {
-    hold.block.as_ref().is_some_and(|site| stack.contains(site))
+    hold.section.as_ref().is_some_and(|site| stack.contains(site))
 }
 
 /// Returns why a request cannot be granted beside these holds, as the end of a message, or `None` if it can.

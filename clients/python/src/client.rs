@@ -136,8 +136,8 @@ impl Client {
 
     /// Frees the locks that the code of `caller` uses. Their later release raises `LockLost`.
     ///
-    /// `is_alone` says that there is no other thread or task. Then no other code can resume a generator whose block
-    /// the caller has entered.
+    /// `is_alone` says that there is no other thread or task. Then no other code can resume a generator whose critical
+    /// section the caller has entered.
     fn free_own_locks(&self, py: Python<'_>, caller: Caller, is_alone: bool) {
         let stack = Stack::current(py);
         let is_own = |hold: &&Hold| (is_alone && hold.caller == caller) || hold.is_used_by(py, caller, &stack);

@@ -1,4 +1,4 @@
-//! Confirming all locks of a request, on demand and at the end of a block (C14).
+//! Confirming all locks of a request, on demand and at the end of a critical section (C14).
 
 use futures::future::{BoxFuture, try_join_all};
 use futures::{FutureExt, TryFutureExt};
@@ -29,8 +29,8 @@ pub(crate) fn of_set(this: &Bound<'_, Request>, caller: Caller) -> PyResult<Opti
     begin_all(this, this.get().names().map(confirm).collect::<PyResult<_>>()?)
 }
 
-/// The end of a block whose work has succeeded. Its holds stay in the client's list until `release`, which must
-/// follow each outcome of the confirmation (C12).
+/// The end of a critical section whose work has succeeded. Its holds stay in the client's list until `release`, which
+/// must follow each outcome of the confirmation (C12).
 #[pyclass(frozen, module = "plumeria._native")]
 pub(crate) struct Ending {
     request: Py<Request>,
@@ -39,8 +39,9 @@ pub(crate) struct Ending {
 }
 
 impl Ending {
-    /// Returns `None` if the block has no use with a grace period. The arguments are those of [`release::of_block`].
-    pub(crate) fn of_block<'py>(
+    /// Returns `None` if the critical section has no use with a grace period. The arguments are those of
+    /// [`release::of_section`].
+    pub(crate) fn of_section<'py>(
         this: &Bound<'py, Request>,
         frame: impl FnOnce() -> Option<Bound<'py, PyAny>>,
         caller: impl Fn() -> Option<Caller>,
@@ -49,7 +50,7 @@ impl Ending {
             return None;
         }
         let frame = frame();
-        let holds = this.get().names().map(|name| release::hold_of_block(this, name, frame.as_ref(), &caller));
+        let holds = this.get().names().map(|name| release::hold_of_section(this, name, frame.as_ref(), &caller));
         let holds = holds.collect::<Option<Vec<_>>>().filter(|holds| holds[0].lock().has_grace())?;
         Some(Ending { request: this.clone().unbind(), holds })
     }

@@ -1,4 +1,4 @@
-//! Which block or acquire of a client holds which lock.
+//! Which critical section or acquire of a client holds which lock.
 //!
 //! The list belongs to the client, not to a lock object. So a lock stays held if the program drops
 //! that object, and a hold is recognised through every object with the same name.
@@ -31,7 +31,7 @@ pub(crate) struct Hold {
     /// Set for a reentrant lock.
     pub(crate) context_mark: Option<ContextMark>,
     /// `None` if `acquire` made the hold.
-    pub(crate) block: Option<Site>,
+    pub(crate) section: Option<Site>,
     /// Nested holds of a reentrant lock share this object.
     pub(crate) held: Py<Held>,
     /// For a nested hold, the object that the acquire brought and that stayed empty.
@@ -58,7 +58,7 @@ impl Hold {
             owner: self.owner.clone_ref(py),
             context_mark: self.context_mark.clone(),
             kind: self.kind,
-            block: self.block.as_ref().map(|site| site.clone_ref(py)),
+            section: self.section.as_ref().map(|site| site.clone_ref(py)),
             held: self.held.clone_ref(py),
             unused: self.unused.as_ref().map(|unused| unused.clone_ref(py)),
             request: self.request.clone_ref(py),
@@ -67,7 +67,7 @@ impl Hold {
 
     /// Whether a `with` statement or a job made the hold. Call this without the mutex.
     pub(crate) fn ends_in_its_frame(&self, py: Python<'_>) -> bool {
-        self.block.as_ref().is_some_and(|site| site.ends_in_its_frame(py))
+        self.section.as_ref().is_some_and(|site| site.ends_in_its_frame(py))
     }
 
     /// Whether the running thread or greenlet, whose id is `caller`, has made the hold.
@@ -77,7 +77,7 @@ impl Hold {
 
     /// Whether the code that uses the hold is the one that calls. Call this without the mutex.
     pub(crate) fn is_used_by(&self, py: Python<'_>, caller: Caller, stack: &Stack<'_>) -> bool {
-        match &self.block {
+        match &self.section {
             Some(site) if site.ends_in_its_frame(py) => stack.contains(site),
             _ => self.is_made_by(py, caller),
         }
@@ -88,7 +88,7 @@ impl Hold {
 /// returns the holds that it removes.
 #[derive(Default)]
 pub(crate) struct Holds {
-    /// The last hold, until another call looks at the list. A block in a tight loop ends before that.
+    /// The last hold, until another call looks at the list. A critical section in a tight loop ends before that.
     newest: Option<Hold>,
     by_name: HashMap<LockName, Vec<Hold>>,
 }

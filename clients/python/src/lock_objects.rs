@@ -137,7 +137,7 @@ enum Leaving {
     Unconfirmed(Ending),
 }
 
-/// In these methods, `frame` is the frame that enters a block, or `None` for `acquire`. `empty` has
+/// In these methods, `frame` is the frame that enters a critical section, or `None` for `acquire`. `empty` has
 /// new objects, which the acquire fills.
 #[pymethods]
 impl Request {
@@ -239,21 +239,22 @@ impl Request {
         release::of_call(this, caller).check(this.py())
     }
 
-    /// Ends the holds of the block whose `__aexit__` calls. `error` is the exception that ends the block.
-    /// A block that needs a confirmation keeps its holds, and the result is its `Ending`.
+    /// Ends the holds of the critical section whose `__aexit__` calls. `error` is the exception that ends the section.
+    /// A section that needs a confirmation keeps its holds, and the result is its `Ending`.
     fn _leave(this: &Bound<'_, Self>, caller: Caller, error: Option<&Bound<'_, PyAny>>) -> PyResult<Option<Leaving>> {
-        // The innermost frame is that of `__aexit__`. Its caller has the `async with`, and identifies the block.
+        // The innermost frame is that of `__aexit__`. Its caller has the `async with`, and identifies the critical
+        // section.
         let frame = || calling_frame(this.py())?.getattr("f_back").ok();
 
-        // With an outage grace, a block whose work has succeeded waits until its lock is valid again (C14).
+        // With an outage grace, a critical section whose work has succeeded waits until its lock is valid again (C14).
         if error.is_none()
-            && let Some(ending) = Ending::of_block(this, frame, || Some(caller))
+            && let Some(ending) = Ending::of_section(this, frame, || Some(caller))
         {
             return Ok(Some(Leaving::Unconfirmed(ending)));
         }
 
         // The result is `None` if Python has no release to wait for, as with a cached lock.
-        let released = release::of_block(this, frame, || Some(caller)).after(error);
+        let released = release::of_section(this, frame, || Some(caller)).after(error);
         Ok(released.unless_done()?.map(Leaving::Released))
     }
 
@@ -269,16 +270,16 @@ impl Request {
         // gevent and eventlet replace this function, so each call looks it up.
         let caller = || this.get().client.get().threading.call_method0(py, "get_ident").ok()?.extract(py).ok();
 
-        // With an outage grace, a block whose work has succeeded waits until its lock is valid again (C14). The
-        // `Ending` then releases it.
+        // With an outage grace, a critical section whose work has succeeded waits until its lock is valid again (C14).
+        // The `Ending` then releases it.
         if error.is_none()
-            && let Some(ending) = Ending::of_block(this, || calling_frame(py), caller)
+            && let Some(ending) = Ending::of_section(this, || calling_frame(py), caller)
         {
             return ending.wait(py);
         }
 
-        // The block ends only after its release has left the process (C2).
-        let released = release::of_block(this, || calling_frame(py), caller).after(error);
+        // The critical section ends only after its release has left the process (C2).
+        let released = release::of_section(this, || calling_frame(py), caller).after(error);
         released.wait(py)
     }
 

@@ -18,7 +18,7 @@ pub(crate) struct Owner {
     /// Unlike Python's id of a thread, this one is unique.
     thread: ThreadId,
     /// Set if the caller's id is that of a greenlet. A strong reference would keep Python from ending an abandoned
-    /// greenlet, and with it the greenlet's blocks.
+    /// greenlet, and with it the greenlet's critical sections.
     greenlet: Option<Py<PyWeakrefReference>>,
 }
 

@@ -1,14 +1,14 @@
 //! Ending holds.
 //!
-//! A hold belongs to its block or to its acquire (C8). The end of a block ends that block's hold, on
-//! any thread. `release` ends the caller's own hold or one that `acquire` made, but never the block
+//! A hold belongs to its critical section or to its acquire (C8). The end of a section ends that section's hold, on
+//! any thread. `release` ends the caller's own hold or one that `acquire` made, but never the section
 //! of another thread or task.
 //!
 //! A *hold* is the client's record of one successful acquire of one lock. A *block* is the code under a `with`
 //! statement, or a run-once job. `this` is the Python lock object, which several threads or tasks can share.
 //!
 //! A *transfer* passes a lock on to another client, and so ends a use without a `release` (C13). `Request::transferred`
-//! lists the callers that began such a use with `acquire`, until a `release` counts for it. A block keeps its hold.
+//! lists the callers that began such a use with `acquire`, until a `release` counts for it. A section keeps its hold.
 
 use std::sync::atomic::Ordering;
 
@@ -89,7 +89,7 @@ impl Released {
         }
     }
 
-    /// Ends the hold that `choose` selects. Returns whether it was a block's, or `None` without one.
+    /// Ends the hold that `choose` selects. Returns whether it was a critical section's, or `None` without one.
     fn end(
         &mut self,
         request: &Request,
@@ -101,23 +101,24 @@ impl Released {
         // The nested holds of a reentrant lock share one use of the lock.
         let mut others = holds.of(name).iter().filter(|other| other.held.is(&hold.held)).peekable();
         let is_last_hold = others.peek().is_none();
-        let has_other_block = others.any(|other| other.block.is_some());
+        let has_other_section = others.any(|other| other.section.is_some());
         drop(holds);
 
-        let was_block = hold.block.is_some();
+        let was_section = hold.section.is_some();
         if is_last_hold {
             self.free(hold);
-            return Some(was_block);
+            return Some(was_section);
         }
 
-        // The lock stays held, but a close waits only for blocks (C5). A nested release still reports a loss.
-        if !has_other_block {
-            hold.lock().end_block();
+        // The lock stays held, but a close waits only for critical sections (C5). A nested release still reports a
+        // loss.
+        if !has_other_section {
+            hold.lock().end_section();
         }
         if let Err(error) = hold.lock().check_end() {
             self.fail(exception(error));
         }
-        Some(was_block)
+        Some(was_section)
     }
 
     /// Like [`Released::end`], for the hold whose acquire has brought this object.
@@ -143,7 +144,7 @@ pub(crate) fn of_objects(request: &Request, objects: &[Py<Held>]) -> Released {
     let mut released = Released::default();
     for (name, object) in request.names().zip(objects) {
         match released.end_by_key(request, name, object) {
-            Some(true) => request.has_released_block.store(true, Ordering::Relaxed),
+            Some(true) => request.has_released_section.store(true, Ordering::Relaxed),
             Some(false) => {}
             None => {
                 released.fail(about(name, Class::NotHeld.new_err(format!("the given permit is not held for '{name}'"))))
@@ -171,7 +172,7 @@ fn of_only_hold(this: &Bound<'_, Request>, is_meant: impl Fn(&Hold) -> bool) -> 
 
 /// Ends the holds that a call of `release` means, one for each name. An error for one name does not stop the others.
 pub(crate) fn of_call(this: &Bound<'_, Request>, caller: Caller) -> Released {
-    if let Some(released) = of_only_hold(this, |hold| is_of_caller(this.py(), hold, caller) && hold.block.is_none()) {
+    if let Some(released) = of_only_hold(this, |hold| is_of_caller(this.py(), hold, caller) && hold.section.is_none()) {
         return released;
     }
 
@@ -189,10 +190,11 @@ pub(crate) fn of_call(this: &Bound<'_, Request>, caller: Caller) -> Released {
 fn end_hold_of_call(this: &Bound<'_, Request>, name: &LockName, caller: Caller, released: &mut Released) {
     let request = this.get();
     let own_ended = released.end(request, name, |holds| own(holds, this, caller));
-    if let Some(was_block) = own_ended {
-        if was_block {
-            // The block runs on without a hold. At its end, `of_block` must not take another block's hold for its own.
-            request.has_released_block.store(true, Ordering::Relaxed);
+    if let Some(was_section) = own_ended {
+        if was_section {
+            // The critical section runs on without a hold. At its end, `of_section` must not take another section's
+            // hold for its own.
+            request.has_released_section.store(true, Ordering::Relaxed);
         }
         return;
     }
@@ -226,26 +228,26 @@ fn end_hold_of_call(this: &Bound<'_, Request>, name: &LockName, caller: Caller, 
     }
 }
 
-/// Ends the holds of a block, one for each name. A name without a hold makes the result fail with `NotHeld`.
+/// Ends the holds of a critical section, one for each name. A name without a hold makes the result fail with `NotHeld`.
 ///
-/// `frame` returns the Python frame that leaves the block, and `caller` its thread or task. They are functions because
-/// the usual case needs neither. Each returns `None` if Python cannot provide the value.
-pub(crate) fn of_block<'py>(
+/// `frame` returns the Python frame that leaves the section, and `caller` its thread or task. They are functions
+/// because the usual case needs neither. Each returns `None` if Python cannot provide the value.
+pub(crate) fn of_section<'py>(
     this: &Bound<'py, Request>,
     frame: impl FnOnce() -> Option<Bound<'py, PyAny>>,
     caller: impl Fn() -> Option<Caller>,
 ) -> Released {
     let (request, mut released) = (this.get(), Released::default());
-    // If `release` has ended the hold of a block, the only remaining hold may be that of another block.
-    let has_all_blocks = !request.has_released_block.load(Ordering::Relaxed);
-    if let Some(released) = of_only_hold(this, |hold| hold.block.is_some() && has_all_blocks) {
+    // If `release` has ended the hold of a critical section, the only remaining hold may be that of another section.
+    let has_all_sections = !request.has_released_section.load(Ordering::Relaxed);
+    if let Some(released) = of_only_hold(this, |hold| hold.section.is_some() && has_all_sections) {
         return released;
     }
 
     let frame = frame();
     for name in request.names() {
-        // A `with` statement enters and leaves its block in one frame, so that frame identifies the hold. The second
-        // search is for an `ExitStack`, and for a block that has released its lock and acquired it again.
+        // A `with` statement enters and leaves its critical section in one frame, so that frame identifies the hold.
+        // The second search is for an `ExitStack`, and for a section that has released its lock and acquired it again.
         let mut ended = released.end(request, name, |holds| of_frame(holds, this, frame.as_ref()));
         if ended.is_none()
             && let Some(caller) = caller()
@@ -260,8 +262,8 @@ pub(crate) fn of_block<'py>(
     released
 }
 
-/// A copy of the hold that [`of_block`] would end.
-pub(crate) fn hold_of_block(
+/// A copy of the hold that [`of_section`] would end.
+pub(crate) fn hold_of_section(
     this: &Bound<'_, Request>,
     name: &LockName,
     frame: Option<&Bound<'_, PyAny>>,
@@ -272,13 +274,13 @@ pub(crate) fn hold_of_block(
     hold.or_else(|| without_frame(this, name, caller()?))
 }
 
-/// The newest block that this frame has entered through this object.
+/// The newest critical section that this frame has entered through this object.
 fn of_frame(holds: &[Hold], this: &Bound<'_, Request>, frame: Option<&Bound<'_, PyAny>>) -> Option<usize> {
     let frame = frame?;
-    holds.iter().rposition(|hold| hold.request.is(this) && hold.block.as_ref().is_some_and(|site| site.is_at(frame)))
+    holds.iter().rposition(|hold| hold.request.is(this) && hold.section.as_ref().is_some_and(|site| site.is_at(frame)))
 }
 
-/// The hold of a block that ends in another frame than it began, as with `ExitStack`, or whose code
+/// The hold of a critical section that ends in another frame than it began, as with `ExitStack`, or whose code
 /// has released the lock and acquired it again. It is never the hold of another `with` statement.
 fn without_frame(this: &Bound<'_, Request>, name: &LockName, caller: Caller) -> Option<Hold> {
     let py = this.py();
@@ -288,8 +290,8 @@ fn without_frame(this: &Bound<'_, Request>, name: &LockName, caller: Caller) -> 
 
     let at = if let Some(at) = own(&holds, this, caller) {
         at
-    } else if let Some(at) = holds.iter().position(|hold| hold.request.is(this) && hold.block.is_some()) {
-        // The block began on another thread or task.
+    } else if let Some(at) = holds.iter().position(|hold| hold.request.is(this) && hold.section.is_some()) {
+        // The critical section began on another thread or task.
         at
     } else {
         handed_over(&holds, this)?
@@ -339,7 +341,7 @@ fn is_of_caller(py: Python<'_>, hold: &Hold, caller: Caller) -> bool {
 /// The position of the oldest hold that another thread or task has made with `acquire` through this object. Returns
 /// `None` if there is none, or if the caller may not end it. Call this after [`own`] has found nothing.
 fn handed_over(holds: &[Hold], this: &Bound<'_, Request>) -> Option<usize> {
-    let acquired = (0..holds.len()).filter(|at| holds[*at].request.is(this) && holds[*at].block.is_none());
+    let acquired = (0..holds.len()).filter(|at| holds[*at].request.is(this) && holds[*at].section.is_none());
     match this.get().kind {
         Kind::Locks => {}
         // Only its owner releases a reentrant lock (C8).

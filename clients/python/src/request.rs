@@ -30,8 +30,8 @@ pub(crate) struct Request {
     pub(crate) allowed: u8,
     /// Whether this reentrant lock has joined an outer use that has an outage grace.
     pub(crate) has_joined_grace: AtomicBool,
-    /// Whether `release` has ended the hold of a block. The only hold may then be another block's.
-    pub(crate) has_released_block: AtomicBool,
+    /// Whether `release` has ended the hold of a critical section. The only hold may then be another section's.
+    pub(crate) has_released_section: AtomicBool,
     /// Set if the object claims its lock.
     pub(crate) ticket: Option<Box<Ticket>>,
     /// Whether it also waits for the lock like an object without a ticket.
@@ -77,7 +77,7 @@ impl Request {
         let bits =
             |names| Python::attach(|py| py.import("plumeria._mistakes")?.call_method1("bits_of", (names,))?.extract());
         let allowed = allow.map_or(Ok(0), bits)?;
-        let (has_joined_grace, has_released_block, ticket, transferred) = Default::default();
+        let (has_joined_grace, has_released_section, ticket, transferred) = Default::default();
         Ok(Request {
             client,
             request,
@@ -86,7 +86,7 @@ impl Request {
             grace,
             allowed,
             has_joined_grace,
-            has_released_block,
+            has_released_section,
             ticket,
             waits: true,
             transferred,

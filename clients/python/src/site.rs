@@ -1,8 +1,8 @@
-//! The place in the program at which a block was entered.
+//! The place in the program at which a critical section was entered.
 //!
-//! Python tells `__exit__` nothing about its block, and threads share lock objects. But a `with`
+//! Python tells `__exit__` nothing about its section, and threads share lock objects. But a `with`
 //! statement calls `__enter__` and `__exit__` from one frame, even if a generator moves to another
-//! thread in between. So the frame identifies the block.
+//! thread in between. So the frame identifies the section.
 //!
 //! Reading an attribute of a frame can start the garbage collector, which runs Python code. Only
 //! [`Site::is_at`] and [`Stack::contains`] may be called under a mutex.
@@ -13,7 +13,7 @@ use pyo3::prelude::*;
 use crate::interpreter::Interpreter;
 
 /// The instruction that looks up `__enter__` or `__aenter__` in CPython 3.15. If a later version uses another one, no
-/// block counts as a `with` statement, and no deadlock is reported.
+/// critical section counts as a `with` statement, and no deadlock is reported.
 const WITH: &str = "LOAD_SPECIAL";
 /// The instructions that then call and await that method.
 const CALL: [&str; 7] = ["CACHE", "CALL", "EXTENDED_ARG", "GET_AWAITABLE", "LOAD_COMMON_CONSTANT", "PUSH_NULL", "SEND"];
@@ -31,7 +31,7 @@ pub(crate) fn references(object: &Bound<'_, PyAny>) -> PyResult<usize> {
 pub(crate) struct Site {
     /// The reference keeps another frame from getting this address.
     frame: Py<PyAny>,
-    /// Offset of the instruction that entered the block. `None` for the library's own blocks.
+    /// Offset of the instruction that entered the critical section. `None` for the library's own sections.
     offset: Option<usize>,
 }
 
@@ -42,7 +42,7 @@ impl Site {
         Ok(Site { frame: frame.unbind(), offset: Some(offset) })
     }
 
-    /// A frame of the library that ends the block before it returns.
+    /// A frame of the library that ends the critical section before it returns.
     pub(crate) fn of_library(frame: Bound<'_, PyAny>) -> Self {
         Site { frame: frame.unbind(), offset: None }
     }
@@ -55,7 +55,7 @@ impl Site {
         self.frame.is(frame)
     }
 
-    /// Whether only this frame can end the block. That is unknown after a plain call of `__enter__`,
+    /// Whether only this frame can end the critical section. That is unknown after a plain call of `__enter__`,
     /// as `ExitStack` makes it.
     pub(crate) fn ends_in_its_frame(&self, py: Python<'_>) -> bool {
         self.offset.is_none_or(|offset| self.is_with_statement(py, offset).unwrap_or(false))

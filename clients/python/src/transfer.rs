@@ -27,8 +27,8 @@ pub(crate) fn begin_transfer(held: &Bound<'_, Held>, within: f64, clients: Vec<P
     let transfer = lock.transfer(within).map_err(exception)?;
     held.get().acquisition.note_transfer();
 
-    // A block ends its own hold. After `acquire`, the program need not call `release`. If it does, the entry in
-    // `transferred` keeps that call from failing, and from ending the hold of another caller.
+    // A critical section ends its own hold. After `acquire`, the program need not call `release`. If it does, the entry
+    // in `transferred` keeps that call from failing, and from ending the hold of another caller.
     if let Some(hold) = remove_bare_hold(&clients, name, held) {
         Request::of(held.py(), &hold).transferred.lock().insert(hold.caller);
     }
@@ -50,7 +50,7 @@ fn has_reentrant_hold(clients: &[Py<Client>], name: &LockName, held: &Bound<'_, 
 fn remove_bare_hold(clients: &[Py<Client>], name: &LockName, held: &Bound<'_, Held>) -> Option<Hold> {
     for client in clients {
         let mut holds = client.get().holds.lock();
-        let removed = holds.remove(name, |all| all.iter().position(|hold| hold.held.is(held) && hold.block.is_none()));
+        let removed = holds.remove(name, |all| all.iter().position(|hold| hold.held.is(held) && hold.section.is_none()));
         if removed.is_some() {
             return removed;
         }

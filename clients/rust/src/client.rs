@@ -185,12 +185,12 @@ impl Client {
         block: impl AsyncFnOnce(&R::Guard<Async>) -> T,
     ) -> Result<T, Error> {
         let (plan, sessions) = (request.plan(), self.sessions()?);
-        let guards: R::Guard<Async> = match self.cached(&plan).and_then(|guard| guard.for_block(sessions)) {
+        let guards: R::Guard<Async> = match self.cached(&plan).and_then(|guard| guard.for_section(sessions)) {
             Some(guard) => Guards::of_one(guard),
-            None => Guards::of_all(Box::pin(self.acquire(plan, Purpose::Block, Wait::of(plan.options.timeout))).await?),
+            None => Guards::of_all(Box::pin(self.acquire(plan, Purpose::Section, Wait::of(plan.options.timeout))).await?),
         };
-        // In this order, a cancelled block ends after its guards.
-        let (_running, guards) = (sessions.enter_block()?, guards);
+        // In this order, a cancelled critical section ends after its guards.
+        let (_running, guards) = (sessions.enter_section()?, guards);
         let result = nesting::poll(guards.guards(), block(&guards)).await;
         if !plan.options.grace.is_zero() {
             Box::pin(guards.confirm_end()).await?;
@@ -334,7 +334,7 @@ impl Client {
             }
             What::Claim(Claim { ticket, .. }) => {
                 let ticket = ticket.as_ref().map_err(Error::invalid)?;
-                if purpose == Purpose::Block {
+                if purpose == Purpose::Section {
                     purpose = nesting::purpose(sessions, [ticket.name()]);
                 }
                 // The boxes keep the future small for a lock.
@@ -347,7 +347,7 @@ impl Client {
                 return Ok(vec![guard(sessions.with_holder(permit, engine::Awaited::Permit(&name), wait).await?)]);
             }
         };
-        if purpose == Purpose::Block {
+        if purpose == Purpose::Section {
             purpose = nesting::purpose(sessions, locks.iter().map(|(name, _)| name));
         }
         let request = engine::Request { locks, cache, max_hold };

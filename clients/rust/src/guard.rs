@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::{select_all, try_join_all};
 use futures::{FutureExt, TryFutureExt};
-use lock_client::library::{LockId, RunningBlock, is_transferred};
+use lock_client::library::{LockId, RunningSection, is_transferred};
 use lock_client::{LockGuard, LockName, Mode, Period, Releasing};
 
 use crate::engine::{Held, Sessions, transfer};
@@ -36,8 +36,8 @@ impl Form for Async {
 pub struct Guard<F: Form = Async> {
     /// `None` after the release, which consumes the guard.
     using: Option<Use>,
-    /// Set if a block runs under a [`Use::Plain`].
-    block: Option<RunningBlock>,
+    /// Set if a critical section runs under a [`Use::Plain`].
+    section: Option<RunningSection>,
     pub(crate) examination: Examination,
     form: PhantomData<F>,
 }
@@ -51,25 +51,25 @@ enum Use {
 impl<F: Form> Guard<F> {
     #[inline]
     pub(crate) fn plain(guard: LockGuard, examination: Examination) -> Self {
-        Guard { using: Some(Use::Plain(guard)), block: None, examination, form: PhantomData }
+        Guard { using: Some(Use::Plain(guard)), section: None, examination, form: PhantomData }
     }
 
     pub(crate) fn held(held: Held, examination: Examination) -> Self {
-        Guard { using: Some(Use::Held(Box::new(held))), block: None, examination, form: PhantomData }
+        Guard { using: Some(Use::Held(Box::new(held))), section: None, examination, form: PhantomData }
     }
 
-    /// Turns the guard of a cached lock into that of a block. Returns `None` if a stale critical section may be in the
-    /// way.
+    /// Turns the guard of a cached lock into that of a critical section. Returns `None` if a stale critical section may
+    /// be in the way.
     #[inline]
-    pub(crate) fn for_block(mut self, sessions: &Sessions) -> Option<Self> {
+    pub(crate) fn for_section(mut self, sessions: &Sessions) -> Option<Self> {
         let Some(Use::Plain(guard)) = &self.using else { return None };
-        sessions.is_clear(guard.name(), self.block.insert(RunningBlock::begin(guard))).then_some(self)
+        sessions.is_clear(guard.name(), self.section.insert(RunningSection::begin(guard))).then_some(self)
     }
 
-    /// `None` unless a block runs under this lock.
+    /// `None` unless a critical section runs under this lock.
     pub(crate) fn lock_id(&self) -> Option<LockId> {
         match self.using() {
-            Use::Plain(_) => self.block.as_ref().map(RunningBlock::lock_id),
+            Use::Plain(_) => self.section.as_ref().map(RunningSection::lock_id),
             Use::Held(held) => held.lock_id(),
         }
     }
@@ -243,7 +243,7 @@ impl<F: Form> Guard<F> {
 
     #[inline]
     fn finish(&mut self) -> Releasing {
-        self.block = None;
+        self.section = None;
         match self.using.take() {
             Some(Use::Plain(guard)) => guard.finish(),
             Some(Use::Held(held)) => {
@@ -436,7 +436,7 @@ pub trait Guards<F: Form>: Sized + Send + Sync {
         try_join_all(self.guards().iter().map(|guard| guard.confirm_with(Held::confirm))).map_ok(drop)
     }
 
-    /// The confirmation at the end of a block.
+    /// The confirmation at the end of a critical section.
     fn confirm_end(&self) -> impl Future<Output = Result<(), Error>> + Send {
         try_join_all(self.guards().iter().map(|guard| guard.confirm_with(Held::confirm_end))).map_ok(drop)
     }

@@ -1,4 +1,5 @@
-//! Which blocks enclose the calling code. A block inside a stale critical section must not wait for it (C11).
+//! Which critical sections enclose the calling code. A section inside a stale critical section must not wait for it
+//! (C11).
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -11,33 +12,33 @@ use crate::engine::{Purpose, Sessions};
 use crate::{Form, Guard};
 
 thread_local! {
-    /// The locks of the blocks that this thread runs or polls, outermost first. A block that runs in the
+    /// The locks of the critical sections that this thread runs or polls, outermost first. A section that runs in the
     /// destructor of another thread-local value may find it gone.
     static ENCLOSING: RefCell<Vec<LockId>> = const { RefCell::new(Vec::new()) };
 }
 
-/// The purpose of a new block under these locks.
+/// The purpose of a new critical section under these locks.
 pub(crate) fn purpose<'a>(sessions: &Sessions, names: impl IntoIterator<Item = &'a LockName>) -> Purpose {
     let enclosing = ENCLOSING.try_with(|locks| locks.borrow().clone()).unwrap_or_default();
     let mut blocked = names.into_iter().flat_map(|name| sessions.blocked(name));
-    Purpose::block(!enclosing.is_empty() && blocked.any(|lock| enclosing.contains(&lock.id())))
+    Purpose::section(!enclosing.is_empty() && blocked.any(|lock| enclosing.contains(&lock.id())))
 }
 
-/// Runs the code of a block.
+/// Runs the code of a critical section.
 #[inline]
-pub(crate) fn run<F: Form, T>(guards: &[Guard<F>], block: impl FnOnce() -> T) -> T {
+pub(crate) fn run<F: Form, T>(guards: &[Guard<F>], section: impl FnOnce() -> T) -> T {
     let _outer = ENCLOSING.try_with(|locks| {
         let outer = Outer(locks.borrow().len());
         locks.borrow_mut().extend(guards.iter().filter_map(Guard::lock_id));
         outer
     });
-    block()
+    section()
 }
 
 /// Like [`run`], for each poll of a future.
-pub(crate) async fn poll<T>(guards: &[Guard], block: impl Future<Output = T>) -> T {
-    let mut block = pin!(block);
-    poll_fn(|context| run(guards, || block.as_mut().poll(context))).await
+pub(crate) async fn poll<T>(guards: &[Guard], section: impl Future<Output = T>) -> T {
+    let mut section = pin!(section);
+    poll_fn(|context| run(guards, || section.as_mut().poll(context))).await
 }
 
 /// Restores this number of enclosing locks, also after a panic.

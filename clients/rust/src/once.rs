@@ -152,7 +152,7 @@ impl Client {
         let sessions = self.sessions_outside_hook()?;
         let purpose = nesting::purpose(sessions, [&job.name]);
         Ok(match Box::pin(sessions.run_once(&job, purpose, is_regular, grace)).await? {
-            Turn::Run(held) if held.begin_block() => Ok(self.guard(held, allows_no_table)),
+            Turn::Run(held) if held.begin_section() => Ok(self.guard(held, allows_no_table)),
             Turn::Run(_) => return Err(Error::closed().about(&job.name)),
             Turn::Done(mark) => Err(Outcome::Done(mark)),
             Turn::Active(holder) => Err(Outcome::Active(holder)),

@@ -19,7 +19,7 @@ use crate::shell::sync::until;
 
 /// Whether a user still relies on the grant although its guard is invalid.
 fn has_stale_users(cache: &CachedLock<Reply>) -> bool {
-    cache.stale_until_ns().is_some() || cache.is_kept_for_block()
+    cache.stale_until_ns().is_some() || cache.is_kept_for_section()
 }
 
 /// Whether the lock has no user or waiter, but the server has not confirmed its release yet.

@@ -1,9 +1,9 @@
 //! Acquiring locks and permits, in as many sessions as it takes.
 //!
 //! - A *block* is code that the library runs under a lock. A *manual guard* is released by the program itself.
-//! - A *stale critical section* is a block that still runs after it has lost its lock. A new block of the same client
-//!   waits for its end (C11). An acquire inside the stale critical section would deadlock, so it *passes* that block
-//!   instead. See [`Purpose`].
+//! - A *stale critical section* is a section that still runs after it has lost its lock. A new section of the same
+//!   client waits for its end (C11). An acquire inside the stale critical section would deadlock, so it *passes* that
+//!   section instead. See [`Purpose`].
 //! - With an *outage grace*, the end of the lease only suspends a use for some time, instead of ending it (C14).
 //! - A transfer *parks* a lock and returns a *ticket*. A *claim* presents the ticket and obtains that lock (C13).
 
@@ -30,10 +30,10 @@ impl Sessions {
     pub fn acquire_cached(&self, request: &Request, purpose: Purpose) -> Option<Held> {
         let ([(name, mode)], None) = (request.locks.as_slice(), request.max_hold) else { return None };
         let guard = self.with_open(|session| session.caching(request.cache).acquire_if_cached(name.as_str(), *mode))?;
-        let held = Held::new(Hold::Lock(guard), Duration::ZERO, Arc::clone(&self.blocks));
+        let held = Held::new(Hold::Lock(guard), Duration::ZERO, Arc::clone(&self.sections));
 
         // A stale critical section may be in the way, and only `acquire` can wait for it (C11).
-        let may_begin = purpose == Purpose::Guard || held.keep_for_block(|block| self.is_clear(name, block));
+        let may_begin = purpose == Purpose::Guard || held.keep_for_section(|section| self.is_clear(name, section));
         if !may_begin {
             return None;
         }
@@ -99,17 +99,17 @@ impl Sessions {
                 if !purpose.passes_stale_sections() {
                     self.after_stale_sections(&request.locks, wait, started, warning).await?;
 
-                    // Another block of this client can become a stale critical section during the wait, and delay this
-                    // acquire. `after_losses` adds no wait. Once the lease has run out, it calls the closure, and again
-                    // at each change of the lease.
+                    // Another critical section of this client can become a stale critical section during the wait, and
+                    // delay this acquire. `after_losses` adds no wait. Once the lease has run out, it calls the
+                    // closure, and again at each change of the lease.
                     let warn_of_stale_section = || {
                         self.warn_if_excluded(&request.locks, warning);
                     };
                     after_losses(&session.client, warn_of_stale_section, acquire).await?
                 } else {
-                    // A nested block or a manual guard may be inside a stale critical section. The session normally
-                    // keeps the lock for that block, so a plain acquire could wait forever. `passing` lifts that rule
-                    // meanwhile.
+                    // A nested critical section or a manual guard may be inside a stale critical section. The session
+                    // normally keeps the lock for that section, so a plain acquire could wait forever. `passing` lifts
+                    // that rule meanwhile.
                     self.passing(&session, &request.locks, acquire).await?
                 }
             };
@@ -128,20 +128,20 @@ impl Sessions {
         }
     }
 
-    /// Registers new uses as a running block, unless they are manual guards. Returns false if the block must not begin,
-    /// because it has already lost a lock, or must wait for another stale critical section (C11).
+    /// Registers new uses as a running critical section, unless they are manual guards. Returns false if the section
+    /// must not begin, because it has already lost a lock, or must wait for another stale critical section (C11).
     fn admit_uses(&self, uses: &[Held], request: &Request, purpose: Purpose) -> bool {
         if purpose == Purpose::Guard {
             return true;
         }
         for held in uses {
-            let is_kept = held.keep_for_block(|block| !block.is_lost());
+            let is_kept = held.keep_for_section(|section| !section.is_lost());
             if !is_kept {
                 return false;
             }
         }
 
-        // Another block can have lost one of the locks since the check before the request.
+        // Another critical section can have lost one of the locks since the check before the request.
         purpose.passes_stale_sections() || self.excluding(&request.locks).is_none()
     }
 
@@ -209,7 +209,7 @@ impl Sessions {
         }
 
         // Unlike an acquire, a claim cannot start again if it has lost the lock already, because a ticket works once.
-        let may_begin = held.keep_for_block(|block| !block.is_lost());
+        let may_begin = held.keep_for_section(|section| !section.is_lost());
         if may_begin { Ok(held) } else { Err(held.loss()) }
     }
 
@@ -285,7 +285,7 @@ impl Sessions {
         max_hold: Option<Duration>,
         grace: Duration,
     ) -> Result<Held, Error> {
-        let mut held = Held::new(guard, grace, Arc::clone(&self.blocks));
+        let mut held = Held::new(guard, grace, Arc::clone(&self.sections));
         if let Some(max_hold) = max_hold {
             held.limit(max_hold, session.client.lease(), self.timer()?);
         }

@@ -10,10 +10,10 @@
 //!   [`ProcessLocal`] contains all such values.
 //! - B2: [`Held::release`] frees the lock before it returns, even if futures still refer to it.
 //! - B3: A lock with a maximum hold is invalid for one margin before the client releases it.
-//! - B5: A close either waits for a block, or the block does not begin.
+//! - B5: A close either waits for a critical section, or the section does not begin.
 
 mod acquire;
-mod blocks;
+mod sections;
 mod calls;
 mod current_uses;
 mod error;

@@ -152,7 +152,7 @@ impl Sessions {
         }
     }
 
-    /// Registers a granted run as a block, unless it is a manual guard, and checks that it may begin (C11).
+    /// Registers a granted run as a critical section, unless it is a manual guard, and checks that it may begin (C11).
     ///
     /// The period may be marked, so a run that must not begin is an error and not a skip.
     fn admit_run(&self, job: &Job, purpose: Purpose, held: &Held) -> Result<(), Error> {
@@ -160,9 +160,9 @@ impl Sessions {
             return Ok(());
         }
 
-        let mut may_begin = held.keep_for_block(|block| !block.is_lost());
+        let mut may_begin = held.keep_for_section(|section| !section.is_lost());
         if may_begin && !purpose.passes_stale_sections() {
-            // Another block can have lost the lock since the check before the request.
+            // Another critical section can have lost the lock since the check before the request.
             may_begin = self.excluding(&[(job.name.clone(), Mode::Exclusive)]).is_none();
         }
         if may_begin {

@@ -9,7 +9,7 @@ use lock_client::{AcquireError, CloseError, LockClient, SessionState};
 use tokio::sync::{Semaphore, watch};
 use wire::readable;
 
-use super::blocks::{Block, Blocks};
+use super::sections::{Section, Sections};
 use super::holder::LOOKUPS_MAX;
 use super::stale_sections::FormerLocks;
 use super::observation::LongWaits;
@@ -18,8 +18,8 @@ use super::status::Reporter;
 use super::timer::Timer;
 use super::{CurrentUses, Error, EventKind, Listener, Mutex, Queue, Settings, State};
 
-/// Longest wait of a close for running blocks. A shorter lease limits it, too.
-const BLOCKS_WAIT_MAX: Duration = Duration::from_secs(15);
+/// Longest wait of a close for running critical sections. A shorter lease limits it, too.
+const SECTIONS_WAIT_MAX: Duration = Duration::from_secs(15);
 
 /// Sets the revoke hook of a new session.
 pub type Hook = Arc<dyn Fn(&LockClient) + Send + Sync>;
@@ -46,7 +46,7 @@ pub struct Sessions {
     hook: Mutex<Option<Hook>>,
     pub(super) reporter: Reporter,
     pub(super) former: FormerLocks,
-    pub(super) blocks: Arc<Blocks>,
+    pub(super) sections: Arc<Sections>,
     pub(super) long_waits: Mutex<LongWaits>,
     pub(super) holder_lookups: Semaphore,
     timer: Mutex<Option<Arc<Timer>>>,
@@ -63,7 +63,7 @@ impl Sessions {
             is_closed: watch::Sender::new(false),
             hook: Mutex::new(hook),
             former: FormerLocks::default(),
-            blocks: Arc::default(),
+            sections: Arc::default(),
             long_waits: Mutex::default(),
             holder_lookups: Semaphore::new(LOOKUPS_MAX),
             timer: Mutex::new(None),
@@ -110,8 +110,8 @@ impl Sessions {
 
     /// Lets a close wait for the caller (C5).
     #[inline]
-    pub(crate) fn enter_block(&self) -> Result<Block<'_>, Error> {
-        self.blocks.enter().ok_or_else(Error::closed)
+    pub(crate) fn enter_section(&self) -> Result<Section<'_>, Error> {
+        self.sections.enter().ok_or_else(Error::closed)
     }
 
     /// The open session.
@@ -207,11 +207,11 @@ impl Sessions {
     /// Opens no further session. [`Sessions::close`] begins with this.
     pub fn refuse_calls(&self) {
         self.is_closed.send_replace(true);
-        self.blocks.begin_close();
+        self.sections.begin_close();
         *self.hook.lock() = None;
     }
 
-    /// Makes all guards invalid, waits for running blocks, flushes all locks and ends the session (C5).
+    /// Makes all guards invalid, waits for running critical sections, flushes all locks and ends the session (C5).
     /// Later calls fail.
     ///
     /// # Errors
@@ -219,7 +219,7 @@ impl Sessions {
     pub async fn close(&self) -> Result<(), Error> {
         self.refuse_calls();
         let closed = match self.current() {
-            Some(session) => self.close_after_blocks(&session).await?,
+            Some(session) => self.close_after_sections(&session).await?,
             None => Ok(()),
         };
         if !matches!(closed, Err(CloseError::Unflushed { .. })) {
@@ -230,11 +230,11 @@ impl Sessions {
         unless_lost(closed)
     }
 
-    async fn close_after_blocks(&self, session: &Session) -> Result<Result<(), CloseError>, Error> {
-        let (client, blocks) = (&session.client, &self.blocks);
+    async fn close_after_sections(&self, session: &Session) -> Result<Result<(), CloseError>, Error> {
+        let (client, sections) = (&session.client, &self.sections);
         client.begin_close();
-        let limit = client.lease().min(BLOCKS_WAIT_MAX);
-        if blocks.running() == 0 || self.timer()?.within(limit, blocks.all_ended()).await.is_some() {
+        let limit = client.lease().min(SECTIONS_WAIT_MAX);
+        if sections.running() == 0 || self.timer()?.within(limit, sections.all_ended()).await.is_some() {
             return Ok(client.close().await);
         }
         let message = format!(
@@ -247,7 +247,7 @@ impl Sessions {
     }
 
     /// Ends the session before the process exits, with or without the revoke hook. It does not wait for
-    /// blocks. A later call opens a new session.
+    /// critical sections. A later call opens a new session.
     pub fn end_session(&self, flush: bool) -> impl Future<Output = Result<(), Error>> + use<> {
         let session = self.take();
         async move {

@@ -1,14 +1,14 @@
-//! Blocks of one client exclude each other, also after their lease or session has ended (C11).
+//! Critical sections of one client exclude each other, also after their lease or session has ended (C11).
 //!
-//! A new block looks for stale critical sections before its request, and again after its grant. It holds nothing while
-//! it waits for them, so the acquires that may pass a stale critical section can overtake it.
+//! A new section looks for stale critical sections before its request, and again after its grant. It holds nothing
+//! while it waits for them, so the acquires that may pass a stale critical section can overtake it.
 
 use std::pin::Pin;
 use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use lock_client::library::{BlockedLock, Pass, RunningBlock, after_losses, blocked_lock, blocked_locks};
+use lock_client::library::{BlockedLock, Pass, RunningSection, after_losses, blocked_lock, blocked_locks};
 use lock_client::{LockName, Mode};
 
 use super::{Error, ErrorKind, EventKind, Mutex, Session, Sessions, Wait};
@@ -23,30 +23,31 @@ const GOES_BACK: &str = "a critical section that lost the lock is still running,
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Purpose {
-    /// A manual guard. It passes a stale critical section, because it may be acquired inside that block.
+    /// A manual guard. It passes a stale critical section, because it may be acquired inside that section.
     Guard,
-    /// A block, which waits for stale critical sections.
-    Block,
-    /// A block that is certainly inside a stale critical section of one of its locks. It passes that block.
-    NestedBlock,
-    /// A block that may be inside such a block. It waits like a `Block`, but without a timeout it fails after one
-    /// lease instead of risking a deadlock.
-    MaybeNestedBlock,
+    /// A critical section, which waits for stale critical sections.
+    Section,
+    /// A critical section that is certainly inside a stale critical section of one of its locks. It passes that
+    /// section.
+    NestedSection,
+    /// A critical section that may be inside such a section. It waits like a `Section`, but without a timeout it fails
+    /// after one lease instead of risking a deadlock.
+    MaybeNestedSection,
 }
 
 impl Purpose {
-    /// The purpose of a block.
-    pub fn block(is_nested: bool) -> Self {
-        if is_nested { Purpose::NestedBlock } else { Purpose::Block }
+    /// The purpose of a critical section.
+    pub fn section(is_nested: bool) -> Self {
+        if is_nested { Purpose::NestedSection } else { Purpose::Section }
     }
 
     /// Whether the use may begin beside a stale critical section.
     pub(super) fn passes_stale_sections(self) -> bool {
-        matches!(self, Purpose::Guard | Purpose::NestedBlock)
+        matches!(self, Purpose::Guard | Purpose::NestedSection)
     }
 }
 
-/// The locks of ended sessions under which blocks still run.
+/// The locks of ended sessions under which critical sections still run.
 #[derive(Default)]
 pub(super) struct FormerLocks {
     locks: Mutex<Vec<BlockedLock>>,
@@ -75,21 +76,22 @@ impl FormerLocks {
 }
 
 impl Sessions {
-    /// The locks with this name, of any session, under which blocks run.
+    /// The locks with this name, of any session, under which critical sections run.
     pub(crate) fn blocked(&self, name: &LockName) -> impl Iterator<Item = BlockedLock> + use<> {
         let current = self.with_open(|session| blocked_lock(&session.client, name.as_str()));
         self.former.named(name).into_iter().chain(current)
     }
 
-    /// Whether a block with an invalid guard runs under this lock. Only then does [`Purpose::NestedBlock`] matter.
+    /// Whether a critical section with an invalid guard runs under this lock. Only then does [`Purpose::NestedSection`]
+    /// matter.
     pub fn has_stale_section(&self, name: &LockName) -> bool {
         self.blocked(name).any(|lock| lock.has_invalid_block())
     }
 
-    /// The quick check for a block under a cached lock. If it fails, the block must acquire the slow way.
+    /// The quick check for a critical section under a cached lock. If it fails, the section must acquire the slow way.
     #[inline]
-    pub(crate) fn is_clear(&self, name: &LockName, block: &RunningBlock) -> bool {
-        !block.is_lost() && !block.follows_stale_section() && self.former.named(name).is_empty()
+    pub(crate) fn is_clear(&self, name: &LockName, section: &RunningSection) -> bool {
+        !section.is_lost() && !section.follows_stale_section() && self.former.named(name).is_empty()
     }
 
     /// One of these locks that has a conflicting stale critical section, and the wanted mode.
@@ -98,7 +100,7 @@ impl Sessions {
     }
 
     /// Runs an acquire that passes stale critical sections. Meanwhile, the session keeps none of these locks for such a
-    /// block.
+    /// section.
     pub(super) async fn passing<T>(
         &self,
         session: &Session,
@@ -112,7 +114,7 @@ impl Sessions {
     }
 
     /// Runs an acquire. If a stale critical section may be waiting for it, and no timeout would end that deadlock, it
-    /// fails once it finds such a block after a `lease` of waiting.
+    /// fails once it finds such a section after a `lease` of waiting.
     pub(super) async fn unless_stuck<T>(
         &self,
         locks: &[(LockName, Mode)],
@@ -121,7 +123,7 @@ impl Sessions {
         lease: Duration,
         mut acquire: Pin<&mut impl Future<Output = Result<T, Error>>>,
     ) -> Result<T, Error> {
-        if purpose != Purpose::MaybeNestedBlock || wait != Wait::Unlimited {
+        if purpose != Purpose::MaybeNestedSection || wait != Wait::Unlimited {
             return acquire.await;
         }
         loop {
@@ -135,7 +137,7 @@ impl Sessions {
         }
     }
 
-    /// Like [`Sessions::excluding`], and logs the first such lock of a block.
+    /// Like [`Sessions::excluding`], and logs the first such lock of a critical section.
     pub(super) fn warn_if_excluded(&self, locks: &[(LockName, Mode)], warning: &Once) -> Option<(BlockedLock, Mode)> {
         self.excluding(locks).inspect(|(lock, _)| warning.call_once(|| self.warn(lock.name(), IN_USE)))
     }
@@ -157,7 +159,7 @@ impl Sessions {
     ) -> Result<(), Error> {
         while let Some((lock, mode)) = self.warn_if_excluded(locks, warning) {
             self.check_not_closed()?;
-            // The box keeps the future small if no block is lost.
+            // The box keeps the future small if no critical section is lost.
             let admitted = Box::pin(self.unless_closed(lock.admits(mode)));
             match wait {
                 Wait::Try => return Err(Error::new(ErrorKind::Timeout, IN_USE)),

@@ -63,13 +63,13 @@ pub enum EventKind {
     Resumed,
     /// The cluster terminated the session.
     Lost,
-    /// A close has stopped waiting for blocks, whose locks stay taken until the lease ends.
+    /// A close has stopped waiting for critical sections, whose locks stay taken until the lease ends.
     #[doc(hidden)]
     Abandoned,
     /// The client is closed. This is the last event.
     Closed,
-    /// An acquire waits for a block of the client that has lost the same lock and still runs, or passes that block.
-    /// This kind also reports a job that the mark of another schedule blocks, a long wait and a slow listener.
+    /// An acquire waits for a critical section of the client that has lost the same lock and still runs, or passes that
+    /// section. This kind also reports a job that the mark of another schedule blocks, a long wait and a slow listener.
     #[doc(hidden)]
     Blocked,
 }

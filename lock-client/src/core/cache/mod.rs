@@ -55,7 +55,7 @@
 //!   for the remaining waiters.
 
 mod answers;
-mod blocks;
+mod sections;
 mod cached_use;
 mod closing;
 mod effect;
@@ -168,7 +168,7 @@ pub struct CachedLock<W> {
     /// Users whose guards are invalid, but who may still rely on a promise (L28).
     stale: Option<StaleUsers>,
     /// Greatest fencing token under which a stale critical section runs, or 0. `None` after the close, which does
-    /// not wait for blocks.
+    /// not wait for sections.
     stale_section: Option<FencingToken>,
     waiters: VecDeque<LocalWaiter<W>>,
     next_waiter: u64,

@@ -103,6 +103,6 @@ impl<W> CachedLock<W> {
     /// Whether a local user relies on the grant.
     #[inline]
     pub(crate) fn has_users(&self) -> bool {
-        self.users > 0 || self.stale.is_some() || self.is_kept_for_block()
+        self.users > 0 || self.stale.is_some() || self.is_kept_for_section()
     }
 }

@@ -514,7 +514,7 @@ impl LocalLock {
             cache.keep_until(self.lease.lapsed_deadline_ns());
             cache.suspend(term);
         }
-        // No block is lost in the first term.
+        // No critical section is lost in the first term.
         if term > 0 {
             if cache.has_graces() {
                 cache.end_graces(|began, grace| self.lease.has_outlasted(began, grace));

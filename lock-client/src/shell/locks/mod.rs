@@ -6,7 +6,7 @@
 //! [`maintenance`] is the clerk's periodic work.
 
 pub(crate) mod acquire;
-pub(crate) mod blocks;
+pub(crate) mod sections;
 pub(crate) mod caching;
 mod first_question;
 mod grace;

@@ -1,4 +1,5 @@
-//! What a lock records of its uses for the libraries: see [`blocks`](super::blocks) and [`receipt`](super::receipt).
+//! What a lock records of its uses for the libraries: see [`sections`](super::sections) and
+//! [`receipt`](super::receipt).
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -14,7 +15,7 @@ pub(super) struct Uses(Mutex<List>);
 
 #[derive(Debug, Default)]
 pub(super) struct List {
-    /// The guards of the running blocks, oldest first.
+    /// The guards of the running critical sections, oldest first.
     pub(super) running: Vec<GuardKey>,
     /// Number of acquires that may pass a stale critical section.
     pub(super) passes: u32,

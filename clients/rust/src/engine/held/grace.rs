@@ -54,8 +54,8 @@ impl Held {
         self.confirm_as(None)
     }
 
-    /// Like [`Held::confirm_step`], after the work of a block has succeeded. The release does not report what a
-    /// later outage causes.
+    /// Like [`Held::confirm_step`], after the work of a critical section has succeeded. The release does not report
+    /// what a later outage causes.
     pub fn confirm_end(&self) -> impl Future<Output = Result<(), Error>> + use<> {
         let is_transferred = self.cause() == Some(Loss::Transferred);
         let confirmed = self.confirm_as(Some(Work::IsDone));

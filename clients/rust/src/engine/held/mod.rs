@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
-use lock_client::library::{LockId, Receipt, RunningBlock};
+use lock_client::library::{LockId, Receipt, RunningSection};
 use lock_client::{Hold, LockGuard, LockName, Mode, Period, Releasing, lease_margin};
 
-use super::blocks::Blocks;
+use super::sections::Sections;
 use super::guard::{check_transfer, failed, publish, succeeded, transfer};
 use super::observation::Record;
 use super::timer::Timer;
@@ -41,12 +41,12 @@ pub struct Held {
 struct State {
     /// After the release, why the lock is invalid. Only `calls` share the guard.
     guard: Result<Arc<Hold>, Loss>,
-    blocks: Arc<Blocks>,
-    /// Whether `blocks` counts this use.
-    is_block: bool,
+    sections: Arc<Sections>,
+    /// Whether `sections` counts this use.
+    is_section: bool,
     work: Work,
-    /// Keeps the lock of a block after the end of its lease (C11).
-    running: Option<RunningBlock>,
+    /// Keeps the lock of a critical section after the end of its lease (C11).
+    running: Option<RunningSection>,
     /// Exists until the first read, if the use needs a token of its own (C3).
     receipt: Option<Receipt>,
     /// The first read of the token came after a later use of the same grant.
@@ -68,7 +68,7 @@ struct Call {
 }
 
 impl Held {
-    pub(super) fn new(mut guard: Hold, grace: Duration, blocks: Arc<Blocks>) -> Self {
+    pub(super) fn new(mut guard: Hold, grace: Duration, sections: Arc<Sections>) -> Self {
         let has_grace = !grace.is_zero();
         if has_grace {
             guard.set_outage_grace(grace);
@@ -81,10 +81,10 @@ impl Held {
         };
         let cluster = guard.cluster();
         let receipt = guard.lock().and_then(Receipt::take);
-        let (is_block, work, running, is_read_late, releasing, calls, expiry, record) = Default::default();
+        let (is_section, work, running, is_read_late, releasing, calls, expiry, record) = Default::default();
         let guard = Ok(Arc::new(guard));
         let state =
-            State { guard, blocks, is_block, work, running, receipt, is_read_late, releasing, calls, expiry, record };
+            State { guard, sections, is_section, work, running, receipt, is_read_late, releasing, calls, expiry, record };
         let state = ProcessLocal::new(Arc::new(Mutex::new(state)));
         Held {
             name,
@@ -224,29 +224,29 @@ impl Held {
         (self.errors())(loss)
     }
 
-    /// Lets a close wait until this use is released, or until [`Held::end_block`] (C5). Returns false if
-    /// a close has begun. The block must not run then.
-    pub fn begin_block(&self) -> bool {
+    /// Lets a close wait until this use is released, or until [`Held::end_section`] (C5). Returns false if
+    /// a close has begun. The critical section must not run then.
+    pub fn begin_section(&self) -> bool {
         let begin = |state: &mut State| {
-            state.keep_for_block();
-            std::mem::replace(&mut state.is_block, true) || state.blocks.begin()
+            state.keep_for_section();
+            std::mem::replace(&mut state.is_section, true) || state.sections.begin()
         };
         self.while_held(begin).unwrap_or(true)
     }
 
     /// Keeps the lock until the release, even if the lease ends (C11). Returns the result of `check`.
-    pub(super) fn keep_for_block(&self, check: impl FnOnce(&RunningBlock) -> bool) -> bool {
-        self.while_held(|state| state.keep_for_block().is_none_or(check)).unwrap_or(true)
+    pub(super) fn keep_for_section(&self, check: impl FnOnce(&RunningSection) -> bool) -> bool {
+        self.while_held(|state| state.keep_for_section().is_none_or(check)).unwrap_or(true)
     }
 
-    /// `None` unless a block runs under this lock.
+    /// `None` unless a critical section runs under this lock.
     pub(crate) fn lock_id(&self) -> Option<LockId> {
-        self.while_held(|state| state.running.as_ref().map(RunningBlock::lock_id))?
+        self.while_held(|state| state.running.as_ref().map(RunningSection::lock_id))?
     }
 
     /// Makes the use a manual guard again.
-    pub fn end_block(&self) {
-        self.while_held(State::end_block);
+    pub fn end_section(&self) {
+        self.while_held(State::end_section);
     }
 
     /// Frees the lock. It does not wait until the release has left the process.
@@ -292,7 +292,7 @@ impl Held {
         }
 
         let Some(Hold::Lock(guard)) = state.take_guard(Loss::Transferred) else { unreachable!("it is a valid lock") };
-        state.end_block();
+        state.end_section();
         Ok(async move { transfer(&guard, within).await })
     }
 
@@ -397,15 +397,15 @@ impl Held {
 
 impl State {
     /// Returns `None` for a permit, which stays taken in any case.
-    fn keep_for_block(&mut self) -> Option<&RunningBlock> {
+    fn keep_for_section(&mut self) -> Option<&RunningSection> {
         let guard = self.guard.as_ref().ok()?.lock()?;
-        Some(self.running.get_or_insert_with(|| RunningBlock::begin(guard)))
+        Some(self.running.get_or_insert_with(|| RunningSection::begin(guard)))
     }
 
-    fn end_block(&mut self) {
+    fn end_section(&mut self) {
         self.running = None;
-        if std::mem::take(&mut self.is_block) {
-            self.blocks.end();
+        if std::mem::take(&mut self.is_section) {
+            self.sections.end();
         }
     }
 
@@ -424,7 +424,7 @@ impl State {
             // After a loss, the next user needs a greater token than the one that may still write.
             self.releasing = guard.finish(loss == Loss::Released);
         }
-        self.end_block();
+        self.end_section();
     }
 
     /// Only the first call has an effect.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::shell::locks::blocks::RunningBlock;
+use crate::shell::locks::sections::RunningSection;
 use crate::shell::validity::{Loss, Standing};
 
 const GRACE: Duration = Duration::from_secs(60);
@@ -80,13 +80,13 @@ fn c14_at_the_end_of_the_grace_the_loss_is_signalled_and_the_lock_goes_back() {
 fn c14_a_block_keeps_its_lock_after_the_end_of_its_grace() {
     script(|mut script| {
         script.use_with_grace();
-        let block = RunningBlock::begin(script.guard('a'));
+        let section = RunningSection::begin(script.guard('a'));
         script.suspend_for(59_000);
-        assert!(!block.is_lost());
+        assert!(!section.is_lost());
         script.run(1_000);
         script.resume(Vec::new());
-        assert!(block.is_lost() && script.keeps_lock());
-        drop(block);
+        assert!(section.is_lost() && script.keeps_lock());
+        drop(section);
         script.settle();
         assert!(script.is_flushing());
     });

@@ -29,7 +29,7 @@ final class Cache {
     Guard use(String name, Mode mode, Caching caching, Use use, int allowed) {
         clerk.hooks.refuseInHook();
         if (use != Use.BARE) {
-            // The end of the block must not overflow the stack.
+            // The end of the critical section must not overflow the stack.
             Headroom.require(Headroom.CALL_FRAMES);
         }
         Guard guard = clerk.getOrClose(() -> start(name, mode, caching, use)).orElse(null);

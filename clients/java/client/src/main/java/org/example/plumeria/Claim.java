@@ -61,7 +61,7 @@ final class Claim extends LockWaiter implements Outbox.Handler {
             super.enqueue();
         } else {
             blocksCaller = false; // It never waits for a user of the lock.
-            clerk.blocks.excludeIfNeeded(this);
+            clerk.sections.excludeIfNeeded(this);
         }
     }
 

@@ -78,7 +78,7 @@ final class Clerk {
 
     final PendingTries tries = new PendingTries();
     final Queries queries = new Queries(this);
-    final Blocks blocks = new Blocks(this);
+    final Sections sections = new Sections(this);
     final Mistakes mistakes = new Mistakes(this);
     final LongWaits longWaits = new LongWaits(this);
     final Cache cache;
@@ -527,7 +527,7 @@ final class Clerk {
         endSession("the client is closed");
         queries.failAll(this::closed);
         ticker.cancel();
-        blocks.stop();
+        sections.stop();
         longWaits.stop();
         events.onChange(Change.CLOSED);
         isStopped = true;

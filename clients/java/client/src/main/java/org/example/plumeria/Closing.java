@@ -52,17 +52,17 @@ final class Closing {
         clerk.hooks.refuseInHook();
         clerk.step(() -> {
             // The JVM may exit before the close, so the hooks of cached locks run first.
-            if (clerk.blocks.needSession()) {
+            if (clerk.sections.needSession()) {
                 idleLocks(clerk).forEach(LocalLock::giveUp);
             }
         });
-        if (closeWhen(clerk, usersWait(clerk), () -> !clerk.blocks.needSession())) {
+        if (closeWhen(clerk, usersWait(clerk), () -> !clerk.sections.needSession())) {
             return;
         }
         clerk.log(Level.WARNING, "the client will close once its locks are released, or when the JVM exits", null);
         clerk.callbacks.execute(() -> {
             try {
-                closeWhen(clerk, Long.MAX_VALUE, () -> !clerk.blocks.needSession());
+                closeWhen(clerk, Long.MAX_VALUE, () -> !clerk.sections.needSession());
             } catch (PlumeriaException e) {
                 clerk.log(Level.WARNING, "the client did not close cleanly; its locks will expire with its lease", e);
             }
@@ -87,7 +87,7 @@ final class Closing {
 
     private static void end(Clerk clerk, Session session, List<HoldState> users) {
         boolean areUsersLeft = !clerk.await(
-                usersWait(clerk), () -> users.stream().noneMatch(hold -> hold.counts) && !clerk.blocks.keepAnyGrant());
+                usersWait(clerk), () -> users.stream().noneMatch(hold -> hold.counts) && !clerk.sections.keepAnyGrant());
         List<LocalLock> idle = clerk.get(() -> idleLocks(clerk));
         if (areUsersLeft || clerk.settings.onRevoke() != null) {
             boolean needsHook = clerk.get(() -> {

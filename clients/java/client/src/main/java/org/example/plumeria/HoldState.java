@@ -10,8 +10,8 @@ import org.jspecify.annotations.Nullable;
  * The client's state of one use. The program has the {@link Hold}. They are two objects, so that the garbage collector
  * can find a hold that the program has dropped.
  *
- * <p>Times are in ns. A step is code that runs under the clerk's mutex. A manual hold is one outside a block, which the
- * program must close itself. A hold is in one of three states:
+ * <p>Times are in ns. A step is code that runs under the clerk's mutex. A manual hold is one outside a critical
+ * section, which the program must close itself. A hold is in one of three states:
  *
  * <ul>
  *   <li>Valid: the program may rely on it.
@@ -58,7 +58,7 @@ final class HoldState {
     int allowed;
 
     Use use = Use.BARE;
-    /** The thread that runs the block, if that is known. */
+    /** The thread that runs the critical section, if that is known. */
     @Nullable
     Thread runner;
 
@@ -104,9 +104,9 @@ final class HoldState {
     }
 
     /** Begins the use by the program. */
-    void begin(Hold hold, Use kind, @Nullable Thread blockRunner) {
+    void begin(Hold hold, Use kind, @Nullable Thread sectionRunner) {
         use = kind;
-        runner = blockRunner;
+        runner = sectionRunner;
         unwatched = kind == Use.BARE ? hold : null;
         clerk.add(this);
     }
@@ -243,7 +243,10 @@ final class HoldState {
         }
     }
 
-    /** Records that the work of a block has succeeded. See {@link OutageGrace#finish} for the wait in an outage. */
+    /**
+     * Records that the work of a critical section has succeeded. See {@link OutageGrace#finish} for the wait in an
+     * outage.
+     */
     void finish() {
         if (outage != null) {
             outage.finish();
@@ -302,9 +305,9 @@ final class HoldState {
                     && (because == Loss.CLOSED || deadline != Long.MAX_VALUE)) {
                 usage.end(Listener.Outcome.LOST);
             }
-            // The block still runs, so the client's other blocks must wait for it (C11).
+            // The critical section still runs, so the client's other sections must wait for it (C11).
             if (use != Use.BARE && permit == null && (because == Loss.LEASE_ENDED || because == Loss.SESSION_LOST)) {
-                clerk.blocks.onLost(this, Math.min(deadline - clerk.now, Builder.LONGEST.toNanos()) + timeToStop);
+                clerk.sections.onLost(this, Math.min(deadline - clerk.now, Builder.LONGEST.toNanos()) + timeToStop);
             }
         }
         if (end != null) {
@@ -430,7 +433,7 @@ final class HoldState {
         report(before == null ? Listener.Outcome.RELEASED : Listener.Outcome.LOST);
         invalidate(Loss.RELEASED);
         stopCounting();
-        clerk.blocks.end(this);
+        clerk.sections.end(this);
         clerk.settle();
         return new Released(before, isReleaseDue() ? clerk.link : null);
     }

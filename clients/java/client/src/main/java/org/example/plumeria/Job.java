@@ -190,7 +190,7 @@ public final class Job {
      */
     public <E extends Exception> Turn runOnce(Work<E> work) throws E, InterruptedException {
         Objects.requireNonNull(work, "work");
-        return run(begin(Use.BLOCK), work);
+        return run(begin(Use.SECTION), work);
     }
 
     /**
@@ -208,7 +208,7 @@ public final class Job {
         FutureTask<Boolean> wait = new FutureTask<>(
                 () -> {
                     try {
-                        begun.set(begin(Use.BLOCK));
+                        begun.set(begin(Use.SECTION));
                     } catch (InterruptedException | RuntimeException | Error e) {
                         refusal.set(e);
                     }

@@ -51,7 +51,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     final SequencedSet<LockWaiter> waiters = new LinkedHashSet<>();
     /** The waiters that have not learned yet that the lock is in use. */
     final Set<LockWaiter> uninformed = new LinkedHashSet<>();
-    /** See {@link Blocks}. */
+    /** See {@link Sections}. */
     final List<HoldState> staleSections = new ArrayList<>();
     /** Number of holds that rely on the grant, including invalid ones with a promise (L28). */
     int users;
@@ -163,7 +163,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         Grant held = grant;
         return !staleSections.isEmpty()
                 && held != null
-                && staleSections.stream().anyMatch(block -> block.token == held.token);
+                && staleSections.stream().anyMatch(section -> section.token == held.token);
     }
 
     /** A program that acquires again after a loss gets a new grant, even inside its stale critical section. */
@@ -223,9 +223,9 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
             if (isForced()) {
                 clerk.force(hold -> hold.locks.contains(this));
                 staleSections.stream()
-                        .filter(block -> block.token == token)
+                        .filter(section -> section.token == token)
                         .toList()
-                        .forEach(clerk.blocks::end);
+                        .forEach(clerk.sections::end);
             }
         }
         clerk.touch(this);
@@ -276,7 +276,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
             }
         }
         if (isKeptForStaleSection()) {
-            // A shared block does not conflict with a shared lost one, but needs a new grant.
+            // A shared critical section does not conflict with a shared lost one, but needs a new grant.
             waiters.forEach(LockWaiter::warnOfStaleSection);
         }
         if (!uninformed.isEmpty() && !isHeldTentatively() && isKnownInUse()) {

@@ -27,7 +27,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
     final List<LocalLock> locks = new ArrayList<>(1);
     /** Number of the request for the whole set, or 0. */
     long number;
-    /** Whether this block counts as nested in a lost one. */
+    /** Whether this critical section counts as nested in a lost one. */
     private boolean isNested;
 
     private boolean hasWarnedOfStaleSection;
@@ -81,7 +81,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
         modes.keySet().forEach(wanted -> lost.addAll(clerk.lock(wanted).staleSections));
         isNested = !lost.isEmpty()
                 && use != Use.TASK
-                && lost.stream().anyMatch(block -> block.runner == Thread.currentThread());
+                && lost.stream().anyMatch(section -> section.runner == Thread.currentThread());
         enqueue();
         // A task needs no questions, because it fails as soon as it is queued.
         if (looks != null && !result.isDone()) {
@@ -93,13 +93,13 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
             }
         }
         if (blocksCaller) {
-            locks.forEach(this::warnOfOwnBlock);
+            locks.forEach(this::warnOfOwnSection);
         }
         if (lost.isEmpty() || result.isDone() || hasTimeout || passesStaleSections()) {
             return;
         }
         // Any thread can continue asynchronous work, so this call may be a part of it and would then wait for itself.
-        if (lost.stream().allMatch(block -> block.use == Use.ASYNC_BLOCK)) {
+        if (lost.stream().allMatch(section -> section.use == Use.ASYNC_SECTION)) {
             clerk.after(clerk.settings.lease().toNanos(), this::failIfStuck);
         }
     }
@@ -114,14 +114,14 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
     }
 
     /** This is no error, because a maximum hold or another thread can end the enclosing use. */
-    private void warnOfOwnBlock(LocalLock lock) {
+    private void warnOfOwnSection(LocalLock lock) {
         if (!lock.isUsedAgainst(mode(lock))) {
             return;
         }
         Grant held = lock.heldGrant();
         boolean isOwn = held.mode == Mode.EXCLUSIVE
-                ? isCallersBlock(held.lastUser)
-                : clerk.holds().stream().anyMatch(hold -> isCallersBlock(hold) && hold.locks.contains(lock));
+                ? isCallersSection(held.lastUser)
+                : clerk.holds().stream().anyMatch(hold -> isCallersSection(hold) && hold.locks.contains(lock));
         if (isOwn) {
             clerk.log(
                     Level.WARNING,
@@ -131,7 +131,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
         }
     }
 
-    private static boolean isCallersBlock(@Nullable HoldState hold) {
+    private static boolean isCallersSection(@Nullable HoldState hold) {
         return hold != null && hold.loss == null && hold.runner == Thread.currentThread();
     }
 
@@ -152,7 +152,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
         if (isTry && locks.stream().anyMatch(this::hasUserThatFailsTry)) {
             fail(inUse());
         } else {
-            clerk.blocks.excludeIfNeeded(this);
+            clerk.sections.excludeIfNeeded(this);
         }
     }
 
@@ -161,14 +161,14 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
         return lock.isUsedAgainst(mode(lock)) && !lock.isHeldTentatively() && (looks == null || lock.isHeldByRun());
     }
 
-    /** Whether this is a manual acquire, or a block that counts as nested in a lost one. */
+    /** Whether this is a manual acquire, or a critical section that counts as nested in a lost one. */
     boolean passesStaleSections() {
         return use == Use.BARE
                 || isNested
-                || (use == Use.BLOCK
+                || (use == Use.SECTION
                         && locks.stream()
                                 .flatMap(lock -> lock.staleSections.stream())
-                                .anyMatch(block -> block.runner == runner));
+                                .anyMatch(section -> section.runner == runner));
     }
 
     void warnOfStaleSection() {
@@ -184,8 +184,8 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
 
     boolean meetsStaleSection() {
         for (LocalLock lock : locks) {
-            for (HoldState block : lock.staleSections) {
-                if (mode(lock) == Mode.EXCLUSIVE || block.mode(lock) == Mode.EXCLUSIVE) {
+            for (HoldState section : lock.staleSections) {
+                if (mode(lock) == Mode.EXCLUSIVE || section.mode(lock) == Mode.EXCLUSIVE) {
                     return !passesStaleSections();
                 }
             }
@@ -219,7 +219,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
         if (looks != null) {
             looks.end(result.failure() == null);
         }
-        clerk.blocks.forget(this);
+        clerk.sections.forget(this);
         for (LocalLock lock : locks) {
             lock.waiters.remove(this);
             lock.uninformed.remove(this);

@@ -221,7 +221,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
             @Nullable Duration timeout, Computation<? super T, R, E> work) throws E, InterruptedException {
         Objects.requireNonNull(work, "work");
         checkTransaction();
-        T hold = awaitNamingHolder(timeout, Use.BLOCK);
+        T hold = awaitNamingHolder(timeout, Use.SECTION);
         R result;
         try {
             result = work.call(hold);
@@ -305,7 +305,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
             }
         });
         // The wait starts last, so an error before this line leaves nothing behind.
-        start(timeout, Use.ASYNC_BLOCK, acquired);
+        start(timeout, Use.ASYNC_SECTION, acquired);
         return result;
     }
 

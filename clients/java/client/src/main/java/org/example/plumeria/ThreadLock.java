@@ -148,7 +148,7 @@ public final class ThreadLock implements Lock {
     @Override
     public void lock() {
         if (!reenters(false)) {
-            keep(request.awaitUninterruptibly(null, Use.BLOCK), false);
+            keep(request.awaitUninterruptibly(null, Use.SECTION), false);
         }
     }
 
@@ -163,13 +163,13 @@ public final class ThreadLock implements Lock {
             Threads.checkInterrupt();
             throw e;
         }
-        keep(request.await(null, Use.BLOCK), false);
+        keep(request.await(null, Use.SECTION), false);
     }
 
     @Override
     public boolean tryLock() {
         try {
-            return reenters(true) || keep(request.awaitUninterruptibly(Duration.ZERO, Use.BLOCK), true);
+            return reenters(true) || keep(request.awaitUninterruptibly(Duration.ZERO, Use.SECTION), true);
         } catch (InUseException | LockLostException e) {
             return false;
         }
@@ -180,7 +180,7 @@ public final class ThreadLock implements Lock {
         Duration timeout = Builder.bounded("the timeout", Duration.ofNanos(Math.max(unit.toNanos(time), 0)));
         checkInterrupt();
         try {
-            return reenters(true) || keep(request.await(timeout, Use.BLOCK), true);
+            return reenters(true) || keep(request.await(timeout, Use.SECTION), true);
         } catch (InUseException | LockLostException e) {
             return false;
         }

@@ -23,7 +23,7 @@ abstract class Waiter<T extends Hold> {
     private @Nullable T granted;
 
     Use use = Use.BARE;
-    /** The thread that will run the block, if that is known. */
+    /** The thread that will run the critical section, if that is known. */
     @Nullable
     Thread runner;
 
@@ -162,7 +162,7 @@ abstract class Waiter<T extends Hold> {
         if (result.isDone()) {
             return;
         }
-        if ((isKnownInUse && clerk.isServed()) || clerk.blocks.excludes(this)) {
+        if ((isKnownInUse && clerk.isServed()) || clerk.sections.excludes(this)) {
             fail(inUse());
         } else if (isTry && clerk.now < deadline) {
             expireAfter(Math.min(TRY_WAIT, deadline - clerk.now));

@@ -1,6 +1,6 @@
-//! The running blocks of a client, for which a close waits (C5).
+//! The running critical sections of a client, for which a close waits (C5).
 //!
-//! A block first counts itself and then reads the flag. A close first sets the flag and then reads the
+//! A section first counts itself and then reads the flag. A close first sets the flag and then reads the
 //! count. Both are in one word, so one of the two sees the other (B5).
 
 use std::pin::pin;
@@ -12,31 +12,31 @@ use tokio::sync::Notify;
 const CLOSING: usize = 1 << (usize::BITS - 1);
 
 #[derive(Debug, Default)]
-pub(super) struct Blocks {
-    /// Number of running blocks, and [`CLOSING`].
+pub(super) struct Sections {
+    /// Number of running critical sections, and [`CLOSING`].
     word: AtomicUsize,
     ended: Notify,
 }
 
-/// A running block. Drop it after its guards.
-pub(crate) struct Block<'a>(&'a Blocks);
+/// A running critical section. Drop it after its guards.
+pub(crate) struct Section<'a>(&'a Sections);
 
-impl Drop for Block<'_> {
+impl Drop for Section<'_> {
     #[inline]
     fn drop(&mut self) {
         self.0.end();
     }
 }
 
-impl Blocks {
+impl Sections {
     /// Returns `None` if a close has begun.
     #[inline]
-    pub(super) fn enter(&self) -> Option<Block<'_>> {
-        let (may_run, block) = (self.begin(), Block(self));
-        may_run.then_some(block)
+    pub(super) fn enter(&self) -> Option<Section<'_>> {
+        let (may_run, section) = (self.begin(), Section(self));
+        may_run.then_some(section)
     }
 
-    /// Counts a block until [`Blocks::end`]. Returns false if a close has begun. The block must then
+    /// Counts a section until [`Sections::end`]. Returns false if a close has begun. The critical section must then
     /// end without running.
     #[inline]
     pub(super) fn begin(&self) -> bool {
@@ -58,7 +58,7 @@ impl Blocks {
         self.word.load(Ordering::Acquire) & !CLOSING
     }
 
-    /// Resolves when no block runs. Call [`Blocks::begin_close`] first.
+    /// Resolves when no critical section runs. Call [`Sections::begin_close`] first.
     pub(super) async fn all_ended(&self) {
         loop {
             let mut ended = pin!(self.ended.notified());

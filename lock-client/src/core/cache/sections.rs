@@ -1,6 +1,6 @@
-//! A grant stays under a block that has lost its lease (C11).
+//! A grant stays under a critical section that has lost its lease (C11).
 //!
-//! A *stale critical section* is a block that still runs, although its lease term has ended. It counts as a user while
+//! A critical section is stale if it still runs, although its lease term has ended. It counts as a user while
 //! the lock is Held with its grant. So only a forced release or the end of the session takes the grant from it.
 
 use lock_protocol::FencingToken;
@@ -10,13 +10,13 @@ use super::{CachedLock, State};
 impl<W> CachedLock<W> {
     /// Sets the greatest token that a stale critical section keeps, or 0. Call [`CachedLock::settle`] if it has fallen.
     pub(crate) fn set_stale_section(&mut self, token: FencingToken) {
-        // The field stays `None` after the close, which does not wait for blocks.
+        // The field stays `None` after the close, which does not wait for critical sections.
         if self.stale_section.is_some() {
             self.stale_section = Some(token);
         }
     }
 
-    pub(crate) fn is_kept_for_block(&self) -> bool {
+    pub(crate) fn is_kept_for_section(&self) -> bool {
         matches!(self.state, State::Held { grant, .. } if Some(grant.token) == self.stale_section)
     }
 }

@@ -1,7 +1,7 @@
-//! The blocks that run under one lock (C11). Only the libraries on top of this crate have blocks.
+//! The critical sections that run under one lock (C11). Only the libraries on top of this crate have sections.
 //!
-//! A block changes the list and then reads the lease term. The core reads the list after the term has
-//! ended. So either the core sees the change, or the block sees the end of its term.
+//! A section changes the list and then reads the lease term. The core reads the list after the term has
+//! ended. So either the core sees the change, or the section sees the end of its term.
 
 use std::sync::Arc;
 
@@ -12,25 +12,25 @@ use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::local_lock::LocalLock;
 use crate::shell::validity::Standing;
 
-/// Identifies one lock of one session, while a block runs under it.
+/// Identifies one lock of one session, while a critical section runs under it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LockId(usize);
 
 /// Keeps the grant of a guard if its lease ends. Drop it before the guard.
 #[derive(Debug)]
-pub struct RunningBlock {
+pub struct RunningSection {
     lock: BlockedLock,
     key: GuardKey,
     follows_stale_section: bool,
 }
 
-impl RunningBlock {
-    /// Records that a block runs under this guard.
+impl RunningSection {
+    /// Records that a critical section runs under this guard.
     pub fn begin(guard: &LockGuard) -> Self {
         let (key, mut list) = (guard.key(), guard.local.uses.lock());
         list.running.push(key);
         let follows_stale_section = list.running[0].term < key.term;
-        RunningBlock { lock: BlockedLock(Arc::clone(&guard.local)), key, follows_stale_section }
+        RunningSection { lock: BlockedLock(Arc::clone(&guard.local)), key, follows_stale_section }
     }
 
     /// Whether its lease term or its grace period has ended. If that happened before it began, the grant may be gone.
@@ -38,7 +38,7 @@ impl RunningBlock {
         self.lock.has_lost(&self.key, self.lock.0.lease().term())
     }
 
-    /// Whether a block of an earlier lease term ran under the lock when this one began.
+    /// Whether a critical section of an earlier lease term ran under the lock when this one began.
     pub fn follows_stale_section(&self) -> bool {
         self.follows_stale_section
     }
@@ -49,7 +49,7 @@ impl RunningBlock {
     }
 }
 
-impl Drop for RunningBlock {
+impl Drop for RunningSection {
     fn drop(&mut self) {
         if self.lock.0.is_inherited() {
             return;
@@ -66,7 +66,7 @@ impl Drop for RunningBlock {
     }
 }
 
-/// A lock under which blocks run. It can outlive its session.
+/// A lock under which critical sections run. It can outlive its session.
 #[derive(Clone, Debug)]
 pub struct BlockedLock(Arc<LocalLock>);
 
@@ -85,26 +85,26 @@ impl BlockedLock {
         LockId(Arc::as_ptr(&self.0).addr())
     }
 
-    fn has_lost(&self, block: &GuardKey, term: u64) -> bool {
-        self.0.lease().has_lost(block.term, block.grace, term)
+    fn has_lost(&self, section: &GuardKey, term: u64) -> bool {
+        self.0.lease().has_lost(section.term, section.grace, term)
     }
 
-    /// Whether any block still runs.
+    /// Whether any critical section still runs.
     pub fn has_blocks(&self) -> bool {
         !self.0.uses.lock().running.is_empty()
     }
 
-    /// Whether the guard of a block is lost. That can be so before its lease term has ended.
+    /// Whether the guard of a critical section is lost. That can be so before its lease term has ended.
     pub fn has_invalid_block(&self) -> bool {
         let list = self.0.uses.lock();
-        // Without a grace period, no block is lost before the oldest.
+        // Without a grace period, no critical section is lost before the oldest.
         let (graced, plain) = (list.running.iter(), list.running.iter().find(|key| key.grace.is_none()));
         let keys: Vec<_> = graced.filter(|key| !key.grace.is_none()).chain(plain).copied().collect();
         drop(list);
         keys.into_iter().any(|key| self.0.standing(key, !self.0.valid_for(key).is_zero()) == Standing::Lost)
     }
 
-    /// Whether a stale critical section conflicts with this mode. A block does not count after a forced release.
+    /// Whether a stale critical section conflicts with this mode. A section does not count after a forced release.
     pub fn excludes(&self, mode: Mode) -> bool {
         let term = self.0.lease().term();
         let conflicts =

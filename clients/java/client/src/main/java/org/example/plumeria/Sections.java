@@ -7,10 +7,10 @@ import java.util.Map;
 import java.util.Set;
 
 /**
- * The blocks that still run after their lease or session has ended (C11). Such a stale critical section keeps its grant
- * if the session resumes, and excludes the client's other blocks in any case.
+ * The critical sections that still run after their lease or session has ended (C11). Such a stale critical section
+ * keeps its grant if the session resumes, and excludes the client's other sections in any case.
  */
-final class Blocks {
+final class Sections {
     private final Clerk clerk;
     /** Each stale critical section, with the timer that ends it. */
     private final Map<HoldState, Timer> lost = new HashMap<>();
@@ -20,15 +20,15 @@ final class Blocks {
      */
     private final Set<LockWaiter> excluded = new LinkedHashSet<>();
 
-    Blocks(Clerk clerk) {
+    Sections(Clerk clerk) {
         this.clerk = clerk;
     }
 
-    /** The block counts until its release, but at most for this time. */
-    void onLost(HoldState block, long limit) {
-        lost.put(block, clerk.after(limit, () -> end(block)));
-        block.locks.forEach(lock -> lock.staleSections.add(block));
-        for (LocalLock lock : block.locks) {
+    /** The critical section counts until its release, but at most for this time. */
+    void onLost(HoldState section, long limit) {
+        lost.put(section, clerk.after(limit, () -> end(section)));
+        section.locks.forEach(lock -> lock.staleSections.add(section));
+        for (LocalLock lock : section.locks) {
             List.copyOf(lock.waiters).forEach(this::excludeIfNeeded);
             lock.claims().forEach(this::excludeIfNeeded);
         }
@@ -56,14 +56,14 @@ final class Blocks {
     }
 
     /** Does nothing unless the hold is a stale critical section. */
-    void end(HoldState block) {
-        Timer timer = lost.isEmpty() ? null : lost.remove(block);
+    void end(HoldState section) {
+        Timer timer = lost.isEmpty() ? null : lost.remove(section);
         if (timer == null) {
             return;
         }
         timer.cancel();
-        for (LocalLock lock : block.locks) {
-            lock.staleSections.remove(block);
+        for (LocalLock lock : section.locks) {
+            lock.staleSections.remove(section);
             clerk.touch(lock);
         }
         List.copyOf(excluded).forEach(this::admitIfAllowed);
@@ -78,10 +78,10 @@ final class Blocks {
 
     /** Whether a stale critical section has a grant of the current session. */
     boolean keepAnyGrant() {
-        return lost.keySet().stream().flatMap(block -> block.locks.stream()).anyMatch(LocalLock::isUnderStaleSection);
+        return lost.keySet().stream().flatMap(section -> section.locks.stream()).anyMatch(LocalLock::isUnderStaleSection);
     }
 
-    /** Whether any block, lost or not, depends on the session's renewals. */
+    /** Whether any critical section, lost or not, depends on the session's renewals. */
     boolean needSession() {
         return !clerk.isStopped && (keepAnyGrant() || clerk.holds().stream().anyMatch(hold -> hold.use != Use.BARE));
     }
