@@ -140,15 +140,15 @@ func TestC14HalfAJobIsNoSuccess(t *testing.T) {
 	c, name, ctx := commonCluster(t), t.Name(), limited(t)
 	one := c.connectForCut(t, Config{})
 	block, confirmed := openBlock(ctx, t, one.Client, name, longGrace), openBlock(ctx, t, one.Client, name+"/confirmed", longGrace)
-	job, bare := openJob(ctx, t, one.Client, name+"/job", longGrace, true), must(one.Acquire(ctx, name+"/bare", longGrace))(t)
+	job, manual := openJob(ctx, t, one.Client, name+"/job", longGrace, true), must(one.Acquire(ctx, name+"/bare", longGrace))(t)
 	one.suspend(t)
-	equal(t, block.Err() != nil && confirmed.Err() != nil && job.ValidFor() == 0 && bare.ValidFor() == 0, true)
+	equal(t, block.Err() != nil && confirmed.Err() != nil && job.ValidFor() == 0 && manual.ValidFor() == 0, true)
 	expect(t, errorOf(block.end(nil).get()), ErrLost, "may be incomplete")
 	one.resume(t)
-	check(t, bare.Err())
+	check(t, manual.Err())
 	for _, err := range []error{
-		errorOf(job.end(nil).get()), bare.Publish(ctx, "value"), errorOf(bare.Transfer(time.Minute)),
-		Database[any]{}.Fenced(ctx, bare, nil), bare.Release(),
+		errorOf(job.end(nil).get()), manual.Publish(ctx, "value"), errorOf(manual.Transfer(time.Minute)),
+		Database[any]{}.Fenced(ctx, manual, nil), manual.Release(),
 	} {
 		expect(t, err, ErrLost, "may be incomplete")
 	}

@@ -128,17 +128,17 @@ def test_c14_the_grace_begins_anew_and_its_end_is_signalled(stage: Stage) -> Non
     holder, grace_ms = Holder(stage), 5000
     client, witness = holder.client, holder.witness()
     longer = holder.lock("longer", grace_ms=grace_ms + 1000)
-    bare = holder.lock("bare", grace_ms=grace_ms)
+    manual = holder.lock("bare", grace_ms=grace_ms)
     block = client.send("block", "block", 0)
     client.expect(block, "entered")
     stage.cluster.pause()
     holder.wait_for_signal(witness)
     time.sleep(0.7)
     stage.cluster.resume()
-    holder.confirm(bare)
+    holder.confirm(manual)
 
     asked = time.monotonic()
-    [left_ms] = client.expect(client.send("valid", key=bare), "valid")
+    [left_ms] = client.expect(client.send("valid", key=manual), "valid")
     stage.cluster.pause()
     # The block only waits for its signal, and the driver makes no other call.
     client.expect(block, "left")
@@ -146,7 +146,7 @@ def test_c14_the_grace_begins_anew_and_its_end_is_signalled(stage: Stage) -> Non
     assert re.search(r"within its outage.?grace", holder.loss(longer, "confirm"), re.I)
     stage.cluster.resume()
     wait_until("the lock is free", lambda: not stage.cluster.holders("bare"))
-    holder.check_stays_lost(bare)
+    holder.check_stays_lost(manual)
 
 
 def test_c14_each_kind_of_use_survives_an_outage_with_its_token(stage: Stage) -> None:
@@ -264,25 +264,25 @@ def test_c14_a_suspended_guard_is_lost_with_its_session(stage: Stage) -> None:
     rival.use("other", 1)
     evicted, expired, ended = holders = [Holder(stage, it.address) for it in relays]
     witnesses = [holder.witness() for holder in holders]
-    bare = [evicted.lock("evicted"), expired.lock("expired"), ended.lock("ended")]
+    manual = [evicted.lock("evicted"), expired.lock("expired"), ended.lock("ended")]
     jobs = [it.take("job", f"job{n}", YEAR_MS) for n, it in enumerate(holders)]
 
     for relay in relays[::2]:
         relay.is_cut_at = lambda call: call in (RENEW, RENEW_WAITS)
     relays[1].stalls_calls = True
-    for holder, witness, key, job in zip(holders, witnesses, bare, jobs, strict=True):
+    for holder, witness, key, job in zip(holders, witnesses, manual, jobs, strict=True):
         holder.wait_for_signal(witness)
         holder.start_waiting("confirm", key)
         holder.client.send("finish", key=job)
     stage.cluster.evict(evicted.client.process.pid)
     stage.cluster.evict(ended.client.process.pid, "--now")
     rival.acquire("expired")
-    assert not expired.client.has_answered(bare[1])
+    assert not expired.client.has_answered(manual[1])
     for relay in relays[::2]:
         relay.is_cut_at = lambda _: False
     relays[1].stalls_calls = False
 
-    for holder, key, job in zip(holders, bare, jobs, strict=True):
+    for holder, key, job in zip(holders, manual, jobs, strict=True):
         assert re.search("session|operator", holder.loss(key))
         holder.loss(job)
         holder.lock(f"next/{key}")
@@ -293,18 +293,18 @@ def test_c14_a_suspended_guard_is_lost_with_its_session(stage: Stage) -> None:
 
 def test_c14_a_maximum_hold_and_a_close_end_a_suspension(stage: Stage) -> None:
     holder = Holder(stage)
-    client, witness, bare = holder.client, holder.witness(), holder.lock("bare")
+    client, witness, manual = holder.client, holder.witness(), holder.lock("bare")
     limited = holder.take("hold", "limited", SHORT_LEASE_MS + 1000)
     stage.cluster.pause()
     holder.wait_for_signal(witness)
     holder.loss(limited, "confirm")
     holder.check_stays_lost(limited)
 
-    assert not client.has_signalled(bare)
-    holder.start_waiting("confirm", bare)
+    assert not client.has_signalled(manual)
+    holder.start_waiting("confirm", manual)
     client.send("close")
-    assert kinds(client.answer(bare)) & {"lost", "closed"}
-    holder.wait_for_signal(bare)
+    assert kinds(client.answer(manual)) & {"lost", "closed"}
+    holder.wait_for_signal(manual)
 
 
 def test_c14_shared_users_with_and_without_a_grace_have_own_fates(stage: Stage) -> None:

@@ -239,7 +239,7 @@ fn descends_from(py: Python<'_>, task: Caller) -> PyResult<bool> {
 fn warn_of_dropped(this: &Bound<'_, Request>) -> PyResult<()> {
     let py = this.py();
     for name in this.get().names() {
-        let Some(hold) = oldest_bare_hold(this, name) else { continue };
+        let Some(hold) = oldest_manual_hold(this, name) else { continue };
         // The program still has the object of this call, and a lost hold does not keep its lock.
         if hold.request.is(this) || hold.lock().is_lost() {
             continue;
@@ -260,7 +260,7 @@ fn warn_of_dropped(this: &Bound<'_, Request>) -> PyResult<()> {
 }
 
 /// Returns a copy of the oldest hold that `acquire()` has made for a plain lock or a set.
-fn oldest_bare_hold(this: &Bound<'_, Request>, name: &LockName) -> Option<Hold> {
+fn oldest_manual_hold(this: &Bound<'_, Request>, name: &LockName) -> Option<Hold> {
     let mut holds = this.get().holds();
     let oldest = holds.of(name).iter().find(|hold| hold.section.is_none() && matches!(hold.kind, Kind::Locks))?;
     Some(oldest.clone_ref(this.py()))

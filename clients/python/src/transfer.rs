@@ -29,7 +29,7 @@ pub(crate) fn begin_transfer(held: &Bound<'_, Held>, within: f64, clients: Vec<P
 
     // A critical section ends its own hold. After `acquire`, the program need not call `release`. If it does, the entry
     // in `transferred` keeps that call from failing, and from ending the hold of another caller.
-    if let Some(hold) = remove_bare_hold(&clients, name, held) {
+    if let Some(hold) = remove_manual_hold(&clients, name, held) {
         Request::of(held.py(), &hold).transferred.lock().insert(hold.caller);
     }
     Ok(Operation::new(transfer))
@@ -47,7 +47,7 @@ fn has_reentrant_hold(clients: &[Py<Client>], name: &LockName, held: &Bound<'_, 
 }
 
 /// Removes and returns the hold of this use, if `acquire` has made it.
-fn remove_bare_hold(clients: &[Py<Client>], name: &LockName, held: &Bound<'_, Held>) -> Option<Hold> {
+fn remove_manual_hold(clients: &[Py<Client>], name: &LockName, held: &Bound<'_, Held>) -> Option<Hold> {
     for client in clients {
         let mut holds = client.get().holds.lock();
         let removed = holds.remove(name, |all| all.iter().position(|hold| hold.held.is(held) && hold.section.is_none()));

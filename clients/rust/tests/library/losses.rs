@@ -156,7 +156,7 @@ async fn reading_the_state_connects_a_client_whose_first_call_failed() {
 async fn a_close_waits_for_an_async_block_but_not_for_a_bare_guard() {
     let cluster = cluster(1);
     let (client, other, has_stopped) = (client(&cluster), client(&cluster), Arc::new(AtomicBool::new(false)));
-    let bare = client.lock("bare").await.expect("held");
+    let manual = client.lock("bare").await.expect("held");
     let has_begun = AtomicBool::new(false);
     let block = client.with_lock("a", async |guard| {
         has_begun.store(true, Ordering::SeqCst);
@@ -171,7 +171,7 @@ async fn a_close_waits_for_an_async_block_but_not_for_a_bare_guard() {
     };
     let (ended, (closed, next)) = tokio::join!(block, close);
     assert_eq!((closed, next), (Ok(()), Ok(Ok(true))));
-    assert_eq!([ended, bare.check()].map(|result| result.expect_err("lost").loss()), [Some(Loss::Closed); 2]);
+    assert_eq!([ended, manual.check()].map(|result| result.expect_err("lost").loss()), [Some(Loss::Closed); 2]);
     assert_eq!(client.lock("a").await.expect_err("closed").kind(), ErrorKind::Closed);
     assert_eq!((client.state(), client.close().await), (State::Closed, Ok(())));
 }

@@ -28,7 +28,7 @@ final class Cache {
     @Nullable
     Guard use(String name, Mode mode, Caching caching, Use use, int allowed) {
         clerk.hooks.refuseInHook();
-        if (use != Use.BARE) {
+        if (use != Use.MANUAL) {
             // The end of the critical section must not overflow the stack.
             Headroom.require(Headroom.CALL_FRAMES);
         }

@@ -389,7 +389,7 @@ final class Clerk {
             hold.next.previous = hold.previous;
         }
         hold.previous = hold.next = null;
-        if (isClosing || hold.use != Use.BARE) {
+        if (isClosing || hold.use != Use.MANUAL) {
             onProgress();
         }
     }

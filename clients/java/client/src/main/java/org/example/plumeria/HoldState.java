@@ -57,7 +57,7 @@ final class HoldState {
     /** The warnings that the program has turned off for this use, as {@link Warning#bits}. */
     int allowed;
 
-    Use use = Use.BARE;
+    Use use = Use.MANUAL;
     /** The thread that runs the critical section, if that is known. */
     @Nullable
     Thread runner;
@@ -107,7 +107,7 @@ final class HoldState {
     void begin(Hold hold, Use kind, @Nullable Thread sectionRunner) {
         use = kind;
         runner = sectionRunner;
-        unwatched = kind == Use.BARE ? hold : null;
+        unwatched = kind == Use.MANUAL ? hold : null;
         clerk.add(this);
     }
 
@@ -306,7 +306,7 @@ final class HoldState {
                 usage.end(Listener.Outcome.LOST);
             }
             // The critical section still runs, so the client's other sections must wait for it (C11).
-            if (use != Use.BARE && permit == null && (because == Loss.LEASE_ENDED || because == Loss.SESSION_LOST)) {
+            if (use != Use.MANUAL && permit == null && (because == Loss.LEASE_ENDED || because == Loss.SESSION_LOST)) {
                 clerk.sections.onLost(this, Math.min(deadline - clerk.now, Builder.LONGEST.toNanos()) + timeToStop);
             }
         }

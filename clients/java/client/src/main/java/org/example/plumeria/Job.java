@@ -267,7 +267,7 @@ public final class Job {
      * @throws InterruptedException if the thread is interrupted
      */
     public Turn begin() throws InterruptedException {
-        return begin(Use.BARE);
+        return begin(Use.MANUAL);
     }
 
     private Turn begin(Use use) throws InterruptedException {

@@ -163,7 +163,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
 
     /** Whether this is a manual acquire, or a critical section that counts as nested in a lost one. */
     boolean passesStaleSections() {
-        return use == Use.BARE
+        return use == Use.MANUAL
                 || isNested
                 || (use == Use.SECTION
                         && locks.stream()

@@ -99,7 +99,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
      * @throws InterruptedException if the thread is interrupted; the request then leaves the queue
      */
     public T acquire() throws InterruptedException {
-        return await(null, Use.BARE);
+        return await(null, Use.MANUAL);
     }
 
     /**
@@ -112,7 +112,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
      * @throws InterruptedException if the thread is interrupted; the request then leaves the queue
      */
     public T acquire(Duration timeout) throws InterruptedException {
-        return awaitNamingHolder(Builder.bounded("the timeout", timeout), Use.BARE);
+        return awaitNamingHolder(Builder.bounded("the timeout", timeout), Use.MANUAL);
     }
 
     /**
@@ -129,7 +129,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
      * @throws InterruptedException if the thread is interrupted
      */
     public Optional<T> tryAcquire() throws InterruptedException {
-        return Optional.ofNullable(attempt(Use.BARE));
+        return Optional.ofNullable(attempt(Use.MANUAL));
     }
 
     @Nullable
@@ -242,7 +242,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
      *     out, its action never runs and cannot close the hold, so prefer {@link #useAsync(Duration, Function)}.
      */
     public CompletableFuture<T> acquireAsync() {
-        return start(null, Use.BARE, new CompletableFuture<>());
+        return start(null, Use.MANUAL, new CompletableFuture<>());
     }
 
     /**
@@ -253,7 +253,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
      *     out, its action never runs and cannot close the hold, so prefer {@link #useAsync(Duration, Function)}.
      */
     public CompletableFuture<T> acquireAsync(Duration timeout) {
-        return start(Builder.bounded("the timeout", timeout), Use.BARE, new CompletableFuture<>());
+        return start(Builder.bounded("the timeout", timeout), Use.MANUAL, new CompletableFuture<>());
     }
 
     /**

@@ -5,7 +5,7 @@ import org.jspecify.annotations.Nullable;
 /** How a program uses a lock. In a critical section, the library knows when the work ends (C11). */
 enum Use {
     /** The program has a guard, and may abandon it after a loss. */
-    BARE,
+    MANUAL,
     /** A critical section on the calling thread. A further call of that thread is nested in it. */
     SECTION,
     /** A critical section on any thread. */

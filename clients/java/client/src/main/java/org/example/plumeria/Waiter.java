@@ -22,7 +22,7 @@ abstract class Waiter<T extends Hold> {
     /** The hold from its grant until the caller takes it. The client must not keep it reachable. */
     private @Nullable T granted;
 
-    Use use = Use.BARE;
+    Use use = Use.MANUAL;
     /** The thread that will run the critical section, if that is known. */
     @Nullable
     Thread runner;

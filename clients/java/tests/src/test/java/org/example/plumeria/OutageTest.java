@@ -131,7 +131,7 @@ class OutageTest {
     @Test
     void halfAJobIsNoSuccess() throws Exception {
         try (Outage outage = new Outage(cluster)) {
-            Guard bare = outage.request("half/bare").acquire();
+            Guard manual = outage.request("half/bare").acquire();
             Guard confirmed = outage.request("half/confirmed").acquire();
             Job job = outage.client
                     .job("half/job", YEAR, Duration.ZERO)
@@ -139,8 +139,8 @@ class OutageTest {
                     .retryAfterFailure();
             Job.Work<Exception> half = guard -> outage.request("half/block").use(inner -> {
                 outage.begin();
-                assertFalse(guard.isValid() || inner.isValid() || bare.isValid() || confirmed.isValid());
-                assertLost(INCOMPLETE, () -> bare.publish("done"));
+                assertFalse(guard.isValid() || inner.isValid() || manual.isValid() || confirmed.isValid());
+                assertLost(INCOMPLETE, () -> manual.publish("done"));
                 outage.end();
                 assertTrue(inner.isValid());
             });
@@ -148,8 +148,8 @@ class OutageTest {
             waitUntil(() -> outcomeOf("half/job").contains("\"lost\""));
             assertEquals(Turn.Status.RUNS, job.runOnce(guard -> {}).status());
 
-            assertLost(INCOMPLETE, () -> bare.transfer(GRACE));
-            assertLost(INCOMPLETE, bare::close);
+            assertLost(INCOMPLETE, () -> manual.transfer(GRACE));
+            assertLost(INCOMPLETE, manual::close);
             confirmed.confirm();
             confirmed.close();
         }
@@ -189,13 +189,13 @@ class OutageTest {
                 });
                 return true;
             });
-            Guard bare = outage.request("ends/bare").acquire();
+            Guard manual = outage.request("ends/bare").acquire();
             begun.await();
             outage.begin();
             end.complete(true);
 
             assertInstanceOf(IllegalStateException.class, failureOf(failed));
-            assertLost("released while it was suspended", bare::close);
+            assertLost("released while it was suspended", manual::close);
             assertWaits(successes.toArray(Future<?>[]::new));
             cancelled.cancel(false);
             waitUntil(() -> outage.client.clerk.get(outage.client.clerk::holds).size() == successes.size());
