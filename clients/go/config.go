@@ -87,7 +87,7 @@ type Config struct {
 	// The content of Credentials or of its variable.
 	line credentials
 	// Whether a call may search for longer than ConnectTimeout, because the program has not set it.
-	isPatient bool
+	mayOutlastConnectTimeout bool
 	// Tests replace the clocks.
 	clock func() instant
 	// Tests add this time to the timeouts for answers, so that a slow host does not look like an outage.
@@ -124,7 +124,7 @@ func (c *Config) complete() error {
 	}
 	c.Caching = cmp.Or(c.Caching, HotCache)
 	c.Lease = cmp.Or(c.Lease, defaultLease)
-	c.isPatient = c.isPatient || c.ConnectTimeout == 0
+	c.mayOutlastConnectTimeout = c.mayOutlastConnectTimeout || c.ConnectTimeout == 0
 	c.ConnectTimeout = cmp.Or(c.ConnectTimeout, 10*time.Second)
 	c.FlushTimeout = cmp.Or(c.FlushTimeout, 10*time.Second)
 	c.CacheLocks = cmp.Or(c.CacheLocks, 100_000)

@@ -36,7 +36,7 @@ func (l *looks) begin(w *waiter) {
 	look := wire.LatestRun(s.id, wanted[0].name)
 	sent := sendIfPossible(s, look)
 	first := make(chan *wire.Job, 1)
-	l.first, w.queued, w.patience = first, make(chan struct{}), l.patience(s)
+	l.first, w.queued, w.holderWait = first, make(chan struct{}), l.holderWait(s)
 	go func() {
 		// The acquire reports any error.
 		var latest *wire.Job
@@ -55,9 +55,9 @@ func (l *looks) begin(w *waiter) {
 	}()
 }
 
-// patience ends with the period, because a later run could keep the next period from its own. A period that is already
-// over was chosen on purpose, and has no known successor.
-func (l *looks) patience(s *session) time.Duration {
+// holderWait ends with the period, because a later run could keep the next period from its own. A period that is
+// already over was chosen on purpose, and has no known successor.
+func (l *looks) holderWait(s *session) time.Duration {
 	if left := l.period.End.Sub(time.Unix(0, int64(s.now.wall))); left > 0 {
 		return min(max(left, tryWait), jobWait)
 	}

@@ -53,7 +53,7 @@ func TestL32TheClientFollowsTheTracesOfItsPace(t *testing.T) {
 			case "slack":
 				found = s.pace.statusSlack(count(1) == 1)
 			case "patience":
-				found = s.pace.patience(s.lease.length)
+				found = s.pace.dialPostponement(s.lease.length)
 			case "redial":
 				found = redialInterval(s.lease.length)
 			case "delay":

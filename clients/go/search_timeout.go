@@ -51,7 +51,7 @@ func (c *Client) session(ctx context.Context, searchTimeout searchTimeout) (*ses
 		return s, nil
 	}
 	began, limit := time.Now(), time.Duration(0)
-	if searchTimeout != nil && c.config.isPatient {
+	if searchTimeout != nil && c.config.mayOutlastConnectTimeout {
 		limit = searchTimeout()
 	}
 	var timeout <-chan time.Time

@@ -15,7 +15,7 @@ const shortConnectTimeout = 300 * time.Millisecond
 func TestC6ACallWithoutASessionSearchesAsLongAsItsUserSaid(t *testing.T) {
 	c, name, ctx, endless := commonCluster(t), t.Name(), limited(t), context.Background()
 	var n network
-	config := Config{Endpoints: c.endpoints, Dial: n.dial, ConnectTimeout: shortConnectTimeout, isPatient: true}
+	config := Config{Endpoints: c.endpoints, Dial: n.dial, ConnectTimeout: shortConnectTimeout, mayOutlastConnectTimeout: true}
 	client := c.connect(t, config)
 	ticket := must(must(client.Acquire(ctx, name+"/claim"))(t).Transfer(time.Hour))(t)
 	check(t, client.loseSession(ctx))
@@ -40,7 +40,7 @@ func TestC6ACallWithoutASessionSearchesAsLongAsItsUserSaid(t *testing.T) {
 	equal(t, time.Since(began) >= time.Second, true)
 	expect(t, errorOf(client.Acquire(within(t, time.Millisecond), name, longGrace)), context.DeadlineExceeded, "")
 	explicit := config
-	explicit.isPatient = false
+	explicit.mayOutlastConnectTimeout = false
 	expect(t, errorOf(Connect(ctx, explicit)), ErrUnavailable, "")
 	check(t, ctx.Err())
 	n.reset(false)

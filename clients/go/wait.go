@@ -19,7 +19,7 @@ type wait struct {
 	// Receives a value when the lock is known to be in use. Nil unless this is a try.
 	inUse chan struct{}
 	// How long a try waits after that.
-	patience time.Duration
+	holderWait time.Duration
 	isOver   bool
 	// The result: one of the two is set when the wait is over.
 	hold *hold
@@ -29,7 +29,7 @@ type wait struct {
 func newWait(isTry bool) wait {
 	w := wait{done: make(chan struct{})}
 	if isTry {
-		w.inUse, w.patience = make(chan struct{}, 1), tryWait
+		w.inUse, w.holderWait = make(chan struct{}, 1), tryWait
 	}
 	return w
 }
@@ -118,7 +118,7 @@ func (s *session) block(ctx context.Context, w *wait, deadline time.Duration) er
 		select {
 		case <-inUse:
 			// The other client's release takes as long as this client's request.
-			timeout = time.After(w.patience + min(s.config.clock().mono-began, roundTripMax))
+			timeout = time.After(w.holderWait + min(s.config.clock().mono-began, roundTripMax))
 			inUse = nil
 			continue
 		case <-w.done:

@@ -89,7 +89,7 @@ pub async fn dial(
     hello: &Hello,
     timeout: Duration,
 ) -> Result<(Connection, u128, u64), DialError> {
-    Dial { tls, hello, first_frames: &Vec::new, timeout, patience: None }
+    Dial { tls, hello, first_frames: &Vec::new, timeout, handshake_limit: None }
         .endpoint(look_up::of_this_process(), endpoint)
         .await
 }
@@ -101,7 +101,7 @@ pub async fn dial(
 ///
 /// # Errors
 /// See [`DialError`].
-pub async fn dial_patiently(
+pub async fn dial_with_handshake_limit(
     tls: Option<(&Tls, Expected)>,
     endpoint: &Endpoint,
     hello: &Hello,
@@ -109,7 +109,7 @@ pub async fn dial_patiently(
     timeout: Duration,
     limit: Duration,
 ) -> Result<(Connection, u128, u64), DialError> {
-    Dial { tls, hello, first_frames, timeout, patience: Some(limit) }
+    Dial { tls, hello, first_frames, timeout, handshake_limit: Some(limit) }
         .endpoint(look_up::of_this_process(), endpoint)
         .await
 }
@@ -141,7 +141,7 @@ struct Dial<'a> {
     first_frames: &'a (dyn Fn() -> Vec<u8> + Sync),
     timeout: Duration,
     /// Longest time from the connect to the welcome. Without it, each of these round trips has `timeout`.
-    patience: Option<Duration>,
+    handshake_limit: Option<Duration>,
 }
 
 impl Dial<'_> {
@@ -167,7 +167,7 @@ impl Dial<'_> {
             running.extend(newest.map(|address| async move { (address, self.address(address).await) }));
             let ended = match newest {
                 // A member that hangs must not hide the other addresses.
-                Some(newest) if self.patience.is_some() && waiting.len() > 0 => {
+                Some(newest) if self.handshake_limit.is_some() && waiting.len() > 0 => {
                     let Ok(ended) = self.step(running.next()).await else {
                         hosts.on_failure(name, newest);
                         continue;
@@ -206,7 +206,7 @@ impl Dial<'_> {
 
     /// Makes the TLS handshake and exchanges the first frames.
     async fn greet(&self, socket: Socket) -> Result<Dialled, DialError> {
-        let Some(limit) = self.patience else {
+        let Some(limit) = self.handshake_limit else {
             let connection = self.step(self.secure(socket)).await??;
             return self.step(exchange(connection, *self.hello, (self.first_frames)())).await?;
         };
@@ -366,7 +366,7 @@ mod tests {
     /// Returns the id of the member that answers at a name.
     async fn answering(hosts: &LookUps, role: Role) -> Result<u64, DialError> {
         let hello = Hello { role, cluster: 0, sender: 0, secret: 0 };
-        let dialled = Dial { tls: None, hello: &hello, first_frames: &Vec::new, timeout: TIMEOUT, patience: None }
+        let dialled = Dial { tls: None, hello: &hello, first_frames: &Vec::new, timeout: TIMEOUT, handshake_limit: None }
             .host(hosts, NAME)
             .await;
         dialled.map(|(_, _, member)| member)
@@ -408,7 +408,7 @@ mod tests {
         let hosts = resolving_to(&[&slow, &mute].map(|listener| listener.address().expect("it has one")));
         let hello = Hello::wanting(0, []);
         let dial =
-            Dial { tls: None, hello: &hello, first_frames: &Vec::new, timeout: TIMEOUT, patience: Some(100 * TIMEOUT) };
+            Dial { tls: None, hello: &hello, first_frames: &Vec::new, timeout: TIMEOUT, handshake_limit: Some(100 * TIMEOUT) };
         let members = async {
             let _unanswered = mute.accept().await.expect("the second dial");
             welcome_all(slow, 1).await;

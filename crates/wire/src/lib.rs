@@ -61,7 +61,7 @@ mod wanted;
 pub use client_settings::ClientSettings;
 pub use codec::{MAX_FRAME_BYTES, Postcard, Transport, add_frame, innermost, messages, transport, transport_after};
 pub use connection::Connection;
-pub use dial::{DialError, dial, dial_patiently};
+pub use dial::{DialError, dial, dial_with_handshake_limit};
 pub use endpoint::{Endpoint, EndpointError};
 pub use handshake::ENDED as HANDSHAKE_ENDED;
 pub use handshake_queue::HandshakeQueue;

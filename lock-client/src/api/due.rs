@@ -83,7 +83,7 @@ impl Caller<'_> {
         let acquired = {
             // The look is polled first, so that its commit is not behind that of the acquire.
             let skip = pin!(self.until_skipped(first_look.clone()));
-            let acquire = pin!(self.lock.attempt_for_job(self.wait.max(self.patience())));
+            let acquire = pin!(self.lock.attempt_for_job(self.wait.max(self.holder_wait())));
             match select(skip, acquire).await {
                 Either::Left((skip, _)) => return Ok(skip),
                 Either::Right((acquired, _)) => acquired?,
@@ -135,7 +135,7 @@ impl Caller<'_> {
 
     /// A call that waited beyond its period could keep the next period from its run. A period that is already over was
     /// chosen on purpose, and has no known successor.
-    fn patience(&self) -> Duration {
+    fn holder_wait(&self) -> Duration {
         let end = UNIX_EPOCH + Duration::from_millis(self.period.until_ms());
         end.duration_since(SystemTime::now()).map_or(JOB_WAIT, |left| left.clamp(TRY_WAIT, JOB_WAIT))
     }

@@ -104,7 +104,7 @@ impl Pace {
 
     /// Time for which a connection can postpone dials while a lease is at risk. With less, clients dial a new primary
     /// that is only short of CPU time. With more, too little of the lease is left to replace a lost connection.
-    pub(crate) fn patience(&self) -> Duration {
+    pub(crate) fn dial_postponement(&self) -> Duration {
         (self.lease / 5).min(SILENCE_MAX) + self.spread()
     }
 
@@ -221,7 +221,7 @@ mod tests {
                     pool.dial_timeout(silences as usize)
                 }
                 ("welcome", [_]) => pace.welcome_timeout(),
-                ("patience", [_]) => pace.patience(),
+                ("patience", [_]) => pace.dial_postponement(),
                 ("redial", [_]) => pace.redial_interval(),
                 ("upkeep", [0, _]) => pace.first_upkeep(Origin::Open),
                 ("upkeep", [1, _]) => pace.first_upkeep(Origin::Reconnect),

@@ -252,7 +252,7 @@ async fn log_election_timeout(handle: &Handle) -> ! {
     let mut lowest_since_line = quiet;
     loop {
         tokio::time::sleep(STATUS_INTERVAL).await;
-        let timeout = handle.patience().max(quiet);
+        let timeout = handle.election_timeout().max(quiet);
         lowest_since_line = lowest_since_line.min(timeout);
         // A single server has no primary to wait for.
         let has_others = handle.status().view.as_ref().is_some_and(|view| view.slots.len() > 1);

@@ -205,7 +205,7 @@ impl Handle {
     }
 
     /// The silence after which this member suspects a primary. It rises after members have paused.
-    pub fn patience(&self) -> Duration {
+    pub fn election_timeout(&self) -> Duration {
         Duration::from_micros(self.shared.inbox.counts.election_timeout())
     }
 

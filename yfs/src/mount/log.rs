@@ -199,15 +199,15 @@ impl Log {
         if self.has_bucket && upto > self.written() {
             let needs_upload = self.state.lock().pending.uploading(upto).into_iter().any(is_needed);
             let limit = if needs_upload { OWN_UPLOADS_WAIT } else { OTHER_UPLOADS_WAIT };
-            if timeout(limit, self.flush_patiently(upto)).await.is_err() {
+            if timeout(limit, self.flush_without_timeout(upto)).await.is_err() {
                 self.divert(upto, false);
             }
         }
-        self.flush_patiently(upto).await
+        self.flush_without_timeout(upto).await
     }
 
     /// Like [`Log::flush`], but waits for the bucket as long as it takes. The caller must hold no inode.
-    pub(super) async fn flush_patiently(&self, upto: RecordNumber) -> Result<(), Errno> {
+    pub(super) async fn flush_without_timeout(&self, upto: RecordNumber) -> Result<(), Errno> {
         if upto > self.written() {
             let mut state = self.state.lock();
             state.wanted = state.wanted.max(upto);

@@ -101,7 +101,7 @@ impl Mount {
         for record in unconfirmed.into_values() {
             last_list = session.log.append(record, NewExtents::default());
         }
-        session.log.flush_patiently(last_list).await?;
+        session.log.flush_without_timeout(last_list).await?;
         if let Some(suspended) = &mut *self.suspended.lock() {
             suspended.unconfirmed.clear();
         }
@@ -116,7 +116,7 @@ impl Mount {
             }
             last = last.max(session.last_record(ino));
         }
-        session.log.flush_patiently(last).await?;
+        session.log.flush_without_timeout(last).await?;
 
         for ino in conflicts {
             session.end_file_locks(ino, Some(session.mount));

@@ -175,7 +175,7 @@ impl Session {
 
     async fn rewrite(&self, ino: Ino, window: u32) -> Result<(), Errno> {
         self.check_space()?;
-        self.log.flush_patiently(self.last_record(ino)).await?;
+        self.log.flush_without_timeout(self.last_record(ino)).await?;
         let grant = self.hold_data(ino, Mode::Exclusive).await?.grant();
         let StoreAnswer::Untidy(pieces) = self.fetch_under(&grant, Ask::Untidy { ino, window }).await? else {
             return Err(Errno::IO);

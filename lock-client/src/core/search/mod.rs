@@ -104,7 +104,7 @@ impl Search {
         for spare in &mut pool.spares {
             spare.progress = Progress::default();
         }
-        let backstop_ns = after(trouble_ns, pool.pace.patience());
+        let backstop_ns = after(trouble_ns, pool.pace.dial_postponement());
         let trusts_spares = !pool.spares.is_empty() && now_ns < backstop_ns;
         let step = trusts_spares.then_some(Step { began_ns: now_ns, socket: None });
         Search {

@@ -55,7 +55,7 @@ impl Search {
     pub(super) fn trusted_until_ns(&self, pool: &Pool, spare: &Spare) -> u64 {
         match spare.progress.opened_ns {
             None => self.backstop_ns,
-            Some(opened_ns) if opened_ns < self.lease_end_ns => after(opened_ns, pool.pace.patience()),
+            Some(opened_ns) if opened_ns < self.lease_end_ns => after(opened_ns, pool.pace.dial_postponement()),
             // No lease is at risk, so an overloaded primary gets more time.
             Some(opened_ns) => after(opened_ns, pool.pace.welcome_timeout() + pool.pace.spread()),
         }

@@ -63,16 +63,16 @@ impl Acquire<'_> {
         Ok(guard.inspect(LockGuard::count_win))
     }
 
-    /// Waits in the queue until the lock has been in use for `patience`, but not for a local run of this job. The guard
-    /// is no win yet, because the job may be done.
-    pub(crate) async fn attempt_for_job(self, patience: Duration) -> Result<Option<LockGuard>, AcquireError> {
+    /// Waits in the queue until the lock has been in use for `holder_wait`, but not for a local run of this job. The
+    /// guard is no win yet, because the job may be done.
+    pub(crate) async fn attempt_for_job(self, holder_wait: Duration) -> Result<Option<LockGuard>, AcquireError> {
         if let Some(guard) = self.cached() {
             return Ok(Some(guard));
         }
         let set = self.as_set();
         let acquire = async {
             wait_for_first_questions(&set).await;
-            unless_in_use(self.locks, &set, self.wait(), pending(), patience).await
+            unless_in_use(self.locks, &set, self.wait(), pending(), holder_wait).await
         };
         pending_tries::unless_run_locally(self.locks, &set, acquire).await
     }
@@ -128,17 +128,17 @@ fn must_pause(locks: &Locks, locals: &LocalLocks) -> bool {
     locks.refusals.lock().must_pause(first.name(), Instant::now())
 }
 
-/// Runs an acquire until `known_in_use` resolves, or until one of the locks has been in use for `patience`.
+/// Runs an acquire until `known_in_use` resolves, or until one of the locks has been in use for `holder_wait`.
 async fn unless_in_use<T>(
     locks: &Locks,
     locals: &LocalLocks,
     acquire: impl Future<Output = Result<T, AcquireError>>,
     known_in_use: impl Future<Output = ()> + Unpin,
-    patience: Duration,
+    holder_wait: Duration,
 ) -> Result<Option<T>, AcquireError> {
     let shared = &*locks.shared;
     let asked = Instant::now();
-    let timer = pin!(stays_in_use(locks, locals, patience));
+    let timer = pin!(stays_in_use(locks, locals, holder_wait));
     match select(pin!(acquire), select(known_in_use, timer)).await {
         Either::Left((acquired, _)) => acquired.map(Some),
         Either::Right((Either::Right((false, _)), _)) if !has_local_user(shared, locals) => {
@@ -204,9 +204,9 @@ async fn is_used_elsewhere(shared: &Shared, locals: &LocalLocks) -> bool {
     shared.calls.is_in_use(shared.session_id(), set.expect("one lock, or the locks of a set")).await
 }
 
-/// Returns true once one of the locks has been in use for `patience`, or false if that is still unknown after
+/// Returns true once one of the locks has been in use for `holder_wait`, or false if that is still unknown after
 /// [`REPORT_WAIT_MAX`].
-async fn stays_in_use(locks: &Locks, locals: &LocalLocks, patience: Duration) -> bool {
+async fn stays_in_use(locks: &Locks, locals: &LocalLocks, holder_wait: Duration) -> bool {
     let shared = &*locks.shared;
     let deadline = Instant::now() + shared.timeout(REPORT_WAIT_MAX);
     let time_left = || deadline.saturating_duration_since(Instant::now());
@@ -217,7 +217,7 @@ async fn stays_in_use(locks: &Locks, locals: &LocalLocks, patience: Duration) ->
         }
         let had_primary = outage(shared).is_none();
         let round_trip_max = shared.timeout(ROUND_TRIP_MAX);
-        shared.sleep(patience + asked.elapsed().min(round_trip_max)).await;
+        shared.sleep(holder_wait + asked.elapsed().min(round_trip_max)).await;
         // The user may have stopped meanwhile, so that the lock depends on another answer.
         if !is_reported_in_use(locks, locals, time_left().max(round_trip_max)).await {
             return false;

@@ -18,7 +18,7 @@ daemon::families! {
     CLOCK_DIFFERENCE: Gauge "clock_difference_seconds" "Minimum offset of each member's clock: positive if ahead, negative if behind. Measured against the primary's clock, or the majority's if the two disagree. Primary only.";
     VIEW: Gauge "view" "Latest view number known to the member, or 0 before the cluster is bootstrapped.";
     VIEW_CHANGES: Counter "view_changes_total" "View changes seen by the member.";
-    PATIENCE: Gauge "patience_seconds" "Election timeout: how long the member waits before suspecting a silent primary. Rises above 0.25 s after pauses.";
+    ELECTION_TIMEOUT: Gauge "patience_seconds" "Election timeout: how long the member waits before suspecting a silent primary. Rises above 0.25 s after pauses.";
     MEMBERS: Gauge "members" "Members in the current view, by standing: in sync, syncing, learner, or unreachable from this member for 10 s.";
     LAST_OP: Gauge "last_op" "Number of the last op in the member's log.";
     COMMIT_OP: Gauge "commit_op" "Highest op number that the member knows is committed.";

@@ -144,7 +144,7 @@ impl<F: Families> Probe<F> {
         page.labelled(&CLOCK_DIFFERENCE, "member", clocks.map(|(member, us)| (member, us as f64 / 1e6)));
         page.value(&VIEW, view_number(&status));
         page.value(&VIEW_CHANGES, statistics.views);
-        page.value(&PATIENCE, handle.patience().as_secs_f64());
+        page.value(&ELECTION_TIMEOUT, handle.election_timeout().as_secs_f64());
         page.labelled(&MEMBERS, "standing", members(handle, &status, &self.watch));
         page.value(&LAST_OP, status.last.op);
         page.value(&COMMIT_OP, status.commit_op);

@@ -128,9 +128,9 @@ final class DialChoice {
         }
         long opened = spare.opened.getAsLong();
         if (wasOpenedUnderLease(spare)) {
-            return opened + clerk.pace.patience();
+            return opened + clerk.pace.dialPostponement();
         }
-        return opened + clerk.pace.patienceWithoutLease(left != null);
+        return opened + clerk.pace.dialPostponementWithoutLease(left != null);
     }
 
     boolean isTrusted(Spare spare) {

@@ -61,7 +61,7 @@ final class Looks {
      * How long the call waits for a holder, in ns. That ends with the period, because a later run could keep the next
      * period from its own. A period that is already over was chosen on purpose, and has no known successor.
      */
-    long patience() {
+    long holderWait() {
         long leftMs = end.toEpochMilli() - clerk.settings.timeOfDayMs().getAsLong();
         return leftMs > 0 ? Math.clamp(leftMs, Waiter.TRY_WAIT / Clerk.MS, JOB_WAIT / Clerk.MS) * Clerk.MS : JOB_WAIT;
     }

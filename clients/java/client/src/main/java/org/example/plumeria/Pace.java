@@ -19,7 +19,7 @@ final class Pace {
     /** While the lease is valid, a search dials a possible load balancer at least this often in one lease. */
     private static final int REDIALS_IN_LEASE = 15;
     /** Without a session, a connection postpones dials for half of the default lease, whichever one the client wants. */
-    private static final long PATIENCE_WITHOUT_SESSION = 7500 * Clerk.MS;
+    private static final long DIAL_POSTPONEMENT_WITHOUT_SESSION = 7500 * Clerk.MS;
     /** Longest wait for a welcome, unless half of the lease is shorter. A firewall may have dropped the connection. */
     private static final long WELCOME_MAX = 10 * Clerk.SECOND;
     /** Time for an answer that may come late. A quiet cluster needs less to replace a silent primary. */
@@ -161,13 +161,13 @@ final class Pace {
      * Time for which a connection can postpone dials while a lease is at risk. With less, clients dial a new primary that
      * is only short of CPU time. With more, too little of the lease is left to replace a lost connection.
      */
-    long patience() {
+    long dialPostponement() {
         return Math.min(lease / 5, Clerk.ANSWER_WAIT) + spread;
     }
 
     /** The same if no lease is at risk, so that an overloaded primary gets more time. */
-    long patienceWithoutLease(boolean hasSession) {
-        return (hasSession ? welcomeTimeout() : PATIENCE_WITHOUT_SESSION) + spread;
+    long dialPostponementWithoutLease(boolean hasSession) {
+        return (hasSession ? welcomeTimeout() : DIAL_POSTPONEMENT_WITHOUT_SESSION) + spread;
     }
 
     /**

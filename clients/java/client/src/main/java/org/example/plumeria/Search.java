@@ -68,7 +68,7 @@ final class Search {
             Lease lease = clerk.openSession().lease;
             // The trouble has begun before the client noticed it, perhaps even on an earlier connection.
             long trouble = Math.min(clerk.now, Math.min(left.lateness.oldestCall(), lease.renewalDue()));
-            choice.backstop = trouble + clerk.pace.patience();
+            choice.backstop = trouble + clerk.pace.dialPostponement();
         }
         pool.spares.forEach(Spare::onSearchBegun);
         if (!pool.spares.isEmpty() && clerk.now < choice.backstop) {

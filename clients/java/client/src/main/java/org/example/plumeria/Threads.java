@@ -16,7 +16,7 @@ final class Threads {
     /** A logger can block, so it has a thread of its own. */
     static final Executor LOGS = pool(1, named("log"));
     /** Opens connections, reads links, and makes the calls on spare connections. */
-    static final Executor CONNECTIONS = patient(new ThreadPoolExecutor(
+    static final Executor CONNECTIONS = retrying(new ThreadPoolExecutor(
             0, Integer.MAX_VALUE, 1, TimeUnit.SECONDS, new SynchronousQueue<>(), work -> new Vital("network", work)));
 
     private Threads() {}
@@ -68,14 +68,14 @@ final class Threads {
         ThreadPoolExecutor pool =
                 new ThreadPoolExecutor(size, size, 1, TimeUnit.SECONDS, new LinkedBlockingQueue<>(), daemons(factory));
         pool.allowCoreThreadTimeOut(true);
-        return patient(pool);
+        return retrying(pool);
     }
 
     /**
      * Runs each task once, even if the JVM cannot start a thread for a while. The timer repeats a failed submission. It
      * also submits for the program's threads, because their stacks could overflow under a lock of the pool.
      */
-    static Executor patient(Executor pool) {
+    static Executor retrying(Executor pool) {
         return task -> {
             // A pool can queue a task and still fail.
             AtomicBoolean hasRun = new AtomicBoolean();

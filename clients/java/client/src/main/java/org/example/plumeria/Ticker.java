@@ -80,10 +80,10 @@ final class Ticker {
         }
         if (clerk.session == null) {
             Route route = clerk.keeper.route;
-            boolean isPatient =
+            boolean mayOutlastConnectTimeout =
                     !clerk.settings.isConnectTimeoutSet() && !route.hasMetLimit() && !route.hasFailedInTls();
             for (Waiter<?> waiter : List.copyOf(clerk.waiters)) {
-                long searchTimeout = isPatient ? waiter.searchTimeout() : 0;
+                long searchTimeout = mayOutlastConnectTimeout ? waiter.searchTimeout() : 0;
                 long limit = Math.max(clerk.settings.connectTimeout().toNanos(), searchTimeout);
                 if (clerk.now - Math.max(waiter.began, clerk.sessionEndedAt) >= limit) {
                     waiter.fail(clerk.unavailable(waiter.name, false));

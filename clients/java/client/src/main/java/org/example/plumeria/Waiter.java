@@ -140,8 +140,8 @@ abstract class Waiter<T extends Hold> {
     void onInUse() {
         if (!isKnownInUse && isTry && !result.isDone()) {
             // The other client's release takes as long as this client's request.
-            long patience = looks == null ? TRY_WAIT : looks.patience();
-            expireAfter(patience + Math.min(clerk.now - began, clerk.pace.timeout(Clerk.SECOND)));
+            long holderWait = looks == null ? TRY_WAIT : looks.holderWait();
+            expireAfter(holderWait + Math.min(clerk.now - began, clerk.pace.timeout(Clerk.SECOND)));
         } else if (isOverdue && !result.isDone()) {
             expireAfter(0);
         }

@@ -69,7 +69,7 @@ class DialChoiceTest {
     private static DialChoice underLease(Clerk clerk, Connection left) {
         DialChoice choice = new DialChoice(clerk, left);
         choice.leaseEnd = Long.MAX_VALUE;
-        choice.backstop = NOW + clerk.pace.patience();
+        choice.backstop = NOW + clerk.pace.dialPostponement();
         return choice;
     }
 

@@ -54,7 +54,7 @@ class PaceTest {
             case "quiet" -> pace.quietTime() / Clerk.MS;
             case "probe" -> pace.probeInterval(words.nextInt() == 1) / Clerk.MS;
             case "slack" -> pace.statusSlack(words.nextInt() == 1) / Clerk.MS;
-            case "patience" -> pace.patience() / Clerk.MS;
+            case "patience" -> pace.dialPostponement() / Clerk.MS;
             case "redial" -> pace.redialInterval() / Clerk.MS;
             case "upkeep" -> pace.firstUpkeep(words.nextInt() == 1, lot) / Clerk.MS;
             case "refill" -> Pace.fillPause(words.nextInt()) / Clerk.MS;
