@@ -44,7 +44,7 @@ const (
 	// While caching does not pay, the client still caches this share of the grants to notice a change.
 	leastTrials = 1.0 / 64
 	// Longest idle time of a cached lock while the cluster is near its limit.
-	crowdedIdle = time.Second
+	nearLockLimitIdle = time.Second
 )
 
 // cache knows which of a session's locks are worth keeping.

@@ -113,7 +113,7 @@ pub(crate) trait LockTable {
 
     /// The cluster is near its limit of lock entries. Begins a sweep for all locks that are not in
     /// frequent use.
-    fn on_crowded(&self);
+    fn on_near_lock_limit(&self);
 
     /// Whether the last sweep ended at its limit and should continue.
     fn is_sweeping(&self) -> bool;

@@ -56,7 +56,7 @@ pub(crate) struct Pulse {
     /// Whether the limit on sessions is reached.
     pub(crate) is_at_session_limit: bool,
     /// See [`lock_protocol::Load::is_crowded`].
-    pub(crate) is_crowded: bool,
+    pub(crate) is_near_lock_limit: bool,
     /// See [`Machine::needed_revision`].
     pub(crate) revision: u32,
 }
@@ -187,7 +187,7 @@ impl LockApplication {
                 needs_sweep,
                 restore_wait,
                 is_at_session_limit,
-                is_crowded: self.machine.is_crowded(),
+                is_near_lock_limit: self.machine.is_near_lock_limit(),
                 revision: self.machine.needed_revision(),
             };
             let differs = *pulse != next;
@@ -332,7 +332,7 @@ impl Application for LockApplication {
     }
 
     fn executed(&mut self) {
-        let News { revokes, crowds: widely_held, has_lost, grants, notices } = news(self.machine.take_effects());
+        let News { revokes, widely_held, has_lost, grants, notices } = news(self.machine.take_effects());
         let asked = revokes.len() + widely_held.iter().map(|(_, holders)| holders).sum::<usize>();
         if asked > 0 {
             self.outlets.counters.revokes(asked);
@@ -340,7 +340,7 @@ impl Application for LockApplication {
         self.outlets.retryer.give_all(grants, RetryerEvent::Granted);
         self.outlets.revoker.give_all(notices, RevokerEvent::Notices);
         self.outlets.revoker.give_all(revokes, RevokerEvent::Revokes);
-        self.outlets.revoker.give_all(widely_held.into_iter().map(|(name, _)| name).collect(), RevokerEvent::Crowds);
+        self.outlets.revoker.give_all(widely_held.into_iter().map(|(name, _)| name).collect(), RevokerEvent::WidelyHeld);
         if has_lost {
             self.outlets.revoker.lose();
         }

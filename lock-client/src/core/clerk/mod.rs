@@ -412,7 +412,7 @@ impl<L: SharedSession> Clerk<L> {
                     }
                     // Near a limit of lock entries, the client releases the cached locks that it rarely uses.
                     if load.is_crowded {
-                        locks.table().on_crowded();
+                        locks.table().on_near_lock_limit();
                     }
                 }
                 Err(refusal) => {

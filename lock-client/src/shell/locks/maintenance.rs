@@ -25,7 +25,7 @@ const SWEEPS_IN_IDLE_TIME: u32 = 8;
 const SWEEP_MIN: Duration = Duration::from_millis(5);
 const SWEEP_MAX: Duration = Duration::from_secs(60);
 /// Limit on idle time while the cluster is near its limit of lock entries, ns.
-const CROWDED_IDLE_NS: u64 = 1_000_000_000;
+const NEAR_LOCK_LIMIT_IDLE_NS: u64 = 1_000_000_000;
 /// Most hot locks that the clerk checks before it looks at the lease again.
 const CHECKS_AT_ONCE: usize = 1024;
 /// Most local users of a client that wait at the same time. The server has the same limit for a session.
@@ -45,8 +45,8 @@ pub(crate) struct Locks {
     limits: CacheLimits,
     /// Whether the last sweep ended at its limit and should continue.
     is_sweeping: AtomicBool,
-    /// Whether the current sweep uses [`CROWDED_IDLE_NS`].
-    is_crowded: AtomicBool,
+    /// Whether the current sweep uses [`NEAR_LOCK_LIMIT_IDLE_NS`].
+    is_near_lock_limit: AtomicBool,
     /// Next shard of the table whose locks have to settle after a renewal of the lease.
     next_shard: AtomicUsize,
 }
@@ -66,7 +66,7 @@ impl Locks {
             drop_wait,
         });
         let table = Table::new(Arc::clone(&shared.lease), Arc::downgrade(&context));
-        let (waiters, next_set, successful_tries, is_sweeping, is_crowded) = Default::default();
+        let (waiters, next_set, successful_tries, is_sweeping, is_near_lock_limit) = Default::default();
         let (shared, next_shard) = (Arc::clone(shared), AtomicUsize::new(usize::MAX));
         Locks {
             shared,
@@ -78,7 +78,7 @@ impl Locks {
             refusals: Mutex::default(),
             limits,
             is_sweeping,
-            is_crowded,
+            is_near_lock_limit,
             next_shard,
         }
     }
@@ -172,8 +172,8 @@ impl LockTable for Locks {
 
     fn sweep(&self) {
         let mut limits = self.limits;
-        if self.is_crowded.load(Ordering::Relaxed) {
-            limits.idle_ns = limits.idle_ns.min(CROWDED_IDLE_NS);
+        if self.is_near_lock_limit.load(Ordering::Relaxed) {
+            limits.idle_ns = limits.idle_ns.min(NEAR_LOCK_LIMIT_IDLE_NS);
         }
         let overdue = self.table.overdue(self.shared.lease.clock.boot_ns(), limits);
         let mut evicted = false;
@@ -183,7 +183,7 @@ impl LockTable for Locks {
         // Without a valid lease the client evicts no lock, and sweeps again at the next interval.
         let is_sweeping = overdue.is_cut() && evicted;
         self.is_sweeping.store(is_sweeping, Ordering::Relaxed);
-        self.is_crowded.fetch_and(is_sweeping, Ordering::Relaxed);
+        self.is_near_lock_limit.fetch_and(is_sweeping, Ordering::Relaxed);
         if is_sweeping {
             self.shared.wake_clerk();
         }
@@ -193,8 +193,8 @@ impl LockTable for Locks {
         (Duration::from_nanos(self.limits.idle_ns) / SWEEPS_IN_IDLE_TIME).clamp(SWEEP_MIN, SWEEP_MAX)
     }
 
-    fn on_crowded(&self) {
-        self.is_crowded.store(true, Ordering::Relaxed);
+    fn on_near_lock_limit(&self) {
+        self.is_near_lock_limit.store(true, Ordering::Relaxed);
         self.is_sweeping.store(true, Ordering::Relaxed);
     }
 

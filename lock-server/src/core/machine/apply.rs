@@ -96,7 +96,7 @@ impl Machine {
     }
 
     /// Whether more than three quarters of the lock entries are in use.
-    pub fn is_crowded(&self) -> bool {
+    pub fn is_near_lock_limit(&self) -> bool {
         !self.sessions.entries.has_room_for(self.limits.entries / 4, &self.limits)
     }
 

@@ -45,7 +45,7 @@ pub enum Effect {
         told_by_grant: bool,
     },
     /// A widely held lock has to be given up. [`Machine::outstanding_revokes`] names its holders.
-    Crowd {
+    WidelyHeld {
         /// Name of the widely held lock.
         name: LockName,
         /// Number of holders.
@@ -192,7 +192,7 @@ impl Effects {
 
         let is_newly_wanted = self.widely_held.insert(name.clone());
         if is_newly_wanted {
-            self.report(|| Effect::Crowd { name: name.clone(), holders });
+            self.report(|| Effect::WidelyHeld { name: name.clone(), holders });
         } else {
             // The other holders already know. Only the new ones have to be told.
             for grant in granted {

@@ -72,7 +72,7 @@ pub struct News {
     /// New revokes, and whether the holder already knows from its grant that others wait.
     pub revokes: Vec<(Revoke, bool)>,
     /// Widely held locks that have to be given up, with the number of holders.
-    pub crowds: Vec<(LockName, usize)>,
+    pub widely_held: Vec<(LockName, usize)>,
     /// Whether effects were lost. This has to be reported as [`RevokerEvent::Lost`].
     pub has_lost: bool,
     /// Queued acquires that were granted.
@@ -94,7 +94,7 @@ pub fn news(effects: Vec<Effect>) -> News {
             Effect::Recover { session, dead } => news.notices.push((session, Notice::Recover(dead))),
             Effect::Permit { session, notice } if notice.is_forced() => news.notices.push((session, notice)),
             Effect::Permit { session, notice } => news.grants.push((session, notice)),
-            Effect::Crowd { name, holders } => news.crowds.push((name, holders)),
+            Effect::WidelyHeld { name, holders } => news.widely_held.push((name, holders)),
             Effect::Lost => news.has_lost = true,
         }
     }

@@ -47,7 +47,7 @@ pub enum RevokerEvent {
     /// [`super::news`].
     Revokes(Vec<(Revoke, bool)>),
     /// Widely held locks that have to be given up; see [`super::news`].
-    Crowds(Vec<LockName>),
+    WidelyHeld(Vec<LockName>),
     /// Locks taken by force, and recoveries; see [`super::news`].
     Notices(Vec<(SessionId, Notice)>),
     /// Events were lost: all revokes have to be derived.
@@ -144,7 +144,7 @@ impl Revoker {
             }
             // If the revoker is already telling the holders of this lock, it continues with the
             // next holder. Those that have been told release the lock in any case.
-            RevokerEvent::Crowds(names) => {
+            RevokerEvent::WidelyHeld(names) => {
                 for name in names {
                     // No session has the id 0, so a new entry begins with the first holder.
                     self.widely_held.entry(name).or_insert(SessionId(0));

@@ -115,8 +115,8 @@ impl Primary {
         let reply = self.machine.apply(self.op, &op.encode());
         let news = news(self.machine.take_effects());
         self.revoker.on_event(self.now, RevokerEvent::Revokes(news.revokes));
-        let widely_held = news.crowds.into_iter().map(|(name, _)| name).collect();
-        self.revoker.on_event(self.now, RevokerEvent::Crowds(widely_held));
+        let widely_held = news.widely_held.into_iter().map(|(name, _)| name).collect();
+        self.revoker.on_event(self.now, RevokerEvent::WidelyHeld(widely_held));
         if news.has_lost {
             self.revoker.on_event(self.now, RevokerEvent::Lost);
         }

@@ -177,7 +177,7 @@ impl Service {
         let (renewals, is_near_quota) = tokio::join!(self.renewals(keep_alives), self.is_near_quota());
         let (renewals, versions) = renewals?;
         let spread_ms = self.edge.seats.spread_ms(self.names.is_some());
-        let load = Load { spread_ms, is_crowded: is_near_quota || self.edge.pulse.borrow().is_crowded };
+        let load = Load { spread_ms, is_crowded: is_near_quota || self.edge.pulse.borrow().is_near_lock_limit };
         Ok(RenewedWaits { renewed: RenewedSessions { answers: within_one_answer(renewals), load }, versions })
     }
 

@@ -95,9 +95,9 @@ impl World {
         if edge.serving && !news.revokes.is_empty() {
             edge.revoker.on_event(local, RevokerEvent::Revokes(news.revokes));
         }
-        if edge.serving && !news.crowds.is_empty() {
-            let names = news.crowds.into_iter().map(|(name, _)| name).collect();
-            edge.revoker.on_event(local, RevokerEvent::Crowds(names));
+        if edge.serving && !news.widely_held.is_empty() {
+            let names = news.widely_held.into_iter().map(|(name, _)| name).collect();
+            edge.revoker.on_event(local, RevokerEvent::WidelyHeld(names));
         }
         if edge.serving && news.has_lost {
             edge.revoker.on_event(local, RevokerEvent::Lost);

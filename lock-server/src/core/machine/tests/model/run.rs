@@ -399,7 +399,7 @@ impl Run {
                     granted.push(ModelEntry { name, session: session.0, mode: held.mode, acquire, token, set });
                 }
                 Effect::Revoke { revoke, .. } => told.push(revoke),
-                Effect::Crowd { name, .. } => drop(widely_held.insert(name)),
+                Effect::WidelyHeld { name, .. } => drop(widely_held.insert(name)),
                 Effect::Permit { session, notice } => permit_notices.push((session, notice)),
                 Effect::Lost => panic!("there are few of them"),
                 Effect::Forced { session, name, token } => {

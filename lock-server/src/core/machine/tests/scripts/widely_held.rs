@@ -136,7 +136,7 @@ fn the_revokes_of_a_widely_held_lock_are_derived_in_pages_and_for_each_holder() 
     let other = token(&script.acquire(SessionId(1), "a", X));
     script.acquire(writer, "a", X);
     script.acquire(writer, "config", X);
-    let effect = Effect::Crowd { name: name("config"), holders: 7 };
+    let effect = Effect::WidelyHeld { name: name("config"), holders: 7 };
     assert!(script.machine.take_effects().contains(&effect));
     let (mut all, mut after) = (Vec::new(), None);
     while let [page @ .., last] = &script.machine.outstanding_revokes(after.as_ref(), 3)[..] {

@@ -123,7 +123,7 @@ final class Cache {
     }
 
     /** The cluster is near its limit of locks. */
-    void onCrowded() {
+    void onNearLockLimit() {
         evict(explicit, Clerk.SECOND);
     }
 

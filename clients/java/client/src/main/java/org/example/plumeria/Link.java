@@ -490,7 +490,7 @@ final class Link {
         hasServed = true;
         clerk.pace.onRenewed(clerk.now - renewed.startMono(), answer.spreadMs());
         if (answer.isCrowded()) {
-            clerk.cache.onCrowded();
+            clerk.cache.onNearLockLimit();
         }
         clerk.ticker.plan();
     }
