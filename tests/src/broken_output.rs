@@ -75,7 +75,7 @@ impl OutputBug {
 
 fn add_two_learners(view: &mut View) {
     for member in [MemberId(101), MemberId(102)] {
-        let learner = Slot { member, standing: SlotState::Learner, ..view.slots[0].clone() };
+        let learner = Slot { member, state: SlotState::Learner, ..view.slots[0].clone() };
         view.slots.push(learner);
     }
 }

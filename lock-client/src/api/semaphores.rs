@@ -14,7 +14,7 @@ use crate::shell::connection::calls::QUERY_TIMEOUT;
 use crate::shell::connection::cluster::ClusterIdentity;
 use crate::shell::locks::acquire::{timed, timeout_reason};
 use crate::shell::permits::held::{Asked, HeldPermit, acquire_permit};
-use crate::shell::validity::{Loss, Standing};
+use crate::shell::validity::{Loss, GuardState};
 
 /// Why a permit was not acquired.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -222,7 +222,7 @@ impl Permit {
 
     /// Resolves when the permit is lost, like [`crate::LockGuard::lost`].
     pub async fn lost(&self) {
-        self.held.until(Standing::Lost).await;
+        self.held.until(GuardState::Lost).await;
     }
 
     /// Like [`crate::LockGuard::set_outage_grace`].
@@ -232,7 +232,7 @@ impl Permit {
 
     /// Like [`crate::LockGuard::is_lost`].
     pub fn is_lost(&self) -> bool {
-        self.held.standing() == Standing::Lost
+        self.held.guard_state() == GuardState::Lost
     }
 
     /// Like [`crate::LockGuard::confirm`].
@@ -240,7 +240,7 @@ impl Permit {
     /// # Errors
     /// The permit is lost.
     pub async fn confirm(&self) -> Result<(), Loss> {
-        if self.held.until(Standing::Valid).await { Ok(()) } else { Err(self.loss().unwrap_or(Loss::LeaseEnded)) }
+        if self.held.until(GuardState::Valid).await { Ok(()) } else { Err(self.loss().unwrap_or(Loss::LeaseEnded)) }
     }
 
     /// Like [`crate::LockGuard::finish`].

@@ -85,46 +85,46 @@ pub(crate) async fn lost(lease: &Lease, is_valid: impl Fn() -> bool) {
 
 /// Whether a guard or permit can be used (C14).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum GuardState {
     Valid,
     Suspended,
     Lost,
 }
 
-impl Standing {
+impl GuardState {
     /// `has_ended` returns whether the lease or the grant has ended for this use for good.
     pub(crate) fn of(grace: Grace, is_valid: bool, has_ended: impl FnOnce() -> bool) -> Self {
         if is_valid {
-            Standing::Valid
+            GuardState::Valid
         } else if grace.is_none() || has_ended() {
-            Standing::Lost
+            GuardState::Lost
         } else {
-            Standing::Suspended
+            GuardState::Suspended
         }
     }
 
-    /// Resolves when the standing is `wanted` or lost. Returns whether it is valid. `on_stale` lets the clerk
+    /// Resolves when the state is `wanted` or lost. Returns whether it is valid. `on_stale` lets the clerk
     /// notify [`Lease::changed`] at a boot time in ns.
     pub(crate) async fn until(
-        wanted: Standing,
+        wanted: GuardState,
         (lease, grace): (&Lease, Grace),
-        standing: impl Fn() -> Standing,
+        guard_state: impl Fn() -> GuardState,
         on_stale: impl Fn(u64),
     ) -> bool {
-        let mut last = Standing::Lost;
+        let mut last = GuardState::Lost;
         let is_reached = || {
-            last = standing();
-            if last == Standing::Suspended {
+            last = guard_state();
+            if last == GuardState::Suspended {
                 // Without an outage, the clerk has not seen the end of the lease, and may never see it.
                 on_stale(lease.end_of_grace_ns(grace).unwrap_or_else(|| lease.clock.boot_ns() + nanoseconds(LOOK)));
             }
-            last == wanted || last == Standing::Lost
+            last == wanted || last == GuardState::Lost
         };
         let reached = async {
             until(&lease.changed, is_reached).await;
             Ok(())
         };
-        lease.origin.confine((), reached).await.is_ok() && last == Standing::Valid
+        lease.origin.confine((), reached).await.is_ok() && last == GuardState::Valid
     }
 }
 

@@ -13,7 +13,7 @@ use rsm::{Application, Handle, SnapshotPart, StateMachine};
 use rsm_service::BootstrapPolicy;
 use tokio::sync::watch;
 
-use crate::core::history::Standing;
+use crate::core::history::ObservedRole;
 use crate::core::machine::{Machine, Op, Reply, level};
 use crate::core::primary::{News, RawTime, RetryerEvent, RevokerEvent, news};
 use crate::shell::history::{History, OutageReporter, Recording};
@@ -164,16 +164,16 @@ impl LockApplication {
     /// Passes the ended uses to the history, and looks for an outage. `is_following` says whether this member
     /// keeps up with a primary, and `is_in_contact` is [`rsm::Handle::is_in_contact`].
     pub(crate) fn sample_history(&mut self, is_following: bool, is_in_contact: bool) {
-        let standing = match is_following {
-            _ if self.outlets.pulse.borrow().serving.is_some() => Standing::Primary,
-            true => Standing::Backup,
-            false => Standing::Behind,
+        let role = match is_following {
+            _ if self.outlets.pulse.borrow().serving.is_some() => ObservedRole::Primary,
+            true => ObservedRole::Backup,
+            false => ObservedRole::Behind,
         };
         if let Some(recording) = &mut self.recording {
-            recording.sample(&mut self.machine, standing);
+            recording.sample(&mut self.machine, role);
         }
         // After pauses, a member keeps its role for the first seconds of an outage. They must count, too.
-        self.outages.sample(&self.machine, if is_in_contact { standing } else { Standing::Behind });
+        self.outages.sample(&self.machine, if is_in_contact { role } else { ObservedRole::Behind });
     }
 
     fn beat(&self, serving: impl FnOnce(Option<Serving>) -> Option<Serving>) {

@@ -84,9 +84,9 @@ fn candidates(
 
 /// Whether this member has the full state, is connected, and would not hand over again because of its own clock.
 fn can_be_primary(slot: &Slot, handle: &Handle, clocks: Option<&ClockComparison>) -> bool {
-    let Slot { member, incarnation, kind, standing, .. } = *slot;
+    let Slot { member, incarnation, kind, state, .. } = *slot;
     kind == Kind::Replica
-        && standing == SlotState::InSync
+        && state == SlotState::InSync
         && handle.is_connected(Identity { member, incarnation })
         && !clocks.is_some_and(|clocks| clocks.differs(member))
 }

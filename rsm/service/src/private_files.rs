@@ -27,7 +27,7 @@ pub fn create_private_file(path: &Path, text: &str, mode: u32) -> io::Result<()>
 ///
 /// # Errors
 /// The directory has files already, or cannot be written.
-pub fn create_private_folder(directory: &Path, files: &[(String, String, u32)]) -> io::Result<()> {
+pub fn create_private_directory(directory: &Path, files: &[(String, String, u32)]) -> io::Result<()> {
     let unfinished = directory.with_file_name(format!(".new-{}", std::process::id()));
     let written =
         files.iter().try_for_each(|(name, text, mode)| create_private_file(&unfinished.join(name), text, *mode));

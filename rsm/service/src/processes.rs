@@ -298,14 +298,14 @@ pub fn shell(command: &str) -> Command {
 }
 
 /// Returns the directory of this program, which usually contains the other programs too.
-pub fn own_folder() -> Option<PathBuf> {
+pub fn own_directory() -> Option<PathBuf> {
     std::env::current_exe().ok()?.parent().map(Path::to_path_buf)
 }
 
 /// Returns a PATH with which a shell finds the programs beside this one.
 fn path_with_own_directory() -> Option<OsString> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::join_paths(own_folder().into_iter().chain(std::env::split_paths(&path))).ok()
+    std::env::join_paths(own_directory().into_iter().chain(std::env::split_paths(&path))).ok()
 }
 
 /// Stops the shell of `--exec` and its commands, while the cluster still serves and so accepts their releases.

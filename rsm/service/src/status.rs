@@ -203,7 +203,7 @@ pub(crate) fn own_role(status: &Status) -> Role {
 }
 
 fn listed_role(slot: &Slot) -> Role {
-    match (slot.kind, slot.standing) {
+    match (slot.kind, slot.state) {
         (_, SlotState::Learner) => Role::Learner,
         (Kind::Witness, _) => Role::Witness,
         (Kind::Replica, SlotState::InSync) => Role::Backup,
@@ -218,7 +218,7 @@ fn summary(view: &View, unreachable: &BTreeSet<MemberId>) -> ViewSummary {
     let mut members = Vec::with_capacity(view.slots.len());
     for slot in &view.slots {
         let is_reachable = !unreachable.contains(&slot.member);
-        if is_reachable && slot.standing == SlotState::InSync {
+        if is_reachable && slot.state == SlotState::InSync {
             in_sync.push(slot.member.0);
         }
         let role = if !is_reachable {

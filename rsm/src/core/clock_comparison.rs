@@ -126,7 +126,7 @@ mod tests {
             incarnation: Incarnation(1),
             address: format!("m{id}"),
             kind: Kind::Replica,
-            standing: SlotState::InSync,
+            state: SlotState::InSync,
         };
         let slots = (0..count as u64).map(slot).collect();
         View { number: 1, parent: 0, cluster: ClusterId(1), primary: MemberId(0), slots }
@@ -172,7 +172,7 @@ mod tests {
     #[test]
     fn a_learner_has_no_vote_and_a_witness_is_no_successor() {
         let mut view = view(4);
-        view.slots[3].standing = SlotState::Learner;
+        view.slots[3].state = SlotState::Learner;
         assert_eq!(compare(&view, 0, &[0, 0, 600, 600], 0).correction_us, None);
         view.slots[1].kind = Kind::Witness;
         assert_eq!(compare(&view, 0, &[0, 600, 600, 0], 0).successor, Some(MemberId(2)));

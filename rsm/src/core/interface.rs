@@ -64,7 +64,7 @@ pub enum Input {
         to: Option<MemberId>,
     },
     /// In the mode `ring`: how far the mirror has a copy of this member's log (S14).
-    Guarded {
+    Mirrored {
         /// The member acknowledges nothing above this viewstamp. `None` if no mirror is needed.
         upto: Option<Viewstamp>,
     },

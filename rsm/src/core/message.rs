@@ -30,10 +30,10 @@ pub enum Message {
     /// Paxos for the next view. Also asks for decided views, and reports them.
     Paxos(paxos::Message<View>),
     /// A store without a decided view asks whether the receiver knows one (S10). The answer is a
-    /// decided view, or `Standing`.
+    /// decided view, or `Configuration`.
     Ask(Bootstrap),
     /// The sender knows no decided view either. Contains its configuration.
-    Standing(Bootstrap),
+    Configuration(Bootstrap),
     /// Asks the receiver to store the proposed view 1 of a new cluster.
     Found {
         /// View 1.

@@ -82,13 +82,13 @@ pub struct Slot {
     /// What it stores.
     pub kind: Kind,
     /// The state of the member.
-    pub standing: SlotState,
+    pub state: SlotState,
 }
 
 impl Slot {
     /// The slot of a member that has not joined a restored cluster.
     pub fn before_restore(member: MemberId, address: String, kind: Kind) -> Slot {
-        Slot { member, incarnation: Incarnation::BEFORE_RESTORE, address, kind, standing: SlotState::Learner }
+        Slot { member, incarnation: Incarnation::BEFORE_RESTORE, address, kind, state: SlotState::Learner }
     }
 }
 
@@ -126,22 +126,22 @@ impl View {
 
     /// Whether the view lists this incarnation of the member as in sync.
     pub fn is_in_sync(&self, member: MemberId, incarnation: Incarnation) -> bool {
-        self.slot(member).is_some_and(|slot| slot.incarnation == incarnation && slot.standing == SlotState::InSync)
+        self.slot(member).is_some_and(|slot| slot.incarnation == incarnation && slot.state == SlotState::InSync)
     }
 
     /// Whether the member is an in-sync replica. Only such a member can be primary (S5).
     pub(crate) fn is_in_sync_replica(&self, member: MemberId) -> bool {
-        self.slot(member).is_some_and(|slot| slot.kind == Kind::Replica && slot.standing == SlotState::InSync)
+        self.slot(member).is_some_and(|slot| slot.kind == Kind::Replica && slot.state == SlotState::InSync)
     }
 
     /// The in-sync members, ascending by number.
     pub fn in_sync(&self) -> impl Iterator<Item = &Slot> {
-        self.slots.iter().filter(|slot| slot.standing == SlotState::InSync)
+        self.slots.iter().filter(|slot| slot.state == SlotState::InSync)
     }
 
     /// All members except learners, ascending by number.
     pub fn voters(&self) -> impl Iterator<Item = &Slot> {
-        self.slots.iter().filter(|slot| slot.standing != SlotState::Learner)
+        self.slots.iter().filter(|slot| slot.state != SlotState::Learner)
     }
 
     /// The members that may propose to replace the primary.
@@ -217,11 +217,11 @@ impl View {
         let slots = self.slots.iter().map(|slot| {
             let mut slot = slot.clone();
             if promoted.contains(&slot.member) {
-                slot.standing = SlotState::InSync;
+                slot.state = SlotState::InSync;
             }
             if let Some(new) = replaced.iter().find(|new| new.member == slot.member) {
-                let counts = slot.standing != SlotState::Learner;
-                slot = Slot { standing: if counts { SlotState::Syncing } else { SlotState::Learner }, ..new.clone() };
+                let counts = slot.state != SlotState::Learner;
+                slot = Slot { state: if counts { SlotState::Syncing } else { SlotState::Learner }, ..new.clone() };
             }
             slot
         });
@@ -236,8 +236,8 @@ impl View {
     /// The next view, in which a learner that has caught up becomes a voter (S12).
     pub fn with_learner_promoted(&self, member: MemberId) -> View {
         let mut slots = self.slots.clone();
-        for slot in slots.iter_mut().filter(|slot| slot.member == member && slot.standing == SlotState::Learner) {
-            slot.standing = SlotState::InSync;
+        for slot in slots.iter_mut().filter(|slot| slot.member == member && slot.state == SlotState::Learner) {
+            slot.state = SlotState::InSync;
         }
         self.child(self.primary, slots)
     }
@@ -263,7 +263,7 @@ impl View {
                 // The slot has no store until the new member joins.
                 let (address, kind) = (address.clone(), *kind);
                 let incarnation = Incarnation::NONE;
-                slots.insert(index, Slot { member, incarnation, address, kind, standing: SlotState::Learner });
+                slots.insert(index, Slot { member, incarnation, address, kind, state: SlotState::Learner });
             }
             (Change::Remove { .. }, Ok(index)) => {
                 slots.remove(index);
@@ -279,8 +279,8 @@ impl View {
                 // The old store stops counting, and the new one must first copy everything (S6, S7).
                 slot.incarnation = Incarnation::NONE;
                 slot.address = address.clone();
-                if slot.standing == SlotState::InSync {
-                    slot.standing = SlotState::Syncing;
+                if slot.state == SlotState::InSync {
+                    slot.state = SlotState::Syncing;
                 }
             }
         }
@@ -325,14 +325,14 @@ impl View {
         let mut has_other_change = self.primary != previous.primary;
         for new in &self.slots {
             let Some(old) = previous.slot(new.member) else {
-                if new.standing != SlotState::Learner {
+                if new.state != SlotState::Learner {
                     return Err(format!("member {} is added with a vote", new.member));
                 }
                 membership_changes += 1;
                 continue;
             };
             check_slot(old, new)?;
-            if old.standing == SlotState::Learner && new.standing == SlotState::InSync {
+            if old.state == SlotState::Learner && new.state == SlotState::InSync {
                 membership_changes += 1;
             } else if old != new {
                 has_other_change = true;
@@ -360,7 +360,7 @@ fn check_slot(old: &Slot, new: &Slot) -> Result<(), String> {
     if new.kind != old.kind {
         return Err(format!("member {member} changes between replica and witness"));
     }
-    match (old.standing, new.standing) {
+    match (old.state, new.state) {
         (_, SlotState::InSync) if !same_store => {
             Err(format!("member {member} is in sync immediately after its data was replaced"))
         }
@@ -390,7 +390,7 @@ impl Decree for View {
             hash.bytes(&slot.incarnation.0.to_le_bytes());
             hash.bytes(&(slot.address.len() as u64).to_le_bytes());
             hash.bytes(slot.address.as_bytes());
-            hash.bytes(&[slot.kind as u8, slot.standing as u8]);
+            hash.bytes(&[slot.kind as u8, slot.state as u8]);
         }
         hash.finish()
     }
@@ -448,13 +448,13 @@ impl Fnv {
 mod tests {
     use super::*;
 
-    fn slot(member: u64, incarnation: u128, standing: SlotState) -> Slot {
+    fn slot(member: u64, incarnation: u128, state: SlotState) -> Slot {
         Slot {
             member: MemberId(member),
             incarnation: Incarnation(incarnation),
             address: format!("127.0.0.1:{}", 7100 + member),
             kind: Kind::Replica,
-            standing,
+            state,
         }
     }
 
@@ -504,7 +504,7 @@ mod tests {
     fn s6_a_member_that_is_down_stays_in_sync() {
         let old = view_of(&[InSync, InSync, InSync]);
         let mut new = old.successor(MemberId(1), &[], &[]);
-        new.slots[2].standing = Syncing;
+        new.slots[2].state = Syncing;
         assert!(new.may_follow(&old).expect_err("refused").contains("data was not replaced"));
     }
 
@@ -519,7 +519,7 @@ mod tests {
     fn s7_a_new_incarnation_is_not_in_sync_at_once() {
         let old = view_of(&[InSync, InSync, InSync]);
         let mut new = old.successor(MemberId(1), &[], &[slot(3, 33, Syncing)]);
-        new.slots[2].standing = InSync;
+        new.slots[2].state = InSync;
         assert!(new.may_follow(&old).expect_err("refused").contains("in sync immediately"));
     }
 
@@ -570,20 +570,20 @@ mod tests {
         swapped.slots.push(slot(6, 6, Learner));
         assert!(swapped.may_follow(&old).expect_err("refused").contains("more than one member"));
         let mut voter = old.changed(&add(6, Kind::Replica)).expect("it may be added");
-        voter.slots[5].standing = Syncing;
+        voter.slots[5].state = Syncing;
         assert!(voter.may_follow(&old).expect_err("refused").contains("added with a vote"));
     }
 
     #[test]
     fn s12_a_voter_never_becomes_a_learner() {
         let old = view_of(&[InSync, InSync, InSync, Learner]);
-        for (index, standing, words) in [(3, Syncing, "before it is in sync"), (2, Learner, "loses its vote")] {
+        for (index, state, words) in [(3, Syncing, "before it is in sync"), (2, Learner, "loses its vote")] {
             let mut new = old.successor(MemberId(1), &[], &[]);
-            new.slots[index].standing = standing;
+            new.slots[index].state = state;
             assert!(new.may_follow(&old).expect_err("refused").contains(words));
         }
         let replaced = old.successor(MemberId(1), &[], &[slot(4, 44, Learner)]);
-        assert_eq!((replaced.may_follow(&old), replaced.slots[3].standing), (Ok(()), Learner));
+        assert_eq!((replaced.may_follow(&old), replaced.slots[3].state), (Ok(()), Learner));
     }
 
     #[test]

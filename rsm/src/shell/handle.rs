@@ -354,7 +354,7 @@ impl Handle {
         let mut others = status.view.iter().flat_map(|view| &view.slots).filter(|slot| slot.member != own);
         let is_there = |slot: &Slot| {
             let listed = Identity { member: slot.member, incarnation: slot.incarnation };
-            slot.standing == SlotState::InSync && self.shared.incoming.is_connected(listed)
+            slot.state == SlotState::InSync && self.shared.incoming.is_connected(listed)
         };
         others.find(|slot| !is_there(slot)).map(|slot| slot.member)
     }

@@ -326,7 +326,7 @@ pub(super) fn size_bytes(message: &Message) -> usize {
             entries.iter().map(|entry| entry.size_bytes()).sum()
         }
         Message::Chunk { bytes, .. } => bytes.len(),
-        Message::Paxos(_) | Message::Ask(_) | Message::Standing(_) | Message::Found { .. } => 4096,
+        Message::Paxos(_) | Message::Ask(_) | Message::Configuration(_) | Message::Found { .. } => 4096,
         _ => 0,
     };
     PLAIN + payload

@@ -29,7 +29,7 @@ impl RingPart {
         published: watch::Sender<Option<MemberId>>,
     ) -> Self {
         let ring = RingMember::new(replica.identity(), memory, mirror, replica.stored(), replica.timing());
-        replica.step(now, Input::Guarded { upto: ring.first_bound() }, &mut Output::default());
+        replica.step(now, Input::Mirrored { upto: ring.first_bound() }, &mut Output::default());
         published.send_replace(mirror.map(|mirror| mirror.member));
         RingPart { ring, published }
     }
@@ -114,7 +114,7 @@ impl<S: RecordStore> ReplicaThread<S> {
             self.send(to, Message::Ring(message));
         }
         if let Some(upto) = bound {
-            self.step(Input::Guarded { upto });
+            self.step(Input::Mirrored { upto });
         }
         bound.is_some()
     }

@@ -83,7 +83,7 @@ fn check_can_be_primary(view: &View, member: MemberId) -> Result<(), String> {
         Some(slot) if slot.kind == Kind::Witness => {
             Err(format!("member {member} is a witness, so it cannot become primary; choose a replica"))
         }
-        Some(slot) if slot.standing != SlotState::InSync => {
+        Some(slot) if slot.state != SlotState::InSync => {
             Err(format!("member {member} is not in sync yet; try again when it has caught up"))
         }
         Some(_) => Ok(()),

@@ -277,7 +277,7 @@ fn members_with_different_damage_repair_each_other() {
         stage.cluster.agree(31).await;
         for member in stage.cluster.members.values() {
             let view = member.handle.status().view.clone().expect("it knows a view");
-            assert!(view.slots.iter().all(|slot| slot.standing == SlotState::InSync));
+            assert!(view.slots.iter().all(|slot| slot.state == SlotState::InSync));
         }
     });
 }

@@ -41,7 +41,7 @@ impl Stage {
 
     async fn all_in_sync(&self) {
         let primary = self.cluster.primary().await;
-        let in_sync = |view: &rsm::View| view.slots.iter().all(|slot| slot.standing == SlotState::InSync);
+        let in_sync = |view: &rsm::View| view.slots.iter().all(|slot| slot.state == SlotState::InSync);
         status(self.cluster.handle(primary), |status| status.view.as_ref().is_some_and(in_sync)).await;
     }
 

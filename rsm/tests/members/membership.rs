@@ -99,7 +99,7 @@ fn a_witness_votes_in_place_of_a_replica() {
         cluster.start_all().await;
         assert_eq!(cluster.remember("four").await, 4);
         let view = cluster.handle(first).status().view.clone().expect("a view");
-        assert!(view.slots.iter().all(|slot| slot.standing == SlotState::InSync));
+        assert!(view.slots.iter().all(|slot| slot.state == SlotState::InSync));
     });
 }
 

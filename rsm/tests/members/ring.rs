@@ -90,7 +90,7 @@ impl Stage {
     /// Waits until all members are in sync. Returns the listed stores.
     async fn in_sync(&self) -> Vec<Identity> {
         let primary = self.cluster.primary().await;
-        let are = |view: &View| view.slots.iter().all(|slot| slot.standing == SlotState::InSync);
+        let are = |view: &View| view.slots.iter().all(|slot| slot.state == SlotState::InSync);
         let status = status(self.cluster.handle(primary), |status| status.view.as_ref().is_some_and(are)).await;
         let slots = status.view.iter().flat_map(|view| &view.slots);
         slots.map(|slot| Identity { member: slot.member, incarnation: slot.incarnation }).collect()

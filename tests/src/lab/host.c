@@ -1,4 +1,4 @@
-/* Preloaded into a process under test. Slows down its flushes and steps its time of day.
+/* Preloaded into a process under test. Slows down its flushes and steps its wall clock.
  * host.rs compiles this file and writes the faults into the file that PLUMERIA_HOST names. */
 #define _GNU_SOURCE
 #include <dlfcn.h>

@@ -125,14 +125,14 @@ fn followers(row: &Row, most: usize, without: Without) -> Vec<Row> {
     let may_promote = row.stage != Stage::Decided || without == Without::BarrierHeld;
     let may_change_n = row.stage == Stage::Committed || without == Without::CommittedBarrier;
     let mut offer = |slots: Vec<Slot>, holds: &dyn Fn(&Slot) -> bool| {
-        for primary in slots.iter().filter(|slot| slot.standing == SlotState::InSync).map(|slot| slot.member) {
+        for primary in slots.iter().filter(|slot| slot.state == SlotState::InSync).map(|slot| slot.member) {
             let before = View { primary, ..previous.clone() };
             let (number, parent) = (before.number + 1, before.hash());
             let next = View { number, parent, primary, cluster: before.cluster, slots: slots.clone() };
             let counted = |view: &View| view.voters().map(|slot| slot.member).collect::<Vec<_>>();
             let changes_n = counted(&before) != counted(&next);
             if next.may_follow(&before).is_ok() && (may_change_n || !changes_n) {
-                let holders = next.slots.iter().map(|slot| (slot.standing, holds(slot))).collect();
+                let holders = next.slots.iter().map(|slot| (slot.state, holds(slot))).collect();
                 found.push(sorted(Row { holders, stage: Stage::Decided }));
                 break;
             }
@@ -143,7 +143,7 @@ fn followers(row: &Row, most: usize, without: Without) -> Vec<Row> {
         let at = slot.member.0 as usize - 1;
         let Some((state, holds)) = row.holders.get(at) else { return false };
         let same_store = previous.slots[at].incarnation == slot.incarnation;
-        let caught_up = *state != SlotState::InSync && slot.standing == SlotState::InSync;
+        let caught_up = *state != SlotState::InSync && slot.state == SlotState::InSync;
         same_store && (*holds || (caught_up && row.stage == Stage::Begun))
     };
     for fates in 0..3_u32.pow(row.holders.len() as u32) {
@@ -153,13 +153,13 @@ fn followers(row: &Row, most: usize, without: Without) -> Vec<Row> {
             match fates / 3_u32.pow(at as u32) % 3 {
                 0 => {}
                 1 => {
-                    promotes |= slot.standing != SlotState::InSync;
-                    slot.standing = SlotState::InSync;
+                    promotes |= slot.state != SlotState::InSync;
+                    slot.state = SlotState::InSync;
                 }
                 _ => {
                     slot.incarnation = Incarnation(slot.incarnation.0 + 100);
-                    if slot.standing == SlotState::InSync {
-                        slot.standing = SlotState::Syncing;
+                    if slot.state == SlotState::InSync {
+                        slot.state = SlotState::Syncing;
                     }
                 }
             }
@@ -189,14 +189,14 @@ fn every_quorum_holds(row: &Row) -> bool {
 
 fn view_of(holders: &[Holder]) -> View {
     let slots: Vec<Slot> = holders.iter().enumerate().map(|(at, (state, _))| slot(at, *state)).collect();
-    let primary = slots.iter().find(|slot| slot.standing == SlotState::InSync).map_or(MemberId(0), |slot| slot.member);
+    let primary = slots.iter().find(|slot| slot.state == SlotState::InSync).map_or(MemberId(0), |slot| slot.member);
     View { number: 1, parent: 0, cluster: ClusterId(1), primary, slots }
 }
 
 fn slot(at: usize, state: SlotState) -> Slot {
     let id = at as u64 + 1;
     let (member, incarnation) = (MemberId(id), Incarnation(id.into()));
-    Slot { member, incarnation, address: format!("m{id}"), kind: Kind::Replica, standing: state }
+    Slot { member, incarnation, address: format!("m{id}"), kind: Kind::Replica, state }
 }
 
 fn sorted(mut row: Row) -> Row {

@@ -285,7 +285,7 @@ impl ViewModel {
             | Message::PreVote { .. }
             | Message::PreVoteAnswer { .. }
             | Message::Ask(_)
-            | Message::Standing(_)
+            | Message::Configuration(_)
             | Message::StepDown { .. }
             | Message::JoinRefused { .. }
             | Message::Diverged { .. } => true,

@@ -50,7 +50,7 @@ impl World {
             Fault::Remove if listed.is_some() && store_losses::may_remove(&self.members, &view, index) => {
                 Change::Remove { member }
             }
-            Fault::Replace if listed.is_some_and(|slot| slot.standing != SlotState::InSync) => {
+            Fault::Replace if listed.is_some_and(|slot| slot.state != SlotState::InSync) => {
                 Change::Replace { member, address: address_of(index) }
             }
             Fault::Remove | Fault::Replace if self.must_refuse(&view, fault, index, primary) => {

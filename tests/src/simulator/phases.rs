@@ -198,9 +198,9 @@ impl World {
         // A learner that may not be promoted, such as a witness beside one replica, stays a
         // learner.
         let stays = |slot: &rsm::Slot| {
-            slot.standing == SlotState::Learner && !last.with_learner_promoted(slot.member).is_well_formed()
+            slot.state == SlotState::Learner && !last.with_learner_promoted(slot.member).is_well_formed()
         };
-        let all_in_sync = last.slots.iter().all(|slot| slot.standing == SlotState::InSync || stays(slot));
+        let all_in_sync = last.slots.iter().all(|slot| slot.state == SlotState::InSync || stays(slot));
         let serving =
             self.members.iter().filter(|member| member.process.as_ref().is_some_and(|process| process.serving));
         all_in_sync

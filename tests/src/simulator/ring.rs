@@ -45,7 +45,7 @@ impl Pair {
     /// Starts the member's part in the ring with a new process.
     pub(crate) fn begin(&self, replica: &mut Core, timing: Timing, now: Micros) -> RingMember {
         let ring = RingMember::new(replica.identity(), self.memory, self.guard, replica.stored(), timing);
-        replica.step(now, Input::Guarded { upto: ring.first_bound() }, &mut Output::default());
+        replica.step(now, Input::Mirrored { upto: ring.first_bound() }, &mut Output::default());
         ring
     }
 }
@@ -97,7 +97,7 @@ impl Process {
         let words = send.into_iter().map(|(to, word)| Send { to, after: 0, message: Message::Ring(word) });
         out.send.extend(words);
         if let Some(upto) = bound {
-            self.replica.step(now, Input::Guarded { upto }, out);
+            self.replica.step(now, Input::Mirrored { upto }, out);
         }
     }
 }

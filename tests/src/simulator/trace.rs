@@ -63,7 +63,7 @@ pub(crate) fn brief(message: &Message) -> String {
         Message::Paxos(message) => write!(text, "{}", brief_paxos(message)),
         Message::Found { view } => write!(text, "Found {}", brief_view(view)),
         Message::Ask(_) => write!(text, "Ask"),
-        Message::Standing(_) => write!(text, "Standing"),
+        Message::Configuration(_) => write!(text, "Standing"),
         other => write!(text, "{other:?}"),
     };
     written.expect("a string takes everything");
@@ -94,7 +94,7 @@ fn brief_paxos(message: &paxos::Message<rsm::View>) -> String {
 /// Short form of a view: `V3 primary 2 [1=ab12cd34 2=.. 3=..(syncing)]`.
 pub(crate) fn brief_view(view: &rsm::View) -> String {
     let slots = view.slots.iter().map(|slot| {
-        let syncing = match slot.standing {
+        let syncing = match slot.state {
             rsm::SlotState::InSync => "",
             rsm::SlotState::Syncing => "(syncing)",
             rsm::SlotState::Learner => "(learner)",

@@ -70,7 +70,7 @@ impl Deletions {
         let replicas = self.replicas_to_ask(view);
         // A learner is a new member that has not caught up, so it does not raise the number of needed votes. Its vote
         // counts nevertheless, because an extent that is unneeded in an older state is never needed again.
-        let full_replicas = replicas.iter().filter(|slot| slot.standing != SlotState::Learner).count();
+        let full_replicas = replicas.iter().filter(|slot| slot.state != SlotState::Learner).count();
         let needed = full_replicas.clamp(1, VOTES);
 
         let mut votes: BTreeMap<ExtentId, usize> = extents.iter().map(|extent| (*extent, 0)).collect();

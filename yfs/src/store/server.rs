@@ -241,7 +241,7 @@ impl StoreService for Service {
             self.handle.visit(|store: &mut Store| (store.head().clone(), store.image().totals)).await?;
         let status = self.handle.status();
         let slots = || status.view.iter().flat_map(|view| &view.slots);
-        let voters = slots().filter(|slot| slot.standing != SlotState::Learner).count();
+        let voters = slots().filter(|slot| slot.state != SlotState::Learner).count();
         Some(Details {
             id: head.upgraded.as_ref().map(|upgraded| upgraded.id),
             totals,

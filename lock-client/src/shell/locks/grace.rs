@@ -6,7 +6,7 @@ use crate::core::cache::GuardKey;
 use crate::core::grace::Grace;
 use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::local_lock::LocalLock;
-use crate::shell::validity::{Loss, Standing};
+use crate::shell::validity::{Loss, GuardState};
 
 impl LockGuard {
     /// Lets the guard survive an outage that ends less than `grace` after the lease runs out. The grace period is
@@ -26,7 +26,7 @@ impl LockGuard {
 
     /// Returns whether the guard is permanently invalid.
     pub fn is_lost(&self) -> bool {
-        self.standing() == Standing::Lost
+        self.guard_state() == GuardState::Lost
     }
 
     /// Waits while the guard is suspended. If it is valid, returns immediately without sending a request.
@@ -34,26 +34,26 @@ impl LockGuard {
     /// # Errors
     /// The guard is lost.
     pub async fn confirm(&self) -> Result<(), Loss> {
-        if self.until(Standing::Valid).await { Ok(()) } else { Err(self.loss().unwrap_or(Loss::LeaseEnded)) }
+        if self.until(GuardState::Valid).await { Ok(()) } else { Err(self.loss().unwrap_or(Loss::LeaseEnded)) }
     }
 
     pub(crate) fn has_grace(&self) -> bool {
         !self.key.grace.is_none()
     }
 
-    fn standing(&self) -> Standing {
-        self.local.standing(self.key, self.is_valid())
+    fn guard_state(&self) -> GuardState {
+        self.local.guard_state(self.key, self.is_valid())
     }
 
-    pub(super) async fn until(&self, wanted: Standing) -> bool {
+    pub(super) async fn until(&self, wanted: GuardState) -> bool {
         let on_stale = |until_ns| self.local.shared().into_iter().for_each(|shared| shared.on_stale(until_ns));
-        Standing::until(wanted, (self.local.lease(), self.key.grace), || self.standing(), on_stale).await
+        GuardState::until(wanted, (self.local.lease(), self.key.grace), || self.guard_state(), on_stale).await
     }
 }
 
 impl LocalLock {
-    pub(super) fn standing(&self, guard: GuardKey, is_valid: bool) -> Standing {
-        Standing::of(guard.grace, is_valid, || {
+    pub(super) fn guard_state(&self, guard: GuardKey, is_valid: bool) -> GuardState {
+        GuardState::of(guard.grace, is_valid, || {
             let lease = self.lease();
             self.is_inherited() || self.is_forced(guard.token) || lease.has_lost(guard.term, guard.grace, lease.term())
         })

@@ -19,7 +19,7 @@ use crate::shell::connection::line::Service;
 use crate::shell::locks::local_lock::{LocalLock, Reply};
 use crate::shell::shared::Shared;
 use crate::shell::sync::atomic::Ordering;
-use crate::shell::validity::{Loss, Standing, Validity};
+use crate::shell::validity::{Loss, GuardState, Validity};
 
 /// Holds a lock until the guard is dropped or lost.
 ///
@@ -261,7 +261,7 @@ impl LockGuard {
     /// Stop writing, then drop the guard. After a forced release, the lock is blocked for all clients until the guard
     /// is dropped, for at most one lease.
     pub async fn lost(&self) {
-        self.until(Standing::Lost).await;
+        self.until(GuardState::Lost).await;
     }
 }
 

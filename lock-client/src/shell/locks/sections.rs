@@ -10,7 +10,7 @@ use lock_protocol::{LockName, Mode};
 use crate::core::cache::{CachedLock, GuardKey};
 use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::local_lock::LocalLock;
-use crate::shell::validity::Standing;
+use crate::shell::validity::GuardState;
 
 /// Identifies one lock of one session, while a critical section runs under it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,7 +101,7 @@ impl BlockedLock {
         let (graced, plain) = (list.running.iter(), list.running.iter().find(|key| key.grace.is_none()));
         let keys: Vec<_> = graced.filter(|key| !key.grace.is_none()).chain(plain).copied().collect();
         drop(list);
-        keys.into_iter().any(|key| self.0.standing(key, !self.0.valid_for(key).is_zero()) == Standing::Lost)
+        keys.into_iter().any(|key| self.0.guard_state(key, !self.0.valid_for(key).is_zero()) == GuardState::Lost)
     }
 
     /// Whether a stale critical section conflicts with this mode. A section does not count after a forced release.

@@ -13,7 +13,7 @@ use crate::error::AcquireError;
 use crate::shell::connection::cluster::ClusterIdentity;
 use crate::shell::permits::PermitTable;
 use crate::shell::sync::Mutex;
-use crate::shell::validity::{self, Loss, Standing, Validity};
+use crate::shell::validity::{self, Loss, GuardState, Validity};
 
 /// An acquire that the client knows. Its drop releases the permit.
 #[derive(Debug)]
@@ -166,19 +166,19 @@ impl HeldPermit {
         }
     }
 
-    pub(crate) fn standing(&self) -> Standing {
-        Standing::of(self.grace, self.is_valid(), || {
+    pub(crate) fn guard_state(&self) -> GuardState {
+        GuardState::of(self.grace, self.is_valid(), || {
             let lease = &self.request.table.shared.lease;
             let has_lost = lease.origin.is_forked() || lease.has_lost(self.term, self.grace, lease.term());
             has_lost || self.request.is(&PermitState::Forced)
         })
     }
 
-    /// See [`Standing::until`].
-    pub(crate) async fn until(&self, wanted: Standing) -> bool {
+    /// See [`GuardState::until`].
+    pub(crate) async fn until(&self, wanted: GuardState) -> bool {
         let shared = &self.request.table.shared;
         let on_stale = |until_ns| shared.on_stale(until_ns);
-        Standing::until(wanted, (&shared.lease, self.grace), || self.standing(), on_stale).await
+        GuardState::until(wanted, (&shared.lease, self.grace), || self.guard_state(), on_stale).await
     }
 
     /// How long the permit is valid from now on, whatever earlier calls have returned. If `promises` is

@@ -13,7 +13,7 @@
 use lock_protocol::history::{Impact, Outage};
 use serde::{Deserialize, Serialize};
 
-use super::{Moment, Standing};
+use super::{Moment, ObservedRole};
 
 /// Shortest outage. In a quiet cluster, a failover is shorter, also from a primary that hangs.
 const OUTAGE_MIN_MS: u64 = 1000;
@@ -94,14 +94,14 @@ impl OutageDetector {
     }
 
     /// Called several times a second. Returns an outage if this member has stayed the primary during it.
-    pub(crate) fn sample(&mut self, standing: Standing, progress: Progress, at: Clocks) -> Option<Outage> {
+    pub(crate) fn sample(&mut self, role: ObservedRole, progress: Progress, at: Clocks) -> Option<Outage> {
         let now = Sample { at, progress };
         let previous_ms = self.sampled_ms.replace(at.monotonic_ms);
         if previous_ms.is_some_and(|previous_ms| at.monotonic_ms.abs_diff(previous_ms) >= OUTAGE_MIN_MS) {
             self.doubt_until_ms = Some(at.monotonic_ms + DOUBT_MS);
             self.resumed = None;
         }
-        if standing == Standing::Behind {
+        if role == ObservedRole::Behind {
             self.resumed = None;
             return None;
         }
@@ -111,7 +111,7 @@ impl OutageDetector {
         }
         let end = self.resumed.take().unwrap_or(now);
         let before = self.served.replace(now)?;
-        if standing != Standing::Primary {
+        if role != ObservedRole::Primary {
             return None;
         }
         // Clients can have ended their sessions in the first ops after the outage, so the earlier sessions count.
@@ -157,7 +157,7 @@ fn impact(duration_ms: u64, shortest_lease_ms: Option<u64>) -> Impact {
 
 #[cfg(test)]
 mod tests {
-    use super::Standing::{Backup, Behind, Primary};
+    use super::ObservedRole::{Backup, Behind, Primary};
     use super::*;
 
     /// A member whose clocks begin at 0.
@@ -169,8 +169,8 @@ mod tests {
     }
 
     impl Member {
-        /// It has had this standing for 10 s. The cluster has a session with the default lease, or none.
-        fn new(standing: Standing, has_session: bool) -> Member {
+        /// It has had this role for 10 s. The cluster has a session with the default lease, or none.
+        fn new(role: ObservedRole, has_session: bool) -> Member {
             let now = Clocks { monotonic_ms: 0, real_ms: 0 };
             let progress = Progress {
                 moment: Moment { op: 1, service_us: 0 },
@@ -179,7 +179,7 @@ mod tests {
                 tick_cap_ms: 1500,
             };
             let mut member = Member { detector: OutageDetector::new(None, now), now, progress, outages: Vec::new() };
-            member.run(standing, 10_000);
+            member.run(role, 10_000);
             member
         }
 
@@ -192,11 +192,11 @@ mod tests {
             self.progress.moment.service_us += self.progress.oldest_session_op.map_or(0, |_| ms * 1000);
         }
 
-        fn run(&mut self, standing: Standing, ms: u64) {
+        fn run(&mut self, role: ObservedRole, ms: u64) {
             for _ in 0..ms / 100 {
                 self.pause(100);
-                self.tick(if standing == Behind { 0 } else { 100 });
-                self.outages.extend(self.detector.sample(standing, self.progress, self.now));
+                self.tick(if role == Behind { 0 } else { 100 });
+                self.outages.extend(self.detector.sample(role, self.progress, self.now));
             }
         }
 

@@ -24,7 +24,7 @@ const SETTLE_MS: u64 = 2000;
 
 /// What a member knows about its place in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum ObservedRole {
     /// It serves, so its ops are new.
     Primary,
     /// It has caught up since its start, and hears a serving primary.
@@ -82,8 +82,8 @@ impl Sampler {
 
     /// Returns the uses since the previous sample. Returns an empty span when a gap ends, and `None`
     /// while the member cannot tell when ops happened.
-    pub(crate) fn sample(&mut self, machine: &mut Machine, standing: Standing, now_ms: u64) -> Option<Batch> {
-        let batch = if standing == Standing::Behind { None } else { self.take(machine, standing, now_ms) };
+    pub(crate) fn sample(&mut self, machine: &mut Machine, role: ObservedRole, now_ms: u64) -> Option<Batch> {
+        let batch = if role == ObservedRole::Behind { None } else { self.take(machine, role, now_ms) };
 
         // The machine has no clock, so it gets the threshold for long uses as a limit on the op at which they began.
         // The limit applies until the next sample, so it looks one interval ahead.
@@ -95,7 +95,7 @@ impl Sampler {
 
     /// [`Sampler::sample`] for a member that is not behind. Takes the ended uses from the machine even in a gap, and
     /// discards them then.
-    fn take(&mut self, machine: &mut Machine, standing: Standing, now_ms: u64) -> Option<Batch> {
+    fn take(&mut self, machine: &mut Machine, role: ObservedRole, now_ms: u64) -> Option<Batch> {
         let (uses, dropped) = machine.take_uses();
         let now = machine.moment();
         let offset_ms = offset_ms(now, now_ms);
@@ -105,7 +105,7 @@ impl Sampler {
         // `settled_ms` is the time from which the member records. After a gap, a backup may still execute old ops, so
         // it waits for `SETTLE_MS`. A primary needs no wait, and neither does a backup at its first sample, because it
         // has just caught up.
-        let settled_ms = if standing == Standing::Primary || self.previous.is_none() {
+        let settled_ms = if role == ObservedRole::Primary || self.previous.is_none() {
             0
         } else if let Some(previous) = unbroken {
             previous.settled_ms

@@ -86,7 +86,7 @@ fn merge(slots: &mut Vec<Slot>, stored: &[Slot]) -> Vec<usize> {
             slots[index].incarnation = Incarnation::before_restore(lists);
         }
         // Two stored members can match one slot, one by its address and one by its id.
-        if old.standing != SlotState::Learner && !voters.contains(&index) {
+        if old.state != SlotState::Learner && !voters.contains(&index) {
             voters.push(index);
         }
     }
@@ -135,7 +135,7 @@ fn list_lacks_majority(view: &View, byte: usize, length: u8) -> bool {
 }
 
 fn learners(view: &View) -> impl Iterator<Item = &Slot> {
-    view.slots.iter().filter(|slot| slot.standing == SlotState::Learner)
+    view.slots.iter().filter(|slot| slot.state == SlotState::Learner)
 }
 
 #[cfg(test)]
@@ -148,9 +148,9 @@ mod tests {
         ids.iter().map(|id| Slot::before_restore(MemberId(*id), format!("host-{id}:1"), Kind::Replica)).collect()
     }
 
-    fn with(mut slots: Vec<Slot>, ids: &[u64], standing: SlotState) -> Vec<Slot> {
+    fn with(mut slots: Vec<Slot>, ids: &[u64], state: SlotState) -> Vec<Slot> {
         for slot in slots.iter_mut().filter(|slot| ids.contains(&slot.member.0)) {
-            (slot.incarnation, slot.standing) = (Incarnation(7), standing);
+            (slot.incarnation, slot.state) = (Incarnation(7), state);
         }
         slots
     }

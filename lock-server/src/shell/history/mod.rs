@@ -24,7 +24,7 @@ use rsm::{Handle, Kind, SlotState};
 use tokio::sync::Semaphore;
 use tokio::time::MissedTickBehavior;
 
-use crate::core::history::{SAMPLE_INTERVAL_MS, Sampler, Standing};
+use crate::core::history::{SAMPLE_INTERVAL_MS, Sampler, ObservedRole};
 use crate::core::machine::Machine;
 use crate::shell::application::LockApplication;
 use crate::shell::options::history::HistorySettings;
@@ -118,8 +118,8 @@ impl History {
 
 impl Recording {
     /// Passes the ended uses to the writer. Never waits.
-    pub(crate) fn sample(&mut self, machine: &mut Machine, standing: Standing) {
-        let Some(batch) = self.sampler.sample(machine, standing, now_ms()) else { return };
+    pub(crate) fn sample(&mut self, machine: &mut Machine, role: ObservedRole) {
+        let Some(batch) = self.sampler.sample(machine, role, now_ms()) else { return };
         let records = batch.uses.len() as u64 + batch.dropped.count;
         if self.history.writer.try_send(Message::Batch(batch)).is_err() {
             self.history.counts.failed.fetch_add(records, Ordering::Relaxed);
@@ -131,7 +131,7 @@ impl Recording {
 pub(crate) async fn sample(handle: &Handle) {
     let status = handle.status();
     let slot = status.view.as_ref().and_then(|view| view.slot(handle.member()));
-    let is_in_sync = slot.is_some_and(|slot| slot.kind == Kind::Replica && slot.standing == SlotState::InSync);
+    let is_in_sync = slot.is_some_and(|slot| slot.kind == Kind::Replica && slot.state == SlotState::InSync);
     let is_following = is_in_sync && status.serving && handle.has_caught_up() && status.executed_op >= status.commit_op;
     let is_in_contact = handle.is_in_contact();
     handle

@@ -7,7 +7,7 @@ use lock_protocol::history::Outage;
 
 use super::writer::Message;
 use super::{History, files, now_ms};
-use crate::core::history::{Clocks, OutageDetector, Standing};
+use crate::core::history::{Clocks, OutageDetector, ObservedRole};
 use crate::core::machine::Machine;
 use crate::shell::metrics::Counters;
 
@@ -32,11 +32,11 @@ impl OutageReporter {
         }
     }
 
-    pub(crate) fn sample(&mut self, machine: &Machine, standing: Standing) {
-        if let Some(outage) = self.detector.sample(standing, machine.progress(), clocks(self.began)) {
+    pub(crate) fn sample(&mut self, machine: &Machine, role: ObservedRole) {
+        if let Some(outage) = self.detector.sample(role, machine.progress(), clocks(self.began)) {
             self.report(outage);
         }
-        if let Some(served) = self.detector.served().filter(|_| standing != Standing::Behind) {
+        if let Some(served) = self.detector.served().filter(|_| role != ObservedRole::Behind) {
             self.write(Message::Served(served));
         }
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use lock_protocol::{LockServiceClient, MemberStatus};
-use rsm_service::{DataDir, Processes, StopSignals, endpoints, free_ports, is_in_memory, own_folder, shell};
+use rsm_service::{DataDir, Processes, StopSignals, endpoints, free_ports, is_in_memory, own_directory, shell};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use wire::{Endpoint, Hello, Role};
@@ -278,7 +278,7 @@ impl Cluster {
         }
 
         // The user can paste the whole text into a shell, which runs these commands. All other lines are comments.
-        if let Some(directory) = own_folder() {
+        if let Some(directory) = own_directory() {
             if !directory.join("lockctl").exists() {
                 text += "# build lockctl first: cargo build --release --bin lockctl\n";
             }

@@ -19,7 +19,7 @@ use std::str::FromStr;
 use clap::Args;
 use rsm::{Kind, MemberId, NodeSettings};
 use rsm_service::certificates::{Authority, Holder};
-use rsm_service::{MemberList, client_name, create_private_file, create_private_folder, path};
+use rsm_service::{MemberList, client_name, create_private_file, create_private_directory, path};
 use wire::Endpoint;
 use wire::credentials::Credentials;
 use wire::input::read_text;
@@ -381,7 +381,7 @@ fn create_missing(directories: Vec<Directory>) -> Result<String, String> {
         let description = if path.exists() {
             kept(&path, &files)
         } else {
-            create_private_folder(&path, &files).map_err(impossible(&path))?;
+            create_private_directory(&path, &files).map_err(impossible(&path))?;
             advice
         };
         lines += &format!("{}: {description}\n", path.display());

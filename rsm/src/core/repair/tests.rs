@@ -41,7 +41,7 @@ fn damaged(member: u64, entries: Vec<Entry>, last_lost: u64) -> Damaged {
         incarnation: Incarnation(u128::from(member)),
         address: format!("m{member}"),
         kind: Kind::Replica,
-        standing: SlotState::InSync,
+        state: SlotState::InSync,
     };
     let slots = (1..=3).map(slot).collect();
     let view = View { number: 1, parent: 0, cluster: ClusterId(7), primary: MemberId(1), slots };

@@ -86,7 +86,7 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn assert_may_propose(last: &View, next: &View) {
         let missing = |from: &View, to: &View| from.slots.iter().filter(|slot| to.slot(slot.member).is_none()).count();
         require(missing(last, next) + missing(next, last) <= 1, "S12: a view adds or removes at most one member");
-        let mut in_sync = next.slots.iter().filter(|slot| slot.standing == SlotState::InSync);
+        let mut in_sync = next.slots.iter().filter(|slot| slot.state == SlotState::InSync);
         let were_listed = in_sync.all(|slot| last.lists(slot.member, slot.incarnation));
         require(were_listed, "S7: a new incarnation is not in sync at once");
     }
@@ -130,7 +130,7 @@ impl<M: StateMachine> Replica<M> {
         debug_require(next.in_sync().count() >= next.majority(), "S6: a majority stays in sync");
         for slot in &next.slots {
             let was_in_sync = last.is_in_sync(slot.member, slot.incarnation);
-            let is_in_sync = slot.standing == SlotState::InSync;
+            let is_in_sync = slot.state == SlotState::InSync;
             if was_in_sync {
                 debug_require(is_in_sync, "S6: a store stays in sync as long as it is listed");
             } else if is_in_sync {

@@ -89,7 +89,7 @@ impl<M: StateMachine> Replica<M> {
             return self.send_last_view(from.member, out);
         }
         let own = self.settings.founding.clone();
-        self.send(from.member, Message::Standing(own), out);
+        self.send(from.member, Message::Configuration(own), out);
         self.on_configuration(now, from, theirs, out);
     }
 
@@ -138,7 +138,7 @@ impl<M: StateMachine> Replica<M> {
                 *incarnation
             };
             let address = address.clone();
-            slots.push(Slot { member: *member, incarnation, address, kind: *kind, standing: SlotState::InSync });
+            slots.push(Slot { member: *member, incarnation, address, kind: *kind, state: SlotState::InSync });
         }
         Some(slots)
     }

@@ -42,7 +42,7 @@ fn reached_with(
     view: &View,
     acknowledged: impl Fn(MemberId) -> Viewstamp,
 ) -> Option<Viewstamp> {
-    let counted = view.slots.iter().filter(|slot| slot.standing == SlotState::InSync || slot.standing == also_counts);
+    let counted = view.slots.iter().filter(|slot| slot.state == SlotState::InSync || slot.state == also_counts);
     reached_by(view.majority(), counted.map(|slot| acknowledged(slot.member)))
 }
 

@@ -146,7 +146,7 @@ impl<M: StateMachine> Replica<M> {
             Input::Durable { token } => self.on_durable(now, token, out),
             Input::Unreachable { member, incarnation } => self.on_unreachable(now, member, incarnation, out),
             Input::HandOver { to } => self.on_hand_over(now, to, out),
-            Input::Guarded { upto } => self.on_mirrored(now, upto, out),
+            Input::Mirrored { upto } => self.on_mirrored(now, upto, out),
             Input::Change { tag, change } => self.on_change(now, tag, change, out),
             Input::NoRoom { viewstamp } => self.on_no_room(now, viewstamp, out),
             Input::Damaged { damage } => self.on_damaged(damage, out),
@@ -226,7 +226,7 @@ impl<M: StateMachine> Replica<M> {
         match message {
             Message::Paxos(message) => self.on_paxos(now, from, message, out),
             Message::Ask(theirs) => self.on_ask(now, from, theirs, out),
-            Message::Standing(theirs) => self.on_configuration(now, from, theirs, out),
+            Message::Configuration(theirs) => self.on_configuration(now, from, theirs, out),
             Message::Found { view } => self.on_first_view(from, view, out),
             Message::FoundStored { hash } => self.on_first_view_stored(now, from, hash, out),
             Message::Join { address, kind } => self.on_join(now, from, address, kind, out),

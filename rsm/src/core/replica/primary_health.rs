@@ -51,7 +51,7 @@ impl<M: StateMachine> Replica<M> {
     /// must not give up the view.
     pub(super) fn note_syncing_progress(&mut self, now: Micros, from: MemberId) {
         let (Some(view), Role::Primary(primary)) = (self.view(), &self.role) else { return };
-        let is_syncing = view.slot(from).is_some_and(|slot| slot.standing == SlotState::Syncing);
+        let is_syncing = view.slot(from).is_some_and(|slot| slot.state == SlotState::Syncing);
         if !is_syncing {
             return;
         }

@@ -93,7 +93,7 @@ pub(super) fn releasable(
     acknowledged: impl Fn(MemberId) -> Viewstamp,
 ) -> Option<Viewstamp> {
     let replicas = || view.voters().filter(|slot| slot.kind == Kind::Replica);
-    if replicas().any(|slot| slot.standing != SlotState::InSync) {
+    if replicas().any(|slot| slot.state != SlotState::InSync) {
         return None;
     }
     let held = reached_by(view.majority(), replicas().map(|slot| acknowledged(slot.member)))?;
@@ -117,7 +117,7 @@ mod tests {
             incarnation: Incarnation(id.into()),
             address: String::new(),
             kind: *kind,
-            standing: *state,
+            state: *state,
         });
         View { number: 3, parent: 0, cluster: ClusterId(1), primary: MemberId(1), slots: slots.collect() }
     }

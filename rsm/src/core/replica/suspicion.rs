@@ -180,7 +180,7 @@ impl<M: StateMachine> Replica<M> {
     /// barrier is the first entry of the view, and a log has no gaps. So it is enough to hold any
     /// entry of the view.
     fn is_ready(&self) -> bool {
-        let syncing = self.own_slot().is_some_and(|slot| slot.standing == SlotState::Syncing);
+        let syncing = self.own_slot().is_some_and(|slot| slot.state == SlotState::Syncing);
         let holds_barrier = self.log.held().view == self.view_number();
         matches!(self.role, Role::Backup(_)) && syncing && holds_barrier
     }
@@ -251,7 +251,7 @@ impl<M: StateMachine> Replica<M> {
             let has_answered = slot.member == me || candidacy.answers.contains_key(&slot.member);
             // After an operator has replaced a member, its slot has no store that could answer until the new one joins.
             let has_store = slot.incarnation != Incarnation::NONE;
-            match slot.standing {
+            match slot.state {
                 SlotState::InSync if has_answered => in_sync_answers += 1,
                 SlotState::Syncing if has_store && !has_answered => awaits_syncing_member = true,
                 _ => {}
@@ -433,11 +433,11 @@ impl<M: StateMachine> Replica<M> {
 /// S5: whether the member is a replica that is in sync in the next view, which promotes these members.
 fn can_be_next_primary(view: &View, member: MemberId, promoted: &[MemberId]) -> bool {
     let Some(slot) = view.slot(member) else { return false };
-    slot.kind == Kind::Replica && (slot.standing == SlotState::InSync || promoted.contains(&member))
+    slot.kind == Kind::Replica && (slot.state == SlotState::InSync || promoted.contains(&member))
 }
 
 /// S7: the syncing members that have caught up.
 fn ready_newcomers(view: &View, answers: &BTreeMap<MemberId, PreVote>) -> Vec<MemberId> {
-    let catches_up = |member: &MemberId| view.slot(*member).is_some_and(|slot| slot.standing == SlotState::Syncing);
+    let catches_up = |member: &MemberId| view.slot(*member).is_some_and(|slot| slot.state == SlotState::Syncing);
     answers.iter().filter(|(member, answer)| answer.ready && catches_up(member)).map(|(member, _)| *member).collect()
 }

@@ -65,7 +65,7 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn on_report(&mut self, now: Micros, from: MemberId, last: Viewstamp, out: &mut Output) {
         // S4: only in-sync members count. A new store may lack what its member has acknowledged before.
         let Some(view) = self.view() else { return };
-        if !view.slot(from).is_some_and(|slot| slot.standing == crate::SlotState::InSync) {
+        if !view.slot(from).is_some_and(|slot| slot.state == crate::SlotState::InSync) {
             return;
         }
 

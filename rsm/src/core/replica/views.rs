@@ -355,7 +355,7 @@ impl<M: StateMachine> Replica<M> {
         let lag_max = self.stall_timeout();
 
         let mut promotable = Vec::new();
-        for slot in view.slots.iter().filter(|slot| slot.standing == state) {
+        for slot in view.slots.iter().filter(|slot| slot.state == state) {
             let Some(progress) = primary.progress.get(&slot.member) else { continue };
             if progress.acked < barrier {
                 continue;

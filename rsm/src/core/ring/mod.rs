@@ -408,7 +408,7 @@ impl RingMember {
 /// among them.
 fn eligible_in(view: &View, me: Identity) -> BTreeMap<MemberId, Incarnation> {
     let is_eligible = |slot: &&crate::Slot| {
-        slot.kind == Kind::Replica && slot.standing != SlotState::Learner && slot.incarnation != Incarnation::NONE
+        slot.kind == Kind::Replica && slot.state != SlotState::Learner && slot.incarnation != Incarnation::NONE
     };
     let eligible: BTreeMap<_, _> =
         view.slots.iter().filter(is_eligible).map(|slot| (slot.member, slot.incarnation)).collect();

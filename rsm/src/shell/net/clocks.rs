@@ -60,7 +60,7 @@ pub(super) struct Readings {
 }
 
 /// This host's time in µs since 1970, or 0 before that.
-pub(crate) fn time_of_day_us() -> u64 {
+pub(crate) fn wall_clock_us() -> u64 {
     u64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_micros()).unwrap_or(u64::MAX)
 }
 
@@ -69,7 +69,7 @@ impl PeerClock {
     pub(super) fn readings(&self) -> Readings {
         // The echo is read first, so that the time is not earlier than its arrival.
         let echo_us = self.last_us.load(Ordering::Acquire);
-        let time_us = time_of_day_us();
+        let time_us = wall_clock_us();
         let mut sent_us = self.sent_us.lock();
         let (lowest, highest) = sent_us.unwrap_or((time_us, time_us));
         *sent_us = Some((lowest.min(time_us), highest.max(time_us)));
@@ -94,7 +94,7 @@ impl PeerClock {
         if before_us / MEASURE_INTERVAL_US != time_us / MEASURE_INTERVAL_US {
             let arrived = Instant::now();
             *self.last_arrived.lock() = Some(arrived);
-            let round_trip_us = time_of_day_us().checked_sub(echo_us);
+            let round_trip_us = wall_clock_us().checked_sub(echo_us);
             *self.measurement.lock() = round_trip_us
                 .filter(|round_trip_us| *round_trip_us <= ROUND_TRIP_MAX_US)
                 .map(|round_trip_us| Measurement { time_us, round_trip_us, arrived });
@@ -111,7 +111,7 @@ impl PeerClock {
     fn offset(&self) -> Option<Offset> {
         let Measurement { time_us, round_trip_us, arrived } = (*self.measurement.lock())?;
         // The own clock is read between two looks at the age, so a pause of this thread only widens the bounds.
-        let (age_before, own_us, age_after) = (arrived.elapsed(), time_of_day_us(), arrived.elapsed());
+        let (age_before, own_us, age_after) = (arrived.elapsed(), wall_clock_us(), arrived.elapsed());
         let offset_at = |age: Duration| i128::from(time_us) + age.as_micros().cast_signed() - i128::from(own_us);
         (age_after <= MEASUREMENT_MAX_AGE)
             .then(|| Offset { min_us: offset_at(age_before), max_us: offset_at(age_after) + i128::from(round_trip_us) })
@@ -127,7 +127,7 @@ impl Clocks {
     pub(crate) fn majority_time_us(&self, view: &View, own: MemberId) -> u64 {
         let clocks = self.0.lock();
         let reading = |member| match member == own {
-            true => Some((Duration::ZERO, time_of_day_us())),
+            true => Some((Duration::ZERO, wall_clock_us())),
             false => clocks.get(&member).and_then(|clock| clock.reading()),
         };
         let readings = view.voters().filter_map(|slot| reading(slot.member)).collect();
@@ -170,7 +170,7 @@ impl Handle {
     /// and the clocks of a majority agree on another one.
     pub fn agreed_time(&self) -> Duration {
         let correction_us = self.compare_clocks().and_then(|clocks| clocks.correction_us).unwrap_or(0);
-        let time_us = (i128::from(time_of_day_us()) + correction_us).max(0);
+        let time_us = (i128::from(wall_clock_us()) + correction_us).max(0);
         Duration::from_micros(u64::try_from(time_us).unwrap_or(u64::MAX))
     }
 }
@@ -208,7 +208,7 @@ mod tests {
     fn a_delay_in_either_direction_leaves_the_true_offset_within_the_bounds() {
         for (there_s, back_s) in [(0, 0), (4, 0), (0, 4), (3, 3), (60, 0), (0, 60)] {
             for ahead_s in [0, 600] {
-                let (clock, read_us) = (PeerClock::default(), time_of_day_us() - back_s * SECOND_US);
+                let (clock, read_us) = (PeerClock::default(), wall_clock_us() - back_s * SECOND_US);
                 let (time_us, echo_us) = (read_us + ahead_s * SECOND_US, read_us - there_s * SECOND_US);
                 clock.note(&Readings { time_us, echo_us });
                 match clock.offset() {

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
 
 use super::ReplicaThread;
-use crate::shell::net::clocks::time_of_day_us;
+use crate::shell::net::clocks::wall_clock_us;
 use crate::shell::storage::store::RecordStore;
 use crate::{Input, Micros, Record};
 
@@ -65,7 +65,7 @@ impl<S: RecordStore> ReplicaThread<S> {
         let Some(number) = self.replica.served_view() else { return };
         let is_first = number > self.state.opened_view;
         // The wall-clock time, because the monotonic clock stands still while a virtual machine is suspended.
-        let now_us = time_of_day_us();
+        let now_us = wall_clock_us();
         if !is_first && now_us.abs_diff(self.state.asked_at_us) < ASK_INTERVAL_US {
             return;
         }

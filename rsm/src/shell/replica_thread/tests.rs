@@ -130,7 +130,7 @@ fn slots() -> Vec<Slot> {
         incarnation: Incarnation(u128::from(member)),
         address: format!("a:{member}"),
         kind: Kind::Replica,
-        standing: SlotState::InSync,
+        state: SlotState::InSync,
     };
     vec![slot(1), slot(2)]
 }

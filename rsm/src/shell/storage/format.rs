@@ -306,7 +306,7 @@ mod tests {
             incarnation: Incarnation(5),
             address: "a:1".into(),
             kind: Kind::Replica,
-            standing: SlotState::InSync,
+            state: SlotState::InSync,
         };
         let view = View { number: 1, parent: 0, cluster: ClusterId(9), primary: MemberId(1), slots: vec![slot] };
         Control { founding: Some(view), config: None }

@@ -407,7 +407,7 @@ mod tests {
             incarnation: crate::Incarnation(1),
             address: String::new(),
             kind: Kind::Replica,
-            standing: crate::SlotState::InSync,
+            state: crate::SlotState::InSync,
         };
         let view = View { number: 1, parent: 0, cluster: ClusterId(1), primary: MemberId(1), slots: vec![slot] };
         let state = vec![7; CHUNK_MAX_BYTES + 3];

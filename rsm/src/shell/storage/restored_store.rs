@@ -146,7 +146,7 @@ fn content_of(dir: &Path) -> Vec<OsString> {
 
 fn first_view(own: Identity, address: String, cluster: ClusterId, learners: &[Slot]) -> View {
     let Identity { member, incarnation } = own;
-    let mut slots = vec![Slot { member, incarnation, address, kind: Kind::Replica, standing: SlotState::InSync }];
+    let mut slots = vec![Slot { member, incarnation, address, kind: Kind::Replica, state: SlotState::InSync }];
     slots.extend(learners.iter().filter(|slot| slot.member != member).cloned());
     slots.sort_by_key(|slot| slot.member);
     View { number: 1, parent: 0, cluster, primary: own.member, slots }

@@ -49,9 +49,9 @@ impl Invariants {
             match parent.slot(new.member) {
                 None => self.counters.hit("members added"),
                 Some(old) if old.incarnation != new.incarnation => self.counters.hit("members replaced"),
-                Some(old) if old.standing != new.standing && new.standing == SlotState::InSync => {
+                Some(old) if old.state != new.state && new.state == SlotState::InSync => {
                     promoted += 1;
-                    if old.standing == SlotState::Learner {
+                    if old.state == SlotState::Learner {
                         self.counters.hit("learners promoted");
                     }
                 }

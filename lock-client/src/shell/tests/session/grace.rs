@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::shell::locks::sections::RunningSection;
-use crate::shell::validity::{Loss, Standing};
+use crate::shell::validity::{Loss, GuardState};
 
 const GRACE: Duration = Duration::from_secs(60);
 
@@ -171,11 +171,11 @@ fn c14_a_permit_is_valid_again_unless_an_operator_has_taken_it() {
         let mut permit = script.permit();
         permit.set_outage_grace(GRACE);
         script.suspend_for(1_000);
-        assert_eq!(permit.standing(), Standing::Suspended);
+        assert_eq!(permit.guard_state(), GuardState::Suspended);
         script.resume(Vec::new());
-        assert_eq!(permit.standing(), Standing::Valid);
+        assert_eq!(permit.guard_state(), GuardState::Valid);
         script.suspend_for(1_000);
         script.resume(vec![Notice::PermitForced { name: name(), acquire: RequestNumber(1) }]);
-        assert_eq!((permit.standing(), permit.loss()), (Standing::Lost, Some(Loss::Forced)));
+        assert_eq!((permit.guard_state(), permit.loss()), (GuardState::Lost, Some(Loss::Forced)));
     });
 }

@@ -26,7 +26,7 @@ impl Script {
     }
 
     /// The wall-clock time steps forward, and the session resumes within 3 s.
-    fn step_time_of_day(&mut self) {
+    fn step_wall_clock(&mut self) {
         self.now.real_ns += 9_000 * MS;
         self.run_renewed(3_000);
         assert!(self.is_told(SessionEvent::Resumed) && !self.is_valid('a'));
@@ -52,7 +52,7 @@ fn l28_after_a_step_of_the_time_of_day_a_lock_in_use_is_kept_for_the_reported_ti
         script.promise();
         script.acquire(Shared, 'b');
         script.notices(revoke(5));
-        script.step_time_of_day();
+        script.step_wall_clock();
         script.run_renewed(5_900);
         assert!(script.keeps_lock() && !script.has('b'));
         script.run_renewed(200);
@@ -68,7 +68,7 @@ fn l28_after_a_step_of_the_time_of_day_a_lock_is_released_when_its_last_guard_is
         script.drop_guards('a');
         script.acquire(Shared, 'a');
         script.acquire(Shared, 'b');
-        script.step_time_of_day();
+        script.step_wall_clock();
         script.drop_guards('a');
         assert!(script.keeps_lock());
         script.drop_guards('b');
@@ -80,7 +80,7 @@ fn l28_after_a_step_of_the_time_of_day_a_lock_is_released_when_its_last_guard_is
 fn l28_a_forced_end_after_a_step_of_the_time_of_day_is_confirmed_when_the_guard_is_dropped() {
     script(|mut script| {
         script.promise();
-        script.step_time_of_day();
+        script.step_wall_clock();
         script.notices(vec![Notice::Forced { name: name(), token: FencingToken(5) }]);
         assert!(script.keeps_lock());
         script.drop_guards('a');

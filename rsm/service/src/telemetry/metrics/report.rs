@@ -193,7 +193,7 @@ fn view_number(status: &Status) -> u64 {
 fn members(handle: &Handle, status: &Status, watch: &MemberWatch) -> [(&'static str, usize); 4] {
     let unreachable = watch.unreachable(handle, status);
     let slots = || status.view.iter().flat_map(|view| &view.slots).filter(|slot| !unreachable.contains(&slot.member));
-    let count = |standing| slots().filter(|slot| slot.standing == standing).count();
+    let count = |state| slots().filter(|slot| slot.state == state).count();
     [
         ("in_sync", count(SlotState::InSync)),
         ("syncing", count(SlotState::Syncing)),

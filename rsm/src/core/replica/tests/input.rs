@@ -93,5 +93,5 @@ fn a_message_of_another_cluster_is_ignored() {
     script.step(2, Input::Message { cluster: ClusterId(77), from, message });
     script.run(1000);
     assert_eq!(script.view(2).number, 1);
-    assert_eq!(script.view(2).slots[0].standing, SlotState::InSync);
+    assert_eq!(script.view(2).slots[0].state, SlotState::InSync);
 }

@@ -27,7 +27,7 @@ fn refusal(answer: Result<u64, ChangeError>) -> String {
 
 fn slot_state(script: &Script, id: u64) -> Option<SlotState> {
     let view = script.view(script.primary().expect("a member serves"));
-    view.slot(MemberId(id)).map(|slot| slot.standing)
+    view.slot(MemberId(id)).map(|slot| slot.state)
 }
 
 #[test]

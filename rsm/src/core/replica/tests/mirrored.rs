@@ -4,7 +4,7 @@ use super::script::Script;
 use crate::{Identity, Incarnation, Input, MemberId, Message, SlotState, Viewstamp};
 
 fn mirror(script: &mut Script, id: u64, upto: Option<Viewstamp>) {
-    script.step(id, Input::Guarded { upto });
+    script.step(id, Input::Mirrored { upto });
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn s14_a_new_store_without_a_mirror_is_not_ready() {
     mirror(&mut script, 3, Some(Viewstamp::default()));
     let syncing = |script: &Script| {
         let slot = script.members[&3].view().and_then(|view| view.slot(MemberId(3)));
-        slot.is_some_and(|slot| slot.incarnation == Incarnation(103) && slot.standing == SlotState::Syncing)
+        slot.is_some_and(|slot| slot.incarnation == Incarnation(103) && slot.state == SlotState::Syncing)
     };
     script.run_until("it is listed", syncing);
     script.run_until("it has all", |script| script.members[&3].log_viewstamps() == script.members[&1].log_viewstamps());

@@ -119,7 +119,7 @@ fn s7_a_syncing_member_with_the_barrier_in_a_snapshot_is_ready() {
     script.lose_store(3);
     script.run(1500);
     script.start(3);
-    script.step(3, Input::Guarded { upto: Some(Viewstamp::default()) });
+    script.step(3, Input::Mirrored { upto: Some(Viewstamp::default()) });
     let is_listed = |script: &Script| script.view(1).lists(MemberId(3), Incarnation(103));
     script.run_until("it is listed", is_listed);
     script.isolate(3);
@@ -132,7 +132,7 @@ fn s7_a_syncing_member_with_the_barrier_in_a_snapshot_is_ready() {
     script.heal();
     script.run_until("it has a snapshot", |script| script.members[&3].newest_snapshot().is_some());
     script.isolate(3);
-    script.step(3, Input::Guarded { upto: None });
+    script.step(3, Input::Mirrored { upto: None });
     script.heard = Some(Vec::new());
     let (view, from) = (script.view(3), Identity { member: MemberId(2), incarnation: Incarnation(2) });
     script.step(3, Input::Message { cluster: view.cluster, from, message: Message::PreVote { view: view.number } });

@@ -272,7 +272,7 @@ fn s13_a_witness_that_lost_its_store_returns_as_a_new_incarnation() {
     script.run(1500);
     script.start(3);
     script.run_until("it is in sync", |script| script.view(1).is_in_sync(MemberId(3), Incarnation(103)));
-    assert!(script.view(1).slots.iter().all(|slot| slot.standing == SlotState::InSync));
+    assert!(script.view(1).slots.iter().all(|slot| slot.state == SlotState::InSync));
     script.run_until("the primary serves", |script| script.primary() == Some(1));
     script.kill(2);
     commit_many(&mut script, 31, 5);

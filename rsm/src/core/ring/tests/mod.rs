@@ -303,10 +303,10 @@ fn disconnected_members_cannot_change_the_ring_of_the_others() {
 
 #[test]
 fn learners_and_witnesses_need_no_mirror() {
-    for (kind, standing) in [(Kind::Witness, SlotState::InSync), (Kind::Replica, SlotState::Learner)] {
+    for (kind, state) in [(Kind::Witness, SlotState::InSync), (Kind::Replica, SlotState::Learner)] {
         let mut script = Script::with(4, |slot| {
             if slot.member == MemberId(4) {
-                (slot.kind, slot.standing) = (kind, standing);
+                (slot.kind, slot.state) = (kind, state);
             }
         });
         script.pass_ms(600);

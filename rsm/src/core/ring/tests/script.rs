@@ -54,7 +54,7 @@ impl Script {
             incarnation: Incarnation(u128::from(id)),
             address: String::new(),
             kind: Kind::Replica,
-            standing: SlotState::InSync,
+            state: SlotState::InSync,
         };
         let mut slots: Vec<_> = (1..=count).map(slot).collect();
         slots.iter_mut().for_each(change);

@@ -277,7 +277,7 @@ impl World {
         let seed = self.random.random();
         let mut replica = Replica::new(settings, recovered, Tape::default(), seed, self.now).expect("it fits");
         let ring = RingMember::new(identity, id, life.mirror, replica.stored(), timing);
-        replica.step(self.now, Input::Guarded { upto: ring.first_bound() }, &mut Output::default());
+        replica.step(self.now, Input::Mirrored { upto: ring.first_bound() }, &mut Output::default());
         self.hosts[index].process = Some(Process { replica, ring, given: 0 });
         self.step(index, |_, _, _| {});
     }
@@ -392,7 +392,7 @@ impl World {
             self.send(index, process, Send { to, after: 0, message: Message::Ring(word) })?;
         }
         if let Some(upto) = bound {
-            process.replica.step(self.now, Input::Guarded { upto }, out);
+            process.replica.step(self.now, Input::Mirrored { upto }, out);
         }
         Some(bound.is_some())
     }

@@ -127,6 +127,6 @@ fn summary(view: &View) -> ViewSummary {
         let role = if slot.member == view.primary { Role::Primary } else { role };
         ViewMember { id: slot.member.0, address: slot.address.clone(), role }
     });
-    let in_sync = view.slots.iter().filter(|slot| slot.standing == SlotState::InSync).map(|slot| slot.member.0);
+    let in_sync = view.slots.iter().filter(|slot| slot.state == SlotState::InSync).map(|slot| slot.member.0);
     ViewSummary { id: view.number, primary: view.primary.0, in_sync: in_sync.collect(), members: members.collect() }
 }

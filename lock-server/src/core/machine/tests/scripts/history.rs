@@ -6,7 +6,7 @@ use lock_protocol::{
 };
 
 use super::*;
-use crate::core::history::{Batch, Sampler, Standing};
+use crate::core::history::{Batch, Sampler, ObservedRole};
 
 const HOUR_MS: u64 = 3_600_000;
 const A: SessionId = SessionId(1);
@@ -17,7 +17,7 @@ const C: SessionId = SessionId(3);
 struct Member {
     script: Script,
     sampler: Sampler,
-    standing: Standing,
+    role: ObservedRole,
     now_ms: u64,
     batches: Vec<Batch>,
 }
@@ -42,12 +42,12 @@ fn query(prefix: &str) -> HistoryQuery {
 }
 
 impl Member {
-    fn new(standing: Standing) -> Member {
+    fn new(role: ObservedRole) -> Member {
         let mut script = Script::new();
         let mut sampler = Sampler::new(&mut script.machine, 1000, Vec::new());
-        sampler.sample(&mut script.machine, standing, 0);
+        sampler.sample(&mut script.machine, role, 0);
         assert_eq!([1, 2, 3].map(|nonce| script.open(nonce, HOUR_MS)), [A, B, C]);
-        Member { script, sampler, standing, now_ms: 0, batches: Vec::new() }
+        Member { script, sampler, role, now_ms: 0, batches: Vec::new() }
     }
 
     /// Lets time pass. Returns the new records.
@@ -56,7 +56,7 @@ impl Member {
         for _ in 0..seconds * 10 {
             self.script.tick(100, &[]);
             self.now_ms += 100;
-            self.batches.extend(self.sampler.sample(&mut self.script.machine, self.standing, self.now_ms));
+            self.batches.extend(self.sampler.sample(&mut self.script.machine, self.role, self.now_ms));
         }
         self.records().skip(before).map(line).collect()
     }
@@ -102,7 +102,7 @@ impl Member {
 
 #[test]
 fn a_short_use_builds_no_record_even_across_a_long_tick() {
-    let mut member = Member::new(Standing::Primary);
+    let mut member = Member::new(ObservedRole::Primary);
     member.pass(2);
     let held = member.hold(A, "a");
     member.script.acquire(B, "a", X);
@@ -114,7 +114,7 @@ fn a_short_use_builds_no_record_even_across_a_long_tick() {
 
 #[test]
 fn a_wait_names_the_holder_that_delayed_it_most_although_another_came_between() {
-    let mut member = Member::new(Standing::Primary);
+    let mut member = Member::new(ObservedRole::Primary);
     let (token, value) = (member.hold(A, "a"), LockValue::new("v7").expect("a value"));
     member.script.apply(&Op::Publish(Publish { session: A, name: name("a"), token, number: 1, value: value.clone() }));
     member.pass(2);
@@ -134,7 +134,7 @@ fn a_wait_names_the_holder_that_delayed_it_most_although_another_came_between() 
 
 #[test]
 fn losses_and_forced_releases_are_recorded_however_short_the_hold_was() {
-    let mut member = Member::new(Standing::Primary);
+    let mut member = Member::new(ObservedRole::Primary);
     let token = member.hold(A, "a");
     member.script.apply(&Op::ForceRelease(ForceRelease { name: name("a"), token, now: false }));
     member.script.release(A, "a", token, None);
@@ -147,7 +147,7 @@ fn losses_and_forced_releases_are_recorded_however_short_the_hold_was() {
 
 #[test]
 fn permits_have_holds_and_waits_like_locks() {
-    let mut member = Member::new(Standing::Primary);
+    let mut member = Member::new(ObservedRole::Primary);
     for session in [A, B, C] {
         let size = PermitSize::new(1, 1).expect("a size");
         member.script.next(session, Command::AcquirePermit { name: name("p"), size, wait: true });
@@ -163,7 +163,7 @@ fn permits_have_holds_and_waits_like_locks() {
 
 #[test]
 fn each_run_has_one_record_with_its_outcome() {
-    let mut member = Member::new(Standing::Primary);
+    let mut member = Member::new(ObservedRole::Primary);
     let token = member.begin_run(A, "a", true);
     member.begin_run(A, "b", false);
     member.begin_run(B, "c", true);
@@ -185,7 +185,7 @@ fn each_run_has_one_record_with_its_outcome() {
 #[test]
 fn a_hold_keeps_its_start_over_an_outage_and_replayed_ops_give_no_records() {
     for (has_clock, expected) in [(true, "Hold a 1 2-3606 Released"), (false, "Hold a 1 ~3602-3606 Released")] {
-        let mut member = Member::new(Standing::Primary);
+        let mut member = Member::new(ObservedRole::Primary);
         member.pass(2);
         let held = member.hold(A, "a");
         member.hold(B, "b");
@@ -206,7 +206,7 @@ fn a_backup_that_executes_old_ops_leaves_a_gap_instead_of_wrong_times() {
     let faults: [fn(&mut Member); 3] =
         [|member| member.now_ms += HOUR_MS, |member| member.script.pass(4000, &[]), Member::install_snapshot];
     for fault in faults {
-        let mut member = Member::new(Standing::Backup);
+        let mut member = Member::new(ObservedRole::Backup);
         member.hold(A, "a");
         member.hold(B, "b");
         member.pass(1);
@@ -224,9 +224,9 @@ fn a_backup_that_executes_old_ops_leaves_a_gap_instead_of_wrong_times() {
 
 #[test]
 fn a_short_failover_leaves_no_gap() {
-    let mut member = Member::new(Standing::Behind);
-    for standing in [Standing::Backup, Standing::Behind, Standing::Primary] {
-        member.standing = standing;
+    let mut member = Member::new(ObservedRole::Behind);
+    for role in [ObservedRole::Backup, ObservedRole::Behind, ObservedRole::Primary] {
+        member.role = role;
         member.pass(3);
     }
     assert!(member.batches.windows(2).all(|pair| pair[0].end_ms == pair[1].start_ms));
@@ -234,7 +234,7 @@ fn a_short_failover_leaves_no_gap() {
 
 #[test]
 fn a_session_that_dies_with_thousands_of_locks_leaves_room_for_other_records() {
-    let mut member = Member::new(Standing::Primary);
+    let mut member = Member::new(ObservedRole::Primary);
     for number in 1..=3000 {
         let command = Command::Acquire { name: name(&format!("many/{number}")), mode: X };
         let number = RequestNumber(number);
@@ -255,7 +255,7 @@ fn a_session_that_dies_with_thousands_of_locks_leaves_room_for_other_records() {
 
 #[test]
 fn a_parked_lock_is_recorded_with_its_sender_as_released_forced_or_lost() {
-    let mut member = Member::new(Standing::Primary);
+    let mut member = Member::new(ObservedRole::Primary);
     let forced = member.script.park(A);
     member.script.force_a(forced.0, false);
     member.script.park(A);

@@ -42,7 +42,7 @@ public final class Builder {
     private final List<Listener> listeners = new ArrayList<>();
     private boolean isStrict;
     /** Tests replace it. */
-    LongSupplier timeOfDayMs = System::currentTimeMillis;
+    LongSupplier wallClockMs = System::currentTimeMillis;
 
     Builder() {}
 
@@ -247,7 +247,7 @@ public final class Builder {
                 onSessionLost,
                 List.copyOf(listeners),
                 isStrict,
-                timeOfDayMs));
+                wallClockMs));
     }
 
     /**

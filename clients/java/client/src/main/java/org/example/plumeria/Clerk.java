@@ -212,13 +212,13 @@ final class Clerk {
         Session current = session;
         return failure == null
                 && current != null
-                && current.lease.left(mono, settings.timeOfDayMs().getAsLong() * MS) > 0;
+                && current.lease.left(mono, settings.wallClockMs().getAsLong() * MS) > 0;
     }
 
     /** Sets the clocks of this step, and ends the lease if its time is over. */
     private void readClocks() {
         now = mono();
-        wall = settings.timeOfDayMs().getAsLong() * MS;
+        wall = settings.wallClockMs().getAsLong() * MS;
         if (!isLive) {
             return;
         }

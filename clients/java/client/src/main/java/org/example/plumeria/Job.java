@@ -97,7 +97,7 @@ public final class Job {
                     + Durations.readable(period) + "), not " + Durations.readable(offset));
         }
         long dueMs =
-                client.clerk.settings.timeOfDayMs().getAsLong() + Math.min(period.toMillis() / 10, EARLY_CALL_MAX_MS);
+                client.clerk.settings.wallClockMs().getAsLong() + Math.min(period.toMillis() / 10, EARLY_CALL_MAX_MS);
         Instant start = Instant.ofEpochMilli(dueMs - Math.floorMod(dueMs - offset.toMillis(), period.toMillis()));
         return new Job(client, name, start, start.plusMillis(period.toMillis()), periods);
     }
@@ -279,7 +279,7 @@ public final class Job {
         }
         if (periods == Periods.REGULAR
                 && wasUsed.getAndSet(true)
-                && client.clerk.settings.timeOfDayMs().getAsLong() >= end.toEpochMilli()
+                && client.clerk.settings.wallClockMs().getAsLong() >= end.toEpochMilli()
                 && !Warning.PAST_PERIOD.isIn(lock.allowed)) {
             throw new IllegalStateException("'" + name + "': " + REUSED);
         }
@@ -323,7 +323,7 @@ public final class Job {
     /** Delays a call that has come just before its period. A backward step of the clock does not prolong the wait. */
     private void awaitStart() throws InterruptedException {
         long earlyMs =
-                start.toEpochMilli() - client.clerk.settings.timeOfDayMs().getAsLong();
+                start.toEpochMilli() - client.clerk.settings.wallClockMs().getAsLong();
         long until = Clerk.mono() + Math.min(earlyMs, EARLY_CALL_MAX_MS) * Clerk.MS;
         while (earlyMs > 0 && Clerk.mono() < until && client.state() != State.CLOSED) {
             TimeUnit.NANOSECONDS.sleep(Math.min(until - Clerk.mono(), CLOSE_CHECK_MS * Clerk.MS));

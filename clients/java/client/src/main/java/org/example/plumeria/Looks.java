@@ -62,7 +62,7 @@ final class Looks {
      * period from its own. A period that is already over was chosen on purpose, and has no known successor.
      */
     long holderWait() {
-        long leftMs = end.toEpochMilli() - clerk.settings.timeOfDayMs().getAsLong();
+        long leftMs = end.toEpochMilli() - clerk.settings.wallClockMs().getAsLong();
         return leftMs > 0 ? Math.clamp(leftMs, Waiter.TRY_WAIT / Clerk.MS, JOB_WAIT / Clerk.MS) * Clerk.MS : JOB_WAIT;
     }
 

@@ -79,9 +79,9 @@ final class OutageGrace {
         if (!isSuspended()) {
             return false;
         }
-        long byTimeOfDay = clerk.now + (endWall - clerk.wall);
-        if (byTimeOfDay < endMono - Lease.CLOCK_NOISE) {
-            endAt(byTimeOfDay);
+        long byWallClock = clerk.now + (endWall - clerk.wall);
+        if (byWallClock < endMono - Lease.CLOCK_NOISE) {
+            endAt(byWallClock);
         }
         return clerk.now >= endMono;
     }

@@ -30,7 +30,7 @@ final class Run {
         write = guard.nextWrite();
         fromMs = start.toEpochMilli();
         untilMs = end.toEpochMilli();
-        startedMs = clerk.settings.timeOfDayMs().getAsLong();
+        startedMs = clerk.settings.wallClockMs().getAsLong();
     }
 
     /** Returns the mark of another run, or null if the period belongs to this one (L35). */
@@ -92,6 +92,6 @@ final class Run {
     }
 
     private Call<Boolean> end(RunOutcome outcome) {
-        return Call.endRun(write, outcome, clerk.settings.timeOfDayMs().getAsLong());
+        return Call.endRun(write, outcome, clerk.settings.wallClockMs().getAsLong());
     }
 }

@@ -24,4 +24,4 @@ record Settings(
         Runnable onSessionLost,
         List<Listener> listeners,
         boolean isStrict,
-        LongSupplier timeOfDayMs) {}
+        LongSupplier wallClockMs) {}

@@ -60,7 +60,7 @@ class ErrorsTest {
         // A late step of an earlier client must not take the error.
         AtomicInteger reads = new AtomicInteger(-1);
         readsUntilError = reads;
-        builder.timeOfDayMs = () -> {
+        builder.wallClockMs = () -> {
             if (reads.decrementAndGet() == 0) {
                 throw new OutOfMemoryError("inside the client");
             }

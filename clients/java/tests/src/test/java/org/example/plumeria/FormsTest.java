@@ -43,7 +43,7 @@ class FormsTest {
         AtomicLong nowMs =
                 new AtomicLong(System.currentTimeMillis() - Duration.ofHours(1).toMillis());
         Builder builder = cluster.builder().lease(Duration.ofHours(1));
-        builder.timeOfDayMs = nowMs::get;
+        builder.wallClockMs = nowMs::get;
         try (Plumeria client = builder.connect()) {
             Job recurring = client.recurringJob("recurring", period, Duration.ofSeconds(7))
                     .retryAfterFailure();
@@ -83,7 +83,7 @@ class FormsTest {
         long boundaryMs = System.currentTimeMillis() / hour.toMillis() * hour.toMillis();
         AtomicLong shiftMs = new AtomicLong(boundaryMs - System.currentTimeMillis());
         Builder builder = cluster.builder().lease(hour);
-        builder.timeOfDayMs = () -> System.currentTimeMillis() + shiftMs.get();
+        builder.wallClockMs = () -> System.currentTimeMillis() + shiftMs.get();
         try (Plumeria client = builder.connect()) {
             Job recurring = client.recurringJob("early", hour, Duration.ZERO);
             shiftMs.set(boundaryMs - 900 - System.currentTimeMillis());
@@ -91,7 +91,7 @@ class FormsTest {
             assertThrows(InterruptedException.class, recurring::begin);
             assertEquals(
                     boundaryMs, client.job("early", hour, Duration.ZERO).start().toEpochMilli());
-            Turn turn = recurring.runOnce(guard -> assertTrue(builder.timeOfDayMs.getAsLong() >= boundaryMs));
+            Turn turn = recurring.runOnce(guard -> assertTrue(builder.wallClockMs.getAsLong() >= boundaryMs));
             assertEquals(Turn.Status.RUNS, turn.status());
             assertEquals(Turn.Status.DONE, recurring.runOnce(guard -> {}).status());
         }

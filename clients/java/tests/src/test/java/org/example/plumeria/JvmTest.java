@@ -71,7 +71,7 @@ class JvmTest {
     void anIdleClientDoesNotPoll() throws Exception {
         AtomicInteger steps = new AtomicInteger();
         Builder builder = cluster.builder().lease(Duration.ofHours(1));
-        builder.timeOfDayMs = () -> {
+        builder.wallClockMs = () -> {
             steps.incrementAndGet();
             return System.currentTimeMillis();
         };

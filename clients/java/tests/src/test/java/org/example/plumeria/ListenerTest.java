@@ -149,7 +149,7 @@ class ListenerTest {
     @Test
     void anOutageShowsEachChangeOnce() throws Exception {
         AtomicLong leadMs = new AtomicLong();
-        recorded.timeOfDayMs = () -> System.currentTimeMillis() + leadMs.get();
+        recorded.wallClockMs = () -> System.currentTimeMillis() + leadMs.get();
         try (Plumeria client = recorded.connect()) {
             cluster.stopMember(1);
             waitUntil(() -> changes.contains(Listener.Change.DISCONNECTED));

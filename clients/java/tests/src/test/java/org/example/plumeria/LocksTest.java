@@ -223,7 +223,7 @@ class LocksTest {
     void afterAStepOfTheClockAGuardIsInvalidButKeepsItsPromise(Plumeria other) throws Exception {
         AtomicLong step = new AtomicLong();
         Builder builder = cluster.builder();
-        builder.timeOfDayMs = () -> System.currentTimeMillis() + step.get();
+        builder.wallClockMs = () -> System.currentTimeMillis() + step.get();
         try (Plumeria client = builder.connect()) {
             Guard guard = client.acquire("stepped");
             assertTrue(guard.validFor().toSeconds() > 5);
@@ -332,7 +332,7 @@ class LocksTest {
     void aMaximumHoldAlsoFreesAPermitWhoseLeaseHasEnded(Plumeria other) throws Exception {
         AtomicLong step = new AtomicLong();
         Builder builder = cluster.builder().lease(Duration.ofSeconds(5));
-        builder.timeOfDayMs = () -> System.currentTimeMillis() + step.get();
+        builder.wallClockMs = () -> System.currentTimeMillis() + step.get();
         try (Plumeria client = builder.connect()) {
             Permit permit =
                     client.semaphore("hung", 1).maxHold(Duration.ofSeconds(2)).acquire();

@@ -31,7 +31,7 @@ final class Outage implements AutoCloseable {
     Outage(PlumeriaCluster cluster, Duration lease) throws InterruptedException {
         this.cluster = cluster;
         Builder builder = cluster.builder().lease(lease).connectTimeout(Support.DEADLINE);
-        builder.timeOfDayMs = () -> System.currentTimeMillis() + leadMs.get();
+        builder.wallClockMs = () -> System.currentTimeMillis() + leadMs.get();
         client = builder.connect();
     }
 

@@ -232,7 +232,7 @@ class OutageTest {
         AtomicLong leadMs = new AtomicLong();
         Builder builder = cluster.builder().lease(Duration.ofHours(1));
         // Until the session exists, each read of the clock takes a quarter of the lease. Exactly a fifth is not late.
-        builder.timeOfDayMs =
+        builder.wallClockMs =
                 () -> System.currentTimeMillis() + leadMs.addAndGet(clerk.get().session == null ? 900_000 : 0);
         try (Plumeria client = builder.build()) {
             clerk.set(client.clerk);

@@ -90,7 +90,7 @@ class ShedLockTest {
     void aTaskKeepsItsLockWhenTheSessionResumes(Plumeria other) throws Exception {
         AtomicLong step = new AtomicLong();
         Builder builder = cluster.builder().lease(Duration.ofSeconds(5));
-        builder.timeOfDayMs = () -> System.currentTimeMillis() + step.get();
+        builder.wallClockMs = () -> System.currentTimeMillis() + step.get();
         try (Plumeria client = builder.connect()) {
             SimpleLock lock = new PlumeriaLockProvider(client, "")
                     .lock(task("resumed", HOUR, Duration.ZERO))
