@@ -88,7 +88,7 @@ func Connect(ctx context.Context, config Config) (*Client, error) {
 // not wait for it, and it continues without its lock. A lock whose work does not stop in time remains held, as after a
 // crash, and no hook runs for it.
 //
-// Close then waits for guards that have promised a time through ValidFor, for the revoke hooks, and about 5 s for a
+// Close then waits for guards that have guaranteed a time through ValidFor, for the revoke hooks, and about 5 s for a
 // primary. If it returns an error, locks remain held until the lease expires. Later calls return the same result.
 func (c *Client) Close() error {
 	// First, because another call of Close may already wait for this caller.

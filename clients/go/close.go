@@ -116,9 +116,9 @@ func (s *session) stopUsers(limit time.Duration) {
 		}
 	}
 	s.spend(s.needsFlush())
-	// Invalid holds get no new promise, so the limit is not reached (L28).
+	// Invalid holds get no new guarantee, so the limit is not reached (L28).
 	s.waitUntil(s.now.mono+2*s.lease.length, func() bool {
-		return s.firstUser(func(h *hold) bool { return !h.isSection && h.promised > s.now.mono }) == nil
+		return s.firstUser(func(h *hold) bool { return !h.isSection && h.guaranteed > s.now.mono }) == nil
 	})
 }
 

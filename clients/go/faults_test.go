@@ -65,7 +65,7 @@ func TestL9AGuardIsInvalidDirectlyAfterASleepOfTheMachine(t *testing.T) {
 	check(t, ctx.Err())
 	clock.wall.Store(int64(time.Hour))
 	equal(t, ctx.Err(), context.Canceled)
-	// The user has time to stop, although it never asked for a promise.
+	// The user has time to stop, although it never asked for a guarantee.
 	_, err := client.Acquire(within(t, 100*time.Millisecond), t.Name())
 	equal(t, err != nil, true)
 	expect(t, guard.Release(), ErrLost, "")
@@ -78,7 +78,7 @@ func TestL28AfterAStepOfTheTimeOfDayALockIsKeptForTheReportedTime(t *testing.T) 
 	var clock shiftedClock
 	one, other := c.connect(t, Config{Lease: 4 * time.Second, clock: clock.read}), c.connect(t, Config{})
 	guard := must(one.Acquire(limited(t), name))(t)
-	promised := time.Now().Add(guard.ValidFor())
+	guaranteed := time.Now().Add(guard.ValidFor())
 	clock.wall.Store(int64(time.Hour))
 	expect(t, guard.Err(), ErrLost, "")
 	startedAt := func(client *Client) *future[time.Time] {
@@ -92,7 +92,7 @@ func TestL28AfterAStepOfTheTimeOfDayALockIsKeptForTheReportedTime(t *testing.T) 
 		})
 	}
 	for _, user := range []*future[time.Time]{startedAt(one), startedAt(other)} {
-		if must(user.get())(t).Before(promised) {
+		if must(user.get())(t).Before(guaranteed) {
 			t.Error("the lock has passed on within the reported time")
 		}
 	}

@@ -66,7 +66,7 @@ type hold struct {
 	// The program's handle, until it has a cleanup.
 	handle handle
 	// Monotonic time until which the user may rely on the grant, even if the hold is invalid (L28).
-	promised time.Duration
+	guaranteed time.Duration
 	// Nil without a listener, and after the use is reported.
 	observation *observation
 	// Made at the first call of Context. As a pointer, it keeps the hold in the size class of 256 bytes.
@@ -133,7 +133,7 @@ func (h *hold) Err() error {
 	return h.err
 }
 
-// timeLeft returns the rest of the lease, without a promise, and why the hold has ended. It takes the mutex.
+// timeLeft returns the rest of the lease, without a guarantee, and why the hold has ended. It takes the mutex.
 func (h *hold) timeLeft() (time.Duration, error) {
 	s := h.session
 	h.enter()
@@ -153,9 +153,9 @@ func (h *hold) left() time.Duration {
 }
 
 // ValidFor returns how long no conflicting grant can be made, even if the lease is not renewed, or 0 if the guard is
-// invalid. Use it as the timeout for writes to a resource that cannot check tokens. The client keeps this promise until
-// the guard is released, even in [Client.Close]. Seeing 0 for a suspended guard has the same effect as seeing an error
-// from [Guard.Err].
+// invalid. Use it as the timeout for writes to a resource that cannot check tokens. The client keeps this guarantee
+// until the guard is released, even in [Client.Close]. Seeing 0 for a suspended guard has the same effect as seeing an
+// error from [Guard.Err].
 func (h *hold) ValidFor() time.Duration {
 	s := h.session
 	h.enter()
@@ -165,7 +165,7 @@ func (h *hold) ValidFor() time.Duration {
 	}
 	left := h.left()
 	h.wasSeenInvalid = h.wasSeenInvalid || h.isSuspended()
-	h.promised = max(h.promised, s.now.mono+left)
+	h.guaranteed = max(h.guaranteed, s.now.mono+left)
 	return left
 }
 
@@ -301,7 +301,7 @@ func (h *hold) retire() {
 }
 
 // lose invalidates the selected holds. Their grants serve no further user, and go back when each user
-// has released its hold or its promise has ended (L10, L28). A permit goes back only by its release.
+// has released its hold or its guarantee has ended (L10, L28). A permit goes back only by its release.
 func (s *session) lose(reason string, selects func(*hold) bool) {
 	for h := range valuesOf[*hold](&s.holds) {
 		if h.err != nil || !selects(h) {
@@ -320,15 +320,15 @@ func (h *hold) lose(cause error, reason string) {
 	}
 }
 
-// dismiss stops counting an invalid hold as a user when its promise ends.
+// dismiss stops counting an invalid hold as a user when its guarantee ends.
 func (h *hold) dismiss() {
 	switch s := h.session; {
 	case h.permit != nil:
 		// A permit goes back only when its user releases it (L34), or after its maximum hold.
-	case h.promised <= s.now.mono:
+	case h.guaranteed <= s.now.mono:
 		h.retire()
 	default:
-		s.after(h.promised-s.now.mono, h.retire)
+		s.after(h.guaranteed-s.now.mono, h.retire)
 	}
 }
 
@@ -338,7 +338,7 @@ func (s *session) force(selects func(*hold) bool) {
 	s.lose("an operator released it by force", func(h *hold) bool {
 		isForced := selects(h)
 		if isForced {
-			h.promised = s.lease.deadline()
+			h.guaranteed = s.lease.deadline()
 		}
 		return isForced
 	})

@@ -33,7 +33,7 @@ type lock struct {
 	tries []*waiter
 	// The waiters up to this arrival have seen the lock in use.
 	inUseUpTo uint64
-	// Number of holds that rely on the grant, including invalid ones with a promise (L28).
+	// Number of holds that rely on the grant, including invalid ones with a guarantee (L28).
 	users int
 	// The user that started last, or nil once any user has stopped. With it, most questions need no search of all holds.
 	latestUser *hold

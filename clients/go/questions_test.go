@@ -89,7 +89,7 @@ func TestL45OnlyAValidGuardThatConflictsIsInUse(t *testing.T) {
 	equal(t, saysYes(client, name, Shared), true)
 	clock.wall.Add(int64(2 * time.Hour))
 	equal(t, saysYes(client, name, Shared), false)
-	// Otherwise Close would wait for the promise.
+	// Otherwise Close would wait for the guarantee.
 	clock.mono.Add(int64(2 * time.Hour))
 }
 

@@ -41,13 +41,13 @@ const stuckReason = "gave up waiting for a critical section in this client that 
 	"it, or set MaxWait to wait longer"
 
 // loseAll invalidates the selected holds at the end of the lease, of their grace period or of the session. Their users
-// can rely on the grants until the monotonic time promised.
-func (s *session) loseAll(reason string, promised time.Duration, selects func(*hold) bool) {
+// can rely on the grants until the monotonic time guaranteed.
+func (s *session) loseAll(reason string, guaranteed time.Duration, selects func(*hold) bool) {
 	s.lose(reason, func(h *hold) bool {
 		if !selects(h) {
 			return false
 		}
-		h.promised = max(h.promised, promised)
+		h.guaranteed = max(h.guaranteed, guaranteed)
 		if h.isSection && h.permit == nil {
 			h.closeGate()
 		}

@@ -108,7 +108,7 @@
 //! - **L27, value.** A value belongs to one grant. The client releases such a grant after its last
 //!   use instead of caching it. (`lock-client/src/core/cache/mod.rs`)
 //! - **L28, promise.** The client gives up a grant in use only when its guards are dropped, or the
-//!   last deadline that they reported has passed in boot time. (`lock-client/src/core/cache/promise.rs`)
+//!   last deadline that they reported has passed in boot time. (`lock-client/src/core/cache/guarantee.rs`)
 //! - **L29, fork.** A session belongs to the process that opened it. In a forked child its guards are
 //!   invalid, its calls fail at once, and its drops do nothing. (`lock-client/src/fork.rs`)
 //! - **L30, attach.** A session proves its nonce on each connection before it sends a request there, and its

@@ -9,7 +9,7 @@
 //! - The client itself keeps the grant, because the use still counts: see `cache/suspension.rs`.
 //!
 //! An outage begins at the deadline in boot time, even if a step of real time has ended the lease
-//! earlier. So every promise of a use has ended when its grace period is over (L28).
+//! earlier. So every guarantee of a use has ended when its grace period is over (L28).
 
 use std::time::Duration;
 

@@ -7,7 +7,7 @@
 //! that it does not know.
 //!
 //! The client never releases a permit that a user still has, even if the permit is invalid. So only
-//! the end of the session has to wait for a promise (L28).
+//! the end of the session has to wait for a guarantee (L28).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,7 +41,7 @@ struct Wanted<W> {
     state: PermitState,
     waker: Option<W>,
     /// Boot time until which the user may rely on the permit, ns.
-    promised_ns: u64,
+    guaranteed_ns: u64,
 }
 
 /// A release without an answer: the semaphore, and the number of the first request for the release.
@@ -72,7 +72,7 @@ impl<W> Permits<W> {
         outbox: &mut Outbox,
     ) -> RequestNumber {
         let acquire = outbox.send(Command::AcquirePermit { name: name.clone(), size, wait });
-        let wanted = Wanted { name: name.clone(), state: PermitState::Asked, waker: None, promised_ns: 0 };
+        let wanted = Wanted { name: name.clone(), state: PermitState::Asked, waker: None, guaranteed_ns: 0 };
         self.wanted.insert(acquire, wanted);
         acquire
     }
@@ -153,17 +153,17 @@ impl<W> Permits<W> {
         (before != PermitState::Forced).then(|| wanted.waker.take())
     }
 
-    /// Promises the user that the client keeps the session until this boot time, ns.
-    pub(crate) fn promise(&mut self, acquire: RequestNumber, until_ns: u64) {
+    /// Guarantees the user that the client keeps the session until this boot time, ns.
+    pub(crate) fn guarantee(&mut self, acquire: RequestNumber, until_ns: u64) {
         if let Some(wanted) = self.wanted.get_mut(&acquire) {
-            wanted.promised_ns = wanted.promised_ns.max(until_ns);
+            wanted.guaranteed_ns = wanted.guaranteed_ns.max(until_ns);
         }
     }
 
-    /// The first permit from this number on whose promise lasts beyond `now_ns`, and its end.
-    pub(crate) fn next_promise(&self, from: RequestNumber, now_ns: u64) -> Option<(RequestNumber, u64)> {
-        let mut promises = self.wanted.range(from..).map(|(&acquire, wanted)| (acquire, wanted.promised_ns));
-        promises.find(|(_, until_ns)| *until_ns > now_ns)
+    /// The first permit from this number on whose guarantee lasts beyond `now_ns`, and its end.
+    pub(crate) fn next_guarantee(&self, from: RequestNumber, now_ns: u64) -> Option<(RequestNumber, u64)> {
+        let mut guarantees = self.wanted.range(from..).map(|(&acquire, wanted)| (acquire, wanted.guaranteed_ns));
+        guarantees.find(|(_, until_ns)| *until_ns > now_ns)
     }
 
     /// Whether a user has a permit, valid or not.

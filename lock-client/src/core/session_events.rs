@@ -68,7 +68,7 @@ pub enum SessionEvent {
 pub(crate) fn on_time(locks: &impl SharedSession, now: Clocks) {
     let change = locks.session().on_time(now);
     on_lease_change(locks, change);
-    if locks.promise_end_ns().is_some_and(|end_ns| end_ns <= now.boot_ns) {
+    if locks.guarantee_end_ns().is_some_and(|end_ns| end_ns <= now.boot_ns) {
         locks.settle_all();
     }
     if locks.table().cooling_ns().is_some_and(|cooling_ns| cooling_ns <= now.boot_ns) {

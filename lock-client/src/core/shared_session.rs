@@ -40,8 +40,8 @@ pub(crate) trait SharedSession {
     /// One call handles only some of the locks. [`LockTable::settle_more`] handles the others.
     fn settle_all(&self);
 
-    /// Earliest boot time at which a lock's promise to its stale users ends, ns.
-    fn promise_end_ns(&self) -> Option<u64>;
+    /// Earliest boot time at which a lock's guarantee to its stale users ends, ns.
+    fn guarantee_end_ns(&self) -> Option<u64>;
 
     /// Ends the lease and all guards, and returns the new lease term. Guards of earlier lease terms
     /// stay invalid.

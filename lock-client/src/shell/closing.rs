@@ -142,7 +142,7 @@ impl SessionParts {
         }
         session_events::begin_close(self, self.locks.context.has_revoke_hook());
         self.permits.wake_all();
-        // This takes at most one lease, because the guards are invalid and get no new promise.
+        // This takes at most one lease, because the guards are invalid and get no new guarantee.
         self.until_no_lock(has_stale_users).await;
         self.permits.until_unused().await;
         let lease = self.shared.lease_length();

@@ -63,16 +63,16 @@ impl SharedSession for SessionParts {
     }
 
     fn settle_all(&self) {
-        // Each lock and permit with stale users reports its promise again.
-        self.shared.promise_end_ns.store(u64::MAX, Ordering::SeqCst);
+        // Each lock and permit with stale users reports its guarantee again.
+        self.shared.guarantee_end_ns.store(u64::MAX, Ordering::SeqCst);
         self.locks.settle_all();
         self.permits.wake_all();
         // The grace period of a suspended guard may be over.
         self.shared.lease.changed.notify_waiters();
     }
 
-    fn promise_end_ns(&self) -> Option<u64> {
-        Some(self.shared.promise_end_ns.load(Ordering::SeqCst)).filter(|end_ns| *end_ns != u64::MAX)
+    fn guarantee_end_ns(&self) -> Option<u64> {
+        Some(self.shared.guarantee_end_ns.load(Ordering::SeqCst)).filter(|end_ns| *end_ns != u64::MAX)
     }
 
     fn session(&self) -> impl DerefMut<Target = Session> {

@@ -35,8 +35,8 @@ pub(crate) struct Shared {
     pub(crate) calls: Arc<Calls>,
     pub(super) inbox: Arc<Inbox>,
     is_in_inbox: Arc<AtomicBool>,
-    /// Earliest boot time at which a promise to stale users ends, ns. `u64::MAX` without such a promise.
-    pub(super) promise_end_ns: AtomicU64,
+    /// Earliest boot time at which a guarantee to stale users ends, ns. `u64::MAX` without such a guarantee.
+    pub(super) guarantee_end_ns: AtomicU64,
     /// Number of the [`Stage`].
     stage: AtomicU8,
     /// Becomes true when the session has ended and its locks know that.
@@ -74,7 +74,7 @@ impl Shared {
             calls: Arc::clone(&context.calls),
             inbox: Arc::clone(&context.inbox),
             is_in_inbox: Arc::default(),
-            promise_end_ns: AtomicU64::new(u64::MAX),
+            guarantee_end_ns: AtomicU64::new(u64::MAX),
             stage: AtomicU8::new(Stage::Open as u8),
             over: watch::Sender::new(false),
             handle: context.handle.clone(),
@@ -95,7 +95,7 @@ impl Shared {
 
     /// A lock or permit has stale or suspended users until this boot time, ns. The clerk lets it settle then.
     pub(crate) fn on_stale(&self, until_ns: u64) {
-        if self.promise_end_ns.fetch_min(until_ns, Ordering::SeqCst) > until_ns {
+        if self.guarantee_end_ns.fetch_min(until_ns, Ordering::SeqCst) > until_ns {
             self.wake_clerk();
         }
     }

@@ -135,7 +135,7 @@ impl HookCall {
 
     /// As [`crate::Revocation::valid_for`].
     pub fn valid_for(&self) -> Duration {
-        self.0.local.promise_hook(self.0.token)
+        self.0.local.guarantee_hook(self.0.token)
     }
 
     /// The hook succeeded, or was stopped because it is moot.
@@ -321,7 +321,7 @@ impl SimulatedClient {
     }
 
     /// How long this guard is valid from now on. In contrast to
-    /// [`LockGuard::valid_for`], the answer does not depend on earlier answers and promises nothing.
+    /// [`LockGuard::valid_for`], the answer does not depend on earlier answers and guarantees nothing.
     pub fn valid_for(&self, name: &LockName, guard: GuardKey, now: Clocks) -> Duration {
         self.set_clocks(now);
         self.parts.locks.table.find(name.as_str()).map_or(Duration::ZERO, |lock| lock.valid_for(guard))

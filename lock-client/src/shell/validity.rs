@@ -15,14 +15,14 @@ use crate::shell::sync::until;
 ///
 /// `term` is the lease term of the use, with its grace period. A revoke hook has none, because it may run in any term.
 /// `is_granted` returns whether the grant still exists. It gets the boot time in ns at which the result
-/// ends, so that it can record a promise.
+/// ends, so that it can record a guarantee.
 ///
 /// The order of the steps matters:
 ///
 /// 1. The deadline comes first. A forced release and the end of a term are recorded before the lease is
 ///    extended. So such a use never reports the new deadline.
-/// 2. The term is checked again after the promise. A close ends the term before it looks for promises.
-///    So it finds each promise that this function reports.
+/// 2. The term is checked again after the guarantee. A close ends the term before it looks for guarantees.
+///    So it finds each guarantee that this function reports.
 #[inline]
 pub(crate) fn time_left(lease: &Lease, term: Option<(u64, Grace)>, is_granted: impl FnOnce(u64) -> bool) -> Duration {
     let (left, until_ns) = lease.left_and_deadline();

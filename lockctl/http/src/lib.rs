@@ -8,7 +8,7 @@
 //! | `handlers` | from a request to its response |
 //! | `routes`, `protection`, `requests` | which path it has, whether it is allowed, and what it asks for |
 //! | `numbers` | the forms of a number, and the refusal of an id or token that may have been rounded |
-//! | `sessions` | the sessions of callers with their locks and promises, without I/O |
+//! | `sessions` | the sessions of callers with their locks and guarantees, without I/O |
 //! | `service`, `cluster` | the clock and the tasks around `sessions`, and one cluster session for each |
 //! | `changes` | whether a change has failed, or its outcome is unknown |
 //! | `events`, `feed`, `overview` | changes of locks, and the state of the cluster |

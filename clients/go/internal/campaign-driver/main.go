@@ -63,7 +63,7 @@ func main() {
 	}
 	select {
 	case <-connected:
-		// The campaign has stopped using them, and Close would wait for their promises.
+		// The campaign has stopped using them, and Close would wait for their guarantees.
 		d.held.Range(func(_, guard any) bool {
 			guard.(held).Release()
 			return true

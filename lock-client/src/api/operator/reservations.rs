@@ -66,7 +66,7 @@ impl Operator {
 
 impl LockClient {
     /// Takes a reservation, and waits for it in this session. `acquire` must acquire the lock or permit of the take,
-    /// and its error ends the wait. Returns the answer, and the time from which its promise counts. The answer is
+    /// and its error ends the wait. Returns the answer, and the time from which its guarantee counts. The answer is
     /// `InUse` only if the grant was lost before it became a reservation.
     ///
     /// The session must serve only this take, and the caller must close it afterwards.

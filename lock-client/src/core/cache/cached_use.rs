@@ -30,7 +30,7 @@ impl<W> CachedLock<W> {
         if term == self.term && token > self.uncounted {
             self.users -= 1;
             self.exclusive = false;
-            self.forget_unused_promise();
+            self.forget_unused_guarantee();
         } else if token > self.uncounted {
             self.end_stale_guard(term);
         }

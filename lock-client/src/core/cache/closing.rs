@@ -1,8 +1,8 @@
 //! A lock at the end of its session.
 //!
-//! A *flush* runs the program's revoke hook, which writes out the changes that were made under a grant. A *promise* is
-//! a validity that the client has reported to a user or hook. A *stale* user has an invalid guard, but may still rely
-//! on a promise (L28). `term` is the new lease term, in which the earlier guards are invalid.
+//! A *flush* runs the program's revoke hook, which writes out the changes that were made under a grant. A *guarantee*
+//! is a validity that the client has reported to a user or hook. A *stale* user has an invalid guard, but may still
+//! rely on a guarantee (L28). `term` is the new lease term, in which the earlier guards are invalid.
 
 use super::{CachedLock, Effect, Grant, State, Step, Upgrader};
 
@@ -15,7 +15,7 @@ impl<W> CachedLock<W> {
             return;
         }
         self.end_waiters(step);
-        // Only a user with a promise becomes stale. This promise has ended already.
+        // Only a user with a guarantee becomes stale. This guarantee has ended already.
         self.keep_until(1);
         self.suspend(term);
         self.wait_for_stale_users(true);
@@ -30,10 +30,10 @@ impl<W> CachedLock<W> {
         self.advance_claims(step);
         self.suspend(term);
 
-        // The guards are invalid. The close waits only for the times that they have promised, not for their drops.
+        // The guards are invalid. The close waits only for the times that they have guaranteed, not for their drops.
         self.wait_for_stale_users(false);
         self.stale_section = None;
-        self.expire_promise(step.now_ns);
+        self.expire_guarantee(step.now_ns);
 
         match self.state {
             // With `flushes`, the hook runs as after a revoke. It starts when no user relies on the grant (L28).
@@ -49,8 +49,8 @@ impl<W> CachedLock<W> {
             // A hook that blocks cannot be stopped, so it counts as a user until it returns.
             State::Flushing { grant: Grant { token, .. }, .. } | State::Forced { hook: Some(token), .. } => {
                 self.make_stale(1);
-                // `make_stale` counts only a hook with a promise. Only then must its return lower the count.
-                let hook = if self.promised_ns > 0 { Some(token) } else { None };
+                // `make_stale` counts only a hook with a guarantee. Only then must its return lower the count.
+                let hook = if self.guaranteed_ns > 0 { Some(token) } else { None };
                 self.state = State::Ending { hook };
             }
             State::Held { grant: Grant { used: true, .. }, .. } | State::Forced { .. } => {

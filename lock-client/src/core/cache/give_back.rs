@@ -49,7 +49,7 @@ impl<W> CachedLock<W> {
         };
         self.state = State::Releasing { number, token, requeue };
         self.reuse.end_trial(false);
-        self.forget_unused_promise();
+        self.forget_unused_guarantee();
     }
 
     /// Whether a hook runs for this lock, or has failed and will run again.

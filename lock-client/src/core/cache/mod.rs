@@ -39,7 +39,7 @@
 //!   it, and its guards are invalid. When all of them are dropped, a release confirms the end.
 //!   Fencing tokens of a name only grow, so it is enough to store the greatest token of a dead
 //!   grant.
-//! - **A reported validity is a promise (L28).** A user whose guard became invalid early still
+//! - **A reported validity is a guarantee (L28).** A user whose guard became invalid early still
 //!   counts, until it drops the guard or the reported time has passed.
 //! - **Shared users keep the lock during a downgrade.** The flush before the downgrade writes out
 //!   the changes of an exclusive user, and that user has already stopped.
@@ -63,7 +63,7 @@ mod forced;
 mod give_back;
 mod mode_change;
 mod notices;
-mod promise;
+mod guarantee;
 mod questions;
 pub(crate) mod reuse;
 mod sets;
@@ -80,7 +80,7 @@ use crate::core::grace::Grace;
 use crate::core::queued::QueuedAcquires;
 pub use effect::GuardKey;
 pub(crate) use effect::{AcquireRefusal, Effect, Step, Upgrade, WaiterId};
-use promise::StaleUsers;
+use guarantee::StaleUsers;
 use reuse::Reuse;
 pub(crate) use sets::SetId;
 use transfer::Claim;
@@ -163,9 +163,9 @@ pub struct CachedLock<W> {
     /// The lease term of the users counted above. A *term* is a span in which the lease is valid without a break.
     term: u64,
     /// Boot time until which the current users or the revoke hook may rely on the grant, ns. 0 if
-    /// they have no promise.
-    promised_ns: u64,
-    /// Users whose guards are invalid, but who may still rely on a promise (L28).
+    /// they have no guarantee.
+    guaranteed_ns: u64,
+    /// Users whose guards are invalid, but who may still rely on a guarantee (L28).
     stale: Option<StaleUsers>,
     /// Greatest fencing token under which a stale critical section runs, or 0. `None` after the close, which does
     /// not wait for sections.
@@ -206,7 +206,7 @@ impl<W> CachedLock<W> {
             graces: Vec::new(),
             exclusive: false,
             term,
-            promised_ns: 0,
+            guaranteed_ns: 0,
             stale: None,
             stale_section: Some(FencingToken(0)),
             // Most locks never have two waiters, and an empty queue would grow to four places.
@@ -329,7 +329,7 @@ impl<W> CachedLock<W> {
 
     /// Answers the local waiters that can be answered. Then starts the request or flush that the state needs.
     fn advance(&mut self, step: &mut Step<'_, W>) {
-        self.expire_promise(step.now_ns);
+        self.expire_guarantee(step.now_ns);
         self.end_assembly(step);
         self.serve(step);
         self.advance_claims(step);

@@ -65,7 +65,7 @@ impl<W> CachedLock<W> {
         self.users -= count;
         self.exclusive &= self.users > 0;
         if count == 0 {
-            return self.forget_unused_promise();
+            return self.forget_unused_guarantee();
         }
 
         let given_up = self.given_up();
@@ -86,6 +86,6 @@ impl<W> CachedLock<W> {
             }
             _ => {}
         }
-        self.forget_unused_promise();
+        self.forget_unused_guarantee();
     }
 }

@@ -251,7 +251,7 @@ impl<L: SharedSession> Clerk<L> {
             return self.sessions.remove(session);
         }
 
-        // Leases and promises also end while the client has no server.
+        // Leases and guarantees also end while the client has no server.
         session_events::on_time(locks, now);
         // A pass over all locks of the session runs in parts, and this is the next part.
         locks.table().settle_more();
@@ -274,13 +274,13 @@ impl<L: SharedSession> Clerk<L> {
         }
     }
 
-    /// Earliest boot time at which the exchange, the lease, a promise or a hot lock of a session needs attention, ns.
+    /// Earliest boot time at which the exchange, the lease, a guarantee or a hot lock of a session needs attention, ns.
     fn next_visit_ns(locks: &L, now: Clocks, exchange_ns: Option<u64>) -> Option<u64> {
         let lease_end_ns = {
             let lease = locks.session();
             if lease.is_live() { Some(lease.end_ns(now)) } else { None }
         };
-        [exchange_ns, lease_end_ns, locks.promise_end_ns(), locks.table().cooling_ns()].into_iter().flatten().min()
+        [exchange_ns, lease_end_ns, locks.guarantee_end_ns(), locks.table().cooling_ns()].into_iter().flatten().min()
     }
 
     /// Sends the due calls that all sessions share: an attach, the keep-alives that the visits have planned, and the

@@ -60,7 +60,7 @@ impl Revocation {
     /// client may soon get the lock. The client then drops an async hook's future, but a blocking hook
     /// must check this value before each write.
     pub fn valid_for(&self) -> Duration {
-        self.local.promise_hook(self.token)
+        self.local.guarantee_hook(self.token)
     }
 }
 

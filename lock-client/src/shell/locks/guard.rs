@@ -118,7 +118,7 @@ impl LockGuard {
         !self.time_left().is_zero()
     }
 
-    /// Like [`LockGuard::valid_for`], but makes no promise.
+    /// Like [`LockGuard::valid_for`], but makes no guarantee.
     pub(crate) fn time_left(&self) -> Duration {
         self.validity.check(self.key.grace, || self.local.valid_for(self.key))
     }
@@ -130,7 +130,7 @@ impl LockGuard {
     /// passed or the guard is dropped, and [`crate::LockClient::close`] waits too. Only an operator who forces a
     /// release without waiting can break it.
     pub fn valid_for(&self) -> Duration {
-        self.validity.check(self.key.grace, || self.local.promise(self.key))
+        self.validity.check(self.key.grace, || self.local.guarantee(self.key))
     }
 
     /// Returns why the guard is invalid, or `None` while it is valid.

@@ -208,15 +208,15 @@ impl LocalLock {
     }
 
     /// Like [`LocalLock::valid_for`], and the client keeps the grant for that time (L28).
-    pub(crate) fn promise(&self, guard: GuardKey) -> Duration {
+    pub(crate) fn guarantee(&self, guard: GuardKey) -> Duration {
         validity::time_left(&self.lease, Some((guard.term, guard.grace)), |until_ns| {
-            self.lock().promise(guard, until_ns)
+            self.lock().guarantee(guard, until_ns)
         })
     }
 
     /// How long the revoke hook may write under this grant from now on. Zero if it must stop.
-    pub(crate) fn promise_hook(&self, token: FencingToken) -> Duration {
-        validity::time_left(&self.lease, None, |until_ns| self.lock().promise_hook(token, until_ns))
+    pub(crate) fn guarantee_hook(&self, token: FencingToken) -> Duration {
+        validity::time_left(&self.lease, None, |until_ns| self.lock().guarantee_hook(token, until_ns))
     }
 
     /// The program reads this fencing token (C3).

@@ -181,15 +181,15 @@ impl HeldPermit {
         GuardState::until(wanted, (&shared.lease, self.grace), || self.guard_state(), on_stale).await
     }
 
-    /// How long the permit is valid from now on, whatever earlier calls have returned. If `promises` is
+    /// How long the permit is valid from now on, whatever earlier calls have returned. If `guarantees` is
     /// true, the client keeps the session for that time.
-    pub fn left(&self, promises: bool) -> Duration {
+    pub fn left(&self, guarantees: bool) -> Duration {
         let PermitRequest { table, acquire } = &self.request;
         validity::time_left(&table.shared.lease, Some((self.term, self.grace)), |until_ns| {
             let mut permits = table.core.lock();
             let is_granted = matches!(permits.state(*acquire), Some(PermitState::Granted { .. }));
-            if is_granted && promises {
-                permits.promise(*acquire, until_ns);
+            if is_granted && guarantees {
+                permits.guarantee(*acquire, until_ns);
             }
             is_granted
         })

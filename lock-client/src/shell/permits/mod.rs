@@ -58,7 +58,7 @@ impl PermitTable {
         Arc::new(PermitTable { shared: Arc::clone(shared), core, changed })
     }
 
-    /// The lease is in force again, a promise has ended, or the session ends.
+    /// The lease is in force again, a guarantee has ended, or the session ends.
     pub(super) fn wake_all(&self) {
         let wakers = self.core.lock().wake_all();
         wakers.into_iter().for_each(Waker::wake);
@@ -66,11 +66,11 @@ impl PermitTable {
     }
 
     /// Waits until no user relies on a permit (L28). The permits must be invalid, so that they get
-    /// no new promise.
+    /// no new guarantee.
     pub(super) async fn until_unused(&self) {
         let mut from = RequestNumber(0);
         self.until_permits(|permits| {
-            let Some((acquire, until_ns)) = permits.next_promise(from, self.shared.lease.clock.boot_ns()) else {
+            let Some((acquire, until_ns)) = permits.next_guarantee(from, self.shared.lease.clock.boot_ns()) else {
                 return true;
             };
             from = acquire;

@@ -2,7 +2,7 @@
 //!
 //! Why an eviction is safe (L38): the session stays live and keeps what it holds, but nothing renews
 //! it. So it expires at the deadline of its last renewal, exactly as if its client were cut off. The
-//! client is told that the session is gone. It may then stop caring about its promises, so the machine
+//! client is told that the session is gone. It may then stop caring about its guarantees, so the machine
 //! does not execute its releases or its close.
 //!
 //! Two kinds of session have no client. A *reservation* holds a lock or permit for a named holder. The session of a
@@ -40,7 +40,7 @@ impl Machine {
     /// in some queues.
     pub(super) fn on_evict(&mut self, session: SessionId, when: Evict) -> Reply {
         let now = when == Evict::Now;
-        // A reservation waits for the time promised to its holder instead of a lease (L42).
+        // A reservation waits for the time guaranteed to its holder instead of a lease (L42).
         let answer_for_reservation = self.evict_reservation(session, now);
         if let Some(answer) = answer_for_reservation {
             return Reply::Evicted { answer, more: false };

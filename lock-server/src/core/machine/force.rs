@@ -114,7 +114,7 @@ impl Machine {
             return Reply::Refused(reason.into());
         }
 
-        // A reservation has no client that could confirm. It ends when the time promised to its holder is over (L42).
+        // A reservation has no client that could confirm. It ends when the time guaranteed to its holder is over (L42).
         // The token can instead be outdated, or belong to a client that has borrowed the lock. The reservation must
         // then stay. `force_reservation` returns `None` if the reservation has already ended.
         if let Some(reservation) = self.sessions.reservations.of_lock(name)

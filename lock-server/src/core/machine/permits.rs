@@ -187,7 +187,7 @@ impl Machine {
         };
         let Permit { session, acquire, state, changed: granted_op, .. } = *permit;
 
-        // A *reservation* is a session without a client, so it cannot confirm. It ends when the time promised to its
+        // A *reservation* is a session without a client, so it cannot confirm. It ends when the time guaranteed to its
         // holder is over (L42). For any other session, this call does nothing and returns `None`.
         let reply_for_reservation = self.force_reservation(session, force.now);
         if let Some(reply) = reply_for_reservation {

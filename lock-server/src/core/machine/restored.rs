@@ -10,7 +10,7 @@
 //!   at most the longest lease of the old cluster, and renewed it last before that cluster stopped.
 //!   So the new cluster opens no session until service time has advanced by that lease, and by the
 //!   lock delays in the source. Service time never runs faster than real time, and starts when the
-//!   new cluster serves. Without a session, only a reservation can get a grant or a promise, and its calls
+//!   new cluster serves. Without a session, only a reservation can get a grant or a guarantee, and its calls
 //!   wait, too (L44).
 //!
 //! The wait is part of the state. While it lasts, snapshots begin with it. All other snapshots do
@@ -77,8 +77,8 @@ impl Machine {
     pub(crate) fn longest_reliance(&self) -> Duration {
         let clients = self.sessions.iter().filter(|(_, session)| !session.is_parking);
         let times = clients.map(|(_, session)| session.lease + session.lock_delay());
-        let promises = self.sessions.iter().map(|(_, session)| session.longest_promise());
-        times.chain(promises).chain(self.waits_after_restore()).max().unwrap_or_default()
+        let guarantees = self.sessions.iter().map(|(_, session)| session.longest_guarantee());
+        times.chain(guarantees).chain(self.waits_after_restore()).max().unwrap_or_default()
     }
 
     /// Takes each mark of another history whose job is done until a later time there. Returns their number. The

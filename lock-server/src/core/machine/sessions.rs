@@ -287,11 +287,11 @@ impl Sessions {
         self.leases.add(session);
     }
 
-    /// Moves the ends of a session's lease, promise, lock delay and blocked locks.
+    /// Moves the ends of a session's lease, guarantee, lock delay and blocked locks.
     pub(super) fn postpone(&mut self, op: u64, id: SessionId, by_us: u64) {
         let Some(session) = self.by_id.get_mut(&id) else { return };
         session.changed = op;
-        session.postpone_promise(by_us);
+        session.postpone_guarantee(by_us);
         if self.deadlines.remove(&(session.deadline_us, id)) {
             session.deadline_us = session.deadline_us.saturating_add(by_us);
             self.deadlines.insert((session.deadline_us, id));

@@ -6,18 +6,18 @@ use rsm::StateMachine;
 use super::{ms, name};
 use crate::core::machine::{Machine, Op, Reply};
 
-/// L44: the old cluster has promised a lock after the backup. Another holder asks the restored cluster at once.
+/// L44: the old cluster has guaranteed a lock after the backup. Another holder asks the restored cluster at once.
 #[test]
 fn l44_a_restored_cluster_does_not_promise_a_lock_twice() {
     let mut old = Machine::default();
-    assert!(is_promised(&mut old, "kept", "alice"));
+    assert!(is_guaranteed(&mut old, "kept", "alice"));
     let backup = old.snapshot();
-    assert!(is_promised(&mut old, "lost", "alice"));
+    assert!(is_guaranteed(&mut old, "lost", "alice"));
     let mut new = Machine::restored(&backup, 1_000, ms(5_000)).expect("a snapshot");
-    assert!(!is_promised(&mut new, "lost", "bob"));
+    assert!(!is_guaranteed(&mut new, "lost", "bob"));
 }
 
-fn is_promised(machine: &mut Machine, lock: &str, holder: &str) -> bool {
+fn is_guaranteed(machine: &mut Machine, lock: &str, holder: &str) -> bool {
     let take = Take { wants_promise: true, ..Take::new(vec![name(lock)], holder, Term::Ms(5_000)) };
     let op = Op::Reservation { call: ReservationCall::Take(Box::new(take)), owner: String::new(), quota: None };
     let reply = Reply::decode(&machine.apply(machine.applied() + 1, &op.encode())).expect("replies decode");

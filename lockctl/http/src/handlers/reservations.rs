@@ -47,7 +47,7 @@ impl Api {
             ReservationRoute::List => return self.reservations(input.reservations_page().map_err(bad)?).await,
         };
         match answer {
-            ReservationAnswer::Reserved(reserved) => Ok(promised(&reserved)),
+            ReservationAnswer::Reserved(reserved) => Ok(guaranteed(&reserved)),
             // A call that was repeated after a failover finds nothing, so the answer does not say what it has found.
             ReservationAnswer::Found(_) => ok(&json!({})),
             ReservationAnswer::Gone => {
@@ -133,10 +133,10 @@ fn is_named_like_reservation(holder: &Value) -> bool {
     holder["client"].as_str().is_some_and(|name| name.starts_with(RESERVED_BY))
 }
 
-/// The status is 200 only with a promise, so a caller that checks only the status does not work without one.
-fn promised(Reserved { reservation, promise_ms, .. }: &Reserved) -> HttpAnswer {
+/// The status is 200 only with a guarantee, so a caller that checks only the status does not work without one.
+fn guaranteed(Reserved { reservation, promise_ms, .. }: &Reserved) -> HttpAnswer {
     let mut answer = listed::reservation(reservation);
-    let (Some(token), Some(promise)) = (reservation.token, promise_ms.map(Duration::from_millis)) else {
+    let (Some(token), Some(guarantee)) = (reservation.token, promise_ms.map(Duration::from_millis)) else {
         let cause = if reservation.token.is_none() {
             "'lockctl run --as' is using the lock"
         } else {
@@ -148,6 +148,6 @@ fn promised(Reserved { reservation, promise_ms, .. }: &Reserved) -> HttpAnswer {
         return json_answer(StatusCode::LOCKED, &answer);
     };
     answer["token"] = json!(token);
-    answer["valid_ms"] = json!(promise.saturating_sub(lease_margin(promise)).as_millis());
+    answer["valid_ms"] = json!(guarantee.saturating_sub(lease_margin(guarantee)).as_millis());
     json_answer(StatusCode::OK, &answer)
 }

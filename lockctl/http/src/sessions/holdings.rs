@@ -1,19 +1,20 @@
 //! The locks that one session holds or has lost.
 //!
-//! Each answer tells the caller for how long a lock stays valid. That is a *promise*. Requests can overtake each other,
-//! so a release does not end a promise that was made after it was sent. [`Sent`] gives the order of the requests.
+//! Each answer tells the caller for how long a lock stays valid. That is a *guarantee*. Requests can overtake each
+//! other, so a release does not end a guarantee that was made after it was sent. [`Sent`] gives the order of the
+//! requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use lock_client::{Mode, lease_margin};
 
-use super::promise::{Order, Promise, Sent};
+use super::guarantee::{Order, Guarantee, Sent};
 use super::{Changeable, Effect, Grant, GrantKind, HeldLock, Item, LOCKS_MAX, Locks, LostLock, Refusal, Wanted};
 
 enum Lock<G> {
     /// Held or lost, as the grant says.
-    Granted(G, Promise),
+    Granted(G, Guarantee),
     /// The caller knows of the loss.
     ConfirmedLost { token: u64 },
     /// The grant has ended, and keeps the result of its transfer for a repeated request.
@@ -23,11 +24,11 @@ enum Lock<G> {
 pub(super) struct Holdings<G> {
     lease: Duration,
     locks: BTreeMap<Item, Lock<G>>,
-    /// Granted locks that are given back when their promise is over. Renewals do not extend them.
+    /// Granted locks that are given back when their guarantee is over. Renewals do not extend them.
     ending: BTreeSet<Item>,
     /// Tokens of ending or ended locks whose loss no answer has reported. At most [`LOCKS_MAX`].
     unreported: BTreeMap<Item, u64>,
-    /// Lost permits with the end of their promise. Unlike a lock, a new permit can arrive before that end.
+    /// Lost permits with the end of their guarantee. Unlike a lock, a new permit can arrive before that end.
     replaced: Vec<(G, Duration)>,
 }
 
@@ -40,12 +41,12 @@ impl<G: Grant> Holdings<G> {
     /// Adds a new grant. It replaces an earlier one of the same lock.
     pub(super) fn insert(&mut self, grant: G, effects: &mut Vec<Effect<G>>) {
         let item = grant.item().clone();
-        if let (Item::Permit { .. }, Some(Lock::Granted(old, promise))) = (&item, self.locks.get(&item)) {
-            self.replaced.push((old.clone(), promise.until));
+        if let (Item::Permit { .. }, Some(Lock::Granted(old, guarantee))) = (&item, self.locks.get(&item)) {
+            self.replaced.push((old.clone(), guarantee.until));
             self.locks.remove(&item);
         }
         self.forget(&item, effects);
-        self.locks.insert(item, Lock::Granted(grant, Promise::default()));
+        self.locks.insert(item, Lock::Granted(grant, Guarantee::default()));
     }
 
     /// Whether the session holds this lock, or has lost or transferred it.
@@ -57,28 +58,28 @@ impl<G: Grant> Holdings<G> {
     pub(super) fn report(&mut self, now: Duration, sent: Sent) -> Locks {
         let mut locks = Locks::default();
         for (item, token) in std::mem::take(&mut self.unreported) {
-            if let Some(Lock::Granted(grant, promise)) = self.locks.get_mut(&item)
+            if let Some(Lock::Granted(grant, guarantee)) = self.locks.get_mut(&item)
                 && grant.token() == token
             {
-                promise.on_loss_reported(sent);
+                guarantee.on_loss_reported(sent);
             }
             locks.lost.push(LostLock { item, token });
         }
         for (item, lock) in self.locks.iter_mut().filter(|(item, _)| !self.ending.contains(*item)) {
             match lock {
-                Lock::Granted(grant, promise) if grant.valid_for().is_zero() => {
-                    promise.on_loss_reported(sent);
+                Lock::Granted(grant, guarantee) if grant.valid_for().is_zero() => {
+                    guarantee.on_loss_reported(sent);
                     locks.lost.push(LostLock { item: item.clone(), token: grant.token() });
                 }
-                Lock::Granted(grant, promise) => locks.held.push(promised(grant, promise, self.lease, now, sent)),
+                Lock::Granted(grant, guarantee) => locks.held.push(guaranteed(grant, guarantee, self.lease, now, sent)),
                 Lock::ConfirmedLost { .. } | Lock::Transferred(_) => {}
             }
         }
         locks
     }
 
-    /// Answers an acquire from what the session holds, as for a repeated request. Returns the locks with a new promise
-    /// if it holds all of them, and `None` if it holds none. Fails as [`Holdings::check_held`] does.
+    /// Answers an acquire from what the session holds, as for a repeated request. Returns the locks with a new
+    /// guarantee if it holds all of them, and `None` if it holds none. Fails as [`Holdings::check_held`] does.
     pub(super) fn acquire(
         &mut self,
         now: Duration,
@@ -92,14 +93,14 @@ impl<G: Grant> Holdings<G> {
 
         let mut locks = Vec::new();
         for item in &wanted.items {
-            let Some(Lock::Granted(grant, promise)) = self.locks.get_mut(item) else { continue };
-            // This answer promises the lock again, so a delayed release must neither end it nor report it as lost.
+            let Some(Lock::Granted(grant, guarantee)) = self.locks.get_mut(item) else { continue };
+            // This answer guarantees the lock again, so a delayed release must neither end it nor report it as lost.
             let was_ending = self.ending.remove(item);
             if was_ending {
                 self.unreported.remove(item);
             }
-            promise.on_acquire(sent, now);
-            locks.push(promised(grant, promise, self.lease, now, sent));
+            guarantee.on_acquire(sent, now);
+            locks.push(guaranteed(grant, guarantee, self.lease, now, sent));
         }
         Ok(Some(locks))
     }
@@ -137,17 +138,17 @@ impl<G: Grant> Holdings<G> {
     }
 
     /// The caller asks again for a lock. That confirms its loss only if an answer has reported it.
-    /// Otherwise the lock stays closed until its promise is over.
+    /// Otherwise the lock stays closed until its guarantee is over.
     pub(super) fn on_asked_again(&mut self, sent: Sent, item: &Item, effects: &mut Vec<Effect<G>>) {
         match self.locks.get(item) {
             Some(Lock::Granted(grant, _)) if !grant.valid_for().is_zero() => {}
-            Some(Lock::Granted(grant, promise)) if !promise.knows_loss(sent) => self.end_as_lost(item, grant.token()),
+            Some(Lock::Granted(grant, guarantee)) if !guarantee.knows_loss(sent) => self.end_as_lost(item, grant.token()),
             Some(Lock::Transferred(_)) => {}
             _ => self.forget(item, effects),
         }
     }
 
-    /// Lets the lock end with its promise, and lets the next renewal report it as lost.
+    /// Lets the lock end with its guarantee, and lets the next renewal report it as lost.
     fn end_as_lost(&mut self, item: &Item, token: u64) {
         self.ending.insert(item.clone());
         if self.unreported.len() < LOCKS_MAX {
@@ -158,9 +159,9 @@ impl<G: Grant> Holdings<G> {
     /// Releases a lock as far as the order of the requests allows. Returns it if it was lost before.
     pub(super) fn release(&mut self, sent: Sent, item: &Item, effects: &mut Vec<Effect<G>>) -> Option<LostLock> {
         let token = match self.locks.get(item) {
-            Some(Lock::Granted(grant, promise)) => {
+            Some(Lock::Granted(grant, guarantee)) => {
                 let (token, is_lost) = (grant.token(), grant.valid_for().is_zero());
-                match promise.order_of(sent) {
+                match guarantee.order_of(sent) {
                     Order::BeforeAcquire => {}
                     Order::BeforeRenewal if !is_lost => drop(self.ending.insert(item.clone())),
                     Order::BeforeRenewal | Order::Unknown => self.end_as_lost(item, token),
@@ -189,8 +190,8 @@ impl<G: Grant> Holdings<G> {
     ) -> Result<Option<G>, Refusal> {
         match self.locks.get_mut(item) {
             Some(Lock::Transferred(grant)) => Ok(Some(grant.clone())),
-            Some(Lock::Granted(grant, promise)) if !grant.valid_for().is_zero() && !self.ending.contains(item) => {
-                if promise.order_of(sent) != Order::Last {
+            Some(Lock::Granted(grant, guarantee)) if !grant.valid_for().is_zero() && !self.ending.contains(item) => {
+                if guarantee.order_of(sent) != Order::Last {
                     return Err(Refusal::Concurrent);
                 }
                 begin(grant)?;
@@ -204,8 +205,8 @@ impl<G: Grant> Holdings<G> {
 
     /// Whether the session has acquired one of its locks after it sent this request.
     pub(super) fn has_acquired_after(&self, sent: Sent) -> bool {
-        let is_later = |promise: &Promise| promise.order_of(sent) == Order::BeforeAcquire;
-        self.locks.values().any(|lock| matches!(lock, Lock::Granted(_, promise) if is_later(promise)))
+        let is_later = |guarantee: &Guarantee| guarantee.order_of(sent) == Order::BeforeAcquire;
+        self.locks.values().any(|lock| matches!(lock, Lock::Granted(_, guarantee) if is_later(guarantee)))
     }
 
     /// Releases all locks. Returns those whose loss the caller has not confirmed.
@@ -218,8 +219,8 @@ impl<G: Grant> Holdings<G> {
     /// Returns the grant for a request that changes a held lock.
     pub(super) fn change(&mut self, sent: Sent, item: &Item) -> Result<Changeable<G>, Refusal> {
         match self.locks.get_mut(item) {
-            Some(Lock::Granted(grant, promise)) if !grant.valid_for().is_zero() && !self.ending.contains(item) => {
-                Ok(if promise.on_change(sent) { Changeable::Held(grant.clone()) } else { Changeable::Overtaken })
+            Some(Lock::Granted(grant, guarantee)) if !grant.valid_for().is_zero() && !self.ending.contains(item) => {
+                Ok(if guarantee.on_change(sent) { Changeable::Held(grant.clone()) } else { Changeable::Overtaken })
             }
             Some(Lock::Granted(..) | Lock::ConfirmedLost { .. }) => Ok(Changeable::Lost),
             None if self.unreported.contains_key(item) => Ok(Changeable::Lost),
@@ -227,20 +228,20 @@ impl<G: Grant> Holdings<G> {
         }
     }
 
-    /// Gives back the ending locks whose promise is over. Returns the time at which the next one ends.
+    /// Gives back the ending locks whose guarantee is over. Returns the time at which the next one ends.
     pub(super) fn expire(&mut self, now: Duration, effects: &mut Vec<Effect<G>>) -> Option<Duration> {
-        let over: Vec<Item> = self.ending.iter().filter(|item| self.promised_until(item) <= now).cloned().collect();
+        let over: Vec<Item> = self.ending.iter().filter(|item| self.guaranteed_until(item) <= now).cloned().collect();
         for item in &over {
             self.forget(item, effects);
         }
         effects.extend(self.replaced.extract_if(.., |(_, until)| *until <= now).map(|(old, _)| Effect::Release(old)));
-        let ending = self.ending.iter().map(|item| self.promised_until(item));
+        let ending = self.ending.iter().map(|item| self.guaranteed_until(item));
         ending.chain(self.replaced.iter().map(|(_, until)| *until)).min()
     }
 
-    fn promised_until(&self, item: &Item) -> Duration {
+    fn guaranteed_until(&self, item: &Item) -> Duration {
         match self.locks.get(item) {
-            Some(Lock::Granted(_, promise)) => promise.until,
+            Some(Lock::Granted(_, guarantee)) => guarantee.until,
             _ => Duration::ZERO,
         }
     }
@@ -282,11 +283,11 @@ impl<G: Grant> Holdings<G> {
     }
 }
 
-/// A held lock for an answer. Every `valid_ms` comes from here, so that the promise knows all of them.
-fn promised(grant: &impl Grant, promise: &mut Promise, lease: Duration, now: Duration, sent: Sent) -> HeldLock {
+/// A held lock for an answer. Every `valid_ms` comes from here, so that the guarantee knows all of them.
+fn guaranteed(grant: &impl Grant, guarantee: &mut Guarantee, lease: Duration, now: Duration, sent: Sent) -> HeldLock {
     // The request that is answered here has renewed the session, so its whole lease is left.
     let valid = grant.valid_for().min(lease);
-    promise.extend(sent, now + valid);
+    guarantee.extend(sent, now + valid);
     let valid_ms = u64::try_from(valid.saturating_sub(lease_margin(valid)).as_millis()).unwrap_or(u64::MAX);
     let (mode, period) = match grant.kind() {
         GrantKind::Lock { mode, .. } => (mode, None),

@@ -14,7 +14,7 @@
 //!   because the caller may still use the lock. If an operator took the lock by force and the caller
 //!   never confirms the loss, the client library does so when the validity that the guard reported
 //!   is over.
-//! - **A request cannot end a promise that was made after it was sent.** See [`promise`].
+//! - **A request cannot end a guarantee that was made after it was sent.** See [`guarantee`].
 //! - **An acquire takes no effect after a later release of the same lock.** See [`releases`].
 //! - **A request looks only at its own session.** Indexes find expired sessions and repeated opens.
 //!
@@ -22,7 +22,7 @@
 
 mod holdings;
 mod messages;
-mod promise;
+mod guarantee;
 mod releases;
 mod session;
 
@@ -33,7 +33,7 @@ pub(crate) use messages::{
     Asked, Changeable, Counts, Effect, Ending, Grant, GrantKind, HeldLock, Item, Locks, LostLock, NewSession, Refusal,
     SessionKey, Skipped, WaitId, Wanted,
 };
-pub(crate) use promise::Sent;
+pub(crate) use guarantee::Sent;
 use session::Session;
 
 /// Time for which a session keeps its place in the queue after its request has ended.
@@ -268,7 +268,7 @@ impl<G: Grant> Sessions<G> {
         result
     }
 
-    /// Ends the expired waits and promises of one session, or the session itself, and updates the indexes. Afterwards
+    /// Ends the expired waits and guarantees of one session, or the session itself, and updates the indexes. Afterwards
     /// the session has no timer at or before `now`.
     fn settle(&mut self, now: Duration, key: SessionKey) {
         let Some(session) = self.sessions.get_mut(&key) else { return };
@@ -291,8 +291,8 @@ impl<G: Grant> Sessions<G> {
             self.timers.insert((at, key));
         }
 
-        // An answer promises the caller that its lock stays valid for some time. A closed session has a timer until its
-        // last promise is over. Without a timer, no caller relies on its locks, so it can be removed.
+        // An answer guarantees the caller that its lock stays valid for some time. A closed session has a timer until
+        // its last guarantee is over. Without a timer, no caller relies on its locks, so it can be removed.
         if session.is_closed && timer.is_none() {
             self.ended.insert(key);
             self.ended_until.push_back((now + END_KEPT, key));

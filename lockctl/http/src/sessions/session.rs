@@ -39,7 +39,7 @@ pub(super) struct Session<G> {
     pub(super) request_id: Option<String>,
     /// Time at which the session expires. It does not count while a request waits.
     ends_at: Duration,
-    /// The caller has ended the session. It stays until its last promise is over.
+    /// The caller has ended the session. It stays until its last guarantee is over.
     pub(super) is_closed: bool,
     /// Latest result of [`Session::expire`].
     pub(super) timer: Option<Duration>,
@@ -82,7 +82,7 @@ impl<G: Grant> Session<G> {
         self.waits.iter().map(|wait| wait.wanted.items.len()).sum()
     }
 
-    /// Ends the places and promises that are over. Returns the next time at which something ends.
+    /// Ends the places and guarantees that are over. Returns the next time at which something ends.
     pub(super) fn expire(&mut self, now: Duration, effects: &mut Vec<Effect<G>>) -> Option<Duration> {
         for wait in self.waits.extract_if(.., |wait| wait.callers == 0 && now >= wait.kept_until) {
             wait.end(effects);

@@ -10,7 +10,7 @@ use crate::shell::validity::Loss;
 
 impl Script {
     /// User 'a' has the lock with token 5, and has read that its guard is valid for 9 s.
-    fn promise(&mut self) {
+    fn guarantee(&mut self) {
         self.use_lock(5);
         assert_eq!(self.guards[&'a'][0].valid_for().as_millis(), 9_000);
     }
@@ -49,7 +49,7 @@ impl Script {
 #[test]
 fn l28_after_a_step_of_the_time_of_day_a_lock_in_use_is_kept_for_the_reported_time() {
     script(|mut script| {
-        script.promise();
+        script.guarantee();
         script.acquire(Shared, 'b');
         script.notices(revoke(5));
         script.step_wall_clock();
@@ -79,7 +79,7 @@ fn l28_after_a_step_of_the_time_of_day_a_lock_is_released_when_its_last_guard_is
 #[test]
 fn l28_a_forced_end_after_a_step_of_the_time_of_day_is_confirmed_when_the_guard_is_dropped() {
     script(|mut script| {
-        script.promise();
+        script.guarantee();
         script.step_wall_clock();
         script.notices(vec![Notice::Forced { name: name(), token: FencingToken(5) }]);
         assert!(script.keeps_lock());
@@ -92,7 +92,7 @@ fn l28_a_forced_end_after_a_step_of_the_time_of_day_is_confirmed_when_the_guard_
 fn l28_a_close_waits_until_the_guard_is_dropped_or_the_reported_time_has_passed() {
     for drops in [false, true] {
         script(move |mut script| {
-            script.promise();
+            script.guarantee();
             let mut close = script.client.close();
             script.poll(&mut close);
             script.notices(revoke(5));
@@ -114,7 +114,7 @@ fn l28_a_close_waits_until_the_guard_is_dropped_or_the_reported_time_has_passed(
 #[test]
 fn l28_a_close_does_not_wait_for_the_promise_to_a_user_that_has_stopped() {
     script(|mut script| {
-        script.promise();
+        script.guarantee();
         script.drop_guards('a');
         script.acquire(Exclusive, 'b');
         assert!(script.guards[&'b'][0].is_valid());
@@ -127,7 +127,7 @@ fn l28_a_close_does_not_wait_for_the_promise_to_a_user_that_has_stopped() {
 #[test]
 fn l28_abandoning_a_session_waits_for_the_promise_and_releases_nothing() {
     script(|mut script| {
-        script.promise();
+        script.guarantee();
         let mut abandon = script.client.abandon_now();
         script.poll(&mut abandon);
         script.notices(revoke(5));

@@ -88,7 +88,7 @@ impl Sessions {
     }
 
     /// Whether an operator has ended the reservation, or a take-over waits in the queue of its lock. It then gets no
-    /// new promise or borrower, which could delay the operator without a limit.
+    /// new guarantee or borrower, which could delay the operator without a limit.
     pub(super) fn is_ending(&self, reservation: SessionId) -> bool {
         let Some(session) = self.live(reservation) else { return true };
         if session.is_evicted {

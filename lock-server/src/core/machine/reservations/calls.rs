@@ -1,8 +1,8 @@
 //! Executes the calls that take, extend and free reservations.
 //!
 //! A reservation is a session without a client. It belongs to an `owner`, which is the identity of a certificate, and
-//! to a `holder`, which is a label that the caller chooses. A *promise* is a time during which an operator waits before
-//! ending the reservation. A *take-over* is a take that replaces another holder's reservation.
+//! to a `holder`, which is a label that the caller chooses. A *guarantee* is a time during which an operator waits
+//! before ending the reservation. A *take-over* is a take that replaces another holder's reservation.
 //!
 //! A take never waits. A caller that wants to wait sends an ordinary acquire in a session of its own, the *taker*, and
 //! repeats the take with that session. When the taker has its grant, the next take turns it into the reservation.
@@ -47,8 +47,8 @@ impl Machine {
         quota: Option<u64>,
     ) -> Answer {
         // While a restored cluster waits, clients of the old cluster can still rely on their locks (L44).
-        let can_grant_or_promise = matches!(call, ReservationCall::Take(_) | ReservationCall::Extend { .. });
-        if can_grant_or_promise && let Some(Reply::Busy(reason)) = self.refusal_after_restore() {
+        let can_grant_or_guarantee = matches!(call, ReservationCall::Take(_) | ReservationCall::Extend { .. });
+        if can_grant_or_guarantee && let Some(Reply::Busy(reason)) = self.refusal_after_restore() {
             return Err(Refusal::Busy(reason));
         }
 
@@ -179,13 +179,13 @@ impl Machine {
         Some(Source::Grant(taker))
     }
 
-    /// Whether this kind of take may replace the reservation `old`, as far as its promises are concerned (L42).
+    /// Whether this kind of take may replace the reservation `old`, as far as its guarantees are concerned (L42).
     fn may_take_over(&self, old: SessionId, take_over: TakeOver) -> bool {
         let Some(stored) = self.sessions.live(old).and_then(Session::reservation) else { return false };
-        let is_promised = stored.promised_until_us > self.time.0;
+        let is_guaranteed = stored.guaranteed_until_us > self.time.0;
         match take_over {
             TakeOver::Never => false,
-            TakeOver::AfterPromise => !is_promised,
+            TakeOver::AfterPromise => !is_guaranteed,
             TakeOver::Now => true,
         }
     }
@@ -206,7 +206,7 @@ impl Machine {
         ReservationAnswer::InUse { is_reserved: reservations.len() == take.names.len() }
     }
 
-    /// Records that `taker` waits to replace the reservation `old`. That reservation then gets no new promise or
+    /// Records that `taker` waits to replace the reservation `old`. That reservation then gets no new guarantee or
     /// borrower, with which its holder could delay the take-over forever.
     fn announce_take_over(&mut self, old: SessionId, taker: SessionId) {
         // An earlier take-over or an operator has the same effect already.
@@ -307,8 +307,8 @@ impl Machine {
             note,
             since_us: self.time.0,
             margin_us: 0,
-            promised_until_us: 0,
-            longest_promise_us: 0,
+            guaranteed_until_us: 0,
+            longest_guarantee_us: 0,
             rival: None,
         };
         let part = Some(Box::new(Part { holder, role: Role::Reservation(stored) }));
@@ -324,7 +324,7 @@ impl Machine {
         table.acquire_free(&mut context, reservation, name, NO_REQUEST, Mode::Exclusive);
     }
 
-    /// Extends a reservation and asks for a promise, unless it has ended or an operator is ending it.
+    /// Extends a reservation and asks for a guarantee, unless it has ended or an operator is ending it.
     fn on_extend(&mut self, id: SessionId, term: Term, owner: &str) -> Answer {
         match self.own_reservation(id, owner)? {
             Some(session) if !session.is_evicted => Ok(self.extend(id, term, true)),
@@ -332,14 +332,14 @@ impl Machine {
         }
     }
 
-    /// Lets a reservation last for at least `term`, makes a promise if that is wanted and allowed, and answers.
+    /// Lets a reservation last for at least `term`, makes a guarantee if that is wanted and allowed, and answers.
     fn extend(&mut self, id: SessionId, term: Term, wants_promise: bool) -> ReservationAnswer {
         debug_assert!(self.waits_after_restore().is_none(), "L44: a term begins during the wait");
         self.sessions.lengthen(self.applied, id, term, self.time);
 
-        // A reservation whose lock is borrowed has no grant to promise. One that is ending must not delay its end.
-        let makes_promise = wants_promise && self.reserved_token(id).is_some() && !self.sessions.is_ending(id);
-        let promise_ms = if makes_promise { self.sessions.promise(self.applied, id, term, self.time) } else { None };
+        // A reservation whose lock is borrowed has no grant to guarantee. One that is ending must not delay its end.
+        let makes_guarantee = wants_promise && self.reserved_token(id).is_some() && !self.sessions.is_ending(id);
+        let promise_ms = if makes_guarantee { self.sessions.guarantee(self.applied, id, term, self.time) } else { None };
 
         let Some(reservation) = self.reservation(id) else { return ReservationAnswer::Gone };
         // An id is the number of the op that made the reservation.

@@ -39,7 +39,7 @@ impl Machine {
             borrower,
             since_ms: self.time.ms_since(stored.since_us),
             left_ms,
-            promised_ms: ms_until(stored.promised_until_us),
+            promised_ms: ms_until(stored.guaranteed_until_us),
             is_forced: session.is_evicted,
         })
     }

@@ -3,7 +3,7 @@
 //! A reservation is a parking session (`parking.rs`) without a ticket. Its deadline is the end of its term. Its lease
 //! only determines how often the primary ticks, and so how late the term can end.
 //!
-//! The *holder* of a reservation is a label that the caller chooses. A *promise* is a time during which an operator
+//! The *holder* of a reservation is a label that the caller chooses. A *guarantee* is a time during which an operator
 //! waits before ending the reservation. The *agents* of a holder are the client sessions that act for it: its borrowers
 //! and takers (see [`Role`]). A *tick cap* is the most service time that one tick adds for a lease (`time.rs`).
 //!
@@ -12,7 +12,7 @@
 //! - A live reservation of a permit holds that permit. A live reservation of a lock holds that lock exclusively, or
 //!   one of its borrowers does. So a lock has at most one live reservation. A reservation waits in no queue.
 //! - An identity has at most one live reservation for each holder and resource, apart from forced ones.
-//! - Only an operator moves a deadline back, and only to the end of the promises.
+//! - Only an operator moves a deadline back, and only to the end of the guarantees.
 
 mod borrowing;
 mod calls;
@@ -71,10 +71,11 @@ pub(super) struct Stored {
     since_us: u64,
     /// Time by which the deadline exceeds the term that the holder has asked for.
     margin_us: u64,
-    /// End of the promises. 0 before the first one.
-    promised_until_us: u64,
-    /// Length of the longest promise. A restore waits for it, as the holder can have got another one after the backup.
-    longest_promise_us: u64,
+    /// End of the guarantees. 0 before the first one.
+    guaranteed_until_us: u64,
+    /// Length of the longest guarantee. A restore waits for it, as the holder can have got another one after the
+    /// backup.
+    longest_guarantee_us: u64,
     /// The session of the latest take-over that had to wait.
     rival: Option<SessionId>,
 }
@@ -122,16 +123,16 @@ impl Session {
         self.is_parking && self.part.is_none()
     }
 
-    pub(super) fn longest_promise(&self) -> Duration {
-        Duration::from_micros(self.reservation().map_or(0, |stored| stored.longest_promise_us))
+    pub(super) fn longest_guarantee(&self) -> Duration {
+        Duration::from_micros(self.reservation().map_or(0, |stored| stored.longest_guarantee_us))
     }
 
-    /// Moves the end of the promises, if the session is a reservation that has made one.
-    pub(super) fn postpone_promise(&mut self, by_us: u64) {
+    /// Moves the end of the guarantees, if the session is a reservation that has made one.
+    pub(super) fn postpone_guarantee(&mut self, by_us: u64) {
         if let Some(stored) = self.reservation_mut()
-            && stored.promised_until_us > 0
+            && stored.guaranteed_until_us > 0
         {
-            stored.promised_until_us = stored.promised_until_us.saturating_add(by_us);
+            stored.guaranteed_until_us = stored.guaranteed_until_us.saturating_add(by_us);
         }
     }
 }
@@ -234,36 +235,36 @@ impl Sessions {
             return;
         }
 
-        // With a longer lease, the next tick can add more time from before an earlier promise.
-        session.postpone_promise(tick_cap_us(lease) - tick_cap_us(session.lease));
+        // With a longer lease, the next tick can add more time from before an earlier guarantee.
+        session.postpone_guarantee(tick_cap_us(lease) - tick_cap_us(session.lease));
         if let Some(stored) = session.reservation_mut() {
             stored.margin_us = margin_us;
         }
         self.reschedule(op, id, lease, deadline_us);
     }
 
-    /// Records a promise within the term (L42). Returns its length in ms.
-    fn promise(&mut self, op: u64, id: SessionId, term: Term, now: ServiceTime) -> Option<u64> {
+    /// Records a guarantee within the term (L42). Returns its length in ms.
+    fn guarantee(&mut self, op: u64, id: SessionId, term: Term, now: ServiceTime) -> Option<u64> {
         let session = self.get_mut(id)?;
-        let promise = term.duration().min(PROMISE_MAX);
-        // Like a term, a promise gets a margin for a fast clock and for the next tick.
-        let until_us = now.delayed_until(promise + promise / DRIFT_DIVISOR, session.lease);
+        let guarantee = term.duration().min(PROMISE_MAX);
+        // Like a term, a guarantee gets a margin for a fast clock and for the next tick.
+        let until_us = now.delayed_until(guarantee + guarantee / DRIFT_DIVISOR, session.lease);
         debug_assert!(until_us <= session.deadline_us, "L42: a promise outlasts the term of {id}");
 
         session.changed = op;
         let stored = session.reservation_mut()?;
-        stored.promised_until_us = stored.promised_until_us.max(until_us);
-        stored.longest_promise_us = stored.longest_promise_us.max(micros(promise));
-        Some(micros(promise) / 1000)
+        stored.guaranteed_until_us = stored.guaranteed_until_us.max(until_us);
+        stored.longest_guarantee_us = stored.longest_guarantee_us.max(micros(guarantee));
+        Some(micros(guarantee) / 1000)
     }
 }
 
 impl Machine {
-    /// Ends a reservation for an operator, at the end of its promises or `now` (L42). Returns `None` if the session
+    /// Ends a reservation for an operator, at the end of its guarantees or `now` (L42). Returns `None` if the session
     /// is no live reservation.
     pub(super) fn evict_reservation(&mut self, id: SessionId, now: bool) -> Option<Evicted> {
         let session = self.sessions.get_mut(id).filter(|session| !session.dead)?;
-        let until_us = session.reservation()?.promised_until_us.min(session.deadline_us);
+        let until_us = session.reservation()?.guaranteed_until_us.min(session.deadline_us);
         let lease = session.lease;
         if !session.is_evicted {
             session.is_evicted = true;
@@ -275,7 +276,7 @@ impl Machine {
             return Some(Evicted::Ended);
         }
 
-        // The reservation expires with its promises. Listings subtract the margin, but must show this whole wait.
+        // The reservation expires with its guarantees. Listings subtract the margin, but must show this whole wait.
         session.reservation_mut()?.margin_us = 0;
         self.sessions.reschedule(self.applied, id, lease, until_us);
         Some(Evicted::Ending { lease_left_ms: ServiceTime(until_us).ms_since(self.time.0) })

@@ -428,7 +428,7 @@ proptest! {
         let mut script = Script::new();
         let key = script.open(1);
         // The number of each request whose answer had the lock, and the end of its `valid_ms`.
-        let mut promises: Vec<(u64, Duration)> = Vec::new();
+        let mut guarantees: Vec<(u64, Duration)> = Vec::new();
         // Greatest number of a request with which the caller gave the lock up or learned of its loss.
         let mut given_up = 0;
         for (number, (kind, pause_ms)) in requests {
@@ -438,7 +438,7 @@ proptest! {
                 3 => {
                     let mut locks = script.renew(key, sent);
                     if !locks.lost.is_empty() {
-                        promises.clear();
+                        guarantees.clear();
                     }
                     locks.held.pop()
                 }
@@ -455,11 +455,11 @@ proptest! {
                     None
                 }
             };
-            promises.extend(held.map(|held| (number, script.now + Duration::from_millis(held.valid_ms))));
+            guarantees.extend(held.map(|held| (number, script.now + Duration::from_millis(held.valid_ms))));
             script.pass(Duration::from_millis(pause_ms));
             let other = script.open(100 + u128::from(number));
             if script.try_take(other, PLAIN).is_some() {
-                let broken = promises.iter().find(|(number, until)| *number > given_up && script.now < *until);
+                let broken = guarantees.iter().find(|(number, until)| *number > given_up && script.now < *until);
                 prop_assert_eq!(broken, None);
                 script.release(other, PLAIN);
             }

@@ -16,7 +16,7 @@ fn take(holder: &str, term: Term) -> Take {
     Take::new(vec![name("a")], holder, term)
 }
 
-fn promised(holder: &str, term: Term) -> Take {
+fn guaranteed(holder: &str, term: Term) -> Take {
     Take { wants_promise: true, ..take(holder, term) }
 }
 
@@ -129,7 +129,7 @@ fn l41_a_grant_becomes_a_reservation_and_a_repetition_that_still_waits_does_not_
 fn l42_a_forced_release_waits_for_the_promise_and_ends_the_extensions() {
     let mut script = Script::new();
     let id = script.reserve(&take("ann", Term::Forever)).reservation.id;
-    assert_eq!(script.reserve(&promised("ann", Term::Ms(5000))).promise_ms, Some(5000));
+    assert_eq!(script.reserve(&guaranteed("ann", Term::Ms(5000))).promise_ms, Some(5000));
     script.force_a(id.0, false);
     assert_eq!(script.call(ReservationCall::Extend { id, term: MINUTE }), Gone);
     assert_eq!(script.try_take(&take("ann", MINUTE)), RESERVED);
@@ -148,7 +148,7 @@ fn l42_a_forced_release_waits_for_the_promise_and_ends_the_extensions() {
 fn l42_a_take_over_overtakes_the_queue_after_the_promise_and_a_cancelled_one_changes_nothing() {
     let mut script = Script::new();
     let id = script.reserve(&take("ann", Term::Forever)).reservation.id;
-    let extension = promised("ann", Term::Ms(5000));
+    let extension = guaranteed("ann", Term::Ms(5000));
     script.reserve(&extension);
     let [waiter, cancelled, rival] = [(); 3].map(|()| script.session_of("shop", 3_600_000));
     script.acquire(waiter, "a", X);
@@ -179,7 +179,7 @@ fn l43_only_the_holder_borrows_and_the_lock_returns_with_a_new_token() {
     assert_eq!(strangers.map(|session| script.acquire(session, "a", X)), [Outcome::Queued, Outcome::Queued]);
     let lent = token(&script.acquire(first, "a", X));
     assert_eq!(script.acquire(second, "a", X), Outcome::Queued);
-    let Reserved { reservation, promise_ms, .. } = script.reserve(&promised("ann", MINUTE));
+    let Reserved { reservation, promise_ms, .. } = script.reserve(&guaranteed("ann", MINUTE));
     assert_eq!((reservation.token, reservation.borrower, promise_ms), (None, Some(first), None));
     assert_matches!(script.next(first, Command::Downgrade { name: name("a"), token: lent }), Outcome::Denied { .. });
     script.release(first, "a", lent, None);
@@ -197,7 +197,7 @@ fn l43_only_the_holder_borrows_and_the_lock_returns_with_a_new_token() {
 #[test]
 fn l44_a_restore_keeps_reservations_with_new_tokens_and_waits_for_their_promises() {
     let mut script = Script::new();
-    let old = [promised("ann", MINUTE), permit("ann"), permit("bob")].map(|take| script.reserve(&take).reservation);
+    let old = [guaranteed("ann", MINUTE), permit("ann"), permit("bob")].map(|take| script.reserve(&take).reservation);
     let session = script.session_of("shop", 1000);
     script.call(ReservationCall::Borrow { session, holder: "ann".into() });
     script.acquire(session, "a", X);
@@ -240,7 +240,7 @@ fn l37_limits_refuse_only_new_reservations_and_leave_room_for_sessions() {
 fn the_ops_replies_and_snapshots_of_level_10_keep_their_bytes() {
     assert_eq!(Op::EnableLevel10 { floor: Some(9) }.encode(), [2, 5, 1, 9]);
     let mut script = Script::new();
-    let id = script.reserve(&Take { note: "test".into(), ..promised("ann", MINUTE) }).reservation.id;
+    let id = script.reserve(&Take { note: "test".into(), ..guaranteed("ann", MINUTE) }).reservation.id;
     script.reserve(&permit("ann"));
     script.borrower("shop", "ann");
     script.call(ReservationCall::Extend { id, term: Term::Forever });

@@ -25,11 +25,11 @@ impl Model {
         }
     }
 
-    /// Ends a reservation for an operator (L42). Returns the time for which its promises delay that, in ms.
+    /// Ends a reservation for an operator (L42). Returns the time for which its guarantees delay that, in ms.
     pub(super) fn force(&mut self, id: SessionId, skips_wait: bool) -> Option<u64> {
         let now_us = self.now_us;
         let record = self.record_mut(id);
-        let wait_us = record.promise_left_us(now_us);
+        let wait_us = record.guarantee_left_us(now_us);
         if skips_wait || wait_us == 0 {
             self.end(id);
             return None;
@@ -74,7 +74,7 @@ impl Model {
         if let Some(old) = self.reservation_of_lock(resource) {
             let may_replace = match take.take_over {
                 TakeOver::Never => false,
-                TakeOver::AfterPromise => old.promise_left_us(self.now_us) == 0,
+                TakeOver::AfterPromise => old.guarantee_left_us(self.now_us) == 0,
                 TakeOver::Now => true,
             };
             return may_replace && self.borrower_of(old).is_none();
@@ -118,7 +118,7 @@ impl Model {
             until_us: self.now_us,
             margin_us: 0,
             tick_cap_us: 0,
-            promised_until_us: None,
+            guaranteed_until_us: None,
             rival: None,
             is_forced: false,
         });
@@ -189,7 +189,7 @@ impl Model {
             Term::Forever => NEVER,
         };
         self.lengthen(id, term_us);
-        let promise_ms = if wants_promise { self.promise(id, term_us.min(PROMISE_MAX_US)) } else { None };
+        let promise_ms = if wants_promise { self.guarantee(id, term_us.min(PROMISE_MAX_US)) } else { None };
         Reserved { reservation: self.describe(id), is_new: false, promise_ms, replaced: None }
     }
 
@@ -201,24 +201,24 @@ impl Model {
         let margin_us = margin_us(term_us, cap_us);
         let until_us = (now_us + margin_us).saturating_add(term_us);
         if until_us > record.until_us {
-            // The margin of an earlier promise must cover the longer ticks, too.
-            record.postpone_promise(cap_us - record.tick_cap_us);
+            // The margin of an earlier guarantee must cover the longer ticks, too.
+            record.postpone_guarantee(cap_us - record.tick_cap_us);
             record.tick_cap_us = cap_us;
             record.margin_us = margin_us;
             record.until_us = until_us;
         }
     }
 
-    /// Returns the length of the promise in ms, or `None` if the reservation can make none.
-    fn promise(&mut self, id: SessionId, promise_us: u64) -> Option<u64> {
+    /// Returns the length of the guarantee in ms, or `None` if the reservation can make none.
+    fn guarantee(&mut self, id: SessionId, guarantee_us: u64) -> Option<u64> {
         let record = self.record(id).expect("a live reservation");
         if self.borrower_of(record).is_some() || self.is_ending(record) {
             return None;
         }
-        let until_us = self.now_us + promise_us + margin_us(promise_us, record.tick_cap_us);
+        let until_us = self.now_us + guarantee_us + margin_us(guarantee_us, record.tick_cap_us);
         let record = self.record_mut(id);
-        record.promised_until_us = record.promised_until_us.max(Some(until_us));
-        Some(promise_us / 1000)
+        record.guaranteed_until_us = record.guaranteed_until_us.max(Some(until_us));
+        Some(guarantee_us / 1000)
     }
 
     fn free(&mut self, id: SessionId, caller: Holder) -> Answer {
@@ -271,7 +271,7 @@ impl Model {
     }
 }
 
-/// A term or promise lasts 0.02 % longer for a fast clock. The next tick can also count time from before the call.
+/// A term or guarantee lasts 0.02 % longer for a fast clock. The next tick can also count time from before the call.
 fn margin_us(length_us: u64, tick_cap_us: u64) -> u64 {
     length_us / 5000 + tick_cap_us
 }

@@ -257,7 +257,7 @@ impl Run {
         ReservationCall::Take(Box::new(take))
     }
 
-    /// Most terms are short enough to end during the run. The others exceed the longest promise.
+    /// Most terms are short enough to end during the run. The others exceed the longest guarantee.
     fn any_term(&mut self) -> Term {
         if self.random.one_in(10) {
             self.pick(&[Term::Ms(7_200_000), Term::Forever])

@@ -58,9 +58,9 @@ pub(super) struct Record {
     pub(super) until_us: u64,
     /// Time for fast clocks and for one tick. Listings leave it out.
     pub(super) margin_us: u64,
-    /// Most time that one tick takes from the term and the promise.
+    /// Most time that one tick takes from the term and the guarantee.
     pub(super) tick_cap_us: u64,
-    pub(super) promised_until_us: Option<u64>,
+    pub(super) guaranteed_until_us: Option<u64>,
     /// The session of the take-over that waits for this reservation.
     pub(super) rival: Option<SessionId>,
     pub(super) is_forced: bool,
@@ -85,14 +85,14 @@ pub(super) fn tick_cap_us(term_us: u64) -> u64 {
 }
 
 impl Record {
-    pub(super) fn postpone_promise(&mut self, by_us: u64) {
-        if let Some(until_us) = &mut self.promised_until_us {
+    pub(super) fn postpone_guarantee(&mut self, by_us: u64) {
+        if let Some(until_us) = &mut self.guaranteed_until_us {
             *until_us += by_us;
         }
     }
 
-    pub(super) fn promise_left_us(&self, now_us: u64) -> u64 {
-        self.promised_until_us.unwrap_or(0).saturating_sub(now_us)
+    pub(super) fn guarantee_left_us(&self, now_us: u64) -> u64 {
+        self.guaranteed_until_us.unwrap_or(0).saturating_sub(now_us)
     }
 }
 
@@ -117,7 +117,7 @@ impl Model {
         for record in &mut self.reservations {
             let uncounted_us = elapsed_us.saturating_sub(record.tick_cap_us);
             record.until_us = record.until_us.saturating_add(uncounted_us);
-            record.postpone_promise(uncounted_us);
+            record.postpone_guarantee(uncounted_us);
         }
         self.reservations.retain(|record| record.until_us > self.now_us);
 
@@ -288,7 +288,7 @@ impl Model {
         borrower.map(|session| session.id)
     }
 
-    /// Whether a forced end or a take-over waits for the reservation. It then gets no new promise or borrower.
+    /// Whether a forced end or a take-over waits for the reservation. It then gets no new guarantee or borrower.
     pub(super) fn is_ending(&self, record: &Record) -> bool {
         let waiters = self.waiters(&record.resource);
         let rival_waits = waiters.iter().any(|entry| Some(entry.user) == record.rival && self.is_live(entry.user));
@@ -325,7 +325,7 @@ impl Model {
             borrower: self.borrower_of(record),
             since_ms: (self.now_us - record.since_us) / 1000,
             left_ms,
-            promised_ms: record.promise_left_us(self.now_us) / 1000,
+            promised_ms: record.guarantee_left_us(self.now_us) / 1000,
             is_forced: record.is_forced,
         }
     }

@@ -234,7 +234,7 @@ final class Clerk {
             events.onChange(Change.SUSPENDED);
             for (HoldState hold : holds()) {
                 // After a step of the wall clock, users get the rest of the lease to stop.
-                hold.promised = Math.max(hold.promised, current.lease.deadline());
+                hold.guaranteed = Math.max(hold.guaranteed, current.lease.deadline());
                 hold.onLeaseEnded(-left);
             }
             log(
@@ -421,7 +421,7 @@ final class Clerk {
     void force(Predicate<HoldState> isForced) {
         for (HoldState hold : holds()) {
             if (isForced.test(hold)) {
-                hold.promised = Math.max(hold.promised, openSession().lease.deadline());
+                hold.guaranteed = Math.max(hold.guaranteed, openSession().lease.deadline());
                 hold.lose(Loss.FORCED);
             }
         }

@@ -50,7 +50,7 @@ final class HoldState {
     /** Why the hold is lost, or null. */
     volatile @Nullable Loss loss;
     /** Monotonic time until which the user may rely on the grant, even if the hold is invalid (L28). */
-    long promised;
+    long guaranteed;
     /** Whether the hold counts as a user. Then it is in the clerk's list. */
     boolean counts;
 
@@ -76,7 +76,7 @@ final class HoldState {
     private long timeToStop;
 
     private boolean isReleased;
-    /** Fires at the end of the maximum hold, or after a loss at the end of the promised time. */
+    /** Fires at the end of the maximum hold, or after a loss at the end of the guaranteed time. */
     private @Nullable Timer timer;
     /** The result of {@link #ended}. Null until its first call. */
     private @Nullable Promise<Loss> end;
@@ -158,7 +158,7 @@ final class HoldState {
         if (left == 0 && outage != null) {
             outage.wasSeenInvalid = true;
         }
-        promised = Math.max(promised, clerk.now + left);
+        guaranteed = Math.max(guaranteed, clerk.now + left);
         return left;
     }
 
@@ -269,7 +269,7 @@ final class HoldState {
             invalidate(Loss.CLOSED);
         }
         if (loss == null && clerk.now >= deadline) {
-            promised = Math.max(promised, clerk.now + timeToStop);
+            guaranteed = Math.max(guaranteed, clerk.now + timeToStop);
             lose(Loss.MAX_HOLD);
         }
         if (outage != null && outage.isOver()) {
@@ -320,7 +320,7 @@ final class HoldState {
 
     /**
      * Makes the hold invalid. Its grants serve no further user, and go back after the release or at the end of the
-     * promise (L10, L28).
+     * guarantee (L10, L28).
      */
     void lose(Loss because) {
         if (loss != null) {
@@ -333,13 +333,13 @@ final class HoldState {
             if (deadline == Long.MAX_VALUE) {
                 return;
             }
-            promised = Math.max(promised, deadline + timeToStop);
+            guaranteed = Math.max(guaranteed, deadline + timeToStop);
         }
-        if (promised <= clerk.now) {
+        if (guaranteed <= clerk.now) {
             stopCounting();
         } else {
             cancelTimer();
-            timer = clerk.after(promised - clerk.now, this::stopCounting);
+            timer = clerk.after(guaranteed - clerk.now, this::stopCounting);
         }
     }
 

@@ -1,31 +1,31 @@
-//! The promise of `valid_for` (L28).
+//! The guarantee of `valid_for` (L28).
 //!
 //! A user that has read how long its guard is valid may write for that time without another check.
 //! But a guard can become invalid earlier: the wall-clock time steps forward, or the program closes the
 //! client. The user then counts as *stale*. While a lock has stale users, it serves no other user,
 //! and the client neither releases it nor ends the session. A stale user stops counting when it
-//! drops its guard, or when the promised boot time has passed.
+//! drops its guard, or when the guaranteed boot time has passed.
 
 use lock_protocol::FencingToken;
 
 use super::{CachedLock, GuardKey, State};
 
-/// Users whose guards are invalid, and who may still rely on a promise. Those without a grace period belong
+/// Users whose guards are invalid, and who may still rely on a guarantee. Those without a grace period belong
 /// to one lease term, because the lock serves no new user before they have stopped.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StaleUsers {
     count: u32,
     term: u64,
-    /// Boot time at which the last promise ends, ns.
+    /// Boot time at which the last guarantee ends, ns.
     until_ns: u64,
     /// They count after `until_ns`, too, because a close waits for them (C5).
     is_awaited: bool,
 }
 
 impl<W> CachedLock<W> {
-    /// Promises the user of a guard that the client keeps the grant until this boot time, ns.
-    /// Returns false and promises nothing if the guard is invalid.
-    pub fn promise(&mut self, guard: GuardKey, until_ns: u64) -> bool {
+    /// Guarantees the user of a guard that the client keeps the grant until this boot time, ns.
+    /// Returns false and guarantees nothing if the guard is invalid.
+    pub fn guarantee(&mut self, guard: GuardKey, until_ns: u64) -> bool {
         let is_alive = self.is_alive(guard);
         if is_alive {
             self.keep_until(until_ns);
@@ -33,8 +33,8 @@ impl<W> CachedLock<W> {
         is_alive
     }
 
-    /// Like [`CachedLock::promise`], for the revoke hook of a grant.
-    pub fn promise_hook(&mut self, token: FencingToken, until_ns: u64) -> bool {
+    /// Like [`CachedLock::guarantee`], for the revoke hook of a grant.
+    pub fn guarantee_hook(&mut self, token: FencingToken, until_ns: u64) -> bool {
         let may_write = self.is_to_flush(token);
         if may_write {
             self.keep_until(until_ns);
@@ -45,7 +45,7 @@ impl<W> CachedLock<W> {
     /// The current users may rely on the grant until this boot time, ns.
     pub fn keep_until(&mut self, until_ns: u64) {
         if self.users > 0 || self.is_flushing() {
-            self.promised_ns = self.promised_ns.max(until_ns);
+            self.guaranteed_ns = self.guaranteed_ns.max(until_ns);
         }
     }
 
@@ -55,18 +55,18 @@ impl<W> CachedLock<W> {
         self.stale.map(|stale| if stale.is_awaited { u64::MAX } else { stale.until_ns })
     }
 
-    /// Sets whether the stale users count until they drop their guards, whatever their promise.
+    /// Sets whether the stale users count until they drop their guards, whatever their guarantee.
     pub(super) fn wait_for_stale_users(&mut self, is_awaited: bool) {
         self.stale = self.stale.map(|stale| StaleUsers { is_awaited, ..stale });
     }
 
-    /// Counts this number of users of the current lease term as stale, if they have a promise.
+    /// Counts this number of users of the current lease term as stale, if they have a guarantee.
     pub(super) fn make_stale(&mut self, count: u32) {
-        if count > 0 && self.promised_ns > 0 {
+        if count > 0 && self.guaranteed_ns > 0 {
             let stale =
                 self.stale.get_or_insert(StaleUsers { count: 0, term: self.term, until_ns: 0, is_awaited: false });
             stale.count += count;
-            stale.until_ns = stale.until_ns.max(self.promised_ns);
+            stale.until_ns = stale.until_ns.max(self.guaranteed_ns);
         }
     }
 
@@ -87,16 +87,16 @@ impl<W> CachedLock<W> {
         }
     }
 
-    /// Forgets the stale users if their promise has ended.
-    pub(super) fn expire_promise(&mut self, now_ns: u64) {
+    /// Forgets the stale users if their guarantee has ended.
+    pub(super) fn expire_guarantee(&mut self, now_ns: u64) {
         self.stale.take_if(|stale| !stale.is_awaited && stale.until_ns <= now_ns);
     }
 
-    /// Forgets the promise if no user or hook can rely on it.
+    /// Forgets the guarantee if no user or hook can rely on it.
     #[inline]
-    pub(super) fn forget_unused_promise(&mut self) {
+    pub(super) fn forget_unused_guarantee(&mut self) {
         if self.users == 0 && matches!(self.state, State::Held { .. } | State::Releasing { .. }) {
-            self.promised_ns = 0;
+            self.guaranteed_ns = 0;
         }
     }
 

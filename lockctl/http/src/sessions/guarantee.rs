@@ -1,6 +1,6 @@
-//! What the answers have promised about one lock, and which requests may end that promise.
+//! What the answers have guaranteed about one lock, and which requests may end that guarantee.
 //!
-//! **A request cannot end a promise that was made after it was sent.** Requests of one session can
+//! **A request cannot end a guarantee that was made after it was sent.** Requests of one session can
 //! overtake each other, for example when a caller gives up on a slow request and sends the next one
 //! on another connection. The fencing token cannot tell them apart, because a session that asks for
 //! a lock again gets the same token. So callers number their requests.
@@ -29,23 +29,23 @@ impl Sent {
     }
 }
 
-/// When a release was sent, compared with the requests whose answers promised its lock.
+/// When a release was sent, compared with the requests whose answers guaranteed its lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Order {
     /// After all of them, as far as the service can know. The release takes effect at once.
     Last,
     /// Before the latest acquire. The release does nothing.
     BeforeAcquire,
-    /// Before a renewal. The release takes effect when the promise is over.
+    /// Before a renewal. The release takes effect when the guarantee is over.
     BeforeRenewal,
     /// The release has no number and may be older than a repeated acquire. It takes effect when the
-    /// promise is over, and the lock is reported as lost.
+    /// guarantee is over, and the lock is reported as lost.
     Unknown,
 }
 
 /// The answers about one grant.
 #[derive(Debug, Default)]
-pub(super) struct Promise {
+pub(super) struct Guarantee {
     /// Latest time until which an answer has declared the lock valid.
     pub(super) until: Duration,
     /// Greatest number of an acquire that returned the lock.
@@ -60,14 +60,14 @@ pub(super) struct Promise {
     loss_report: Option<Sent>,
 }
 
-impl Promise {
+impl Guarantee {
     /// An answer declares the lock valid until this time.
     pub(super) fn extend(&mut self, sent: Sent, until: Duration) {
         self.until = self.until.max(until);
         self.newest = self.newest.max(sent.sequence);
     }
 
-    /// An acquire returns the lock. Call it before [`Promise::extend`].
+    /// An acquire returns the lock. Call it before [`Guarantee::extend`].
     pub(super) fn on_acquire(&mut self, sent: Sent, now: Duration) {
         self.acquire = self.acquire.max(sent.sequence);
         if !self.until.is_zero() {
@@ -90,7 +90,7 @@ impl Promise {
         self.loss_report.is_some_and(|report| !sent.is_before(report.sequence))
     }
 
-    /// Returns when a release was sent, compared with the requests whose answers have promised the lock.
+    /// Returns when a release was sent, compared with the requests whose answers have guaranteed the lock.
     pub(super) fn order_of(&self, release: Sent) -> Order {
         if release.is_before(self.acquire) {
             return Order::BeforeAcquire;
