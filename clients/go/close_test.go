@@ -57,7 +57,7 @@ func TestFenceReadsTheTokenBeforeItChecksTheGuard(t *testing.T) {
 	client := commonCluster(t).connect(t, Config{})
 	guard := must(client.Acquire(limited(t), t.Name()))(t)
 	check(t, guard.Release())
-	expect(t, errorOf(guard.claims()), ErrReleased, "")
+	expect(t, errorOf(guard.presentations()), ErrReleased, "")
 	equal(t, guard.isSeen, true)
 }
 

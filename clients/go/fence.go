@@ -58,12 +58,12 @@ func (e *FenceError) Error() string {
 //     up incorrectly.
 //   - [ErrUnavailable]: the guard is suspended. Call [Guard.Confirm], and begin a new transaction.
 func (h *hold) Fence(ctx context.Context, tx *sql.Tx, dialect Dialect) error {
-	claims, err := h.claims()
+	presentations, err := h.presentations()
 	if _, isFenced := fencedTransactions.Load(tx); err == nil && !isFenced {
 		err = &Error{Name: h.name, Kind: ErrUnsafeTransaction, Reason: transactionUnfenced}
 	}
 	if err == nil {
-		_, err = h.passFences(ctx, SQLTransaction(tx), dialect, claims)
+		_, err = h.passFences(ctx, SQLTransaction(tx), dialect, presentations)
 	}
 	if err != nil {
 		// The first error says more than a failed rollback.
@@ -87,8 +87,8 @@ type fenceRow struct {
 
 const lockSlot = -1
 
-// claims returns what the holder presents. The order of the names keeps two sets from deadlocking.
-func (h *hold) claims() ([]fenceRow, error) {
+// presentations returns what the holder presents. The order of the names keeps two sets from deadlocking.
+func (h *hold) presentations() ([]fenceRow, error) {
 	if h == nil {
 		return nil, invalid("the guard was not acquired from a client; in a test, use plumeriatest.FakeGuard")
 	}
@@ -114,13 +114,13 @@ func (h *hold) claims() ([]fenceRow, error) {
 	return rows, nil
 }
 
-// passFences raises the row of each claim. It returns an error if a conflicting holder with a greater token has
+// passFences raises the row of each presentation. It returns an error if a conflicting holder with a greater token has
 // passed, or if the hold is invalid afterwards. The mark is the id of the transaction in PostgreSQL.
-func (h *hold) passFences(ctx context.Context, tx Transaction, dialect Dialect, claims []fenceRow) (mark string, err error) {
+func (h *hold) passFences(ctx context.Context, tx Transaction, dialect Dialect, presentations []fenceRow) (mark string, err error) {
 	if dialect == PostgreSQL {
-		mark, err = h.passInPostgreSQL(ctx, tx, claims)
+		mark, err = h.passInPostgreSQL(ctx, tx, presentations)
 	} else {
-		err = h.passRowByRow(ctx, tx, dialect, claims)
+		err = h.passRowByRow(ctx, tx, dialect, presentations)
 	}
 	if err != nil {
 		return "", err
@@ -129,9 +129,9 @@ func (h *hold) passFences(ctx context.Context, tx Transaction, dialect Dialect, 
 	return mark, h.check()
 }
 
-func (h *hold) passInPostgreSQL(ctx context.Context, tx Transaction, claims []fenceRow) (mark string, err error) {
-	rows, err := raisePostgreSQLRows(ctx, tx, claims)
-	if sqlState(err) == cardinalityViolation || err == nil && len(rows) != len(claims) {
+func (h *hold) passInPostgreSQL(ctx context.Context, tx Transaction, presentations []fenceRow) (mark string, err error) {
+	rows, err := raisePostgreSQLRows(ctx, tx, presentations)
+	if sqlState(err) == cardinalityViolation || err == nil && len(rows) != len(presentations) {
 		return "", &Error{Name: h.name, Kind: ErrUnsafeTransaction, inner: err,
 			Reason: "the plumeria_fences table treats different lock names as equal; " +
 				"its name column must compare names byte by byte"}
@@ -139,26 +139,26 @@ func (h *hold) passInPostgreSQL(ctx context.Context, tx Transaction, claims []fe
 		return "", err
 	}
 	for i, row := range rows {
-		if err := h.judge(claims[i], fenceRow{name: row.Name, seen: row.Seen, written: row.Written}); err != nil {
+		if err := h.judge(presentations[i], fenceRow{name: row.Name, seen: row.Seen, written: row.Written}); err != nil {
 			return "", err
 		}
 	}
 	return rows[0].Mark, nil
 }
 
-func (h *hold) passRowByRow(ctx context.Context, tx Transaction, dialect Dialect, claims []fenceRow) error {
+func (h *hold) passRowByRow(ctx context.Context, tx Transaction, dialect Dialect, presentations []fenceRow) error {
 	if dialect == MySQL {
 		// The first SELECT takes the snapshot, so all rows must be locked before it.
-		for _, claim := range claims {
-			if _, err := tx.Exec(ctx, mysqlLock, claim.name, claim.slot); err != nil {
+		for _, presentation := range presentations {
+			if _, err := tx.Exec(ctx, mysqlLock, presentation.name, presentation.slot); err != nil {
 				return err
 			}
 		}
 	}
-	for _, claim := range claims {
-		stored, err := dialect.raise(ctx, tx, claim)
+	for _, presentation := range presentations {
+		stored, err := dialect.raise(ctx, tx, presentation)
 		if err == nil {
-			err = h.judge(claim, stored)
+			err = h.judge(presentation, stored)
 		}
 		if err != nil {
 			return err
@@ -167,22 +167,23 @@ func (h *hold) passRowByRow(ctx context.Context, tx Transaction, dialect Dialect
 	return nil
 }
 
-// judge returns an error unless the stored row is the claim's own, and has no higher token from a conflicting holder.
-func (h *hold) judge(claim, stored fenceRow) error {
-	if stored.name != claim.name {
-		return &Error{Name: claim.name, Kind: ErrUnsafeTransaction, Reason: fmt.Sprintf(
+// judge returns an error unless the stored row is the presentation's own, and has no higher token from a conflicting
+// holder.
+func (h *hold) judge(presentation, stored fenceRow) error {
+	if stored.name != presentation.name {
+		return &Error{Name: presentation.name, Kind: ErrUnsafeTransaction, Reason: fmt.Sprintf(
 			"the plumeria_fences table treats this lock name and %q as equal; "+
 				"its name column must compare names byte by byte", stored.name)}
 	}
 
 	// A writer conflicts with all later holders, and a reader only with later writers.
-	isReader := claim.written == 0
+	isReader := presentation.written == 0
 	greatest := stored.seen
 	if isReader {
 		greatest = stored.written
 	}
-	if greatest > claim.seen && !h.session.hasAnyToken {
-		return h.refusal(claim.name, &FenceError{Token: uint64(claim.seen), Greatest: uint64(greatest)})
+	if greatest > presentation.seen && !h.session.hasAnyToken {
+		return h.refusal(presentation.name, &FenceError{Token: uint64(presentation.seen), Greatest: uint64(greatest)})
 	}
 	return nil
 }
@@ -218,16 +219,16 @@ type raisedRow struct {
 }
 
 // raisePostgreSQLRows raises all rows in one statement. The names in a hold are distinct, so no row changes twice.
-func raisePostgreSQLRows(ctx context.Context, tx Transaction, claims []fenceRow) (rows []raisedRow, err error) {
+func raisePostgreSQLRows(ctx context.Context, tx Transaction, presentations []fenceRow) (rows []raisedRow, err error) {
 	var placeholders []string
 	var values []any
-	for _, claim := range claims {
+	for _, presentation := range presentations {
 		n := len(values)
 		placeholders = append(placeholders, fmt.Sprintf("($%d, $%d, $%d, $%d)", n+1, n+2, n+3, n+4))
-		values = append(values, claim.name, claim.slot, claim.seen, claim.written)
+		values = append(values, presentation.name, presentation.slot, presentation.seen, presentation.written)
 	}
 	raise := strings.Replace(postgresqlRaise, "($1, $2, $3, $4)", strings.Join(placeholders, ", "), 1)
-	if len(claims) == 1 {
+	if len(presentations) == 1 {
 		var row raisedRow
 		err = tx.Query(ctx, raise, values, &row.Name, &row.Seen, &row.Written, &row.Mark)
 		return []raisedRow{row}, err
@@ -242,17 +243,17 @@ func raisePostgreSQLRows(ctx context.Context, tx Transaction, claims []fenceRow)
 	return rows, err
 }
 
-// raise raises the row to the claim in SQLite or MySQL. The row stays locked until the end of the transaction. The
-// result has the tokens of all earlier holders.
-func (d Dialect) raise(ctx context.Context, tx Transaction, claim fenceRow) (stored fenceRow, err error) {
-	values := []any{claim.name, claim.slot, claim.seen, claim.written}
+// raise raises the row to the presentation in SQLite or MySQL. The row stays locked until the end of the transaction.
+// The result has the tokens of all earlier holders.
+func (d Dialect) raise(ctx context.Context, tx Transaction, presentation fenceRow) (stored fenceRow, err error) {
+	values := []any{presentation.name, presentation.slot, presentation.seen, presentation.written}
 	switch d {
 	case SQLite:
 		if _, err = tx.Exec(ctx, sqliteRaise, values...); err == nil {
 			err = tx.Query(ctx, sqliteRead, values[:2], &stored.name, &stored.seen, &stored.written)
 		}
 	case MySQL:
-		stored, err = raiseMySQLRow(ctx, tx, claim)
+		stored, err = raiseMySQLRow(ctx, tx, presentation)
 	default:
 		err = invalid("the dialect must be PostgreSQL, MySQL or SQLite, not %d", d)
 	}
@@ -261,23 +262,23 @@ func (d Dialect) raise(ctx context.Context, tx Transaction, claim fenceRow) (sto
 
 // raiseMySQLRow also finds a snapshot from an earlier read. A SELECT reads that snapshot, but an UPDATE
 // reads the latest row, so the two then disagree about the number of uses.
-func raiseMySQLRow(ctx context.Context, tx Transaction, claim fenceRow) (stored fenceRow, err error) {
-	oldSnapshot := &Error{Name: claim.name, Kind: ErrUnsafeTransaction,
+func raiseMySQLRow(ctx context.Context, tx Transaction, presentation fenceRow) (stored fenceRow, err error) {
+	oldSnapshot := &Error{Name: presentation.name, Kind: ErrUnsafeTransaction,
 		Reason: "the transaction's snapshot is missing the previous holder's writes; " +
 			"acquire all locks before calling Fenced, or acquire them together as a lock set"}
 	var uses int64
 	var isInnoDB bool
-	err = tx.Query(ctx, mysqlRead, []any{claim.name, claim.slot},
+	err = tx.Query(ctx, mysqlRead, []any{presentation.name, presentation.slot},
 		&stored.name, &stored.seen, &stored.written, &uses, new(any), &isInnoDB)
 	if errors.Is(err, sql.ErrNoRows) {
 		return stored, oldSnapshot
 	} else if err != nil {
 		return stored, err
 	} else if !isInnoDB {
-		return stored, &Error{Name: claim.name, Kind: ErrUnsafeTransaction,
+		return stored, &Error{Name: presentation.name, Kind: ErrUnsafeTransaction,
 			Reason: "plumeria_fences must use InnoDB, because other engines do not keep its row locked"}
 	}
-	rows, err := tx.Exec(ctx, mysqlRaise, claim.seen, claim.written, claim.name, claim.slot, uses)
+	rows, err := tx.Exec(ctx, mysqlRaise, presentation.seen, presentation.written, presentation.name, presentation.slot, uses)
 	if err == nil && rows != 1 {
 		err = oldSnapshot
 	}

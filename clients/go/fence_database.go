@@ -94,12 +94,12 @@ func (d Database[Tx]) Fenced(ctx context.Context, held Fenceable, work func(ctx 
 
 // attempt runs work only if the hold is valid before and after the statements of the fence.
 func (d Database[Tx]) attempt(ctx context.Context, h *hold, work func(context.Context, Tx) error) error {
-	claims, err := h.claims()
+	presentations, err := h.presentations()
 	if err != nil {
 		return err
 	}
 	return d.transact(ctx, h.name, func(ctx context.Context, handle Tx, tx Transaction) error {
-		mark, err := h.passFences(ctx, tx, d.Dialect, claims)
+		mark, err := h.passFences(ctx, tx, d.Dialect, presentations)
 		if err == nil && d.Dialect != PostgreSQL {
 			// The mark shows later whether work has ended the transaction. In PostgreSQL, it is the id of the
 			// transaction. Elsewhere it is this savepoint.

@@ -10,7 +10,7 @@ const { transact } = require('./lib/sql-transaction.js');
 
 /** @import { Fenceable } from './sql.js' */
 /** @import { Session, Steps } from './lib/sql-transaction.js' */
-/** @typedef {{ held: Fenceable, name: string, slot: number, token: number, written: number }} Claim */
+/** @typedef {{ held: Fenceable, name: string, slot: number, token: number, written: number }} Presentation */
 
 /** Slot in the row of a lock. A semaphore of the same name has the slots from 0. */
 const LOCK_SLOT = -1;
@@ -48,14 +48,14 @@ const fenced = async (db, held, work, options = {}) => {
     isolationLevel: [`one of '${LEVELS.join("', '")}'`, (level) => LEVELS.some((known) => known === level)],
     ...(Object(db).$queryRawUnsafe && { timeout: RULES.time, maxWait: RULES.time }),
   });
-  const claims = claimsOf(held);
+  const presentations = presentationsOf(held);
   let [hasBegun, conflicts] = [false, 0];
   for (;;) {
-    for (const confirm of claims.map(checkLock)) {
+    for (const confirm of presentations.map(checkLock)) {
       if (confirm) await confirm();
     }
     try {
-      return await transact(db, options, (session) => fencedSteps(session, claims, work, () => (hasBegun = true)));
+      return await transact(db, options, (session) => fencedSteps(session, presentations, work, () => (hasBegun = true)));
     } catch (error) {
       if (hasBegun) throw error;
       if (error instanceof Error && (hasCode(error, NO_TABLE) || error.message.includes('no such table'))) {
@@ -72,22 +72,22 @@ const fenced = async (db, held, work, options = {}) => {
 
 /**
  * @param {Session} session
- * @param {Claim[]} claims
+ * @param {Presentation[]} presentations
  * @param {(tx: any) => unknown} work
  * @param {() => unknown} onBegin
  * @returns {Steps}
  */
-function* fencedSteps(session, claims, work, onBegin) {
-  const mark = yield* present(session, claims);
+function* fencedSteps(session, presentations, work, onBegin) {
+  const mark = yield* present(session, presentations);
   if (session.adapter && !verified.has(session.adapter)) {
     if (!(yield* hasTransaction(session, mark))) throw unsafe('noTransaction');
     verified.add(session.adapter);
   }
   // A later holder can have passed the fence in a transaction that rolled back. A wait here would block the next one.
-  if (claims.some(checkLock)) throw new Suspended();
+  if (presentations.some(checkLock)) throw new Suspended();
   yield* setMark(session);
   onBegin();
-  return yield* examined(session, claims.map(({ held }) => held), (check) => checked(session, mark, () => session.call(work), check));
+  return yield* examined(session, presentations.map(({ held }) => held), (check) => checked(session, mark, () => session.call(work), check));
 }
 
 /**
@@ -180,24 +180,24 @@ const drizzleTable = (/** @type {any} */ core) => {
 /**
  * Returns what the holders present. All libraries use this order, which keeps two sets from deadlocking.
  * @param {any} given
- * @returns {Claim[]}
+ * @returns {Presentation[]}
  */
-function claimsOf(given) {
+function presentationsOf(given) {
   const all = typeof given?.values === 'function' ? [...given.values()] : [given];
   // In a copy of a lock, `validFor` is missing or constant.
   const isLive = (/** @type {any} */ held) => held && (held.check || Object.getOwnPropertyDescriptor(held, 'validFor')?.get);
   const rule = 'the original lock, lock set or permit (copies do not work)';
   check('the second argument of fenced(db, lock, callback)', given, [rule, () => all.length > 0 && all.every(isLive)]);
-  const claims = all.map((held) => {
+  const presentations = all.map((held) => {
     const { name, slot = LOCK_SLOT, token, mode } = held;
     return { held, name, slot, token, written: mode === 'shared' ? 0 : token };
   });
-  return claims.sort((a, b) => Buffer.compare(Buffer.from(a.name), Buffer.from(b.name)) || a.slot - b.slot);
+  return presentations.sort((a, b) => Buffer.compare(Buffer.from(a.name), Buffer.from(b.name)) || a.slot - b.slot);
 }
 
 /**
  * Throws if the lock is lost. If it is suspended, returns the function that confirms it.
- * @param {Claim} claim
+ * @param {Presentation} presentation
  * @returns {(() => Promise<void>) | undefined}
  */
 function checkLock({ held, name, token }) {
@@ -221,16 +221,16 @@ function checkLock({ held, name, token }) {
 /**
  * Locks and raises the rows. Returns the id of the transaction in PostgreSQL.
  * @param {Session} session
- * @param {Claim[]} claims
+ * @param {Presentation[]} presentations
  * @returns {Steps}
  */
-function* present({ dialect, run }, claims) {
-  if (dialect === 'postgresql') return yield* presentInPostgresql(run, claims);
+function* present({ dialect, run }, presentations) {
+  if (dialect === 'postgresql') return yield* presentInPostgresql(run, presentations);
   if (dialect === 'mysql') {
-    for (const { name, slot } of claims) yield run(SQL.mysql.lock, [Buffer.from(name), slot]);
+    for (const { name, slot } of presentations) yield run(SQL.mysql.lock, [Buffer.from(name), slot]);
   }
-  for (const claim of claims) {
-    const { name, slot, token, written } = claim;
+  for (const presentation of presentations) {
+    const { name, slot, token, written } = presentation;
     let row;
     if (dialect === 'sqlite') {
       yield run(SQL.sqlite.raise, [name, slot, token, written]);
@@ -242,19 +242,19 @@ function* present({ dialect, run }, claims) {
       const { affectedRows } = yield run(SQL.mysql.raise, [token, written, ...key, row.uses]);
       if (Number(affectedRows) !== 1) throw unsafe('oldSnapshot');
     }
-    judge(claim, row);
+    judge(presentation, row);
   }
   return undefined;
 }
 
 /**
  * @param {Session['run']} run
- * @param {Claim[]} claims
+ * @param {Presentation[]} presentations
  * @returns {Steps}
  */
-function* presentInPostgresql(run, claims) {
+function* presentInPostgresql(run, presentations) {
   let mark;
-  for (const batch of batchesOf(claims)) {
+  for (const batch of batchesOf(presentations)) {
     const values = batch.flatMap(({ name, slot, token, written }) => [name, slot, token, written]);
     const placeholders = batch.map((_, index) => `(${[1, 2, 3, 4].map((column) => `$${4 * index + column}`).join(', ')})`);
     let rows;
@@ -264,26 +264,26 @@ function* presentInPostgresql(run, claims) {
       throw hasCode(cause, [CARDINALITY_VIOLATION]) ? unsafe('wrongTable', { cause }) : cause;
     }
     if (rows.length !== batch.length) throw unsafe('wrongTable');
-    for (const [index, claim] of batch.entries()) judge(claim, rows[index]);
+    for (const [index, presentation] of batch.entries()) judge(presentation, rows[index]);
     mark = rows[0].mark;
   }
   return mark;
 }
 
 /**
- * Splits the sorted claims so that no statement changes a row twice.
- * @param {Claim[]} claims
+ * Splits the sorted presentations so that no statement changes a row twice.
+ * @param {Presentation[]} presentations
  */
 function* batchesOf([first, ...others]) {
   let batch = [first];
-  for (const claim of others) {
+  for (const presentation of others) {
     const last = batch[batch.length - 1];
-    const sharesRow = claim.name === last.name && claim.slot === last.slot;
+    const sharesRow = presentation.name === last.name && presentation.slot === last.slot;
     if (sharesRow || batch.length === BATCH_MAX) {
       yield batch;
       batch = [];
     }
-    batch.push(claim);
+    batch.push(presentation);
   }
   yield batch;
 }
@@ -296,34 +296,34 @@ function rowsOf(result) {
 }
 
 /**
- * Throws unless the row is the claim's own, and has no higher token from a conflicting holder.
- * @param {Claim} claim
+ * Throws unless the row is the presentation's own, and has no higher token from a conflicting holder.
+ * @param {Presentation} presentation
  * @param {any} row
  */
-function judge(claim, row) {
-  if (String(row?.name instanceof Uint8Array ? Buffer.from(row.name) : row?.name) !== claim.name) throw unsafe('wrongTable');
-  const greatest = BigInt(claim.written ? row.seen : row.written);
-  if (greatest > claim.token && !Reflect.get(claim.held, PASSES_EACH_FENCE)) refuse(claim, greatest);
+function judge(presentation, row) {
+  if (String(row?.name instanceof Uint8Array ? Buffer.from(row.name) : row?.name) !== presentation.name) throw unsafe('wrongTable');
+  const greatest = BigInt(presentation.written ? row.seen : row.written);
+  if (greatest > presentation.token && !Reflect.get(presentation.held, PASSES_EACH_FENCE)) refuse(presentation, greatest);
 }
 
 /**
- * @param {Claim} claim
+ * @param {Presentation} presentation
  * @param {bigint} greatest
  */
-function refuse(claim, greatest) {
+function refuse(presentation, greatest) {
   // A lock that is valid after the refusal was valid at the refusal. The program gets this answer, so the use of a
   // suspended lock then ends as lost.
-  if ('check' in claim.held) claim.held.check();
-  checkLock(claim);
-  if (PASSES_EACH_FENCE in claim.held) {
+  if ('check' in presentation.held) presentation.held.check();
+  checkLock(presentation);
+  if (PASSES_EACH_FENCE in presentation.held) {
     throw new TokenRegressedError(
-      `'${claim.name}': the fence has token ${greatest} from an earlier transaction, but this fake lock has token ` +
-        `${claim.token}; create the fake lock without a token, or with a higher one`,
+      `'${presentation.name}': the fence has token ${greatest} from an earlier transaction, but this fake lock has token ` +
+        `${presentation.token}; create the fake lock without a token, or with a higher one`,
     );
   }
   throw new TokenRegressedError(
-    `'${claim.name}': the database has already seen token ${greatest}, but this lock is valid and has the lower ` +
-      `token ${claim.token}. If the lock cluster has lost its data, restore it with ` +
+    `'${presentation.name}': the database has already seen token ${greatest}, but this lock is valid and has the lower ` +
+      `token ${presentation.token}. If the lock cluster has lost its data, restore it with ` +
       "'lock-server restore --token-floor N', where N is the highest value of plumeria_fences.seen. Otherwise, " +
       "check whether two clusters share that table, or someone has just run 'lockctl force-release --now'",
   );

@@ -7,7 +7,7 @@ from plumeria._mistakes import NO_TABLE, UnsafeTransaction, report_transaction
 from plumeria._native import Revocation
 from plumeria._sql_fence import (
     ENDED,
-    Claim,
+    Presentation,
     Dialect,
     Passage,
     Steps,
@@ -27,13 +27,13 @@ _UNUSED = (
 _numbers = itertools.count(1)
 
 
-def before_block(dialect: Dialect, claims: list[Claim]) -> Steps[int | None]:
+def before_block(dialect: Dialect, presentations: list[Presentation]) -> Steps[int | None]:
     """Returns the activity after a block that does nothing, if this one is examined."""
-    if dialect == "sqlite" or any(map(_allows_it, claims)):
+    if dialect == "sqlite" or any(map(_allows_it, presentations)):
         return None
     number = next(_numbers)
     is_sampled = number <= _FIRST or number % _INTERVAL == 0
-    if not (is_sampled or _is_strict(claims)):
+    if not (is_sampled or _is_strict(presentations)):
         return None
 
     if dialect == "postgresql":
@@ -43,7 +43,7 @@ def before_block(dialect: Dialect, claims: list[Claim]) -> Steps[int | None]:
 
 
 def after_block(
-    dialect: Dialect, passage: Passage, claims: list[Claim], idle: int | None
+    dialect: Dialect, passage: Passage, presentations: list[Presentation], idle: int | None
 ) -> Steps[None]:
     """Raises if the block has ended the transaction, and reports if it did nothing.
 
@@ -65,17 +65,17 @@ def after_block(
     if activity is None:
         activity = yield from _mysql_activity()
     if int(activity) == idle:
-        report_transaction(NO_TABLE, _UNUSED, claims[0].name, _is_strict(claims))
+        report_transaction(NO_TABLE, _UNUSED, presentations[0].name, _is_strict(presentations))
 
 
-def _allows_it(claim: Claim) -> bool:
+def _allows_it(presentation: Presentation) -> bool:
     # A revoke hook often has nothing to write, and cannot declare that.
-    is_hook = isinstance(claim.held, Revocation)
-    return is_hook or bool(getattr(claim.held, "_allowed", 0) & NO_TABLE.bit)
+    is_hook = isinstance(presentation.held, Revocation)
+    return is_hook or bool(getattr(presentation.held, "_allowed", 0) & NO_TABLE.bit)
 
 
-def _is_strict(claims: list[Claim]) -> bool:
-    return any(getattr(claim.held, "_is_strict", False) for claim in claims)
+def _is_strict(presentations: list[Presentation]) -> bool:
+    return any(getattr(presentation.held, "_is_strict", False) for presentation in presentations)
 
 
 def _mysql_activity() -> Steps[int]:

@@ -97,10 +97,10 @@ class Database:
         refuse_pipeline(self.driver_connection())
         return self.driver_connection().info.transaction_status in OPEN_IN_LIBPQ
 
-    def present(self, claims: list[steps.Claim]) -> Passage:
+    def present(self, presentations: list[steps.Presentation]) -> Passage:
         """Records the tokens in the fence's table. Raises if the fence refuses one."""
         refuse_pipeline(self.driver_connection())
-        return self.perform(steps.present(self.dialect, claims))
+        return self.perform(steps.present(self.dialect, presentations))
 
     def transaction(self) -> contextlib.AbstractContextManager[None]:
         """Encloses the outermost transaction. Only a subclass can begin one.

@@ -101,7 +101,7 @@ _WRONG_TABLE = (
 )
 
 
-class Claim(NamedTuple):
+class Presentation(NamedTuple):
     """What one holder presents to the database."""
 
     held: Held | Revocation
@@ -128,12 +128,12 @@ class Passage(NamedTuple):
     autocommit: bool = False
 
 
-def claims_of(locks: Iterable[Held | Revocation]) -> list[Claim]:
+def presentations_of(locks: Iterable[Held | Revocation]) -> list[Presentation]:
     """Refuses lost locks. The order of the rows avoids deadlocks in the database."""
-    return sorted(map(_claim, locks), key=lambda claim: (claim.name, claim.slot))
+    return sorted(map(_presentation, locks), key=lambda presentation: (presentation.name, presentation.slot))
 
 
-def _claim(held: Held | Revocation) -> Claim:
+def _presentation(held: Held | Revocation) -> Presentation:
     if not hasattr(held, "token"):
         raise TypeError(
             "held must be the value from `with client.lock(...) as held`, or "
@@ -151,12 +151,12 @@ def _claim(held: Held | Revocation) -> Claim:
             "was released before its fencing token was read; call fenced() "
             "before you release the lock",
         )
-    return Claim(held, held.name, slot, token, slot == _NO_SLOT and held.shared)
+    return Presentation(held, held.name, slot, token, slot == _NO_SLOT and held.shared)
 
 
-def with_grace(claims: list[Claim]) -> list[Held]:
+def with_grace(presentations: list[Presentation]) -> list[Held]:
     """The locks that need a confirmation before the transaction begins."""
-    locks = [claim.held for claim in claims]
+    locks = [presentation.held for presentation in presentations]
     return [held for held in locks if isinstance(held, Held) and held._has_grace]
 
 
@@ -183,15 +183,15 @@ def _lost(held: Held | Revocation, reason: str) -> LockLost:
     return error
 
 
-def present(dialect: Dialect, claims: list[Claim]) -> Steps[Passage]:
-    """Locks and raises the rows. Raises unless all claims pass and are still valid."""
+def present(dialect: Dialect, presentations: list[Presentation]) -> Steps[Passage]:
+    """Locks and raises the rows. Raises unless all presentations pass and are still valid."""
     try:
         if dialect == "mysql":
-            passage = yield from _present_in_mysql(claims)
+            passage = yield from _present_in_mysql(presentations)
         elif dialect == "sqlite":
-            passage = yield from _present_in_sqlite(claims)
+            passage = yield from _present_in_sqlite(presentations)
         else:
-            passage = yield from _present_in_postgresql(claims)
+            passage = yield from _present_in_postgresql(presentations)
     except Exception as error:
         is_missing = _has_code(error, _UNDEFINED_TABLE, _NO_SUCH_TABLE)
         if error.args and (is_missing or "no such table" in str(error)):
@@ -202,24 +202,24 @@ def present(dialect: Dialect, claims: list[Claim]) -> Steps[Passage]:
             )
         raise
     # A later holder may have read in a transaction whose rollback removed its token.
-    for claim in claims:
-        if not isinstance(claim.held, Revocation):
-            _check(claim.held)
-        elif claim.held.valid_for <= 0:
+    for presentation in presentations:
+        if not isinstance(presentation.held, Revocation):
+            _check(presentation.held)
+        elif presentation.held.valid_for <= 0:
             raise _lost(
-                claim.held,
+                presentation.held,
                 "was lost before its revoke hook finished; discard your in-memory "
                 "data, which may be stale",
             )
     return passage
 
 
-def _present_in_postgresql(claims: list[Claim]) -> Steps[Passage]:
+def _present_in_postgresql(presentations: list[Presentation]) -> Steps[Passage]:
     """PostgreSQL itself rejects the upsert if the snapshot is too old."""
-    for batch in _batches(claims):
+    for batch in _batches(presentations):
         values: dict[str, object] = {}
-        for index, claim in enumerate(batch):
-            values |= claim.values(str(index))
+        for index, presentation in enumerate(batch):
+            values |= presentation.values(str(index))
         try:
             found = yield _raise_statement(len(batch)), values
         except Exception as error:
@@ -228,21 +228,21 @@ def _present_in_postgresql(claims: list[Claim]) -> Steps[Passage]:
             raise
         if len(found.rows) != len(batch):
             raise UnsafeTransaction(_WRONG_TABLE)
-        for claim, row in zip(batch, found.rows, strict=True):
-            _, seen, written, mark = _own_row([row], claim)
-            _judge(claim, seen, written)
+        for presentation, row in zip(batch, found.rows, strict=True):
+            _, seen, written, mark = _own_row([row], presentation)
+            _judge(presentation, seen, written)
     return Passage(mark)
 
 
-def _batches(claims: list[Claim]) -> Iterator[list[Claim]]:
-    """Splits the sorted claims so that no statement changes a row twice."""
-    batch = claims[:1]
-    for claim in claims[1:]:
-        shares_row = (claim.name, claim.slot) == (batch[-1].name, batch[-1].slot)
+def _batches(presentations: list[Presentation]) -> Iterator[list[Presentation]]:
+    """Splits the sorted presentations so that no statement changes a row twice."""
+    batch = presentations[:1]
+    for presentation in presentations[1:]:
+        shares_row = (presentation.name, presentation.slot) == (batch[-1].name, batch[-1].slot)
         if shares_row or len(batch) == _BATCH_MAX:
             yield batch
             batch = []
-        batch.append(claim)
+        batch.append(presentation)
     yield batch
 
 
@@ -253,56 +253,56 @@ def _raise_statement(count: int) -> str:
     return sql.POSTGRESQL_RAISE.replace(one_row, ", ".join(rows))
 
 
-def _present_in_sqlite(claims: list[Claim]) -> Steps[Passage]:
+def _present_in_sqlite(presentations: list[Presentation]) -> Steps[Passage]:
     """SQLite itself rejects the upsert if the snapshot is too old."""
-    for claim in claims:
-        yield sql.SQLITE_RAISE, claim.values()
-        found = yield sql.SQLITE_READ, claim.values()
-        _, seen, written = _own_row(found.rows, claim)
-        _judge(claim, seen, written)
+    for presentation in presentations:
+        yield sql.SQLITE_RAISE, presentation.values()
+        found = yield sql.SQLITE_READ, presentation.values()
+        _, seen, written = _own_row(found.rows, presentation)
+        _judge(presentation, seen, written)
     return Passage()
 
 
-def _present_in_mysql(claims: list[Claim]) -> Steps[Passage]:
+def _present_in_mysql(presentations: list[Presentation]) -> Steps[Passage]:
     """MySQL and MariaDB. They write to the newest row, but may read from a snapshot.
 
     Each fenced transaction increments `uses`. So the snapshot contains all earlier
     fenced transactions exactly if it shows the same `uses` as the newest row.
     """
     # Bytes do not depend on the character set of the connection.
-    rows = [(claim, claim.values() | {"name": claim.name.encode()}) for claim in claims]
+    rows = [(presentation, presentation.values() | {"name": presentation.name.encode()}) for presentation in presentations]
     # The first SELECT takes the snapshot, so all rows must be locked before it.
     for _, values in rows:
         yield sql.MYSQL_LOCK, values
-    for claim, values in rows:
+    for presentation, values in rows:
         found = yield sql.MYSQL_READ, values
         if not found.rows:
             # Either the snapshot is older than the row, or the table is wrong. A
             # locking read ignores the snapshot, so it misses only in the second case.
             newest = yield f"{sql.MYSQL_READ} FOR UPDATE", values
-            _own_row(newest.rows, claim)
+            _own_row(newest.rows, presentation)
             raise UnsafeTransaction(_OLD_SNAPSHOT)
-        _, seen, written, uses, autocommit, is_innodb = _own_row(found.rows, claim)
+        _, seen, written, uses, autocommit, is_innodb = _own_row(found.rows, presentation)
         if not is_innodb:
             raise UnsafeTransaction(_WRONG_TABLE)
-        _judge(claim, seen, written)
+        _judge(presentation, seen, written)
         updated = yield sql.MYSQL_RAISE, values | {"uses": uses}
         if updated.row_count != 1:
             raise UnsafeTransaction(_OLD_SNAPSHOT)
     return Passage(autocommit=bool(autocommit))
 
 
-def _own_row(rows: list[tuple[Any, ...]], claim: Claim) -> tuple[Any, ...]:
+def _own_row(rows: list[tuple[Any, ...]], presentation: Presentation) -> tuple[Any, ...]:
     """The only row. Its first column must be the name, or two locks share a fence."""
-    if [row[0] for row in rows] not in ([claim.name], [claim.name.encode()]):
+    if [row[0] for row in rows] not in ([presentation.name], [presentation.name.encode()]):
         raise UnsafeTransaction(_WRONG_TABLE)
     return rows[0]
 
 
-def _judge(claim: Claim, seen: int, written: int) -> None:
+def _judge(presentation: Presentation, seen: int, written: int) -> None:
     """Raises if a conflicting holder with a greater token has passed the fence."""
-    held, name, token = claim.held, claim.name, claim.token
-    greatest = written if claim.is_reader else seen
+    held, name, token = presentation.held, presentation.name, presentation.token
+    greatest = written if presentation.is_reader else seen
     # Only the fake locks of tests have the attribute `_passes_each_fence`.
     if greatest <= token or getattr(held, "_passes_each_fence", False):
         return

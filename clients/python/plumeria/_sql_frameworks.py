@@ -11,7 +11,7 @@ from plumeria._sql_drivers import END_IT_FIRST, Database, dialect_of
 from plumeria._sql_fence import (
     ENCLOSED,
     ENDED,
-    Claim,
+    Presentation,
     Passage,
     Result,
     Steps,
@@ -111,9 +111,9 @@ class Alchemy(Database):
             raise UnsafeTransaction(_CHANGED_OBJECTS)
         return sessions
 
-    def present(self, claims: list[Claim]) -> Passage:
+    def present(self, presentations: list[Presentation]) -> Passage:
         sessions = self.unchanged_sessions()
-        passage = super().present(claims)
+        passage = super().present(presentations)
         for session in sessions:
             session.expire_all()
         return passage

@@ -114,7 +114,7 @@ class fenced:
         self._locks = (held, *others)
         self._is_unused = True
 
-    def _use(self) -> list[steps.Claim]:
+    def _use(self) -> list[steps.Presentation]:
         if not self._is_unused:
             raise RuntimeError("call fenced() again for each transaction")
         self._is_unused = False
@@ -125,14 +125,14 @@ class fenced:
             raise UnsafeTransaction(
                 steps.ENCLOSED + "run these statements in the open transaction instead"
             )
-        return steps.claims_of(self._locks)
+        return steps.presentations_of(self._locks)
 
     def __enter__(self) -> Any:
-        claims, conflicts = self._use(), itertools.count(1)
+        presentations, conflicts = self._use(), itertools.count(1)
         while True:
-            for held in steps.with_grace(claims):
+            for held in steps.with_grace(presentations):
                 confirmed(held._confirm_step())
-            self._block = _block(self._connection, claims)
+            self._block = _block(self._connection, presentations)
             try:
                 handle = self._block.__enter__()
                 break
@@ -147,11 +147,11 @@ class fenced:
         self._block.__exit__(*error)
 
     async def __aenter__(self) -> Any:
-        claims, conflicts = self._use(), itertools.count(1)
+        presentations, conflicts = self._use(), itertools.count(1)
         while True:
-            for held in steps.with_grace(claims):
+            for held in steps.with_grace(presentations):
                 await confirmed_async(held._confirm_step())
-            self._async_block = _async_block(self._connection, claims)
+            self._async_block = _async_block(self._connection, presentations)
             try:
                 handle = await self._async_block.__aenter__()
                 break
@@ -182,30 +182,30 @@ def _begins_again(error: Exception, conflicts: Iterator[int]) -> bool:
 
 
 @contextlib.contextmanager
-def _block(connection: object, claims: list[steps.Claim]) -> Iterator[Any]:
+def _block(connection: object, presentations: list[steps.Presentation]) -> Iterator[Any]:
     """One attempt: begins, passes the fence, runs the program's block, and commits."""
     database = _open(connection, None)
     with database.transaction():
-        passage = database.present(claims)
+        passage = database.present(presentations)
         database.before_block(passage)
         idle = None
         # PostgreSQL counts a table only once, and the test may have used it.
         if not (database.is_in_test and database.dialect == "postgresql"):
-            idle = database.perform(activity.before_block(database.dialect, claims))
+            idle = database.perform(activity.before_block(database.dialect, presentations))
         yield database.handle
         database.after_block()
-        database.perform(activity.after_block(database.dialect, passage, claims, idle))
+        database.perform(activity.after_block(database.dialect, passage, presentations, idle))
 
 
 @contextlib.asynccontextmanager
 async def _async_block(
-    connection: object, claims: list[steps.Claim]
+    connection: object, presentations: list[steps.Presentation]
 ) -> AsyncIterator[Any]:
     """Like `_block`. A gate refuses the statements of tasks that outlive the block."""
     gate = Gate()
     if owner := async_sqlalchemy(connection):
         # The object wraps a synchronous one, so `_block` can run through `run_sync`.
-        block = await owner.run_sync(_block, claims)
+        block = await owner.run_sync(_block, presentations)
         async with contextlib.AsyncExitStack() as stack:
             await owner.run_sync(lambda _: block.__enter__())
             stack.push_async_exit(
@@ -219,16 +219,16 @@ async def _async_block(
     database = async_adapted(connection) or async_driver(connection)
     dialect = database.dialect
     async with database.transaction():
-        passage = await database.perform(steps.present(dialect, claims))
+        passage = await database.perform(steps.present(dialect, presentations))
         await database.perform(database.mark(passage))
-        idle = await database.perform(activity.before_block(dialect, claims))
+        idle = await database.perform(activity.before_block(dialect, presentations))
         async with gate.block(canceller_of(database.driver_connection())):
             yield database.lend(gate)
 
         # The gate is closed, but must still admit the fence's own last statements.
         gate.checker = asyncio.current_task()
         try:
-            await database.perform(activity.after_block(dialect, passage, claims, idle))
+            await database.perform(activity.after_block(dialect, passage, presentations, idle))
         finally:
             gate.checker = None
 

@@ -6,13 +6,13 @@ use futures::future::BoxFuture;
 use super::Examination;
 use crate::engine::Held;
 use crate::{Error, ErrorKind, Form, Guard, GuardSet, Mode, Revocation};
-use sealed::{Claim, Claims};
+use sealed::{Presentation, Presenter};
 
 /// Slot in the row of a lock. A semaphore of the same name has the slots from 0.
 const LOCK_SLOT: i32 = -1;
 
 /// A [`Guard`], a [`GuardSet`], or the [`Revocation`] passed to a revoke hook.
-pub trait Fenceable: Claims {}
+pub trait Fenceable: Presenter {}
 
 impl<F: Form> Fenceable for Guard<F> {}
 impl<F: Form> Fenceable for GuardSet<F> {}
@@ -21,16 +21,16 @@ impl Fenceable for Revocation {}
 #[allow(unreachable_pub, reason = "it seals a public trait")]
 pub(super) mod sealed {
     /// What a holder presents for one row of the table.
-    pub struct Claim {
+    pub struct Presentation {
         pub name: String,
         pub slot: i32,
         pub token: i64,
         pub is_reader: bool,
     }
 
-    pub trait Claims: Sync {
+    pub trait Presenter: Sync {
         /// The order of the names keeps two sets from deadlocking.
-        fn claims(&self) -> Vec<Claim>;
+        fn presentations(&self) -> Vec<Presentation>;
 
         fn check(&self) -> Result<(), crate::Error>;
 
@@ -46,8 +46,8 @@ pub(super) mod sealed {
     }
 }
 
-fn claim(name: &str, slot: Option<u32>, token: u64, mode: Mode) -> Claim {
-    Claim {
+fn presentation(name: &str, slot: Option<u32>, token: u64, mode: Mode) -> Presentation {
+    Presentation {
         name: name.to_owned(),
         slot: slot.map_or(LOCK_SLOT, u32::cast_signed),
         token: token.cast_signed(),
@@ -55,9 +55,9 @@ fn claim(name: &str, slot: Option<u32>, token: u64, mode: Mode) -> Claim {
     }
 }
 
-impl<F: Form> Claims for Guard<F> {
-    fn claims(&self) -> Vec<Claim> {
-        vec![claim(self.name(), self.slot(), self.token(), self.mode())]
+impl<F: Form> Presenter for Guard<F> {
+    fn presentations(&self) -> Vec<Presentation> {
+        vec![presentation(self.name(), self.slot(), self.token(), self.mode())]
     }
 
     fn check(&self) -> Result<(), Error> {
@@ -73,9 +73,9 @@ impl<F: Form> Claims for Guard<F> {
     }
 }
 
-impl<F: Form> Claims for GuardSet<F> {
-    fn claims(&self) -> Vec<Claim> {
-        self.iter().flat_map(Claims::claims).collect()
+impl<F: Form> Presenter for GuardSet<F> {
+    fn presentations(&self) -> Vec<Presentation> {
+        self.iter().flat_map(Presenter::presentations).collect()
     }
 
     fn check(&self) -> Result<(), Error> {
@@ -83,7 +83,7 @@ impl<F: Form> Claims for GuardSet<F> {
     }
 
     fn examination(&self) -> Examination {
-        self.first().map_or(Examination::None, Claims::examination)
+        self.first().map_or(Examination::None, Presenter::examination)
     }
 
     fn confirm_step(&self) -> BoxFuture<'_, Result<(), Error>> {
@@ -96,9 +96,9 @@ impl<F: Form> Claims for GuardSet<F> {
     }
 }
 
-impl Claims for Revocation {
-    fn claims(&self) -> Vec<Claim> {
-        vec![claim(self.name.as_str(), None, self.token.0, self.from)]
+impl Presenter for Revocation {
+    fn presentations(&self) -> Vec<Presentation> {
+        vec![presentation(self.name.as_str(), None, self.token.0, self.from)]
     }
 
     fn check(&self) -> Result<(), Error> {

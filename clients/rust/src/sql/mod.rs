@@ -4,8 +4,8 @@
 //! `plumeria_fences` table.
 //!
 //! That table is the *fence*: it has one row per lock or permit slot, storing the highest fencing tokens seen. A
-//! *claim* is the token a holder presents for a row, which then stays locked until the transaction ends. The *mark* is
-//! the database's transaction ID, as returned by `CHECK`. See `spec/fence.sql` for the statements.
+//! *presentation* is the token a holder presents for a row, which then stays locked until the transaction ends. The
+//! *mark* is the database's transaction ID, as returned by `CHECK`. See `spec/fence.sql` for the statements.
 
 mod examination;
 mod holders;
@@ -18,7 +18,7 @@ use futures::FutureExt;
 use crate::{Error, ErrorKind};
 pub(crate) use examination::Examination;
 pub use holders::Fenceable;
-use holders::sealed::{Claim, Claims};
+use holders::sealed::{Presentation, Presenter};
 pub use statements::CREATE_TABLE;
 use statements::{CHECK, EXAMINE, RAISE};
 #[cfg(feature = "sqlx")]
@@ -86,11 +86,11 @@ async fn transact<A: Adapter, C, T, E: From<Error> + From<A::Error>>(
     lend: fn(&mut A::Transaction) -> &mut C,
     work: impl AsyncFnOnce(&mut C) -> Result<T, E>,
 ) -> Result<T, E> {
-    let claims = held.claims();
+    let presentations = held.presentations();
     // This fails if the lock is lost, and waits while an outage suspends it (C14).
     held.confirm_step().await?;
     // A guard can report the token 0 if its token is first read after its release.
-    if claims.iter().any(|claim| claim.token == 0) {
+    if presentations.iter().any(|presentation| presentation.token == 0) {
         return Err(Error::new(ErrorKind::Lost, TOKEN_ZERO).into());
     }
 
@@ -101,7 +101,7 @@ async fn transact<A: Adapter, C, T, E: From<Error> + From<A::Error>>(
     }
     open.push(adapter.identity());
 
-    let (mut transaction, mark) = begin_fenced::<A, E>(adapter, held, &claims).await?;
+    let (mut transaction, mark) = begin_fenced::<A, E>(adapter, held, &presentations).await?;
     if !is_trusted {
         // If a faulty adapter runs each statement in its own transaction, the rows are already unlocked.
         let current_mark = adapter.value(&mut transaction, CHECK.to_owned()).await?;
@@ -126,7 +126,7 @@ async fn transact<A: Adapter, C, T, E: From<Error> + From<A::Error>>(
     };
     if check_still_open::<A, E>(adapter, &mut transaction, &mark, check).await? == "0" {
         // This is an error for a strict client, and otherwise a warning.
-        examination.report(&claims[0].name)?;
+        examination.report(&presentations[0].name)?;
     }
     adapter.commit(transaction).await?;
     Ok(result)
@@ -137,13 +137,13 @@ async fn transact<A: Adapter, C, T, E: From<Error> + From<A::Error>>(
 /// It begins again after a conflict with another transaction, and after an outage has suspended the lock.
 async fn begin_fenced<A: Adapter, E: From<Error> + From<A::Error>>(
     adapter: &A,
-    held: &impl Claims,
-    claims: &[Claim],
+    held: &impl Presenter,
+    presentations: &[Presentation],
 ) -> Result<(A::Transaction, String), E> {
     let mut conflicts = 0;
     loop {
         let mut transaction = adapter.begin().await?;
-        match present(adapter, &mut transaction, held, claims).await {
+        match present(adapter, &mut transaction, held, presentations).await {
             Ok(Ok(mark)) => {
                 // A later holder can have passed the fence in a transaction that rolled back, so the lock needs
                 // another check. That check is ready at once, unless the lock is suspended.
@@ -187,16 +187,16 @@ async fn check_still_open<A: Adapter, E: From<Error> + From<A::Error>>(
     }
 }
 
-/// Locks the row of each claim, and raises it to the claim's token. The outer error is that of the database. The inner
-/// result is the mark of the transaction, or the fence's refusal.
+/// Locks the row of each presentation, and raises it to the presentation's token. The outer error is that of the
+/// database. The inner result is the mark of the transaction, or the fence's refusal.
 async fn present<A: Adapter>(
     adapter: &A,
     transaction: &mut A::Transaction,
-    held: &impl Claims,
-    claims: &[Claim],
+    held: &impl Presenter,
+    presentations: &[Presentation],
 ) -> Result<Result<String, Error>, A::Error> {
-    match adapter.value(transaction, raise(claims)).await {
-        Ok(rows) => Ok(judge(held, claims, &rows.unwrap_or_default())),
+    match adapter.value(transaction, raise(presentations)).await {
+        Ok(rows) => Ok(judge(held, presentations, &rows.unwrap_or_default())),
         Err(error) if has_state::<A>(&error, &[CARDINALITY_VIOLATION]) => Ok(Err(Error::invalid(WRONG_TABLE))),
         Err(error) => Err(error),
     }
@@ -206,8 +206,8 @@ async fn present<A: Adapter>(
 /// for each row, which is unambiguous because names have no control characters.
 ///
 /// A statement without parameters needs no preparation. So it takes one round trip, and passes any PgBouncer.
-fn raise(claims: &[Claim]) -> String {
-    let rows = claims.iter().map(|Claim { name, slot, token, is_reader }| {
+fn raise(presentations: &[Presentation]) -> String {
+    let rows = presentations.iter().map(|Presentation { name, slot, token, is_reader }| {
         let hex = name.bytes().map(|byte| format!("{byte:02x}")).collect::<String>();
         let written = if *is_reader { 0 } else { *token };
         format!("(convert_from(decode('{hex}', 'hex'), 'UTF8'), {slot}, {token}, {written})")
@@ -215,28 +215,28 @@ fn raise(claims: &[Claim]) -> String {
     let raise = RAISE.replace("($1, $2, $3, $4)", &Vec::from_iter(rows).join(", "));
     let line = "concat_ws(' ', seen, written, mark, name)";
     // An adapter reads only one row.
-    let text = if claims.len() == 1 { line.to_owned() } else { format!("string_agg({line}, chr(10))") };
+    let text = if presentations.len() == 1 { line.to_owned() } else { format!("string_agg({line}, chr(10))") };
     format!("WITH raised AS ({raise}) SELECT {text} FROM raised")
 }
 
-/// Judges each claim by its line in the result of [`raise`]. Returns the mark of the transaction.
-fn judge(held: &impl Claims, claims: &[Claim], rows: &str) -> Result<String, Error> {
+/// Judges each presentation by its line in the result of [`raise`]. Returns the mark of the transaction.
+fn judge(held: &impl Presenter, presentations: &[Presentation], rows: &str) -> Result<String, Error> {
     let (mut lines, mut mark) = (rows.split('\n'), "");
-    for claim in claims {
+    for presentation in presentations {
         let line = lines.next().ok_or_else(|| Error::invalid(WRONG_TABLE))?;
         let [seen, written, id, name] = *Vec::from_iter(line.splitn(4, ' ')) else {
             return Err(Error::invalid(NO_ROW));
         };
         // A reader conflicts only with later writers. A writer conflicts with all later holders.
-        let greatest = if claim.is_reader { written } else { seen };
+        let greatest = if presentation.is_reader { written } else { seen };
         let Ok(greatest) = greatest.parse::<i64>() else { return Err(Error::invalid(NO_ROW)) };
 
         // A table that ignores case, for example, can return the row of another lock.
-        if name != claim.name {
+        if name != presentation.name {
             return Err(Error::invalid(WRONG_TABLE));
         }
-        if greatest > claim.token {
-            return Err(refusal(held, claim, greatest));
+        if greatest > presentation.token {
+            return Err(refusal(held, presentation, greatest));
         }
         mark = id;
     }
@@ -249,7 +249,7 @@ fn has_state<A: Adapter>(error: &A::Error, states: &[&str]) -> bool {
 
 /// The error for a token that the fence has refused. Usually the lock is lost. A lock that is valid after the refusal
 /// was also valid at the refusal, and an operator must then find the cause.
-fn refusal(held: &impl Claims, Claim { name, token, .. }: &Claim, greatest: i64) -> Error {
+fn refusal(held: &impl Presenter, Presentation { name, token, .. }: &Presentation, greatest: i64) -> Error {
     if let Err(loss) = held.check() {
         let message = format!("{loss}; the fence has token {greatest} for '{name}', and this lock had token {token}");
         return loss.with_message(message);

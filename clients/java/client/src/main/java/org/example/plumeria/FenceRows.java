@@ -33,7 +33,7 @@ final class FenceRows {
             "the plumeria_fences table must compare names byte by byte, have the primary key (name, slot), and use InnoDB in MySQL; match the definition in Fence.createTable";
 
     /** What one holder presents for one name. */
-    private record Claim(Hold hold, String name, int slot, long token, boolean isReader) {
+    private record Presentation(Hold hold, String name, int slot, long token, boolean isReader) {
         long written() {
             return isReader ? 0 : token;
         }
@@ -42,18 +42,18 @@ final class FenceRows {
             return List.of(name, slot, token, written());
         }
 
-        boolean sharesRow(Claim other) {
+        boolean sharesRow(Presentation other) {
             return name.equals(other.name) && slot == other.slot;
         }
     }
 
-    private final List<Claim> claims = new ArrayList<>();
+    private final List<Presentation> presentations = new ArrayList<>();
 
     /** Throws unless all holds are valid. */
     FenceRows(Hold hold, Hold... others) {
-        claims.addAll(claims(hold));
-        Arrays.stream(others).forEach(other -> claims.addAll(claims(other)));
-        claims.sort(Comparator.comparing(Claim::name, Names.ORDER).thenComparingInt(Claim::slot));
+        presentations.addAll(presentations(hold));
+        Arrays.stream(others).forEach(other -> presentations.addAll(presentations(other)));
+        presentations.sort(Comparator.comparing(Presentation::name, Names.ORDER).thenComparingInt(Presentation::slot));
     }
 
     /** Locks and raises the rows. Returns the id of the transaction in PostgreSQL, and otherwise an empty text. */
@@ -61,52 +61,52 @@ final class FenceRows {
         String mark = "";
         switch (db.dialect) {
             case POSTGRESQL -> {
-                for (List<Claim> batch : batches()) {
+                for (List<Presentation> batch : batches()) {
                     mark = raiseInPostgresql(db, batch);
                 }
             }
             case MYSQL -> {
-                for (Claim claim : claims) {
-                    db.update(FenceSql.MYSQL_LOCK, claim.name().getBytes(UTF_8), claim.slot());
+                for (Presentation presentation : presentations) {
+                    db.update(FenceSql.MYSQL_LOCK, presentation.name().getBytes(UTF_8), presentation.slot());
                 }
-                for (Claim claim : claims) {
-                    raiseInMysql(db, claim);
+                for (Presentation presentation : presentations) {
+                    raiseInMysql(db, presentation);
                 }
             }
             case SQLITE -> {
-                for (Claim claim : claims) {
-                    raiseInSqlite(db, claim);
+                for (Presentation presentation : presentations) {
+                    raiseInSqlite(db, presentation);
                 }
             }
         }
         // A later holder can have passed the fence in a transaction that rolled back.
-        claims.forEach(claim -> check(claim.hold()));
+        presentations.forEach(presentation -> check(presentation.hold()));
         return mark;
     }
 
-    /** Splits the sorted claims so that no statement changes a row twice. */
-    private List<List<Claim>> batches() {
-        List<List<Claim>> batches = new ArrayList<>();
+    /** Splits the sorted presentations so that no statement changes a row twice. */
+    private List<List<Presentation>> batches() {
+        List<List<Presentation>> batches = new ArrayList<>();
         int start = 0;
-        for (int end = 1; end <= claims.size(); end++) {
-            if (end == claims.size()
+        for (int end = 1; end <= presentations.size(); end++) {
+            if (end == presentations.size()
                     || end - start == BATCH_MAX
-                    || claims.get(end).sharesRow(claims.get(end - 1))) {
-                batches.add(claims.subList(start, end));
+                    || presentations.get(end).sharesRow(presentations.get(end - 1))) {
+                batches.add(presentations.subList(start, end));
                 start = end;
             }
         }
         return batches;
     }
 
-    private static String raiseInPostgresql(FenceConnection db, List<Claim> batch) throws SQLException {
+    private static String raiseInPostgresql(FenceConnection db, List<Presentation> batch) throws SQLException {
         String placeholders = String.join(", ", Collections.nCopies(batch.size(), ONE_ROW));
         Object[] values =
-                batch.stream().flatMap(claim -> claim.values().stream()).toArray();
+                batch.stream().flatMap(presentation -> presentation.values().stream()).toArray();
         try (PreparedStatement query = db.prepare(FenceSql.POSTGRESQL_RAISE.replace(ONE_ROW, placeholders), values);
                 ResultSet rows = query.executeQuery()) {
-            for (Claim claim : batch) {
-                judgeNext(claim, rows);
+            for (Presentation presentation : batch) {
+                judgeNext(presentation, rows);
             }
             return rows.getString("mark");
         } catch (SQLException e) {
@@ -117,44 +117,44 @@ final class FenceRows {
         }
     }
 
-    private static void raiseInSqlite(FenceConnection db, Claim claim) throws SQLException {
-        db.update(FenceSql.SQLITE_RAISE, claim.values().toArray());
-        try (PreparedStatement query = db.prepare(FenceSql.SQLITE_READ, claim.name(), claim.slot());
+    private static void raiseInSqlite(FenceConnection db, Presentation presentation) throws SQLException {
+        db.update(FenceSql.SQLITE_RAISE, presentation.values().toArray());
+        try (PreparedStatement query = db.prepare(FenceSql.SQLITE_READ, presentation.name(), presentation.slot());
                 ResultSet rows = query.executeQuery()) {
-            judgeNext(claim, rows);
+            judgeNext(presentation, rows);
         }
     }
 
-    /** The next row must have the claim's name, or two locks share a fence. */
-    private static void judgeNext(Claim claim, ResultSet rows) throws SQLException {
-        if (!rows.next() || !rows.getString("name").equals(claim.name())) {
-            throw new FenceException(claim.name(), WRONG_TABLE);
+    /** The next row must have the presentation's name, or two locks share a fence. */
+    private static void judgeNext(Presentation presentation, ResultSet rows) throws SQLException {
+        if (!rows.next() || !rows.getString("name").equals(presentation.name())) {
+            throw new FenceException(presentation.name(), WRONG_TABLE);
         }
-        judge(claim, rows);
+        judge(presentation, rows);
     }
 
     /**
      * MySQL writes to the newest row, but can read from a snapshot. Each fenced transaction increments {@code uses}.
      * So the snapshot contains all earlier fenced transactions exactly if it shows the {@code uses} of the newest row.
      */
-    private static void raiseInMysql(FenceConnection db, Claim claim) throws SQLException {
-        byte[] name = claim.name().getBytes(UTF_8);
-        try (PreparedStatement query = db.prepare(FenceSql.MYSQL_READ, name, claim.slot());
+    private static void raiseInMysql(FenceConnection db, Presentation presentation) throws SQLException {
+        byte[] name = presentation.name().getBytes(UTF_8);
+        try (PreparedStatement query = db.prepare(FenceSql.MYSQL_READ, name, presentation.slot());
                 ResultSet row = query.executeQuery()) {
             if (!row.next()) {
-                throw new FenceException(claim.name(), OLD_SNAPSHOT);
+                throw new FenceException(presentation.name(), OLD_SNAPSHOT);
             } else if (!Arrays.equals(row.getBytes("name"), name) || row.getLong("is_innodb") == 0) {
-                throw new FenceException(claim.name(), WRONG_TABLE);
+                throw new FenceException(presentation.name(), WRONG_TABLE);
             }
-            judge(claim, row);
+            judge(presentation, row);
             long uses = row.getLong("uses");
-            if (db.update(FenceSql.MYSQL_RAISE, claim.token(), claim.written(), name, claim.slot(), uses) != 1) {
-                throw new FenceException(claim.name(), OLD_SNAPSHOT);
+            if (db.update(FenceSql.MYSQL_RAISE, presentation.token(), presentation.written(), name, presentation.slot(), uses) != 1) {
+                throw new FenceException(presentation.name(), OLD_SNAPSHOT);
             }
         }
     }
 
-    private static List<Claim> claims(Hold hold) {
+    private static List<Presentation> presentations(Hold hold) {
         // The token comes first, so that a valid hold has read it before the release.
         long token = hold.token();
         return hold.state.clerk.get(() -> {
@@ -165,10 +165,10 @@ final class FenceRows {
                         Loss.RELEASED,
                         " (its fencing token was read too late); run the fenced transaction before you release the lock");
             } else if (hold instanceof Permit permit) {
-                return List.of(new Claim(hold, hold.name(), permit.slot(), token, false));
+                return List.of(new Presentation(hold, hold.name(), permit.slot(), token, false));
             }
             return hold.state.locks.stream()
-                    .map(lock -> new Claim(hold, lock.name, NO_SLOT, token, lock.heldGrant().mode == Mode.SHARED))
+                    .map(lock -> new Presentation(hold, lock.name, NO_SLOT, token, lock.heldGrant().mode == Mode.SHARED))
                     .toList();
         });
     }
@@ -186,18 +186,18 @@ final class FenceRows {
     }
 
     /** A writer needs a token of at least {@code seen}, and a reader one of at least {@code written}. */
-    private static void judge(Claim claim, ResultSet row) throws SQLException {
-        long greatest = row.getLong(claim.isReader() ? WRITTEN_COLUMN : SEEN_COLUMN);
-        Guard fake = claim.hold() instanceof Guard guard && guard.isFake() ? guard : null;
-        if (greatest <= claim.token() || (fake != null && fake.hasAnyToken)) {
+    private static void judge(Presentation presentation, ResultSet row) throws SQLException {
+        long greatest = row.getLong(presentation.isReader() ? WRITTEN_COLUMN : SEEN_COLUMN);
+        Guard fake = presentation.hold() instanceof Guard guard && guard.isFake() ? guard : null;
+        if (greatest <= presentation.token() || (fake != null && fake.hasAnyToken)) {
             return;
         }
 
         // A lock that is valid after the refusal was valid at the refusal.
-        HoldState state = claim.hold().state;
+        HoldState state = presentation.hold().state;
         if (!state.isValid()) {
-            String detail = "; the fence has token " + greatest + " for '" + claim.name()
-                    + "', and this lock had token " + claim.token();
+            String detail = "; the fence has token " + greatest + " for '" + presentation.name()
+                    + "', and this lock had token " + presentation.token();
             state.checkNotLost(detail);
             throw LockLostException.inOutage(state.name, "another client acquired the lock during an outage" + detail);
         }
@@ -205,14 +205,14 @@ final class FenceRows {
         // The lock is valid, so an ordinary loss does not explain the greater token.
         if (fake != null) {
             throw new FenceException(
-                    claim.name(),
+                    presentation.name(),
                     "the fence has token " + greatest + " from an earlier transaction, but this fake lock has token "
-                            + claim.token() + "; create the fake lock without a token, or with a higher one");
+                            + presentation.token() + "; create the fake lock without a token, or with a higher one");
         }
         throw new FenceException(
-                claim.name(),
+                presentation.name(),
                 "the database has already seen token " + greatest + ", but this lock is valid and has the lower token "
-                        + claim.token()
+                        + presentation.token()
                         + ". If the lock cluster has lost its data, restore it with 'lock-server restore --token-floor N', where N is the highest value of plumeria_fences.seen. Otherwise, check whether two clusters share that table, or someone has just run 'lockctl force-release --now'");
     }
 }
