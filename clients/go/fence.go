@@ -115,10 +115,10 @@ func (h *hold) presentations() ([]fenceRow, error) {
 }
 
 // passFences raises the row of each presentation. It returns an error if a conflicting holder with a greater token has
-// passed, or if the hold is invalid afterwards. The mark is the id of the transaction in PostgreSQL.
-func (h *hold) passFences(ctx context.Context, tx Transaction, dialect Dialect, presentations []fenceRow) (mark string, err error) {
+// passed, or if the hold is invalid afterwards. The tag is the id of the transaction in PostgreSQL.
+func (h *hold) passFences(ctx context.Context, tx Transaction, dialect Dialect, presentations []fenceRow) (tag string, err error) {
 	if dialect == PostgreSQL {
-		mark, err = h.passInPostgreSQL(ctx, tx, presentations)
+		tag, err = h.passInPostgreSQL(ctx, tx, presentations)
 	} else {
 		err = h.passRowByRow(ctx, tx, dialect, presentations)
 	}
@@ -126,10 +126,10 @@ func (h *hold) passFences(ctx context.Context, tx Transaction, dialect Dialect, 
 		return "", err
 	}
 	// A later holder can have passed the fence in a transaction that rolled back.
-	return mark, h.check()
+	return tag, h.check()
 }
 
-func (h *hold) passInPostgreSQL(ctx context.Context, tx Transaction, presentations []fenceRow) (mark string, err error) {
+func (h *hold) passInPostgreSQL(ctx context.Context, tx Transaction, presentations []fenceRow) (tag string, err error) {
 	rows, err := raisePostgreSQLRows(ctx, tx, presentations)
 	if sqlState(err) == cardinalityViolation || err == nil && len(rows) != len(presentations) {
 		return "", &Error{Name: h.name, Kind: ErrUnsafeTransaction, inner: err,

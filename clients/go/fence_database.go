@@ -99,9 +99,9 @@ func (d Database[Tx]) attempt(ctx context.Context, h *hold, work func(context.Co
 		return err
 	}
 	return d.transact(ctx, h.name, func(ctx context.Context, handle Tx, tx Transaction) error {
-		mark, err := h.passFences(ctx, tx, d.Dialect, presentations)
+		tag, err := h.passFences(ctx, tx, d.Dialect, presentations)
 		if err == nil && d.Dialect != PostgreSQL {
-			// The mark shows later whether work has ended the transaction. In PostgreSQL, it is the id of the
+			// The tag shows later whether work has ended the transaction. In PostgreSQL, it is the id of the
 			// transaction. Elsewhere it is this savepoint.
 			_, err = tx.Exec(ctx, setSavepoint)
 		}
@@ -119,11 +119,11 @@ func (d Database[Tx]) attempt(ctx context.Context, h *hold, work func(context.Co
 		// In PostgreSQL, the examination counts table locks, and a test's transaction can have them already.
 		_, isOfTest := d.Pool.(testhook.Savepoints)
 		if (!isOfTest || d.Dialect != PostgreSQL) && h.examinesNextBlock(d.Dialect) {
-			return h.examine(ctx, tx, d.Dialect, mark, func() error { return work(ctx, handle) })
+			return h.examine(ctx, tx, d.Dialect, tag, func() error { return work(ctx, handle) })
 		} else if err := work(ctx, handle); err != nil {
 			return err
 		}
-		return d.Dialect.checkMark(ctx, tx, mark)
+		return d.Dialect.checkTag(ctx, tx, tag)
 	})
 }
 
@@ -211,7 +211,7 @@ func (d Database[Tx]) transact(ctx context.Context, name string, body func(conte
 	case errors.Is(err, tx.ErrDone) && ctx.Err() != nil:
 		// database/sql rolls back by itself when the context ends.
 		return ctx.Err()
-	case errors.Is(err, tx.ErrDone) || err == errMarkGone:
+	case errors.Is(err, tx.ErrDone) || err == errTagGone:
 		// A further statement shows whether the adapter's timeout has ended the transaction, and not the program.
 		if _, cause := tx.Exec(ctx, "SELECT 1"); cause == context.DeadlineExceeded {
 			return &Error{Name: name, Kind: cause, inner: err,
@@ -224,25 +224,25 @@ func (d Database[Tx]) transact(ctx context.Context, name string, body func(conte
 	return err
 }
 
-// checkMark returns errMarkGone unless tx is still the transaction that has passed the fence.
-func (d Dialect) checkMark(ctx context.Context, tx Transaction, mark string) error {
+// checkTag returns errTagGone unless tx is still the transaction that has passed the fence.
+func (d Dialect) checkTag(ctx context.Context, tx Transaction, tag string) error {
 	if d == PostgreSQL {
 		var current sql.NullString
 		err := tx.Query(ctx, postgresqlCheck, nil, &current)
-		if err == nil && current.String != mark {
-			return errMarkGone
+		if err == nil && current.String != tag {
+			return errTagGone
 		}
 		return err
 	}
 	// The drivers have no common type for error codes. Both databases name a savepoint that is missing.
 	_, err := tx.Exec(ctx, releaseSavepoint)
 	if err != nil && strings.Contains(err.Error(), "plumeria_fenced") {
-		return errMarkGone
+		return errTagGone
 	}
 	return err
 }
 
-var errMarkGone = errors.New("the fenced transaction is no longer open")
+var errTagGone = errors.New("the fenced transaction is no longer open")
 
 const (
 	inFailedTransaction = "25P02"

@@ -93,13 +93,13 @@ func (h *hold) examinesNextBlock(dialect Dialect) bool {
 	return h.session.config.Strict || number <= examinedFirst || number%examinedInterval == 0
 }
 
-// examine runs the program's work and the check of the mark. It reports work that has not used the transaction.
-func (h *hold) examine(ctx context.Context, tx Transaction, dialect Dialect, mark string, work func() error) error {
+// examine runs the program's work and the check of the tag. It reports work that has not used the transaction.
+func (h *hold) examine(ctx context.Context, tx Transaction, dialect Dialect, tag string, work func() error) error {
 	examine := examineInMySQL
 	if dialect == PostgreSQL {
 		examine = examineInPostgreSQL
 	}
-	isUsed, err := examine(ctx, tx, mark, work)
+	isUsed, err := examine(ctx, tx, tag, work)
 	switch {
 	case err != nil || isUsed:
 		return err
@@ -111,7 +111,7 @@ func (h *hold) examine(ctx context.Context, tx Transaction, dialect Dialect, mar
 	return nil
 }
 
-func examineInPostgreSQL(ctx context.Context, tx Transaction, mark string, work func() error) (isUsed bool, err error) {
+func examineInPostgreSQL(ctx context.Context, tx Transaction, tag string, work func() error) (isUsed bool, err error) {
 	if err := work(); err != nil {
 		return false, err
 	}
@@ -119,23 +119,23 @@ func examineInPostgreSQL(ctx context.Context, tx Transaction, mark string, work 
 	var activity int64
 	if err := tx.Query(ctx, postgresqlExamine, nil, &current, &activity); err != nil {
 		return false, err
-	} else if current.String != mark {
-		return false, errMarkGone
+	} else if current.String != tag {
+		return false, errTagGone
 	}
 	return activity > 0, nil
 }
 
-func examineInMySQL(ctx context.Context, tx Transaction, mark string, work func() error) (isUsed bool, err error) {
+func examineInMySQL(ctx context.Context, tx Transaction, tag string, work func() error) (isUsed bool, err error) {
 	before, err := activityInMySQL(ctx, tx)
 	if err != nil {
 		return false, err
 	} else if err := work(); err != nil {
 		return false, err
-	} else if err := MySQL.checkMark(ctx, tx, mark); err != nil {
+	} else if err := MySQL.checkTag(ctx, tx, tag); err != nil {
 		return false, err
 	}
 	after, err := activityInMySQL(ctx, tx)
-	// MySQL also counts the check of the mark and the second query of the activity.
+	// MySQL also counts the check of the tag and the second query of the activity.
 	return after != before+2, err
 }
 

@@ -78,24 +78,24 @@ const fenced = async (db, held, work, options = {}) => {
  * @returns {Steps}
  */
 function* fencedSteps(session, presentations, work, onBegin) {
-  const mark = yield* present(session, presentations);
+  const tag = yield* present(session, presentations);
   if (session.adapter && !verified.has(session.adapter)) {
-    if (!(yield* hasTransaction(session, mark))) throw unsafe('noTransaction');
+    if (!(yield* hasTransaction(session, tag))) throw unsafe('noTransaction');
     verified.add(session.adapter);
   }
   // A later holder can have passed the fence in a transaction that rolled back. A wait here would block the next one.
   if (presentations.some(checkLock)) throw new Suspended();
-  yield* setMark(session);
+  yield* setTag(session);
   onBegin();
-  return yield* examined(session, presentations.map(({ held }) => held), (check) => checked(session, mark, () => session.call(work), check));
+  return yield* examined(session, presentations.map(({ held }) => held), (check) => checked(session, tag, () => session.call(work), check));
 }
 
 /**
  * @param {Session} session
- * @param {unknown} mark
+ * @param {unknown} tag
  * @returns {Steps}
  */
-function* hasTransaction(session, mark) {
+function* hasTransaction(session, tag) {
   if (session.dialect === 'sqlite') {
     // A savepoint would begin a transaction.
     try {
@@ -107,8 +107,8 @@ function* hasTransaction(session, mark) {
     return false;
   }
   try {
-    yield* setMark(session);
-    yield* checked(session, mark, () => {}, SQL[session.dialect].check);
+    yield* setTag(session);
+    yield* checked(session, tag, () => {}, SQL[session.dialect].check);
     return true;
   } catch (error) {
     if (error instanceof UnsafeTransactionError) return false;
@@ -117,27 +117,27 @@ function* hasTransaction(session, mark) {
 }
 
 /**
- * In PostgreSQL, the id of the transaction is its mark.
+ * In PostgreSQL, the id of the transaction is its tag.
  * @param {Session} session
  * @returns {Steps}
  */
-function* setMark({ dialect, run }) {
+function* setTag({ dialect, run }) {
   if (dialect !== 'postgresql') yield run(SQL[dialect].mark);
 }
 
 /**
- * Runs the block, and checks that the marked transaction is still open. Returns the result and the rows of the check.
+ * Runs the block, and checks that the tagged transaction is still open. Returns the result and the rows of the check.
  * @param {Session} session
- * @param {unknown} mark
+ * @param {unknown} tag
  * @param {() => unknown} block
  * @param {string} check
  * @returns {Steps}
  */
-function* checked({ dialect, run }, mark, block, check) {
+function* checked({ dialect, run }, tag, block, check) {
   try {
     const result = yield block();
     const rows = yield run(check);
-    if (dialect === 'postgresql' && rows[0].mark !== mark) throw unsafe('ended');
+    if (dialect === 'postgresql' && rows[0].mark !== tag) throw unsafe('ended');
     return { result, rows };
   } catch (error) {
     throw explained(error);
@@ -253,7 +253,7 @@ function* present({ dialect, run }, presentations) {
  * @returns {Steps}
  */
 function* presentInPostgresql(run, presentations) {
-  let mark;
+  let tag;
   for (const batch of batchesOf(presentations)) {
     const values = batch.flatMap(({ name, slot, token, written }) => [name, slot, token, written]);
     const placeholders = batch.map((_, index) => `(${[1, 2, 3, 4].map((column) => `$${4 * index + column}`).join(', ')})`);
@@ -265,9 +265,9 @@ function* presentInPostgresql(run, presentations) {
     }
     if (rows.length !== batch.length) throw unsafe('wrongTable');
     for (const [index, presentation] of batch.entries()) judge(presentation, rows[index]);
-    mark = rows[0].mark;
+    tag = rows[0].mark;
   }
-  return mark;
+  return tag;
 }
 
 /**

@@ -19,7 +19,7 @@ let blocks = 0;
 const nextWarnings = new Map();
 
 /**
- * Runs the program's callback and the check of the mark, and returns the callback's result.
+ * Runs the program's callback and the check of the tag, and returns the callback's result.
  * @param {Session} session
  * @param {{ name: string }[]} locks
  * @param {(check: string) => Steps} checked Runs the callback and then this check. Returns the result and the check's rows.
@@ -41,7 +41,7 @@ function* examined({ dialect, run, isInTest }, locks, checked) {
   const before = countIn(yield run(SQL.mysql.activity));
   const { result } = yield* checked(SQL.mysql.check);
   const after = countIn(yield run(SQL.mysql.activity));
-  // MySQL also counts the check of the mark and the second query of the activity.
+  // MySQL also counts the check of the tag and the second query of the activity.
   if (after === before + 2) reportUnused(held.name, reporter);
   return result;
 }

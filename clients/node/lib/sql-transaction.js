@@ -184,7 +184,7 @@ function transactionOf(db, connection, { dialect, run }) {
 
 /**
  * Returns a view of the connection that refuses statements once the program's callback has settled. A statement that the
- * program has not awaited could otherwise follow the check of the mark, or run without a fence after the rollback.
+ * program has not awaited could otherwise follow the check of the tag, or run without a fence after the rollback.
  * @param {any} connection
  * @param {Gate} gate
  */

@@ -12,7 +12,7 @@ from plumeria._sql_fence import (
     Passage,
     Steps,
     explaining_abort,
-    has_mark,
+    has_tag,
 )
 
 # Unless its client is strict, a block is examined only among the first ones of the
@@ -38,7 +38,7 @@ def before_block(dialect: Dialect, presentations: list[Presentation]) -> Steps[i
 
     if dialect == "postgresql":
         return 0
-    # MySQL also counts the check of the mark and the second query of the activity.
+    # MySQL also counts the check of the tag and the second query of the activity.
     return (yield from _mysql_activity()) + 2
 
 
@@ -53,10 +53,10 @@ def after_block(
     if idle is not None and dialect == "postgresql":
         with explaining_abort():
             found = yield sql.POSTGRESQL_EXAMINE, {}
-        [(mark, activity)] = found.rows
-        is_open = mark == passage.mark
+        [(tag, activity)] = found.rows
+        is_open = tag == passage.tag
     else:
-        is_open = yield from has_mark(dialect, passage)
+        is_open = yield from has_tag(dialect, passage)
     if not is_open:
         raise UnsafeTransaction(ENDED)
 

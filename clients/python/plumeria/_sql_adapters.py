@@ -1,6 +1,6 @@
 """Connects the fence to libraries that it does not know, and to Tortoise ORM.
 
-The *handle* is the library's object for the open transaction. The *mark* shows whether
+The *handle* is the library's object for the open transaction. The *tag* shows whether
 that transaction is still open: its id in PostgreSQL, and otherwise a savepoint.
 A `Gate` refuses the statements of tasks that outlive the fenced block.
 """
@@ -57,20 +57,20 @@ class Adapter:
         """Calls the adapter's `run`. An asynchronous one returns an awaitable."""
         return self._run(handle, *positional(statement, values, self._placeholder))
 
-    def _mark(self, passage: Passage) -> Steps[None]:
-        """Sets the mark. The first use also checks that there is a transaction."""
+    def _set_tag(self, passage: Passage) -> Steps[None]:
+        """Sets the tag. The first use also checks that there is a transaction."""
         if not self._is_verified:
             if not (yield from _has_transaction(self._dialect, passage)):
                 raise UnsafeTransaction(_NO_TRANSACTION)
             self._is_verified = True
-        yield from steps.mark(self._dialect)
+        yield from steps.set_tag(self._dialect)
 
 
 def _has_transaction(dialect: Dialect, passage: Passage) -> Steps[bool]:
-    """Whether statements run in a transaction. Without one, a mark does not last."""
+    """Whether statements run in a transaction. Without one, a tag does not last."""
     if dialect != "sqlite":
-        yield from steps.mark(dialect)
-        return (yield from steps.has_mark(dialect, passage))
+        yield from steps.set_tag(dialect)
+        return (yield from steps.has_tag(dialect, passage))
     # In SQLite, a savepoint would begin a transaction. But BEGIN fails inside one.
     try:
         yield "BEGIN", {}
@@ -126,7 +126,7 @@ class Adapted(Database):
             self.perform(work)
 
     def before_block(self, passage: Passage) -> None:
-        self.perform(self.adapter._mark(passage))
+        self.perform(self.adapter._set_tag(passage))
 
 
 class AsyncAdapted(AsyncDatabase):
@@ -159,8 +159,8 @@ class AsyncAdapted(AsyncDatabase):
         # The adapter's context manager has swallowed an exception.
         raise UnsafeTransaction(steps.ENDED)
 
-    def mark(self, passage: Passage) -> Steps[None]:
-        return self.adapter._mark(passage)
+    def set_tag(self, passage: Passage) -> Steps[None]:
+        return self.adapter._set_tag(passage)
 
 
 class _Tortoise(AsyncAdapted):

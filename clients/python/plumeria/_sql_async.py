@@ -29,7 +29,7 @@ from plumeria._sql_fence import (
     Result,
     Steps,
     UnsafeTransaction,
-    mark,
+    set_tag,
 )
 from plumeria._sql_gate import Gate, View
 
@@ -63,8 +63,8 @@ class AsyncDatabase(abc.ABC):
         stay in that transaction, and never commit the program's later statements.
         """
 
-    def mark(self, passage: Passage) -> Steps[None]:
-        return mark(self.dialect)
+    def set_tag(self, passage: Passage) -> Steps[None]:
+        return set_tag(self.dialect)
 
     async def perform[T](self, work: Steps[T]) -> T:
         try:

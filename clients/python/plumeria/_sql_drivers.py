@@ -1,7 +1,7 @@
 """Runs the steps of the SQL fence on a connection of a blocking driver.
 
 `Steps` is a generator that yields statements and receives their results. A `Passage`
-has what the database reported when a transaction passed the fence. The *mark* shows
+has what the database reported when a transaction passed the fence. The *tag* shows
 whether that transaction is still open: its id in PostgreSQL, and otherwise a savepoint.
 """
 
@@ -113,10 +113,10 @@ class Database:
         )
 
     def before_block(self, passage: Passage) -> None:
-        self.perform(steps.mark(self.dialect))
+        self.perform(steps.set_tag(self.dialect))
 
     def after_block(self) -> None:
-        """Lets a framework finish the program's block before the mark is checked."""
+        """Lets a framework finish the program's block before the tag is checked."""
 
 
 class _Driver(Database):

@@ -123,7 +123,7 @@ class Passage(NamedTuple):
     """What the database has said about a transaction that passed the fence."""
 
     # Id of the transaction in PostgreSQL.
-    mark: str | None = None
+    tag: str | None = None
     # Setting of the connection in MySQL.
     autocommit: bool = False
 
@@ -229,9 +229,9 @@ def _present_in_postgresql(presentations: list[Presentation]) -> Steps[Passage]:
         if len(found.rows) != len(batch):
             raise UnsafeTransaction(_WRONG_TABLE)
         for presentation, row in zip(batch, found.rows, strict=True):
-            _, seen, written, mark = _own_row([row], presentation)
+            _, seen, written, tag = _own_row([row], presentation)
             _judge(presentation, seen, written)
-    return Passage(mark)
+    return Passage(tag)
 
 
 def _batches(presentations: list[Presentation]) -> Iterator[list[Presentation]]:
@@ -335,18 +335,18 @@ def _judge(presentation: Presentation, seen: int, written: int) -> None:
     raise error
 
 
-def mark(dialect: Dialect) -> Steps[None]:
-    """Marks the transaction. In PostgreSQL, its id is the mark."""
+def set_tag(dialect: Dialect) -> Steps[None]:
+    """Tags the transaction. In PostgreSQL, its id is the tag."""
     if dialect != "postgresql":
         yield sql.SAVEPOINT_MARK, {}
 
 
-def has_mark(dialect: Dialect, passage: Passage) -> Steps[bool]:
-    """Whether the marked transaction is still open. Raises if it cannot commit."""
+def has_tag(dialect: Dialect, passage: Passage) -> Steps[bool]:
+    """Whether the tagged transaction is still open. Raises if it cannot commit."""
     if dialect == "postgresql":
         with explaining_abort():
             found = yield sql.POSTGRESQL_CHECK, {}
-        return found.rows == [(passage.mark,)]
+        return found.rows == [(passage.tag,)]
     try:
         yield sql.SAVEPOINT_CHECK, {}
     except Exception as error:

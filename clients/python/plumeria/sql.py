@@ -139,11 +139,11 @@ class fenced:
             except Exception as error:
                 if not _begins_again(error, conflicts):
                     raise
-        self._mark = FencedBlock(self._connection)
+        self._fenced_block = FencedBlock(self._connection)
         return handle
 
     def __exit__(self, *error: Any) -> None:
-        self._mark.close()
+        self._fenced_block.close()
         self._block.__exit__(*error)
 
     async def __aenter__(self) -> Any:
@@ -158,11 +158,11 @@ class fenced:
             except Exception as error:
                 if not _begins_again(error, conflicts):
                     raise
-        self._mark = FencedBlock(self._connection)
+        self._fenced_block = FencedBlock(self._connection)
         return handle
 
     async def __aexit__(self, *error: Any) -> None:
-        self._mark.close()
+        self._fenced_block.close()
         await self._async_block.__aexit__(*error)
 
     def __del__(self) -> None:
@@ -220,7 +220,7 @@ async def _async_block(
     dialect = database.dialect
     async with database.transaction():
         passage = await database.perform(steps.present(dialect, presentations))
-        await database.perform(database.mark(passage))
+        await database.perform(database.set_tag(passage))
         idle = await database.perform(activity.before_block(dialect, presentations))
         async with gate.block(canceller_of(database.driver_connection())):
             yield database.lend(gate)

@@ -30,7 +30,7 @@ use pyo3::prelude::*;
 
 use crate::acquisitions;
 use crate::confirm;
-use crate::context_mark::ContextMark;
+use crate::context_marker::ContextMarker;
 use crate::errors::{Class, about, exception, warn};
 use crate::held::Held;
 use crate::holds::{Hold, Kind};
@@ -308,8 +308,8 @@ fn add(
 
     let (request, kind) = (this.clone().into_any().unbind(), this.get().kind);
     let owner = Owner::current(this.py(), caller);
-    let context_mark = if matches!(kind, Kind::Reentrant) { ContextMark::set(this.py()) } else { None };
-    let hold = Hold { caller, owner, context_mark, section, held, unused, request, kind };
+    let context_marker = if matches!(kind, Kind::Reentrant) { ContextMarker::set(this.py()) } else { None };
+    let hold = Hold { caller, owner, context_marker, section, held, unused, request, kind };
 
     // A close either waits for the critical section, or the section does not begin (B5).
     let may_begin = hold.section.is_none() || hold.lock().begin_section();
@@ -365,14 +365,14 @@ pub(crate) fn outer_hold(this: &Bound<'_, Request>, name: &LockName, caller: Cal
 /// so it would not exclude other asyncio tasks of that thread, or other requests that a pool runs on it.
 fn check_is_nested(this: &Bound<'_, Request>, outer: &Hold) -> PyResult<()> {
     let py = this.py();
-    // The outer hold has left a mark in a context variable, which the code that it calls usually sees.
-    let lacks_mark = outer.context_mark.as_ref().is_some_and(|mark| !mark.is_visible(py));
-    // A child task inherits that mark. But unlike a generator, a coroutine is on the stack whenever its task runs.
+    // The outer hold has left a marker in a context variable, which the code that it calls usually sees.
+    let lacks_marker = outer.context_marker.as_ref().is_some_and(|marker| !marker.is_visible(py));
+    // A child task inherits that marker. But unlike a generator, a coroutine is on the stack whenever its task runs.
     let is_in_coroutine = match &outer.section {
         Some(site) => site.is_plain_coroutine(py)? && site.ends_in_its_frame(py),
         None => false,
     };
-    if !lacks_mark && !is_in_coroutine {
+    if !lacks_marker && !is_in_coroutine {
         return Ok(());
     }
 

@@ -7,7 +7,7 @@ use hashbrown::HashMap;
 use lock_client::{LockName, PermitSize};
 use pyo3::prelude::*;
 
-use crate::context_mark::ContextMark;
+use crate::context_marker::ContextMarker;
 use crate::held::Held;
 use crate::owner::{Caller, Owner};
 use crate::site::{Site, Stack};
@@ -29,7 +29,7 @@ pub(crate) struct Hold {
     /// Tells the caller from a later one with the same id.
     pub(crate) owner: Owner,
     /// Set for a reentrant lock.
-    pub(crate) context_mark: Option<ContextMark>,
+    pub(crate) context_marker: Option<ContextMarker>,
     /// `None` if `acquire` made the hold.
     pub(crate) section: Option<Site>,
     /// Nested holds of a reentrant lock share this object.
@@ -56,7 +56,7 @@ impl Hold {
         Hold {
             caller: self.caller,
             owner: self.owner.clone_ref(py),
-            context_mark: self.context_mark.clone(),
+            context_marker: self.context_marker.clone(),
             kind: self.kind,
             section: self.section.as_ref().map(|site| site.clone_ref(py)),
             held: self.held.clone_ref(py),

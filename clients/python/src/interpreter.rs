@@ -30,8 +30,8 @@ pub(crate) struct Interpreter {
     pub(crate) get_refcount: Py<PyAny>,
     /// `opcode.opname`
     pub(crate) instruction_names: Py<PyAny>,
-    /// The context variable of [`crate::context_mark`].
-    pub(crate) context_marks: Py<PyAny>,
+    /// The context variable of [`crate::context_marker`].
+    pub(crate) context_markers: Py<PyAny>,
     /// The context variables of [`crate::acquisitions`].
     pub(crate) acquisitions: Py<PyAny>,
     pub(crate) transactions: Py<PyAny>,
@@ -61,7 +61,7 @@ impl Interpreter {
             get_frame: sys.getattr("_getframe")?.unbind(),
             get_refcount: sys.getattr("getrefcount")?.unbind(),
             instruction_names: py.import("opcode")?.getattr("opname")?.unbind(),
-            context_marks: context_variable(py, "reentrant_holds", py.None().bind(py))?.unbind(),
+            context_markers: context_variable(py, "reentrant_holds", py.None().bind(py))?.unbind(),
             get_acquisitions: acquisitions.getattr("get")?.unbind(),
             acquisitions: acquisitions.unbind(),
             transactions: context_variable(py, "transactions", &PyTuple::empty(py))?.unbind(),

@@ -16,7 +16,7 @@ mod arguments;
 mod client;
 mod confirm;
 mod confirm_request;
-mod context_mark;
+mod context_marker;
 mod doorbell;
 mod errors;
 mod events;

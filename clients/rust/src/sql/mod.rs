@@ -5,7 +5,7 @@
 //!
 //! That table is the *fence*: it has one row per lock or permit slot, storing the highest fencing tokens seen. A
 //! *presentation* is the token a holder presents for a row, which then stays locked until the transaction ends. The
-//! *mark* is the database's transaction ID, as returned by `CHECK`. See `spec/fence.sql` for the statements.
+//! *tag* is the database's transaction ID, as returned by `CHECK`. See `spec/fence.sql` for the statements.
 
 mod examination;
 mod holders;
@@ -101,11 +101,11 @@ async fn transact<A: Adapter, C, T, E: From<Error> + From<A::Error>>(
     }
     open.push(adapter.identity());
 
-    let (mut transaction, mark) = begin_fenced::<A, E>(adapter, held, &presentations).await?;
+    let (mut transaction, tag) = begin_fenced::<A, E>(adapter, held, &presentations).await?;
     if !is_trusted {
         // If a faulty adapter runs each statement in its own transaction, the rows are already unlocked.
-        let current_mark = adapter.value(&mut transaction, CHECK.to_owned()).await?;
-        if current_mark.as_ref() != Some(&mark) {
+        let current_tag = adapter.value(&mut transaction, CHECK.to_owned()).await?;
+        if current_tag.as_ref() != Some(&tag) {
             return Err(Error::invalid(NO_TRANSACTION).into());
         }
     }
@@ -124,7 +124,7 @@ async fn transact<A: Adapter, C, T, E: From<Error> + From<A::Error>>(
     } else {
         CHECK.to_owned()
     };
-    if check_still_open::<A, E>(adapter, &mut transaction, &mark, check).await? == "0" {
+    if check_still_open::<A, E>(adapter, &mut transaction, &tag, check).await? == "0" {
         // This is an error for a strict client, and otherwise a warning.
         examination.report(&presentations[0].name)?;
     }
@@ -132,7 +132,7 @@ async fn transact<A: Adapter, C, T, E: From<Error> + From<A::Error>>(
     Ok(result)
 }
 
-/// Begins a transaction that has passed the fence with a valid lock. Returns it with its mark.
+/// Begins a transaction that has passed the fence with a valid lock. Returns it with its tag.
 ///
 /// It begins again after a conflict with another transaction, and after an outage has suspended the lock.
 async fn begin_fenced<A: Adapter, E: From<Error> + From<A::Error>>(
@@ -144,12 +144,12 @@ async fn begin_fenced<A: Adapter, E: From<Error> + From<A::Error>>(
     loop {
         let mut transaction = adapter.begin().await?;
         match present(adapter, &mut transaction, held, presentations).await {
-            Ok(Ok(mark)) => {
+            Ok(Ok(tag)) => {
                 // A later holder can have passed the fence in a transaction that rolled back, so the lock needs
                 // another check. That check is ready at once, unless the lock is suspended.
                 if let Some(confirmed) = held.confirm_step().now_or_never() {
                     confirmed?;
-                    return Ok((transaction, mark));
+                    return Ok((transaction, tag));
                 }
             }
             Ok(Err(refusal)) => return Err(refusal.into()),
@@ -168,19 +168,19 @@ async fn begin_fenced<A: Adapter, E: From<Error> + From<A::Error>>(
     }
 }
 
-/// Checks that the work has neither ended the transaction with this mark, nor ignored a statement that aborted it.
-/// Returns the word that follows the mark in the result of `check`, if any.
+/// Checks that the work has neither ended the transaction with this tag, nor ignored a statement that aborted it.
+/// Returns the word that follows the tag in the result of `check`, if any.
 async fn check_still_open<A: Adapter, E: From<Error> + From<A::Error>>(
     adapter: &A,
     transaction: &mut A::Transaction,
-    mark: &str,
+    tag: &str,
     check: String,
 ) -> Result<String, E> {
     match adapter.value(transaction, check).await {
         Ok(text) => {
             let text = text.unwrap_or_default();
-            let (current_mark, rest) = text.split_once(' ').unwrap_or((&text, ""));
-            if current_mark == mark { Ok(rest.to_owned()) } else { Err(Error::invalid(ENDED).into()) }
+            let (current_tag, rest) = text.split_once(' ').unwrap_or((&text, ""));
+            if current_tag == tag { Ok(rest.to_owned()) } else { Err(Error::invalid(ENDED).into()) }
         }
         Err(error) if has_state::<A>(&error, &[IN_FAILED_TRANSACTION]) => Err(Error::invalid(ABORTED).into()),
         Err(error) => Err(error.into()),
@@ -188,7 +188,7 @@ async fn check_still_open<A: Adapter, E: From<Error> + From<A::Error>>(
 }
 
 /// Locks the row of each presentation, and raises it to the presentation's token. The outer error is that of the
-/// database. The inner result is the mark of the transaction, or the fence's refusal.
+/// database. The inner result is the tag of the transaction, or the fence's refusal.
 async fn present<A: Adapter>(
     adapter: &A,
     transaction: &mut A::Transaction,
@@ -219,9 +219,9 @@ fn raise(presentations: &[Presentation]) -> String {
     format!("WITH raised AS ({raise}) SELECT {text} FROM raised")
 }
 
-/// Judges each presentation by its line in the result of [`raise`]. Returns the mark of the transaction.
+/// Judges each presentation by its line in the result of [`raise`]. Returns the tag of the transaction.
 fn judge(held: &impl Presenter, presentations: &[Presentation], rows: &str) -> Result<String, Error> {
-    let (mut lines, mut mark) = (rows.split('\n'), "");
+    let (mut lines, mut tag) = (rows.split('\n'), "");
     for presentation in presentations {
         let line = lines.next().ok_or_else(|| Error::invalid(WRONG_TABLE))?;
         let [seen, written, id, name] = *Vec::from_iter(line.splitn(4, ' ')) else {
@@ -238,9 +238,9 @@ fn judge(held: &impl Presenter, presentations: &[Presentation], rows: &str) -> R
         if greatest > presentation.token {
             return Err(refusal(held, presentation, greatest));
         }
-        mark = id;
+        tag = id;
     }
-    Ok(mark.to_owned())
+    Ok(tag.to_owned())
 }
 
 fn has_state<A: Adapter>(error: &A::Error, states: &[&str]) -> bool {

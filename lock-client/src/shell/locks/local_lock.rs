@@ -151,7 +151,7 @@ pub(crate) struct LocalLock {
     /// so the loan or the mutex orders it before the next use.
     read: atomic::AtomicU64,
     /// Number of [`Unused`](super::unused::Unused) marks.
-    pub(super) unused_marks: atomic::AtomicU32,
+    pub(super) unused_guards: atomic::AtomicU32,
     pub(super) first_questions: FirstQuestions,
     pub(super) wins: Wins,
     loan: Loan,
@@ -164,7 +164,7 @@ impl LocalLock {
         let cache = Mutex::new(CachedLock::new(name.clone(), lease.term()));
         let (forced, read) = (AtomicU64::new(0), atomic::AtomicU64::new(0));
         let (is_pinned, is_hot) = (AtomicBool::new(false), AtomicBool::new(false));
-        let (unused_marks, first_questions, loan, uses) = Default::default();
+        let (unused_guards, first_questions, loan, uses) = Default::default();
         LocalLock {
             name,
             name_hash,
@@ -174,7 +174,7 @@ impl LocalLock {
             is_pinned,
             is_hot,
             read,
-            unused_marks,
+            unused_guards,
             first_questions,
             wins: Wins::default(),
             loan,
@@ -403,7 +403,7 @@ impl LocalLock {
     pub(super) fn is_in_use_against(&self, mode: Mode) -> bool {
         let cache = self.lock();
         let live_term = self.lease.live_term().map(|(term, _)| term);
-        cache.has_valid_user_against(mode, live_term) && self.unused_marks.load(Ordering::SeqCst) == 0
+        cache.has_valid_user_against(mode, live_term) && self.unused_guards.load(Ordering::SeqCst) == 0
     }
 
     /// Reads the core.

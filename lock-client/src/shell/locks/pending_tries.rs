@@ -55,7 +55,7 @@ pub(super) async fn unless_won_locally<T>(
 /// Whether the lock has a conflicting local user, other than a job that may still turn out to be done.
 fn is_held_by_application(locks: &Locks, lock: &(Arc<LocalLock>, Mode)) -> bool {
     let (local, _) = lock;
-    let may_be_unused = local.unused_marks.load(SeqCst) > 0 && !local.wins.has_active_run();
+    let may_be_unused = local.unused_guards.load(SeqCst) > 0 && !local.wins.has_active_run();
     !may_be_unused && has_local_user(&locks.shared, std::slice::from_ref(lock))
 }
 

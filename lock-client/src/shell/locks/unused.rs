@@ -20,13 +20,13 @@ impl Unused {
     }
 
     pub(crate) fn new(local: &Arc<LocalLock>) -> Self {
-        local.unused_marks.fetch_add(1, SeqCst);
+        local.unused_guards.fetch_add(1, SeqCst);
         Unused(Arc::clone(local))
     }
 }
 
 impl Drop for Unused {
     fn drop(&mut self) {
-        self.0.unused_marks.fetch_sub(1, SeqCst);
+        self.0.unused_guards.fetch_sub(1, SeqCst);
     }
 }

@@ -42,7 +42,7 @@ public final class Fence {
             "a statement failed inside the fenced transaction, so nothing was committed; let the error propagate, or wrap the statement in a savepoint";
 
     /** The marks of all transactions whose work is running. Only those of PostgreSQL identify a transaction. */
-    private static final Queue<String> OPEN_MARKS = new ConcurrentLinkedQueue<>();
+    private static final Queue<String> OPEN_TAGS = new ConcurrentLinkedQueue<>();
 
     /** Pools of the enclosing calls. A nested call could wait forever for the row that its caller has locked. */
     private static final ThreadLocal<List<DataSource>> OPEN_POOLS = ThreadLocal.withInitial(ArrayList::new);
@@ -245,15 +245,15 @@ public final class Fence {
     public static <T extends @Nullable Object, E extends Exception> T within(
             Connection connection, Hold hold, Work<T, E> work) throws SQLException, E {
         FenceConnection db = inTransaction(connection, hold);
-        String mark = FenceAttempts.present(db, hold);
-        db.mark();
+        String tag = FenceAttempts.present(db, hold);
+        db.setTag();
         Mistakes mistakes = hold.state.clerk.mistakes;
         long activityIfUnused = mistakes.beforeBlock(db, hold.state);
-        OPEN_MARKS.add(mark);
+        OPEN_TAGS.add(tag);
         FenceAttempts.onWorkBegins();
         try {
             T result = new FenceGate(connection, hold.name()).run(work);
-            if (!mistakes.afterBlock(db, hold.name(), mark, activityIfUnused)) {
+            if (!mistakes.afterBlock(db, hold.name(), tag, activityIfUnused)) {
                 throw new FenceException(hold.name(), ENDED);
             }
             db.checkNotReplayed();
@@ -278,7 +278,7 @@ public final class Fence {
             throw e;
         } finally {
             FenceAttempts.onWorkEnds();
-            OPEN_MARKS.remove(mark);
+            OPEN_TAGS.remove(tag);
         }
     }
 
@@ -373,7 +373,7 @@ public final class Fence {
     private static boolean isFenced(FenceConnection db, Connection connection) throws SQLException {
         if (db.dialect == Dialect.POSTGRESQL) {
             String id = db.value(FenceSql.POSTGRESQL_CHECK);
-            return id != null && OPEN_MARKS.contains(id);
+            return id != null && OPEN_TAGS.contains(id);
         }
         // The other databases could only test the fence's savepoint by releasing it, along with all later ones.
         return FenceAttempts.isInTransaction() || FenceGate.isProxy(connection);

@@ -66,7 +66,7 @@ final class FenceConnection {
         }
     }
 
-    void mark() throws SQLException {
+    void setTag() throws SQLException {
         if (dialect != Dialect.POSTGRESQL) {
             execute(FenceSql.SET_SAVEPOINT);
         }
@@ -86,8 +86,8 @@ final class FenceConnection {
         }
     }
 
-    /** Whether the marked transaction is still open. In PostgreSQL, its id is the mark. */
-    boolean hasMark(String id) throws SQLException {
+    /** Whether the marked transaction is still open. In PostgreSQL, its id is the tag. */
+    boolean hasTag(String id) throws SQLException {
         if (dialect == Dialect.POSTGRESQL) {
             return id.equals(value(FenceSql.POSTGRESQL_CHECK));
         }
@@ -100,15 +100,15 @@ final class FenceConnection {
                 throw e;
             }
             // SQLite's driver needs a transaction for the rollback that follows, and a savepoint begins one.
-            mark();
+            setTag();
             return false;
         }
     }
 
-    /** Like {@link #hasMark}, but returns the activity of the transaction, or nothing if it has ended. */
+    /** Like {@link #hasTag}, but returns the activity of the transaction, or nothing if it has ended. */
     OptionalLong examine(String id) throws SQLException {
         if (dialect != Dialect.POSTGRESQL) {
-            return hasMark(id) ? OptionalLong.of(mysqlActivity()) : OptionalLong.empty();
+            return hasTag(id) ? OptionalLong.of(mysqlActivity()) : OptionalLong.empty();
         }
         try (PreparedStatement query = prepare(FenceSql.POSTGRESQL_EXAMINE);
                 ResultSet row = query.executeQuery()) {

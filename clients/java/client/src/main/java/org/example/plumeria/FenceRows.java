@@ -58,11 +58,11 @@ final class FenceRows {
 
     /** Locks and raises the rows. Returns the id of the transaction in PostgreSQL, and otherwise an empty text. */
     String present(FenceConnection db) throws SQLException {
-        String mark = "";
+        String tag = "";
         switch (db.dialect) {
             case POSTGRESQL -> {
                 for (List<Presentation> batch : batches()) {
-                    mark = raiseInPostgresql(db, batch);
+                    tag = raiseInPostgresql(db, batch);
                 }
             }
             case MYSQL -> {
@@ -81,7 +81,7 @@ final class FenceRows {
         }
         // A later holder can have passed the fence in a transaction that rolled back.
         presentations.forEach(presentation -> check(presentation.hold()));
-        return mark;
+        return tag;
     }
 
     /** Splits the sorted presentations so that no statement changes a row twice. */

@@ -80,16 +80,16 @@ final class Mistakes {
         } else if (db.dialect == Dialect.POSTGRESQL && PROBE != null && PROBE.isOfTest()) {
             return -1; // The activity does not count a table that the test has used before.
         }
-        // MySQL also counts the check of the mark and the second query of the activity.
+        // MySQL also counts the check of the tag and the second query of the activity.
         return db.dialect == Dialect.MYSQL ? db.mysqlActivity() + 2 : 0;
     }
 
     /** Takes the result of {@link #beforeBlock}. Returns whether the marked transaction is still open. */
-    boolean afterBlock(FenceConnection db, String name, String mark, long idle) throws SQLException {
+    boolean afterBlock(FenceConnection db, String name, String tag, long idle) throws SQLException {
         if (idle < 0) {
-            return db.hasMark(mark);
+            return db.hasTag(tag);
         }
-        OptionalLong activity = db.examine(mark);
+        OptionalLong activity = db.examine(tag);
         if (activity.isPresent() && activity.getAsLong() == idle) {
             reportUnusedTransaction(name);
         }
