@@ -76,7 +76,7 @@ type options struct {
 	hasMaxHold bool
 	// See the fields of hold.
 	isSection, isOfHook bool
-	// The call cancels a ticket, so it is not a use.
+	// The call cancels a ticket, so it is not an acquisition.
 	isCancellation bool
 }
 
@@ -277,7 +277,7 @@ func (s *session) acquireCached(ctx context.Context, wanted wantedLock, o *optio
 	}
 	guard := &Guard{hold: new(hold)}
 	guard.use(l, wanted.mode, o.caching)
-	s.beginUse(guard.hold, *o)
+	s.beginAcquisition(guard.hold, *o)
 	guard.handOut(guard)
 	return guard
 }
@@ -360,7 +360,7 @@ func (s *session) take(ctx context.Context, wanted []wantedLock, o options, flus
 	if l := s.locks[name]; len(wanted) == 1 && s.servesAtOnce(l, mode, o.caching) {
 		h := new(hold)
 		h.use(l, mode, o.caching)
-		s.beginUse(h, o)
+		s.beginAcquisition(h, o)
 		return h, nil
 	}
 	for _, one := range wanted {

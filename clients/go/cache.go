@@ -113,14 +113,14 @@ func (l *lock) endTrial(isReused bool) {
 // onUsed notes that a user of the lock has stopped.
 func (s *session) onUsed(l *lock) {
 	order, g := &s.cache.explicit, l.grant
-	if g == nil || g.isSingleUse {
+	if g == nil || g.isSingleAcquisition {
 		return
 	}
 	if !g.isExplicit {
 		order = &s.cache.hot
 		if !g.isCounted {
 			g.isCounted = true
-			g.isHot = s.cache.heat.onUse(l.name, s.now.mono, g.waited)
+			g.isHot = s.cache.heat.onAcquisition(l.name, s.now.mono, g.waited)
 		}
 	}
 	l.lastUsed = s.now.mono

@@ -133,7 +133,7 @@ func (l *lock) serveClaims() {
 		} else if !l.isFlushing {
 			c.hold = &hold{isClaimed: true}
 			c.hold.use(l, Exclusive, c.options.caching)
-			l.session.beginUse(c.hold, c.options)
+			l.session.beginAcquisition(c.hold, c.options)
 			c.finish(nil)
 		}
 	}

@@ -38,7 +38,7 @@ func (l *lines) await(t *testing.T, text string) {
 	eventually(t, "the line "+text, func() bool { return l.count(text) > 0 })
 }
 
-// readToken is an exclusive use that reads its token before the release.
+// readToken is an exclusive acquisition that reads its token before the release.
 func readToken(t *testing.T, client *Client, name string, options ...Option) uint64 {
 	t.Helper()
 	guard := must(client.Acquire(limited(t), name, options...))(t)

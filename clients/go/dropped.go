@@ -12,7 +12,7 @@ func (g *Guard) warnIfDropped()  { runtime.AddCleanup(g, (*hold).warnIfHeld, g.h
 func (p *Permit) warnIfDropped() { runtime.AddCleanup(p, (*hold).warnIfHeld, p.hold) }
 
 // handOut notes the handle of a hold that the program must release itself. A cleanup would slow down each
-// use of a cached lock, so only a handle that is still held at the next step of the timer gets one.
+// acquisition of a cached lock, so only a handle that is still held at the next step of the timer gets one.
 func (h *hold) handOut(own handle) {
 	if !h.isSection && h.entry != nil {
 		h.handle = own

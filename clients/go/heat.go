@@ -6,7 +6,7 @@ const (
 	// A client becomes hot when it repeats this many uses within hotWindow (C1).
 	hotRepeats = 100
 	hotWindow  = time.Second
-	// A hot lock goes back after this time without a use.
+	// A hot lock goes back after this time without an acquisition.
 	hotIdle = 200 * time.Millisecond
 	// Most names that the client stores for each window.
 	recentNamesMax = 16_384
@@ -26,8 +26,8 @@ type heat struct {
 	seriesBegan, hotUntil time.Duration
 }
 
-// onUse counts a use that has waited for a new grant, and reports whether the lock is hot.
-func (h *heat) onUse(name string, now, waited time.Duration) bool {
+// onAcquisition counts an acquisition that has waited for a new grant, and reports whether the lock is hot.
+func (h *heat) onAcquisition(name string, now, waited time.Duration) bool {
 	h.onTime(now)
 	if !h.remember(name) {
 		return false

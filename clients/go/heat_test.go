@@ -23,7 +23,7 @@ func TestC1TheClientFollowsTheTracesOfHotLocks(t *testing.T) {
 			must(fmt.Sscan(row, &count, &atMs, &everyMs, &waitedMs, &firstName, &names, &decision))(t)
 			for i := 0; i < count; i++ {
 				now, waited := time.Duration(atMs+i*everyMs)*time.Millisecond, time.Duration(waitedMs)*time.Millisecond
-				if h.onUse(fmt.Sprint(firstName+i%names), now, waited) != (decision == "keep") {
+				if h.onAcquisition(fmt.Sprint(firstName+i%names), now, waited) != (decision == "keep") {
 					t.Fatalf("%s: use %d of %q has another decision", rows[0], i, row)
 				}
 			}

@@ -10,7 +10,7 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// hold is one use of a lock, a lock set or a permit. The session's mutex guards it.
+// hold is one acquisition of a lock, a lock set or a permit. The session's mutex guards it.
 type hold struct {
 	session *session
 	name    string
@@ -18,10 +18,10 @@ type hold struct {
 	locks   []*lock
 	permit  *permit
 	// The grant of each lock.
-	grants []grantUse
+	grants []grantAcquisition
 	// Memory of locks and grants, so that a single lock needs no further allocation.
 	firstLock  [1]*lock
-	firstGrant [1]grantUse
+	firstGrant [1]grantAcquisition
 	// Bit i is set if locks[i] is used as a shared lock.
 	shared  uint64
 	caching Caching
@@ -40,7 +40,7 @@ type hold struct {
 	isClaimed bool
 	// The program has read the token.
 	isSeen bool
-	// A later use had the same grant before that read.
+	// A later acquisition had the same grant before that read.
 	isTokenReused bool
 	// The hold does not count as a user of its locks any more.
 	isRetired bool
@@ -67,7 +67,7 @@ type hold struct {
 	handle handle
 	// Monotonic time until which the user may rely on the grant, even if the hold is invalid (L28).
 	guaranteed time.Duration
-	// Nil without a listener, and after the use is reported.
+	// Nil without a listener, and after the acquisition is reported.
 	observation *observation
 	// Made at the first call of Context. As a pointer, it keeps the hold in the size class of 256 bytes.
 	context *leaseContext
@@ -206,9 +206,9 @@ func (h *hold) releaseAndWrite() error {
 
 var errReleased error = &Error{Kind: ErrReleased}
 
-// use starts the use of a further lock. The first one gives the hold its name and token.
+// use starts the acquisition of a further lock. The first one gives the hold its name and token.
 func (h *hold) use(l *lock, mode Mode, caching Caching) {
-	l.startUse(mode, caching)
+	l.startAcquisition(mode, caching)
 	l.latestUser = h
 	h.add(l, mode)
 }
@@ -219,7 +219,7 @@ func (h *hold) add(l *lock, mode Mode) {
 		h.locks, h.grants = h.firstLock[:0], h.firstGrant[:0]
 	}
 	h.shared |= uint64(mode) << len(h.locks)
-	h.locks, h.grants = append(h.locks, l), append(h.grants, grantUse{l.grant, l.grant.uses})
+	h.locks, h.grants = append(h.locks, l), append(h.grants, grantAcquisition{l.grant, l.grant.acquisitions})
 }
 
 func (h *hold) mode(position int) Mode { return Mode(h.shared >> position & 1) }

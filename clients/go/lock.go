@@ -85,10 +85,10 @@ type grant struct {
 	mode  Mode
 	// Number of the request that asked for it.
 	acquire uint64
-	// Number of uses so far. After the first one, the grant may need a flush.
-	uses uint64
+	// Number of acquisitions so far. After the first one, the grant may need a flush.
+	acquisitions uint64
 	// The grant is released when it has no user any more (L27).
-	isSingleUse bool
+	isSingleAcquisition bool
 	// The program has read the token (C3).
 	isSeen bool
 	// A user has asked for explicit caching.
@@ -107,7 +107,7 @@ type grant struct {
 	failures int
 	// The client has decided whether to cache the grant, or must cache it.
 	isDecided bool
-	// The grant is cached, and its next use or its release shows whether that paid.
+	// The grant is cached, and its next acquisition or its release shows whether that paid.
 	isOnTrial bool
 
 	// What other sessions need, and which local waiters are served before them.
@@ -119,7 +119,7 @@ type grant struct {
 	demanded time.Duration
 }
 
-func (g *grant) isUsed() bool { return g.uses > 0 }
+func (g *grant) isUsed() bool { return g.acquisitions > 0 }
 
 type demand uint8
 
@@ -306,10 +306,10 @@ func (l *lock) admits(mode Mode, caching Caching) bool {
 	case l.users > 0:
 		return mode == Shared && !l.isExclusive
 	case mode == Exclusive && g.isSeen && !caching.isExplicit():
-		// The program has read this token, and the next exclusive use needs one of its own (C3).
+		// The program has read this token, and the next exclusive acquisition needs one of its own (C3).
 		return false
 	default:
-		return (mode == Shared || g.mode == Exclusive) && !(g.isSingleUse && g.isUsed())
+		return (mode == Shared || g.mode == Exclusive) && !(g.isSingleAcquisition && g.isUsed())
 	}
 }
 
@@ -318,13 +318,13 @@ func (l *lock) isUsedAgainst(mode Mode) bool {
 	return l.users > 0 && !l.isFlushing && (l.isExclusive || mode == Exclusive)
 }
 
-func (l *lock) startUse(mode Mode, caching Caching) {
+func (l *lock) startAcquisition(mode Mode, caching Caching) {
 	g := l.grant
 	l.users++
 	l.isExclusive = mode == Exclusive
-	g.uses++
+	g.acquisitions++
 	g.startsLeft--
-	g.isSingleUse = g.isSingleUse || caching == NeverCache
+	g.isSingleAcquisition = g.isSingleAcquisition || caching == NeverCache
 	g.isExplicit = g.isExplicit || caching.isExplicit()
 	g.isDecided = g.isDecided || caching == AlwaysCache
 	l.endTrial(true)
@@ -356,7 +356,7 @@ func (l *lock) giveBack() {
 
 	// A session never waits for a lock that it holds (L15, L19).
 	needsNewGrant := w != nil && (w.isSet() || w.wants[0].mode == Exclusive)
-	mustRelease := g.isSpent || g.isSingleUse || !g.isUsed() || g.demand == demandRelease || needsNewGrant
+	mustRelease := g.isSpent || g.isSingleAcquisition || !g.isUsed() || g.demand == demandRelease || needsNewGrant
 	switch {
 	case l.users == 0 && mustRelease:
 		l.warnIfUnderStaleSection()

@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// observation follows one call for the listener, until its use ends. From the grant on, the session's mutex guards it.
+// observation follows one call for the listener, until its acquisition ends. From the grant on, the session's mutex
+// guards it.
 type observation struct {
 	kind  UseKind
 	names []string

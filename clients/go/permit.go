@@ -120,7 +120,7 @@ func (p *permit) settle() {
 	if p.token != 0 && !p.mustRelease && s.isLive && p.end(nil) {
 		p.hold = &hold{name: p.name, token: p.token, permit: p}
 		s.permits.addTaken(p.name, p.weight)
-		s.beginUse(p.hold, p.options)
+		s.beginAcquisition(p.hold, p.options)
 	}
 	if p.isOver && p.number == 0 {
 		delete(s.permits.all, p)

@@ -99,8 +99,9 @@ func (s *session) isUsedElsewhere(ctx context.Context, wanted []wantedLock) bool
 	return err == nil && isInUse
 }
 
-// answer returns the numbers of the questions whose locks the program uses. A use ends under the mutex, before the
-// program can notice. So if the program releases a lock and then tells another client, that client's try gets no yes.
+// answer returns the numbers of the questions whose locks the program uses. An acquisition ends under the mutex, before
+// the program can notice. So if the program releases a lock and then tells another client, that client's try gets no
+// yes.
 func (s *session) answer(questions []wire.Question) (inUse []uint64) {
 	for _, q := range questions {
 		l := s.locks[q.Name]

@@ -89,7 +89,7 @@ func (s *session) endGraces() {
 	s.loseAll(graceEndedReason+refusal, o.lease.deadline(), func(h *hold) bool { return h.grace <= overdue })
 	// Shared users may join a hold that becomes valid again, even if its grant has had a lost user.
 	for _, g := range kept {
-		g.isSingleUse, g.isSpent = g.isSingleUse || g.isSpent, false
+		g.isSingleAcquisition, g.isSpent = g.isSingleAcquisition || g.isSpent, false
 	}
 	s.settle()
 }
@@ -166,7 +166,7 @@ func (h *hold) check() error {
 	return h.usability(false)
 }
 
-// confirmWork confirms the hold after its work has succeeded, and returns the result of the use. The work is
+// confirmWork confirms the hold after its work has succeeded, and returns the result of the acquisition. The work is
 // complete, so what happens to the hold afterwards does not matter.
 func (h *hold) confirmWork(ctx context.Context) error {
 	switch err := h.confirm(ctx, false); {
@@ -181,7 +181,7 @@ func (h *hold) confirmWork(ctx context.Context) error {
 	}
 }
 
-// loseIfUnconfirmed runs at the end of a use. The grants serve no user after the current ones.
+// loseIfUnconfirmed runs at the end of an acquisition. The grants serve no user after the current ones.
 func (h *hold) loseIfUnconfirmed() {
 	err := h.usability(false)
 	if err == nil || h.err != nil {
@@ -192,6 +192,6 @@ func (h *hold) loseIfUnconfirmed() {
 	}
 	h.invalidate(err)
 	for _, l := range h.locks {
-		l.grant.isSingleUse = true
+		l.grant.isSingleAcquisition = true
 	}
 }

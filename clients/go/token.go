@@ -1,9 +1,9 @@
 package plumeria
 
-// grantUse identifies one of the uses that a grant has served.
-type grantUse struct {
+// grantAcquisition identifies one of the acquisitions that a grant has served.
+type grantAcquisition struct {
 	grant *grant
-	// The value of grant.uses at the start of this use.
+	// The value of grant.acquisitions at the start of this acquisition.
 	number uint64
 }
 
@@ -29,12 +29,12 @@ func (h *hold) Token() uint64 {
 	return h.token
 }
 
-// readTokenLate handles a first read after the end of the use (C3).
+// readTokenLate handles a first read after the end of the acquisition (C3).
 func (h *hold) readTokenLate() {
 	s, isExclusive := h.session, false
-	for i, use := range h.grants {
+	for i, acquisition := range h.grants {
 		if h.mode(i) == Exclusive {
-			isExclusive, h.isTokenReused = true, h.isTokenReused || use.grant.uses != use.number
+			isExclusive, h.isTokenReused = true, h.isTokenReused || acquisition.grant.acquisitions != acquisition.number
 		}
 	}
 	if h.isTokenReused {
@@ -47,10 +47,10 @@ func (h *hold) readTokenLate() {
 	}
 }
 
-// reserveToken keeps the hold's grants from later uses that must not share its token (C3).
+// reserveToken keeps the hold's grants from later acquisitions that must not share its token (C3).
 func (h *hold) reserveToken() {
-	for i, use := range h.grants {
-		g := use.grant
-		g.isSeen, g.isSingleUse = true, g.isSingleUse || h.caching == HotCache && h.mode(i) == Exclusive
+	for i, acquisition := range h.grants {
+		g := acquisition.grant
+		g.isSeen, g.isSingleAcquisition = true, g.isSingleAcquisition || h.caching == HotCache && h.mode(i) == Exclusive
 	}
 }

@@ -91,8 +91,8 @@ func (all pendingTries) fail(try *pendingTry, err error) {
 // hasFailed reports whether this is a try that its own client has ended. The receiver can be nil.
 func (try *pendingTry) hasFailed() bool { return try != nil && try.err != nil }
 
-// beginUse begins the hold of an acquire call. If any waiters are queued, the caller must settle the session.
-func (s *session) beginUse(h *hold, o options) {
+// beginAcquisition begins the hold of an acquire call. If any waiters are queued, the caller must settle the session.
+func (s *session) beginAcquisition(h *hold, o options) {
 	s.begin(h, o)
 	if o.try != nil {
 		s.tries.remove(o.try)

@@ -62,7 +62,7 @@ func (g *Guard) askForProgram(ctx context.Context, c wire.Call[wire.Written]) (w
 	return answer, err
 }
 
-// beginWrite numbers a value or mark. The grant is released after its last use.
+// beginWrite numbers a value or mark. The grant is released after its last acquisition ends.
 func (g *Guard) beginWrite() (wire.Write, error) {
 	s := g.session
 	s.enter()
@@ -70,7 +70,7 @@ func (g *Guard) beginWrite() (wire.Write, error) {
 	if g.err != nil {
 		return wire.Write{}, g.err
 	}
-	g.locks[0].grant.isSingleUse = true
+	g.locks[0].grant.isSingleAcquisition = true
 	s.writes++
 	return wire.Write{Session: s.id, Name: g.name, Token: g.token, Number: s.writes}, nil
 }

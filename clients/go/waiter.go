@@ -151,7 +151,7 @@ func (w *waiter) start() {
 		}
 		w.hold.use(want.lock, want.mode, w.options.caching)
 	}
-	w.session.beginUse(w.hold, w.options)
+	w.session.beginAcquisition(w.hold, w.options)
 	w.finish(nil)
 }
 

@@ -197,7 +197,7 @@ pub use crate::api::releasing::Releasing;
 pub use crate::api::semaphores::{Permit, PermitError, Semaphore};
 pub use crate::api::wait::Wait;
 pub use crate::api::watch::{SemaphoreWatch, Watch};
-pub use crate::core::cache::uses::CacheMode;
+pub use crate::core::cache::acquisitions::CacheMode;
 pub use crate::core::early_calls::{period_of_call, wait_before_run};
 pub use crate::core::grace::{OUTAGE_GRACE_MAX, OUTAGE_GRACE_MIN};
 pub use crate::core::permit_watch::{SemaphoreEntry, SemaphoreEvent};

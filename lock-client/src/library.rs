@@ -44,7 +44,7 @@ pub fn blocked_locks(client: &LockClient) -> Vec<BlockedLock> {
     client.parts().locks.table.locals().into_iter().filter_map(BlockedLock::of).collect()
 }
 
-/// Like [`Receipt::claim`], for a library that counts the uses itself. Returns false if the grant is in use.
+/// Like [`Receipt::claim`], for a library that counts the acquisitions itself. Returns false if the grant is in use.
 pub fn end_grant(client: &LockClient, name: &str, token: FencingToken) -> bool {
     client.parts().locks.table.find(name).is_none_or(|local| local.end_grant(token, || true))
 }
@@ -67,7 +67,7 @@ pub async fn park(guard: &LockGuard, within: Duration) -> Result<Ticket, Transfe
     guard.park(within).await
 }
 
-/// Whether [`park`] has ended the use.
+/// Whether [`park`] has ended the acquisition.
 #[inline]
 pub fn is_transferred(guard: &LockGuard) -> bool {
     guard.is_transferred()

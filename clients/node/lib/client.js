@@ -15,7 +15,7 @@ const { Hook } = require('./hook.js');
 const { Delivery, deliveries, waiting } = require('./listener.js');
 const native = require('./native.js');
 const { Semaphore } = require('./semaphore.js');
-const { Uses } = require('./uses.js');
+const { Acquisitions } = require('./acquisitions.js');
 const { operations, wait, waitForGrant } = require('./waiting.js');
 const { watch } = require('./watch.js');
 
@@ -123,8 +123,8 @@ function wrap(client, options) {
   endAtExit(client, onRevoke !== undefined);
   const events = new SessionEvents(client, options);
   if (listener) deliveries.set(client, new Delivery(client, listener, events));
-  const uses = new Uses(client, events, cache ?? onRevoke !== undefined);
-  const wrapper = new Client(client, events, uses, onRevoke && new Hook(client, onRevoke));
+  const acquisitions = new Acquisitions(client, events, cache ?? onRevoke !== undefined);
+  const wrapper = new Client(client, events, acquisitions, onRevoke && new Hook(client, onRevoke));
   // The compiler does not see the property `token` of the locks.
   return /** @type {api.Client} */ (/** @type {unknown} */ (wrapper));
 }
@@ -132,11 +132,11 @@ function wrap(client, options) {
 class Client {
   #client;
   #events;
-  #uses;
+  #acquisitions;
   #hook;
   #callbacks = new Callbacks();
   #requests = 0;
-  /** Last key for a cached lock. A key identifies a use in the native module, whose own keys are positive. */
+  /** Last key for a cached lock. A key identifies an acquisition in the native module, whose own keys are positive. */
   #key = 0;
 
   /**
@@ -145,10 +145,10 @@ class Client {
    * @param {Uses} uses
    * @param {Hook | undefined} hook
    */
-  constructor(client, events, uses, hook) {
+  constructor(client, events, acquisitions, hook) {
     this.#client = client;
     this.#events = events;
-    this.#uses = uses;
+    this.#acquisitions = acquisitions;
     this.#hook = hook;
   }
 
@@ -206,8 +206,8 @@ class Client {
         ? { key, token, name, mode }
         : (await waiting(client, name, 'lock', () =>
           waitForGrant((ms) => client.acquire([[name, isShared]], ms, cache, maxHold, outageGrace, purpose, ticket), options)))?.[0];
-      const lock = grant ? Held.allow(new Lock(client, grant, this.#uses.count(grant, cache)), options.allow) : null;
-      if (grant && lock && purpose === GUARD) this.#uses.expectRelease(lock, grant);
+      const lock = grant ? Held.allow(new Lock(client, grant, this.#acquisitions.count(grant, cache)), options.allow) : null;
+      if (grant && lock && purpose === GUARD) this.#acquisitions.expectRelease(lock, grant);
       if (++this.#requests % REQUESTS_PER_TURN === 0) await nextTurn();
       return lock;
     } catch (error) {
@@ -237,9 +237,9 @@ class Client {
     if (callback && client.hasStaleSection(name)) purpose = await this.#purposeBeside([name]);
     const { timeout, maxHold, outageGrace } = options;
     const grant = await waiting(client, name, 'lock', () => wait(() => client.claim(ticket, timeout, maxHold, outageGrace, purpose), options.signal));
-    const lock = Held.allow(new Lock(client, grant, this.#uses.count(grant)), options.allow);
+    const lock = Held.allow(new Lock(client, grant, this.#acquisitions.count(grant)), options.allow);
     if (callback) return await this.#callbacks.run([lock], options.signal, () => callback(lock));
-    this.#uses.expectRelease(lock, grant);
+    this.#acquisitions.expectRelease(lock, grant);
     return lock;
   }
 
@@ -277,7 +277,7 @@ class Client {
     const purpose = lost.length > 0 ? await this.#purposeBeside(lost) : SECTION;
     const grants = await waiting(this.#client, all[0]?.[0], 'lock', () =>
       waitForGrant((ms) => this.#client.acquire(all, ms, cache, maxHold, outageGrace, purpose), options));
-    const locks = grants?.map((grant) => Held.allow(new Lock(this.#client, grant, this.#uses.count(grant, cache)), options.allow)) ?? [];
+    const locks = grants?.map((grant) => Held.allow(new Lock(this.#client, grant, this.#acquisitions.count(grant, cache)), options.allow)) ?? [];
     return await this.#callbacks.run(locks, signal, () => callback(grants && new Map(locks.map((lock) => [lock.name, lock]))));
   }
 
@@ -308,7 +308,7 @@ class Client {
     const purpose = this.#client.hasStaleSection(name) ? await this.#purposeBeside([name]) : SECTION;
     const turn = await waiting(this.#client, name, 'run', () => wait(() => this.#client.runOnce(name, schedule, retry, maxHold, outageGrace, purpose)));
     if (turn.status !== 'ran') return { status: turn.status, by: turn.by };
-    this.#uses.count(turn.grant);
+    this.#acquisitions.count(turn.grant);
     const run = Held.allow(new Run(this.#client, turn.grant), options.allow);
     return await this.#callbacks.run([run], undefined, async () => {
       let value;

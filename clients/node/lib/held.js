@@ -1,4 +1,4 @@
-// The use of a lock or permit. index.d.ts describes the classes.
+// The acquisition of a lock or permit. index.d.ts describes the classes.
 'use strict';
 
 const { inspect } = require('node:util');
@@ -23,7 +23,7 @@ const ALLOWED = Symbol.for('plumeria.allowed');
 class Held {
   /**
    * `token` is an own property, so that a copy of the object has it. It is a getter, because a read ends the grant after
-   * this use. All objects share the getter, which keeps them fast.
+   * this acquisition. All objects share the getter, which keeps them fast.
    */
   static #TOKEN = {
     enumerable: true,
@@ -58,12 +58,12 @@ class Held {
    */
   #loss;
   /**
-   * Made at the first use of `signal`, so that other uses of a cached lock start no operation.
+   * Made at the first use of `signal`, so that other acquisitions of a cached lock start no operation.
    * @type {AbortController | undefined}
    */
   #controller;
   /**
-   * The one operation that waits for the end of this use.
+   * The one operation that waits for the end of this acquisition.
    * @type {Promise<void> | undefined}
    */
   #ended;
@@ -99,7 +99,7 @@ class Held {
   }
 
   /**
-   * Makes a close of the client wait for the release. Throws if the use is lost.
+   * Makes a close of the client wait for the release. Throws if the acquisition is lost.
    * @param {Held} held
    */
   static beginSection(held) {
@@ -125,7 +125,7 @@ class Held {
   }
 
   /**
-   * Whether the end of a successful critical section must confirm the use.
+   * Whether the end of a successful critical section must confirm the acquisition.
    * @param {Held} held
    */
   static needsConfirmation(held) {
@@ -133,8 +133,8 @@ class Held {
   }
 
   /**
-   * Confirms the use after the work of its critical section has succeeded. The release reports a loss, so this does
-   * not.
+   * Confirms the acquisition after the work of its critical section has succeeded. The release reports a loss, so this
+   * does not.
    * @param {Held} held
    */
   static async confirmEnd(held) {
@@ -181,8 +181,8 @@ class Held {
   }
 
   /**
-   * Like `check`, before a step of the library, which does not count as a read by the program. If the use is suspended,
-   * it returns the function that confirms it.
+   * Like `check`, before a step of the library, which does not count as a read by the program. If the acquisition is
+   * suspended, it returns the function that confirms it.
    */
   [CHECK_STEP]() {
     this.#checkNotLost();
@@ -302,7 +302,7 @@ class Lock extends Held {
     const confirm = this[CHECK_STEP]();
     if (confirm) await confirm();
     const operation = typed(() => this.#client.transfer(this.#key, options.within));
-    // The operation has the lock, so this only ends the use.
+    // The operation has the lock, so this only ends the acquisition.
     this.release();
     return await wait(() => operation);
   }

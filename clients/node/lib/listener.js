@@ -1,4 +1,4 @@
-// Passes the uses and state changes of a client to the program's listener (C15).
+// Passes the acquisitions and state changes of a client to the program's listener (C15).
 'use strict';
 
 const { performance } = require('node:perf_hooks');

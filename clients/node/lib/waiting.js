@@ -21,7 +21,8 @@ let isAlive = false;
 let isSettling = false;
 
 /**
- * Lets the event loop go only in its next turn, because a loop over a cached lock would switch twice for each use.
+ * Lets the event loop go only in its next turn, because a loop over a cached lock would switch twice for each
+ * acquisition.
  * @param {1 | -1} change
  */
 function keepAlive(change) {

@@ -159,7 +159,7 @@ impl Client {
         self.try_start(|| Ok(client.cancel_ticket(ticket.parse().map_err(Error::invalid)?)))
     }
 
-    /// Ends the use, unless it throws. The result is the ticket.
+    /// Ends the acquisition, unless it throws. The result is the ticket.
     #[napi]
     pub fn transfer(&self, key: Key, within_ms: f64) -> napi::Result<Key, Code> {
         self.try_start(|| self.with_held(key, |held| held.transfer(from_ms(Some(within_ms))?.unwrap_or_default())))
@@ -219,7 +219,7 @@ impl Client {
         self.held.with(key, |held| held.token());
     }
 
-    /// Ends a grant whose token is read after its use. Returns false if another use has the grant.
+    /// Ends a grant whose token is read after its acquisition ends. Returns false if another acquisition has the grant.
     #[napi]
     pub fn end_grant(&self, name: String, token: f64) -> bool {
         self.client.end_grant(&name, token as u64)

@@ -1,4 +1,4 @@
-"""Passes the uses and state changes of a client to the program's listener (C15)."""
+"""Passes a client's acquisitions and state changes to its listener (C15)."""
 
 import contextlib
 import dataclasses

@@ -26,12 +26,12 @@ _Name = Literal[
     "unfinished-work",
     "truth-value",
 ]
-# The argument `allow` of a use.
+# The argument `allow` of an acquisition.
 Allow = Collection[_Name] | None
 
 
 class Kind(NamedTuple):
-    """A check that a use can disable."""
+    """A check that an acquisition can disable."""
 
     name: str
     bit: int

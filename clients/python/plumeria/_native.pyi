@@ -21,7 +21,8 @@ type Update = tuple[int, Kind, list[LockRow], tuple[str, Edit, Edit] | None]
 type Turn = tuple[Literal["ran", "done", "active"], tuple[str, str, int] | None]
 # Kind, whether it is a warning, and message.
 type Event = tuple[str, bool, str]
-# Name, kind, wait and hold of a use, and its outcome. Or None, and a change of state.
+# Name, kind, wait and hold of an acquisition, and its outcome. Or None, and a change of
+# state.
 type Row = tuple[tuple[str, Any, float, float] | None, Any]
 # The arguments `timeout`, `cache`, `max_hold`, `outage_grace` and `allow`.
 type RequestOptions = tuple[

@@ -307,7 +307,7 @@ def _judge(presentation: Presentation, seen: int, written: int) -> None:
     if greatest <= token or getattr(held, "_passes_each_fence", False):
         return
     # A lock that is valid after the refusal was valid at the refusal. The program
-    # gets this answer, so the use of a suspended lock then ends as lost.
+    # gets this answer, so the acquisition of a suspended lock then ends as lost.
     is_valid = held.valid_for > 0 if isinstance(held, Revocation) else held.valid
     start = f'lock "{name}": the fence has token {greatest}'
     error: StaleToken | TokenRegressed

@@ -8,7 +8,7 @@
 //!   still runs after the loss of its lock. The argument `section` is the place that enters a section, or `None` for a
 //!   call of `acquire()`.
 //! - A *ticket* obtains a lock that its holder has transferred (C13). With an *outage grace*, the end of the lease only
-//!   *suspends* a use for some time, instead of ending it (C14).
+//!   *suspends* an acquisition for some time, instead of ending it (C14).
 //! - `this` is the Python lock object, and `caller` is the id of the calling thread or task.
 //! - `empty` has the `Held` objects that Python has made in advance. The acquire fills them.
 //!
@@ -339,8 +339,8 @@ fn reenter(this: &Bound<'_, Request>, caller: Caller) -> PyResult<Option<Py<Held
     }
     check_is_nested(this, &outer)?;
 
-    // The nested use shares the outage grace of the outer one, so the end of its critical section must confirm the lock
-    // (C14).
+    // The nested acquisition shares the outage grace of the outer one, so the end of its critical section must confirm
+    // the lock (C14).
     if outer.lock().has_grace() {
         request.has_joined_grace.store(true, Ordering::Relaxed);
     }

@@ -1,4 +1,4 @@
-//! Confirming a use that has an outage grace (C14).
+//! Confirming an acquisition that has an outage grace (C14).
 
 use futures::FutureExt;
 use lock_client::LockName;

@@ -39,7 +39,7 @@ pub(crate) struct Ending {
 }
 
 impl Ending {
-    /// Returns `None` if the critical section has no use with a grace period. The arguments are those of
+    /// Returns `None` if the critical section has no acquisition with a grace period. The arguments are those of
     /// [`release::of_section`].
     pub(crate) fn of_section<'py>(
         this: &Bound<'py, Request>,
@@ -67,9 +67,9 @@ impl Ending {
 impl Ending {
     fn confirm(&self, py: Python<'_>) -> PyResult<Option<Operation>> {
         let confirm = |hold: &Hold| {
-            let is_same_use = |other: &&Hold| other.held.is(&hold.held);
+            let is_same_acquisition = |other: &&Hold| other.held.is(&hold.held);
             // The work of a reentrant lock ends only with its last hold.
-            let is_last = self.request.get().holds().of(hold.lock().name()).iter().filter(is_same_use).count() == 1;
+            let is_last = self.request.get().holds().of(hold.lock().name()).iter().filter(is_same_acquisition).count() == 1;
             if is_last { hold.lock().confirm_end().boxed() } else { hold.lock().confirm_step().boxed() }
         };
         begin_all(self.request.bind(py), self.holds.iter().map(confirm).collect())

@@ -1,4 +1,4 @@
-//! Tells nested uses of a reentrant lock from other requests that a pool runs on the holder's thread.
+//! Tells nested acquisitions of a reentrant lock from other requests that a pool runs on the holder's thread.
 //!
 //! Each hold leaves a marker in a context variable. The code that the holder calls sees that marker, also in a copy of
 //! the context, or after asgiref has copied the variables back. anyio runs each call in a copy that it then discards.

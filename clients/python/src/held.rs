@@ -1,4 +1,4 @@
-//! The use of one lock.
+//! The acquisition of one lock.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
@@ -142,7 +142,7 @@ impl Held {
         Ok(self.get()?.has_grace())
     }
 
-    /// The program's confirmation. Returns its wait, or `None` if the use is valid.
+    /// The program's confirmation. Returns its wait, or `None` if the acquisition is valid.
     fn _confirm(&self, py: Python<'_>) -> PyResult<Option<Operation>> {
         confirm::begin(py, self.get()?.name(), self.get()?.confirm())
     }
@@ -153,7 +153,7 @@ impl Held {
         if held.has_grace() { confirm::begin(py, held.name(), held.confirm_step()) } else { Ok(None) }
     }
 
-    /// Like `check`, for the library inside a transaction. It raises `Unavailable` if the use is suspended.
+    /// Like `check`, for the library inside a transaction. It raises `Unavailable` if the acquisition is suspended.
     fn _check_step(&self) -> PyResult<()> {
         let held = self.get()?;
         held.confirm_step().now_or_never().unwrap_or_else(|| Err(Error::in_transaction(held.name()))).map_err(exception)

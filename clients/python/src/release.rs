@@ -7,8 +7,9 @@
 //! A *hold* is the client's record of one successful acquire of one lock. A *block* is the code under a `with`
 //! statement, or a run-once job. `this` is the Python lock object, which several threads or tasks can share.
 //!
-//! A *transfer* passes a lock on to another client, and so ends a use without a `release` (C13). `Request::transferred`
-//! lists the callers that began such a use with `acquire`, until a `release` counts for it. A section keeps its hold.
+//! A *transfer* passes a lock on to another client, and so ends an acquisition without a `release` (C13).
+//! `Request::transferred` lists the callers that began such an acquisition with `acquire`, until a `release` counts for
+//! it. A section keeps its hold.
 
 use std::sync::atomic::Ordering;
 
@@ -98,7 +99,7 @@ impl Released {
     ) -> Option<bool> {
         let mut holds = request.holds();
         let hold = holds.remove(name, choose)?;
-        // The nested holds of a reentrant lock share one use of the lock.
+        // The nested holds of a reentrant lock share one acquisition of the lock.
         let mut others = holds.of(name).iter().filter(|other| other.held.is(&hold.held)).peekable();
         let is_last_hold = others.peek().is_none();
         let has_other_section = others.any(|other| other.section.is_some());
@@ -183,10 +184,10 @@ pub(crate) fn of_call(this: &Bound<'_, Request>, caller: Caller) -> Released {
     released
 }
 
-/// Ends the use of one lock that a call of `release` means, or adds an error to `released`.
+/// Ends the acquisition of one lock that a call of `release` means, or adds an error to `released`.
 ///
-/// The caller's own use comes before that of another thread or task. If a transfer has already ended a use, the program
-/// may still release it once. That release must not end any other hold.
+/// The caller's own acquisition comes before that of another thread or task. If a transfer has already ended an
+/// acquisition, the program may still release it once. That release must not end any other hold.
 fn end_hold_of_call(this: &Bound<'_, Request>, name: &LockName, caller: Caller, released: &mut Released) {
     let request = this.get();
     let own_ended = released.end(request, name, |holds| own(holds, this, caller));

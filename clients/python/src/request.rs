@@ -23,9 +23,9 @@ pub(crate) struct Request {
     /// Default of the timeout in s.
     #[pyo3(get, name = "_timeout")]
     pub(crate) timeout_s: Option<f64>,
-    /// The outage grace of each use.
+    /// The outage grace of each acquisition.
     pub(crate) grace: Duration,
-    /// The checks that each use disables, as the bits of `plumeria._mistakes`.
+    /// The checks that each acquisition disables, as the bits of `plumeria._mistakes`.
     #[pyo3(get, name = "_allowed")]
     pub(crate) allowed: u8,
     /// Whether this reentrant lock has joined an outer use that has an outage grace.

@@ -11,7 +11,7 @@ use crate::holds::{Hold, Kind};
 use crate::operation::Operation;
 use crate::request::Request;
 
-/// Ends the use of a lock. The result of the operation is the ticket.
+/// Ends the acquisition of a lock. The result of the operation is the ticket.
 ///
 /// `clients` are all clients of the process. `held` does not refer to its own one, which it would keep alive.
 #[pyfunction]
@@ -35,7 +35,7 @@ pub(crate) fn begin_transfer(held: &Bound<'_, Held>, within: f64, clients: Vec<P
     Ok(Operation::new(transfer))
 }
 
-/// Whether a reentrant lock has begun or joined this use.
+/// Whether a reentrant lock has begun or joined this acquisition.
 fn has_reentrant_hold(clients: &[Py<Client>], name: &LockName, held: &Bound<'_, Held>) -> bool {
     for client in clients {
         let mut holds = client.get().holds.lock();
@@ -46,7 +46,7 @@ fn has_reentrant_hold(clients: &[Py<Client>], name: &LockName, held: &Bound<'_, 
     false
 }
 
-/// Removes and returns the hold of this use, if `acquire` has made it.
+/// Removes and returns the hold of this acquisition, if `acquire` has made it.
 fn remove_manual_hold(clients: &[Py<Client>], name: &LockName, held: &Bound<'_, Held>) -> Option<Hold> {
     for client in clients {
         let mut holds = client.get().holds.lock();

@@ -293,7 +293,7 @@ impl Client {
         guard.map(|guard| Guard::plain(guard, Examination::of(inner.is_strict, plan.options.allows_no_table)))
     }
 
-    /// The only lock of the request, if its use needs no [`Held`].
+    /// The only lock of the request, if its acquisition needs no [`Held`].
     #[inline]
     fn plain<'a>(&self, plan: &Plan<'a>) -> Option<(&Inner, &'a str, Mode)> {
         let (What::Lock(name, mode), None, Duration::ZERO) = (plan.what, plan.options.max_hold, plan.options.grace)

@@ -1,4 +1,4 @@
-//! The use of a lock, a permit or a lock set.
+//! The acquisition of a lock, a permit or a lock set.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -35,14 +35,14 @@ impl Form for Async {
 #[must_use = "the lock is released as soon as the guard is dropped"]
 pub struct Guard<F: Form = Async> {
     /// `None` after the release, which consumes the guard.
-    using: Option<Use>,
-    /// Set if a critical section runs under a [`Use::Plain`].
+    using: Option<Acquisition>,
+    /// Set if a critical section runs under a [`Acquisition::Plain`].
     section: Option<RunningSection>,
     pub(crate) examination: Examination,
     form: PhantomData<F>,
 }
 
-enum Use {
+enum Acquisition {
     /// A lock without a maximum hold, an outage grace or a listener. It needs no allocation and no mutex.
     Plain(LockGuard),
     Held(Box<Held>),
@@ -51,30 +51,30 @@ enum Use {
 impl<F: Form> Guard<F> {
     #[inline]
     pub(crate) fn plain(guard: LockGuard, examination: Examination) -> Self {
-        Guard { using: Some(Use::Plain(guard)), section: None, examination, form: PhantomData }
+        Guard { using: Some(Acquisition::Plain(guard)), section: None, examination, form: PhantomData }
     }
 
     pub(crate) fn held(held: Held, examination: Examination) -> Self {
-        Guard { using: Some(Use::Held(Box::new(held))), section: None, examination, form: PhantomData }
+        Guard { using: Some(Acquisition::Held(Box::new(held))), section: None, examination, form: PhantomData }
     }
 
     /// Turns the guard of a cached lock into that of a critical section. Returns `None` if a stale critical section may
     /// be in the way.
     #[inline]
     pub(crate) fn for_section(mut self, sessions: &Sessions) -> Option<Self> {
-        let Some(Use::Plain(guard)) = &self.using else { return None };
+        let Some(Acquisition::Plain(guard)) = &self.using else { return None };
         sessions.is_clear(guard.name(), self.section.insert(RunningSection::begin(guard))).then_some(self)
     }
 
     /// `None` unless a critical section runs under this lock.
     pub(crate) fn lock_id(&self) -> Option<LockId> {
         match self.using() {
-            Use::Plain(_) => self.section.as_ref().map(RunningSection::lock_id),
-            Use::Held(held) => held.lock_id(),
+            Acquisition::Plain(_) => self.section.as_ref().map(RunningSection::lock_id),
+            Acquisition::Held(held) => held.lock_id(),
         }
     }
 
-    fn using(&self) -> &Use {
+    fn using(&self) -> &Acquisition {
         self.using.as_ref().expect("a released guard is not used")
     }
 
@@ -85,8 +85,8 @@ impl<F: Form> Guard<F> {
 
     fn lock_name(&self) -> &LockName {
         match self.using() {
-            Use::Plain(guard) => guard.name(),
-            Use::Held(held) => held.name(),
+            Acquisition::Plain(guard) => guard.name(),
+            Acquisition::Held(held) => held.name(),
         }
     }
 
@@ -96,32 +96,32 @@ impl<F: Form> Guard<F> {
     /// acquisition. With explicit caching, a client's acquisitions share a token instead.
     pub fn token(&self) -> u64 {
         match self.using() {
-            Use::Plain(guard) => guard.token().0,
-            Use::Held(held) => held.token(),
+            Acquisition::Plain(guard) => guard.token().0,
+            Acquisition::Held(held) => held.token(),
         }
     }
 
     /// Returns the mode in which the lock was acquired. A permit counts as shared.
     pub fn mode(&self) -> Mode {
         match self.using() {
-            Use::Plain(guard) => guard.mode(),
-            Use::Held(held) => held.mode(),
+            Acquisition::Plain(guard) => guard.mode(),
+            Acquisition::Held(held) => held.mode(),
         }
     }
 
     /// Returns whether the lock was claimed with a ticket, meaning that nobody else has held it since the transfer.
     pub fn is_claimed(&self) -> bool {
-        matches!(self.using(), Use::Held(held) if held.is_claimed())
+        matches!(self.using(), Acquisition::Held(held) if held.is_claimed())
     }
 
     /// Returns a permit's slot: the lowest number, counting from 0, that no other permit of its semaphore was using.
     pub fn slot(&self) -> Option<u32> {
-        if let Use::Held(held) = self.using() { held.slot() } else { None }
+        if let Acquisition::Held(held) = self.using() { held.slot() } else { None }
     }
 
     /// Returns the period, if this guard belongs to a job run.
     pub fn period(&self) -> Option<Period> {
-        if let Use::Held(held) = self.using() { held.period() } else { None }
+        if let Acquisition::Held(held) = self.using() { held.period() } else { None }
     }
 
     /// Returns whether the lock is still held. An invalid guard stays invalid unless it has a grace period. Once you
@@ -130,8 +130,8 @@ impl<F: Form> Guard<F> {
     /// The process can be paused between this check and its next write, so protect that write with [`Guard::token`].
     pub fn is_valid(&self) -> bool {
         match self.using() {
-            Use::Plain(guard) => guard.is_valid(),
-            Use::Held(held) => held.is_valid(),
+            Acquisition::Plain(guard) => guard.is_valid(),
+            Acquisition::Held(held) => held.is_valid(),
         }
     }
 
@@ -139,8 +139,8 @@ impl<F: Form> Guard<F> {
     /// upper bound for I/O timeouts.
     pub fn valid_for(&self) -> Duration {
         match self.using() {
-            Use::Plain(guard) => guard.valid_for(),
-            Use::Held(held) => held.valid_for(),
+            Acquisition::Plain(guard) => guard.valid_for(),
+            Acquisition::Held(held) => held.valid_for(),
         }
     }
 
@@ -154,19 +154,19 @@ impl<F: Form> Guard<F> {
 
     fn loss(&self) -> Error {
         match self.using() {
-            Use::Plain(guard) if is_transferred(guard) => Error::lost(guard.name(), false, Loss::Transferred),
-            Use::Plain(guard) => {
+            Acquisition::Plain(guard) if is_transferred(guard) => Error::lost(guard.name(), false, Loss::Transferred),
+            Acquisition::Plain(guard) => {
                 let loss = guard.loss().map_or(Loss::Released, Loss::from);
                 Error::lost(guard.name(), false, loss).with_last_refusal(guard.cluster().as_ref())
             }
-            Use::Held(held) => held.loss(),
+            Acquisition::Held(held) => held.loss(),
         }
     }
 
     pub(crate) async fn until_lost(&self) -> Error {
         match self.using() {
-            Use::Plain(guard) => guard.lost().await,
-            Use::Held(held) => held.lost().await,
+            Acquisition::Plain(guard) => guard.lost().await,
+            Acquisition::Held(held) => held.lost().await,
         }
         let error = self.loss();
         // Work that is raced against a loss must go on after its own transfer.
@@ -176,9 +176,9 @@ impl<F: Form> Guard<F> {
     /// Like [`Guard::check`], but for the library: a suspension is no error.
     fn check_not_lost(&self) -> Result<(), Error> {
         match self.using() {
-            Use::Held(held) if !held.is_lost() => Ok(()),
-            Use::Held(held) => Err(held.loss()),
-            Use::Plain(_) => self.check(),
+            Acquisition::Held(held) if !held.is_lost() => Ok(()),
+            Acquisition::Held(held) => Err(held.loss()),
+            Acquisition::Plain(_) => self.check(),
         }
     }
 
@@ -186,14 +186,14 @@ impl<F: Form> Guard<F> {
     #[inline]
     fn check_end(&self) -> Result<(), Error> {
         match self.using() {
-            Use::Held(held) => held.check_end(),
-            Use::Plain(guard) if guard.is_valid() || is_transferred(guard) => Ok(()),
-            Use::Plain(_) => Err(self.loss()),
+            Acquisition::Held(held) => held.check_end(),
+            Acquisition::Plain(guard) if guard.is_valid() || is_transferred(guard) => Ok(()),
+            Acquisition::Plain(_) => Err(self.loss()),
         }
     }
 
     pub(crate) fn is_suspended(&self) -> bool {
-        matches!(self.using(), Use::Held(held) if held.is_suspended())
+        matches!(self.using(), Acquisition::Held(held) if held.is_suspended())
     }
 
     /// Confirms the guard with one of the methods of [`Held`].
@@ -203,7 +203,7 @@ impl<F: Form> Guard<F> {
     {
         match self.using() {
             _ if self.is_suspended() && is_in_transaction() => Err(Error::in_transaction(self.lock_name())),
-            Use::Held(held) if held.has_grace() => confirm(held).await,
+            Acquisition::Held(held) if held.has_grace() => confirm(held).await,
             _ => self.check(),
         }
     }
@@ -211,8 +211,8 @@ impl<F: Form> Guard<F> {
     pub(crate) async fn publish_value(&self, value: &str) -> Result<(), Error> {
         self.confirm_with(Held::confirm_step).await?;
         let published = match self.using() {
-            Use::Plain(guard) => guard.publish(value).await.map_err(Error::from),
-            Use::Held(held) => held.publish(value.to_owned()).await,
+            Acquisition::Plain(guard) => guard.publish(value).await.map_err(Error::from),
+            Acquisition::Held(held) => held.publish(value.to_owned()).await,
         };
         published.map_err(|error| self.explained(error))
     }
@@ -220,14 +220,14 @@ impl<F: Form> Guard<F> {
     pub(crate) async fn park_lock(&self, within: Duration) -> Result<String, Error> {
         self.confirm_with(Held::confirm_step).await?;
         match self.using() {
-            Use::Plain(guard) => transfer(guard, within).await,
-            Use::Held(held) => held.transfer(within)?.await,
+            Acquisition::Plain(guard) => transfer(guard, within).await,
+            Acquisition::Held(held) => held.transfer(within)?.await,
         }
     }
 
     /// Records the outcome of a run.
     pub(crate) async fn end_run(&self, has_succeeded: bool) -> Result<(), Error> {
-        let Use::Held(held) = self.using() else { return Ok(()) };
+        let Acquisition::Held(held) = self.using() else { return Ok(()) };
         if !has_succeeded {
             held.failed().await;
             return Ok(());
@@ -245,8 +245,8 @@ impl<F: Form> Guard<F> {
     fn finish(&mut self) -> Releasing {
         self.section = None;
         match self.using.take() {
-            Some(Use::Plain(guard)) => guard.finish(),
-            Some(Use::Held(held)) => {
+            Some(Acquisition::Plain(guard)) => guard.finish(),
+            Some(Acquisition::Held(held)) => {
                 drop(held.release());
                 held.take_releasing()
             }

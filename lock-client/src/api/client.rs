@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use wire::Tls;
 
 use crate::api::connect::Builder;
-use crate::core::cache::uses::CacheMode;
+use crate::core::cache::acquisitions::CacheMode;
 use crate::error::{AcquireError, CloseError};
 use crate::shell::background::Background;
 use crate::shell::clerk::Link;

@@ -1,15 +1,15 @@
-//! The outage grace of a use, and the outages that it is compared with (C14).
+//! The outage grace of an acquisition, and the outages that it is compared with (C14).
 //!
-//! An *outage* lasts from the end of a session's lease to its next renewal. A use with a grace period is
+//! An *outage* lasts from the end of a session's lease to its next renewal. An acquisition with a grace period is
 //! suspended in that time. **It is valid again only if its grant has never ended.** This rests on the
 //! same proof as a lock that stays cached through an outage:
 //!
 //! - A primary renews no session that has expired or was evicted (L7, L38).
 //! - The answer to a renewal has all forced releases, and the client applies them first (L23).
-//! - The client itself keeps the grant, because the use still counts: see `cache/suspension.rs`.
+//! - The client itself keeps the grant, because the acquisition still counts: see `cache/suspension.rs`.
 //!
 //! An outage begins at the deadline in boot time, even if a step of real time has ended the lease
-//! earlier. So every guarantee of a use has ended when its grace period is over (L28).
+//! earlier. So every guarantee of an acquisition has ended when its grace period is over (L28).
 
 use std::time::Duration;
 
@@ -18,12 +18,12 @@ pub const OUTAGE_GRACE_MIN: Duration = Duration::from_secs(1);
 /// Maximum grace period.
 pub const OUTAGE_GRACE_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// The longest outage that a use survives, ms.
+/// The longest outage that an acquisition survives, ms.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Grace(u32);
 
 impl Grace {
-    /// The use is lost when the lease runs out.
+    /// The acquisition is lost when the lease runs out.
     pub const NONE: Grace = Grace(0);
 
     /// Rounds up to whole ms, and to at most [`OUTAGE_GRACE_MAX`].

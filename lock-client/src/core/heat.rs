@@ -1,6 +1,6 @@
 //! Decides whether a client reuses its locks often enough to cache them (C1).
 //!
-//! Only uses that needed a new grant count. Such a use is a *repeat* if the client has recently
+//! Only acquisitions that needed a new grant count. Such an acquisition is a *repeat* if the client has recently
 //! released the same lock. The client is hot after [`REPEATS`] repeats within a second. On a slow
 //! cluster they may take longer, if their users waited for half of that time.
 //!
@@ -41,8 +41,8 @@ struct Series {
 }
 
 impl Heat {
-    /// A use has ended that waited `waited_ns` for its grant. Returns whether the lock is hot.
-    pub(crate) fn on_use(&mut self, name_hash: u64, now_ns: u64, waited_ns: u64) -> bool {
+    /// An acquisition has ended that waited `waited_ns` for its grant. Returns whether the lock is hot.
+    pub(crate) fn on_acquisition(&mut self, name_hash: u64, now_ns: u64, waited_ns: u64) -> bool {
         let is_repeat = self.remember(name_hash, now_ns);
         if is_repeat {
             self.count(now_ns, waited_ns);
@@ -102,7 +102,7 @@ mod tests {
             let [count, at_ms, every_ms, waited_ms, first, names] = numbers[..] else { panic!("{line}") };
             for i in 0..count {
                 let name_hash = (first + i % names).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-                let keeps = heat.on_use(name_hash, (at_ms + i * every_ms) * MS, waited_ms * MS);
+                let keeps = heat.on_acquisition(name_hash, (at_ms + i * every_ms) * MS, waited_ms * MS);
                 assert_eq!(if keeps { "keep" } else { "release" }, last, "{trace}: use {i} of `{line}`");
             }
         }

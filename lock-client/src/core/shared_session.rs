@@ -118,7 +118,7 @@ pub(crate) trait LockTable {
     /// Whether the last sweep ended at its limit and should continue.
     fn is_sweeping(&self) -> bool;
 
-    /// Whether the session keeps a lock beyond a use.
+    /// Whether the session keeps a lock beyond an acquisition.
     fn has_cached(&self) -> bool;
 
     /// Whether the client knows more locks than it may cache.

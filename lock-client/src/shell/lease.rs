@@ -46,7 +46,7 @@ pub(crate) struct Lease {
     /// if the lease ended because real time ran ahead.
     lapsed_deadline_ns: AtomicU64,
     term: AtomicU64,
-    /// Lease term that a lock joins at its next use. During a close it stays behind `term`, so that
+    /// Lease term that a lock joins at its next acquisition. During a close it stays behind `term`, so that
     /// no lock serves a user in the new term before it is closed.
     lock_term: AtomicU64,
     /// The client is closing its locks. If the lease runs out and is renewed meanwhile, the locks
@@ -147,7 +147,7 @@ impl Lease {
         unpoisoned(self.outages.lock())
     }
 
-    /// Whether a use that began in the lease term `began` is lost in the lease term `term`.
+    /// Whether an acquisition that began in the lease term `began` is lost in the lease term `term`.
     #[inline]
     pub(crate) fn has_lost(&self, began: u64, grace: Grace, term: u64) -> bool {
         began < term && (grace.is_none() || self.origin.is_forked() || self.has_ended_grace(began, grace))

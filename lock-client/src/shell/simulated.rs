@@ -17,7 +17,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use crate::core::addresses::{Addresses, Peer};
-use crate::core::cache::uses::CacheMode;
+use crate::core::cache::acquisitions::CacheMode;
 use crate::core::cache::{CachedLock, GuardKey};
 use crate::core::clerk::{Clerk, ClerkEffect, ClerkEvent};
 use crate::core::clock::Clocks;

@@ -11,16 +11,16 @@ use crate::shell::shared::Shared;
 use crate::shell::sync::atomic::{AtomicBool, Ordering};
 use crate::shell::sync::until;
 
-/// How long a use is valid from now on. Zero if it is invalid.
+/// How long an acquisition is valid from now on. Zero if it is invalid.
 ///
-/// `term` is the lease term of the use, with its grace period. A revoke hook has none, because it may run in any term.
-/// `is_granted` returns whether the grant still exists. It gets the boot time in ns at which the result
-/// ends, so that it can record a guarantee.
+/// `term` is the lease term of the acquisition, with its grace period. A revoke hook has none, because it may run in
+/// any term. `is_granted` returns whether the grant still exists. It gets the boot time in ns at which the result ends,
+/// so that it can record a guarantee.
 ///
 /// The order of the steps matters:
 ///
 /// 1. The deadline comes first. A forced release and the end of a term are recorded before the lease is
-///    extended. So such a use never reports the new deadline.
+///    extended. So such an acquisition never reports the new deadline.
 /// 2. The term is checked again after the guarantee. A close ends the term before it looks for guarantees.
 ///    So it finds each guarantee that this function reports.
 #[inline]
@@ -36,7 +36,8 @@ pub(crate) fn time_left(lease: &Lease, term: Option<(u64, Grace)>, is_granted: i
     left
 }
 
-/// Whether the lease term of a use has ended, and its grace period does not cover that. False for a use without a term.
+/// Whether the lease term of an acquisition has ended, and its grace period does not cover that. False for an
+/// acquisition without a term.
 #[inline]
 fn has_lost_term(lease: &Lease, term: Option<(u64, Grace)>) -> bool {
     let Some((term, grace)) = term else { return false };
@@ -59,7 +60,7 @@ impl Validity {
         self.has_ended.store(true, Ordering::Relaxed);
     }
 
-    /// The result of `time_left`, or zero if an earlier result was zero and the use has no grace period.
+    /// The result of `time_left`, or zero if an earlier result was zero and the acquisition has no grace period.
     #[inline]
     pub(crate) fn check(&self, grace: Grace, time_left: impl FnOnce() -> Duration) -> Duration {
         if self.has_ended.load(Ordering::Relaxed) {
@@ -79,7 +80,7 @@ pub(crate) async fn lost(lease: &Lease, is_valid: impl Fn() -> bool) {
         lease.until(|| !is_valid()).await;
         Ok(())
     };
-    // In a forked process the use is invalid, too.
+    // In a forked process the acquisition is invalid, too.
     lease.origin.confine((), invalid).await.ok();
 }
 
@@ -92,7 +93,7 @@ pub(crate) enum GuardState {
 }
 
 impl GuardState {
-    /// `has_ended` returns whether the lease or the grant has ended for this use for good.
+    /// `has_ended` returns whether the lease or the grant has ended for this acquisition for good.
     pub(crate) fn of(grace: Grace, is_valid: bool, has_ended: impl FnOnce() -> bool) -> Self {
         if is_valid {
             GuardState::Valid
@@ -145,7 +146,7 @@ pub enum Loss {
 }
 
 impl Loss {
-    /// The cause for a use that is invalid. `shared` is `None` if its session was dropped.
+    /// The cause for an acquisition that is invalid. `shared` is `None` if its session was dropped.
     pub(crate) fn of(lease: &Lease, shared: Option<&Shared>, is_forced: impl FnOnce() -> bool) -> Self {
         let stage = shared.map_or(Stage::Closed, Shared::stage);
         if lease.origin.is_forked() {

@@ -1,4 +1,4 @@
-//! The calls that begin a use. Their futures own their data.
+//! The calls that begin an acquisition. Their futures own their data.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use lock_client::{LockName, PermitSize, Ticket};
 
 use super::{Error, Held, Job, Purpose, Request, Turn, Wait};
 
-/// One call of a client, with the outage grace of its use.
+/// One call of a client, with the outage grace of its acquisition.
 pub struct Acquiring {
     pub(super) sessions: Arc<Sessions>,
     pub(super) grace: Duration,

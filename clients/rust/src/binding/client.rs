@@ -97,7 +97,7 @@ impl Client {
         self.sessions().end_grant(name, token)
     }
 
-    /// The calls that begin a use, with this outage grace. Check it with [`super::outage_grace`] first.
+    /// The calls that begin an acquisition, with this outage grace. Check it with [`super::outage_grace`] first.
     pub fn with_grace(&self, grace: Duration) -> Acquiring {
         Acquiring { sessions: self.sessions(), grace, names_holder: true }
     }

@@ -4,7 +4,8 @@
 //! - A *stale critical section* is a section that still runs after it has lost its lock. A new section of the same
 //!   client waits for its end (C11). An acquire inside the stale critical section would deadlock, so it *passes* that
 //!   section instead. See [`Purpose`].
-//! - With an *outage grace*, the end of the lease only suspends a use for some time, instead of ending it (C14).
+//! - With an *outage grace*, the end of the lease only suspends an acquisition for some time, instead of ending it
+//!   (C14).
 //! - A transfer *parks* a lock and returns a *ticket*. A *claim* presents the ticket and obtains that lock (C13).
 
 use std::pin::{Pin, pin};
@@ -41,7 +42,8 @@ impl Sessions {
         Some(held)
     }
 
-    /// Ends a grant whose token the program reads after its use. Returns false if another use has the grant.
+    /// Ends a grant whose token the program reads after its acquisition ends. Returns false if another acquisition has
+    /// the grant.
     pub fn end_grant(&self, name: &str, token: u64) -> bool {
         self.current().is_none_or(|session| end_grant(&session.client, name, FencingToken(token)))
     }
@@ -114,27 +116,29 @@ impl Sessions {
                 }
             };
 
-            let mut uses = Vec::with_capacity(guards.len());
+            let mut acquisitions = Vec::with_capacity(guards.len());
             for guard in guards {
                 let held = self.hold(Hold::Lock(guard), &session, request.max_hold, grace)?;
-                uses.push(held.claimed(is_claimed));
+                acquisitions.push(held.claimed(is_claimed));
             }
 
-            let may_begin = self.admit_uses(&uses, request, purpose);
-            if may_begin && !uses.iter().any(has_missed_grace) {
-                return Ok(uses);
+            let may_begin = self.admit_acquisitions(&acquisitions, request, purpose);
+            if may_begin && !acquisitions.iter().any(has_missed_grace) {
+                return Ok(acquisitions);
             }
-            // The drop of `uses` frees the locks. The program has not seen them, so the acquire can start again.
+            // The drop of `acquisitions` frees the locks. The program has not seen them, so the acquire can start
+            // again.
         }
     }
 
-    /// Registers new uses as a running critical section, unless they are manual guards. Returns false if the section
-    /// must not begin, because it has already lost a lock, or must wait for another stale critical section (C11).
-    fn admit_uses(&self, uses: &[Held], request: &Request, purpose: Purpose) -> bool {
+    /// Registers new acquisitions as a running critical section, unless they are manual guards. Returns false if the
+    /// section must not begin, because it has already lost a lock, or must wait for another stale critical section
+    /// (C11).
+    fn admit_acquisitions(&self, acquisitions: &[Held], request: &Request, purpose: Purpose) -> bool {
         if purpose == Purpose::Guard {
             return true;
         }
-        for held in uses {
+        for held in acquisitions {
             let is_kept = held.keep_for_section(|section| !section.is_lost());
             if !is_kept {
                 return false;
@@ -277,7 +281,7 @@ impl Sessions {
         self.call(|session: Arc<Session>| async move { Ok(session.client.inspect_semaphore(name).await?) }).await
     }
 
-    /// Makes the use of a grant, and starts the timer of its maximum hold.
+    /// Makes the acquisition of a grant, and starts the timer of its maximum hold.
     pub(super) fn hold(
         &self,
         guard: Hold,
@@ -293,7 +297,8 @@ impl Sessions {
     }
 }
 
-/// Whether the lease ran out after the grant, and before the use got its grace period. The caller then acquires again.
+/// Whether the lease ran out after the grant, and before the acquisition got its grace period. The caller then acquires
+/// again.
 fn has_missed_grace(held: &Held) -> bool {
     held.has_grace() && held.is_lost() && held.loss().loss() == Some(Loss::LeaseEnded)
 }

@@ -13,12 +13,12 @@ use crate::listener::{CurrentUse, Kind};
 pub struct CurrentUses(Arc<Mutex<BTreeMap<u64, CurrentUse>>>);
 
 impl CurrentUses {
-    /// All uses, oldest first.
+    /// All acquisitions, oldest first.
     pub fn all(&self) -> Vec<CurrentUse> {
         self.0.lock().values().cloned().collect()
     }
 
-    /// Returns the key of the new use.
+    /// Returns the key of the new acquisition.
     pub(super) fn add(&self, name: LockName, kind: Kind, is_granted: bool) -> u64 {
         let mut uses = self.0.lock();
         let key = uses.last_key_value().map_or(0, |(key, _)| key + 1);

@@ -213,20 +213,20 @@ impl Error {
         Error { is_outage, ..Error::new(ErrorKind::Timeout, AcquireError::Timeout { waited, reason }) }
     }
 
-    /// The error of a use without an outage grace, or of a loss that has another cause than the lease.
+    /// The error of an acquisition without an outage grace, or of a loss that has another cause than the lease.
     pub(crate) fn lost(name: &LockName, is_permit: bool, loss: Loss) -> Self {
         let remedy = match loss {
             Loss::LeaseEnded => OUTAGE_REMEDY,
             Loss::MaxHold => MAX_HOLD_REMEDY,
             _ => "",
         };
-        Error::invalid_use(name, is_permit, loss, format_args!("is lost: {}{remedy}", loss.words().1))
+        Error::invalid_acquisition(name, is_permit, loss, format_args!("is lost: {}{remedy}", loss.words().1))
     }
 
-    /// The error of a use that has lasted longer than `max_hold`.
+    /// The error of an acquisition that has lasted longer than `max_hold`.
     pub(super) fn held_too_long(name: &LockName, is_permit: bool, max_hold: Duration) -> Self {
         let state = format!("is lost: its maximum hold time of {} has expired{MAX_HOLD_REMEDY}", readable(max_hold));
-        Error::invalid_use(name, is_permit, Loss::MaxHold, state)
+        Error::invalid_acquisition(name, is_permit, Loss::MaxHold, state)
     }
 
     /// Adds what to check if the client cannot open a session, unless a cause in the message has its own remedy.
@@ -244,7 +244,7 @@ impl Error {
         Error { holder: Some(Box::new(holder)), ..self }
     }
 
-    /// Adds the client's last refusal, if there is one, to the error of a use whose lease has ended.
+    /// Adds the client's last refusal, if there is one, to the error of an acquisition whose lease has ended.
     pub(crate) fn with_last_refusal(self, cluster: Option<&ClusterIdentity>) -> Self {
         if self.loss == Some(Loss::LeaseEnded)
             && let Some(refusal) = cluster.and_then(ClusterIdentity::last_refusal)
@@ -255,7 +255,7 @@ impl Error {
     }
 
     /// `state` continues the message after the name.
-    pub(super) fn invalid_use(name: &LockName, is_permit: bool, loss: Loss, state: impl fmt::Display) -> Self {
+    pub(super) fn invalid_acquisition(name: &LockName, is_permit: bool, loss: Loss, state: impl fmt::Display) -> Self {
         let message = format!("the {} '{name}' {state}", if is_permit { "permit for" } else { "lock" });
         Error { name: Some(name.clone()), loss: Some(loss), ..Error::new(ErrorKind::Lost, message) }
     }

@@ -1,4 +1,5 @@
-//! Observes the calls that begin a use: for the listener, for a span, and for the warning of a long wait (C15).
+//! Observes the calls that begin an acquisition: for the listener, for a span, and for the warning of a long wait
+//! (C15).
 
 use std::collections::HashSet;
 use std::pin::{Pin, pin};
@@ -20,10 +21,10 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// Most names that [`LongWaits`] remembers.
 const NAMES_MAX: usize = 1000;
 
-/// Reports one use when it is dropped.
+/// Reports one acquisition when it is dropped.
 pub(super) struct Record {
     reporter: Reporter,
-    /// Its key in the current uses.
+    /// Its key in the current acquisitions.
     key: u64,
     started: Instant,
     granted: Option<Instant>,
@@ -72,15 +73,15 @@ impl LongWaits {
 }
 
 impl Sessions {
-    /// Runs a call for these names, and returns its result unchanged. `uses` selects what it has obtained.
+    /// Runs a call for these names, and returns its result unchanged. `acquisitions` selects what it has obtained.
     ///
-    /// A listener gets one event for each name: when the use ends, or at once if the call has obtained nothing.
+    /// A listener gets one event for each name: when the acquisition ends, or at once if the call has obtained nothing.
     pub(super) async fn observe<T>(
         &self,
         locks: &[(LockName, Mode)],
         kind: Kind,
         mut call: Pin<&mut impl Future<Output = Result<T, Error>>>,
-        uses: fn(&T) -> &[Held],
+        acquisitions: fn(&T) -> &[Held],
     ) -> Result<T, Error> {
         // If the caller drops this future, the records report their initial outcome, `Cancelled`.
         let observed = if self.reporter.is_observed() { locks } else { &[] };
@@ -106,11 +107,12 @@ impl Sessions {
             }
         };
 
-        self.record_result(locks, records, result.as_ref().map(uses));
+        self.record_result(locks, records, result.as_ref().map(acquisitions));
         result
     }
 
-    /// Gives each obtained use its record, which it reports at its end. Without a use, reports the records at once.
+    /// Gives each obtained acquisition its record, which it reports at its end. Without an acquisition, reports the
+    /// records at once.
     fn record_result(&self, locks: &[(LockName, Mode)], mut records: Vec<Record>, result: Result<&[Held], &Error>) {
         let outcome = match result {
             Ok([]) => Outcome::Skipped,
@@ -132,7 +134,7 @@ impl Sessions {
         }
     }
 
-    /// Observes the use of a lock that was cached.
+    /// Observes the acquisition of a lock that was cached.
     #[inline]
     pub(super) fn observe_cached(&self, held: &Held) {
         if self.reporter.is_observed() {

@@ -2,8 +2,8 @@
 //!
 //! A run holds the job's lock. The cluster *marks* the period, so that no other client runs the job in
 //! it. A *stale critical section* is code of this client that still runs after losing its lock. It can be an earlier
-//! run of the job, so a new run must not begin beside it (C11). `grace` is the outage grace: how long a use tolerates
-//! an outage.
+//! run of the job, so a new run must not begin beside it (C11). `grace` is the outage grace: how long an acquisition
+//! tolerates an outage.
 
 use std::future::pending;
 use std::pin::pin;
@@ -56,7 +56,7 @@ pub enum Turn {
 }
 
 impl Turn {
-    fn uses(&self) -> &[Held] {
+    fn acquisitions(&self) -> &[Held] {
         if let Turn::Run(held) = self { std::slice::from_ref(held) } else { &[] }
     }
 }
@@ -75,7 +75,7 @@ impl Sessions {
     ) -> Result<Turn, Error> {
         check_max_hold(job.max_hold).map_err(|error| error.about(&job.name))?;
         let call = pin!(self.decide(job, purpose, is_regular, grace));
-        self.observe(&[(job.name.clone(), Mode::Exclusive)], Kind::Run, call, Turn::uses).await
+        self.observe(&[(job.name.clone(), Mode::Exclusive)], Kind::Run, call, Turn::acquisitions).await
     }
 
     /// [`Sessions::run_once`] without the reports to the listener.

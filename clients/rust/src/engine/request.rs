@@ -75,7 +75,7 @@ impl Request {
 pub struct WaitLimits {
     pub(super) wait: Wait,
     pub(super) started: Instant,
-    /// The outage grace of the use.
+    /// The outage grace of the acquisition.
     pub(super) grace: Duration,
     /// Longest search for a primary by a call without a timeout.
     pub(super) search: Duration,

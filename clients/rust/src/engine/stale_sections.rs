@@ -41,7 +41,7 @@ impl Purpose {
         if is_nested { Purpose::NestedSection } else { Purpose::Section }
     }
 
-    /// Whether the use may begin beside a stale critical section.
+    /// Whether the acquisition may begin beside a stale critical section.
     pub(super) fn passes_stale_sections(self) -> bool {
         matches!(self, Purpose::Guard | Purpose::NestedSection)
     }
@@ -51,7 +51,7 @@ impl Purpose {
 #[derive(Default)]
 pub(super) struct FormerLocks {
     locks: Mutex<Vec<BlockedLock>>,
-    /// False if `locks` is empty. So the use of a cached lock needs no mutex.
+    /// False if `locks` is empty. So the acquisition of a cached lock needs no mutex.
     has_any: AtomicBool,
 }
 

@@ -18,7 +18,7 @@ const UNUSED: &str = "the fenced transaction did not access any table, so the fe
     your statements on the closure's argument, not on the pool or another connection. If this is intended, add \
     .allow(plumeria::Warning::NoTable) to the lock request";
 
-/// Which blocks of a use are examined.
+/// Which blocks of an acquisition are examined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(unreachable_pub, reason = "it is in the signature of a sealed trait")]
 pub enum Examination {

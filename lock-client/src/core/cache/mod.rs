@@ -56,7 +56,7 @@
 
 mod answers;
 mod sections;
-mod cached_use;
+mod cached_acquisition;
 mod closing;
 mod effect;
 mod forced;
@@ -69,7 +69,7 @@ pub(crate) mod reuse;
 mod sets;
 mod suspension;
 mod transfer;
-pub(crate) mod uses;
+pub(crate) mod acquisitions;
 mod waiter;
 
 use std::collections::VecDeque;
@@ -84,7 +84,7 @@ use guarantee::StaleUsers;
 use reuse::Reuse;
 pub(crate) use sets::SetId;
 use transfer::Claim;
-use uses::Uses;
+use acquisitions::Acquisitions;
 use waiter::{LocalWaiter, Upgrader, Want};
 
 /// Most local users that a lock serves while other sessions wait for it. A greater number would
@@ -184,14 +184,14 @@ pub struct CachedLock<W> {
     /// earlier ones are invalid.
     forced: FencingToken,
     /// Greatest fencing token of a grant with a value, or 0. Such a grant is released after its last
-    /// use (L27). A grant that has lost only some of its users is treated alike.
+    /// acquisition ends (L27). A grant that has lost only some of its users is treated alike.
     published: FencingToken,
     /// Guards of grants up to this token do not count as users, even if they were not dropped.
     uncounted: FencingToken,
     /// Boot time, ns.
     last_used_ns: u64,
     reuse: Reuse,
-    uses: Uses,
+    acquisitions: Acquisitions,
     /// The session ends: a late answer may bring a grant, but no user gets it.
     closed: bool,
 }
@@ -221,7 +221,7 @@ impl<W> CachedLock<W> {
             uncounted: FencingToken(0),
             last_used_ns: 0,
             reuse: Reuse::default(),
-            uses: Uses::default(),
+            acquisitions: Acquisitions::default(),
             closed: false,
         }
     }
@@ -243,7 +243,7 @@ impl<W> CachedLock<W> {
         fits && self.stale.is_none()
     }
 
-    /// Ends a use like [`CachedLock::end_cached`], but does not keep the lock cached. If no other user
+    /// Ends an acquisition like [`CachedLock::end_cached`], but does not keep the lock cached. If no other user
     /// shares the lock, the session releases it, so the next user gets a later grant.
     pub fn end_uncached(&mut self, term: u64, token: FencingToken, step: &mut Step<'_, W>) {
         self.end_cached(term, token);
@@ -263,7 +263,7 @@ impl<W> CachedLock<W> {
     }
 
     fn enqueue(&mut self, mode: Mode, want: Want, waiter: W, step: &mut Step<'_, W>) -> WaiterId {
-        let (id, needs_unread_token) = (self.next_id(), self.uses.is_transient);
+        let (id, needs_unread_token) = (self.next_id(), self.acquisitions.is_transient);
         self.waiters.push_back(LocalWaiter { id, mode, want, needs_unread_token, since_ns: step.now_ns, waiter });
         self.settle(step);
         id
@@ -482,8 +482,8 @@ impl<W> CachedLock<W> {
             self.exclusive = mode == Mode::Exclusive;
 
             // The client decides from these records whether caching pays for this lock. A *trial* keeps an idle lock
-            // to see whether it is used again, so this use ends it as a success.
-            self.uses.waited_ns = step.now_ns.saturating_sub(since_ns);
+            // to see whether it is used again, so this acquisition ends it as a success.
+            self.acquisitions.waited_ns = step.now_ns.saturating_sub(since_ns);
             self.reuse.end_trial(true);
             self.last_used_ns = step.now_ns;
 
@@ -503,7 +503,7 @@ impl<W> CachedLock<W> {
             Want::Claim(_) => false,
         };
         // A token that the program has read is not used again, except by shared uses that overlap (C3).
-        let needs_new_token = waiter.needs_unread_token && self.users == 0 && grant.token.0 <= self.uses.read;
+        let needs_new_token = waiter.needs_unread_token && self.users == 0 && grant.token.0 <= self.acquisitions.read;
 
         self.is_free_for(waiter.mode) && grant.mode.covers(waiter.mode) && is_meant_for_waiter && !needs_new_token
     }

@@ -1,8 +1,8 @@
 //! Whether caching pays for a lock. Any answer is safe, because a client may release an idle lock at
 //! any time.
 //!
-//! When the first use of a grant ends, the client either releases the lock or starts a *trial*. The
-//! next local use wins the trial, and a revoke or an eviction before that loses it. A hot lock that
+//! When the first acquisition of a grant ends, the client either releases the lock or starts a *trial*. The
+//! next local acquisition wins the trial, and a revoke or an eviction before that loses it. A hot lock that
 //! merely cools has no result. A lock that has won its last trial always gets another one. For the other
 //! locks, the client's [`Score`] decides.
 //!
@@ -21,7 +21,7 @@ const MEMORY: u16 = 24;
 /// caching pays again.
 const SCORE_LEAST: u16 = SCORE_MAX / 8;
 
-/// When a client keeps a lock after its use.
+/// When a client keeps a lock after its acquisition ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Caching {
     /// If that has paid recently.
@@ -112,7 +112,7 @@ impl<W> CachedLock<W> {
     }
 
     /// Whether the lock counts as cached, if that has changed since the last call. It counts from the moment at which a
-    /// grant becomes idle, also during further uses.
+    /// grant becomes idle, also during further acquisitions.
     #[inline]
     pub(crate) fn recount(&mut self) -> Option<bool> {
         let is_cached = matches!(self.state, State::Held { .. }) && (self.reuse.is_counted || self.is_idle());

@@ -34,7 +34,7 @@ impl<W> CachedLock<W> {
         self.graces.iter().position(|grace| *grace == (guard.term, guard.grace) && guard.token > self.uncounted)
     }
 
-    /// The first step of the end of a use. Returns the lease term with which the caller ends it.
+    /// The first step of the end of an acquisition. Returns the lease term with which the caller ends it.
     #[inline]
     pub(crate) fn end_grace(&mut self, guard: GuardKey) -> u64 {
         let Some(at) = self.grace_of(guard) else { return guard.term };
@@ -71,7 +71,7 @@ impl<W> CachedLock<W> {
         let given_up = self.given_up();
         match &mut self.state {
             // Further shared users may join those that remain. Like a grant with a value, this one is released
-            // after its last use.
+            // after its last acquisition ends.
             State::Held { grant, .. }
             | State::Flushing { grant, .. }
             | State::Downgrading { grant, .. }

@@ -22,7 +22,8 @@ pub(super) struct Claim {
 }
 
 impl<W> CachedLock<W> {
-    /// Ends an exclusive use, and parks the lock. If the guard is invalid, it releases the lock and returns false.
+    /// Ends an exclusive acquisition, and parks the lock. If the guard is invalid, it releases the lock and returns
+    /// false.
     pub(crate) fn transfer(&mut self, guard: GuardKey, transfer: TicketUse, step: &mut Step<'_, W>) -> bool {
         let is_valid = step.live && self.is_alive(guard);
         if is_valid {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use lock_protocol::Mode;
 
-use crate::core::cache::uses::CacheMode;
+use crate::core::cache::acquisitions::CacheMode;
 use crate::core::session::nanoseconds;
 use crate::error::{AcquireError, IN_USE};
 use crate::shell::locks::guard::{LockGuard, Waiting};

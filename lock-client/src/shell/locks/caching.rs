@@ -1,4 +1,4 @@
-//! Decides for a client whether it keeps a lock after its use, see
+//! Decides for a client whether it keeps a lock after its acquisition ends, see
 //! [`reuse`](crate::core::cache::reuse) and [`heat`](crate::core::heat).
 
 use std::collections::BTreeSet;
@@ -8,11 +8,11 @@ use lock_protocol::{FencingToken, LockName};
 
 use crate::core::cache::CachedLock;
 use crate::core::cache::reuse::{Caching, Score};
-use crate::core::cache::uses::CacheMode;
+use crate::core::cache::acquisitions::CacheMode;
 use crate::core::heat::Heat;
 use crate::shell::sync::Mutex;
 
-/// A use that has ended.
+/// An acquisition that has ended.
 pub(crate) struct Ended {
     pub(super) name_hash: u64,
     pub(super) token: FencingToken,
@@ -89,7 +89,8 @@ impl CachePolicy {
         Some((name, token))
     }
 
-    /// Whether to keep this grant after a use in this cache mode. A program that has a hook keeps data under its locks.
+    /// Whether to keep this grant after an acquisition ends in this cache mode. A program that has a hook keeps data
+    /// under its locks.
     pub(crate) fn keeps<W>(
         &self,
         cache: &mut CachedLock<W>,
@@ -101,7 +102,7 @@ impl CachePolicy {
             (CacheMode::Never, _) | (_, Caching::Never) => false,
             (CacheMode::Explicit, Caching::Always) => true,
             (CacheMode::Explicit, Caching::Adaptive) => pays || has_hook,
-            (CacheMode::Hot, _) => self.heat.lock().on_use(name_hash, now_ns, cache.take_waited_ns()) && pays,
+            (CacheMode::Hot, _) => self.heat.lock().on_acquisition(name_hash, now_ns, cache.take_waited_ns()) && pays,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The use of a lock by one local user.
+//! The acquisition of a lock by one local user.
 
 use std::fmt;
 use std::pin::Pin;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use lock_protocol::{FencingToken, LockName, LockValue, Mode, Publish, Published, RequestNumber};
 use tokio::sync::oneshot;
 
-use crate::core::cache::uses::CacheMode;
+use crate::core::cache::acquisitions::CacheMode;
 use crate::core::cache::{GuardKey, Upgrade, WaiterId};
 use crate::error::{AcquireError, PublishError};
 use crate::shell::connection::cluster::ClusterIdentity;
@@ -88,8 +88,9 @@ impl LockGuard {
         self.key
     }
 
-    /// Makes the guard invalid, and leaves it to the caller to end the use. Returns false if another caller was first.
-    pub(super) fn take_use(&self) -> bool {
+    /// Makes the guard invalid, and leaves it to the caller to end the acquisition. Returns false if another caller was
+    /// first.
+    pub(super) fn take_acquisition(&self) -> bool {
         let is_first = self.counts.swap(false, Ordering::Relaxed);
         self.validity.end();
         is_first
@@ -192,7 +193,7 @@ impl LockGuard {
         }
     }
 
-    /// Lets the session release the grant after its last use (L27). Returns the session, or `None` if
+    /// Lets the session release the grant after its last acquisition ends (L27). Returns the session, or `None` if
     /// the guard is lost.
     pub(crate) fn stop_caching(&self) -> Option<Arc<Shared>> {
         let shared = self.local.shared()?;
@@ -245,8 +246,8 @@ impl LockGuard {
             Upgrade::Waits(waiter) => waiter,
         };
 
-        // The server decides. The waiter takes over the use, so the drop of this guard must not end it. The answer is
-        // a new guard, which is still shared if the server has refused.
+        // The server decides. The waiter takes over the acquisition, so the drop of this guard must not end it. The
+        // answer is a new guard, which is still shared if the server has refused.
         *self.counts.get_mut() = false;
         match waiting(waiter).await {
             Ok(guard) if guard.mode() == Mode::Exclusive => Ok(guard),
@@ -316,7 +317,7 @@ impl Drop for Waiting {
             self.local.end(key, self.cache_mode, Shared::send);
         }
         self.local.step(|cache, step| cache.leave(waiter, step));
-        self.local.after_use();
+        self.local.after_acquisition();
     }
 }
 

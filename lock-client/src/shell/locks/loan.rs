@@ -5,7 +5,7 @@
 //!
 //! **The core never decides while it has lent its grant.** Each thread that locks the core's mutex
 //! first recalls the loan, and the core counts the user that has taken it. That user then cannot
-//! give the loan back, so it ends its use under the mutex.
+//! give the loan back, so it ends its acquisition under the mutex.
 //!
 //! **One word describes the whole loan:** grant, lease term and user. A thread that was paused may
 //! find the same word again after any number of recalls. Its step is then as valid as before.

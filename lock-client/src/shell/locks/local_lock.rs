@@ -20,7 +20,7 @@ use std::time::Duration;
 use lock_protocol::{Command, FencingToken, LockName, LockSet, Mode};
 use tokio::sync::oneshot;
 
-use crate::core::cache::uses::{CacheMode, HOT_IDLE_NS};
+use crate::core::cache::acquisitions::{CacheMode, HOT_IDLE_NS};
 use crate::core::cache::{AcquireRefusal, CachedLock, Effect, GuardKey, SetId, Step};
 use crate::core::outbox::Outbox;
 use crate::error::AcquireError;
@@ -29,7 +29,7 @@ use crate::shell::lease::Lease;
 use crate::shell::locks::caching::{CachePolicy, Ended};
 use crate::shell::locks::first_question::FirstQuestions;
 use crate::shell::locks::loan::Loan;
-use crate::shell::locks::uses::Uses;
+use crate::shell::locks::acquisitions::Acquisitions;
 use crate::shell::locks::wins::Wins;
 use crate::shell::shared::Shared;
 use crate::shell::sync::atomic::{AtomicU64, Ordering};
@@ -148,14 +148,14 @@ pub(crate) struct LocalLock {
     /// The lock is cached only because it is hot. Also a hint.
     is_hot: AtomicBool,
     /// Greatest fencing token that the program has read. The read comes before the drop of its guard,
-    /// so the loan or the mutex orders it before the next use.
+    /// so the loan or the mutex orders it before the next acquisition.
     read: atomic::AtomicU64,
     /// Number of [`Unused`](super::unused::Unused) marks.
     pub(super) unused_guards: atomic::AtomicU32,
     pub(super) first_questions: FirstQuestions,
     pub(super) wins: Wins,
     loan: Loan,
-    pub(super) uses: Uses,
+    pub(super) acquisitions: Acquisitions,
     cache: Mutex<CachedLock<Reply>>,
 }
 
@@ -164,7 +164,7 @@ impl LocalLock {
         let cache = Mutex::new(CachedLock::new(name.clone(), lease.term()));
         let (forced, read) = (AtomicU64::new(0), atomic::AtomicU64::new(0));
         let (is_pinned, is_hot) = (AtomicBool::new(false), AtomicBool::new(false));
-        let (unused_guards, first_questions, loan, uses) = Default::default();
+        let (unused_guards, first_questions, loan, acquisitions) = Default::default();
         LocalLock {
             name,
             name_hash,
@@ -178,7 +178,7 @@ impl LocalLock {
             first_questions,
             wins: Wins::default(),
             loan,
-            uses,
+            acquisitions,
             cache,
         }
     }
@@ -232,13 +232,13 @@ impl LocalLock {
         token.0 <= self.read.load(Ordering::Relaxed)
     }
 
-    /// Begins a use, if the lock is cached and free.
+    /// Begins an acquisition, if the lock is cached and free.
     #[inline]
     pub(super) fn start(self: &Arc<Self>, mode: Mode, cache_mode: CacheMode) -> Option<GuardKey> {
         let (term, now_ns) = self.lease.live_term()?;
         let token = self.loan.take(mode, term, now_ns).or_else(|| self.start_in_core(mode, term, now_ns))?;
         let key = GuardKey::new(token, mode, term);
-        // Such a use must not share a token that was read. Its end gives up the grant.
+        // Such an acquisition must not share a token that was read. Its end gives up the grant.
         if matches!(cache_mode, CacheMode::Hot | CacheMode::Never) && self.is_token_read(token) {
             self.end(key, cache_mode, Shared::send);
             return None;
@@ -282,31 +282,31 @@ impl LocalLock {
             return false;
         }
         match cache_mode {
-            // After a use with explicit caching, the lock is not cached merely because it is hot.
+            // After an acquisition with explicit caching, the lock is not cached merely because it is hot.
             CacheMode::Explicit if self.is_hot.load(Ordering::Relaxed) => self.is_hot.store(false, Ordering::Relaxed),
             CacheMode::Explicit => {}
             CacheMode::Hot if !self.is_token_read(guard.token) => {}
-            // The user wants no caching, or its token was read, so that the next use needs a new one (C3).
+            // The user wants no caching, or its token was read, so that the next acquisition needs a new one (C3).
             CacheMode::Hot | CacheMode::Never => {
                 self.step_with(send, |cache, step| {
                     let term = cache.end_grace(guard);
                     cache.end_uncached(term, guard.token, step);
                 });
-                self.after_use();
+                self.after_acquisition();
                 return true;
             }
         }
 
-        // Giving the loan back ends the use without the mutex. That fails if the user has no loan, or if it was
+        // Giving the loan back ends the acquisition without the mutex. That fails if the user has no loan, or if it was
         // recalled. The core must also learn of a user whose lease term has ended (L10).
         let needs_core = guard.term < self.lease.lock_term() || !self.loan.give_back(guard);
         let may_release = needs_core && self.end_in_core(guard, cache_mode, send);
-        self.after_use();
+        self.after_acquisition();
         may_release
     }
 
-    /// Ends a use under the mutex. Returns true if a release may follow, and false if the session keeps the lock. The
-    /// caller then does not look for a release, because that would lock the mutex and so recall the loan.
+    /// Ends an acquisition under the mutex. Returns true if a release may follow, and false if the session keeps the
+    /// lock. The caller then does not look for a release, because that would lock the mutex and so recall the loan.
     fn end_in_core(self: &Arc<Self>, guard: GuardKey, cache_mode: CacheMode, send: Sender) -> bool {
         let mut cache = self.lock();
         cache.on_user(cache_mode);
@@ -321,7 +321,7 @@ impl LocalLock {
             return self.keep_or_release(&context, cache, guard.token, cache_mode, send);
         }
 
-        // With the loan, the next use needs no mutex.
+        // With the loan, the next acquisition needs no mutex.
         if let Some(grant) = cache.lendable() {
             self.loan.lend(grant);
         }
@@ -385,7 +385,7 @@ impl LocalLock {
     /// To be called when a local user has stopped. If the client has no handles, its session may
     /// end now.
     #[inline]
-    pub(super) fn after_use(&self) {
+    pub(super) fn after_acquisition(&self) {
         if self.lease.is_orphaned()
             && let Some(context) = self.context()
         {
@@ -519,7 +519,7 @@ impl LocalLock {
             if cache.has_graces() {
                 cache.end_graces(|began, grace| self.lease.has_outlasted(began, grace));
             }
-            cache.set_stale_section(self.uses.kept(|key| self.lease.has_lost(key.term, key.grace, term)));
+            cache.set_stale_section(self.acquisitions.kept(|key| self.lease.has_lost(key.term, key.grace, term)));
         }
         cache
     }
@@ -529,7 +529,7 @@ impl LocalLock {
         match effect {
             Effect::Serve { waiter, guard } => {
                 context.shared.on_token(guard.token);
-                // If the waiter has gone, its use ends here.
+                // If the waiter has gone, its acquisition ends here.
                 if waiter.sender.send(Ok(guard)).is_err() {
                     self.end(guard, waiter.cache_mode, send);
                 }

@@ -22,5 +22,5 @@ pub(crate) mod table;
 pub(crate) mod transfer;
 pub(crate) mod tries;
 pub(crate) mod unused;
-mod uses;
+mod acquisitions;
 mod wins;

@@ -27,7 +27,7 @@ pub struct RunningSection {
 impl RunningSection {
     /// Records that a critical section runs under this guard.
     pub fn begin(guard: &LockGuard) -> Self {
-        let (key, mut list) = (guard.key(), guard.local.uses.lock());
+        let (key, mut list) = (guard.key(), guard.local.acquisitions.lock());
         list.running.push(key);
         let follows_stale_section = list.running[0].term < key.term;
         RunningSection { lock: BlockedLock(Arc::clone(&guard.local)), key, follows_stale_section }
@@ -54,7 +54,7 @@ impl Drop for RunningSection {
         if self.lock.0.is_inherited() {
             return;
         }
-        let mut list = self.lock.0.uses.lock();
+        let mut list = self.lock.0.acquisitions.lock();
         if let Some(at) = list.running.iter().rposition(|key| *key == self.key) {
             list.running.remove(at);
         }
@@ -91,12 +91,12 @@ impl BlockedLock {
 
     /// Whether any critical section still runs.
     pub fn has_blocks(&self) -> bool {
-        !self.0.uses.lock().running.is_empty()
+        !self.0.acquisitions.lock().running.is_empty()
     }
 
     /// Whether the guard of a critical section is lost. That can be so before its lease term has ended.
     pub fn has_invalid_block(&self) -> bool {
-        let list = self.0.uses.lock();
+        let list = self.0.acquisitions.lock();
         // Without a grace period, no critical section is lost before the oldest.
         let (graced, plain) = (list.running.iter(), list.running.iter().find(|key| key.grace.is_none()));
         let keys: Vec<_> = graced.filter(|key| !key.grace.is_none()).chain(plain).copied().collect();
@@ -109,7 +109,7 @@ impl BlockedLock {
         let term = self.0.lease().term();
         let conflicts =
             |key: &&GuardKey| self.has_lost(key, term) && (mode == Mode::Exclusive || key.mode == Mode::Exclusive);
-        let token = self.0.uses.lock().running.iter().filter(conflicts).map(|key| key.token).max();
+        let token = self.0.acquisitions.lock().running.iter().filter(conflicts).map(|key| key.token).max();
         token.is_some_and(|token| !self.0.is_forced(token))
     }
 
@@ -120,7 +120,7 @@ impl BlockedLock {
 
     /// Lets the session release the grant of a stale critical section, until the result is dropped.
     pub fn pass(self) -> Pass {
-        self.0.uses.lock().passes += 1;
+        self.0.acquisitions.lock().passes += 1;
         self.0.step(CachedLock::settle);
         Pass(self)
     }
@@ -136,7 +136,7 @@ impl Pass {
     pub fn take_report(&self) -> Option<&LockName> {
         let Pass(BlockedLock(local)) = self;
         let (term, _) = local.lease().live_term().filter(|_| !local.look(CachedLock::has_graces))?;
-        let mut list = local.uses.lock();
+        let mut list = local.acquisitions.lock();
         let lost = list.running.iter().filter(|key| self.0.has_lost(key, term)).map(|key| key.token).max()?;
         (list.passed < Some(lost) && !local.is_forced(lost)).then(|| {
             list.passed = Some(lost);
@@ -149,7 +149,7 @@ impl Drop for Pass {
     fn drop(&mut self) {
         let Pass(BlockedLock(local)) = self;
         if !local.is_inherited() {
-            local.uses.lock().passes -= 1;
+            local.acquisitions.lock().passes -= 1;
         }
     }
 }

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use futures::future::try_join_all;
 
 use crate::core::cache::SetId;
-use crate::core::cache::uses::CacheMode;
+use crate::core::cache::acquisitions::CacheMode;
 use crate::error::AcquireError;
 use crate::shell::locks::guard::{LockGuard, Waiting};
 use crate::shell::locks::local_lock::{Cells, LockContext};

@@ -10,7 +10,7 @@ use lock_protocol::{Mode, Outcome, TRANSFER_MAX, Ticket, TicketSecret, TicketUse
 use rand::TryRng;
 use rand::rngs::SysRng;
 
-use crate::core::cache::uses::CacheMode;
+use crate::core::cache::acquisitions::CacheMode;
 use crate::core::session::SILENCE_MAX;
 use crate::core::tickets::{GrantKey, Transfer};
 use crate::error::{AcquireError, ClaimError, TransferError};
@@ -70,8 +70,8 @@ impl LockGuard {
         Err(TransferError::Invalid(problem))
     }
 
-    /// Ends the use, asks the server to park the lock under this secret, and waits for the answer. Returns the ticket
-    /// with which a client can claim the lock.
+    /// Ends the acquisition, asks the server to park the lock under this secret, and waits for the answer. Returns the
+    /// ticket with which a client can claim the lock.
     pub(crate) async fn transfer_with(&self, secret: TicketSecret, within: Duration) -> Result<Ticket, TransferError> {
         self.check_transfer(within)?;
         let context = self.local.context().ok_or(TransferError::NotHeld)?;
@@ -79,8 +79,8 @@ impl LockGuard {
         let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
         let ticket = Ticket::new(shared.calls.cluster_id(), self.name().clone(), secret);
 
-        // Several threads can transfer one guard, and only the first may end its use.
-        let is_first = self.take_use();
+        // Several threads can transfer one guard, and only the first may end its acquisition.
+        let is_first = self.take_acquisition();
         if !is_first {
             return Err(TransferError::NotHeld);
         }
@@ -126,7 +126,7 @@ impl Drop for Pending<'_> {
     fn drop(&mut self) {
         // The step wakes a close that waits for the transfer.
         self.local.step(|_, step| step.outbox.end_transfer(&self.grant));
-        self.local.after_use();
+        self.local.after_acquisition();
     }
 }
 

@@ -10,7 +10,7 @@ use crate::shell::locks::local_lock::LocalLock;
 
 /// The guard of a user.
 #[derive(Clone, Copy, Debug)]
-struct Use {
+struct Acquisition {
     token: FencingToken,
     mode: Mode,
     term: u64,
@@ -19,7 +19,7 @@ struct Use {
 #[derive(Debug, Default)]
 struct Seen {
     next: u64,
-    uses: BTreeMap<u64, Use>,
+    acquisitions: BTreeMap<u64, Acquisition>,
     /// Lease terms before this one have ended.
     term: u64,
     /// The grant whose hook runs, and the mode that the session keeps.
@@ -40,11 +40,11 @@ impl Oracle {
 
     /// A user got a guard. `held` says whether the server knew its grant a moment before.
     pub(super) fn begin(&self, guard: &LockGuard, held: bool) -> u64 {
-        let this = Use { token: guard.token(), mode: guard.mode(), term: guard.key().term };
+        let this = Acquisition { token: guard.token(), mode: guard.mode(), term: guard.key().term };
         let (id, others, flushing) = self.look(|seen| {
-            let others: Vec<Use> = seen.uses.values().copied().collect();
+            let others: Vec<Acquisition> = seen.acquisitions.values().copied().collect();
             seen.next += 1;
-            seen.uses.insert(seen.next, this);
+            seen.acquisitions.insert(seen.next, this);
             (seen.next, others, seen.flushing)
         });
         if !guard.is_valid() {
@@ -64,16 +64,16 @@ impl Oracle {
     /// The user is about to downgrade its guard.
     pub(super) fn lower(&self, id: u64) {
         self.look(|seen| {
-            seen.uses.entry(id).and_modify(|one| one.mode = Mode::Shared);
+            seen.acquisitions.entry(id).and_modify(|one| one.mode = Mode::Shared);
         });
     }
 
     /// The user has a new guard in place of the old one.
     pub(super) fn change(&self, id: u64, guard: &LockGuard, local: &LocalLock) {
-        let this = Use { token: guard.token(), mode: guard.mode(), term: guard.key().term };
-        let others: Vec<Use> = self.look(|seen| {
-            seen.uses.insert(id, this);
-            seen.uses.iter().filter(|(other, _)| **other != id).map(|(_, one)| *one).collect()
+        let this = Acquisition { token: guard.token(), mode: guard.mode(), term: guard.key().term };
+        let others: Vec<Acquisition> = self.look(|seen| {
+            seen.acquisitions.insert(id, this);
+            seen.acquisitions.iter().filter(|(other, _)| **other != id).map(|(_, one)| *one).collect()
         });
         for other in others.iter().filter(|other| !other.mode.is_compatible_with(this.mode)) {
             assert!(!guard.is_valid() || !is_valid(*other, local), "{this:?} beside {other:?}");
@@ -82,7 +82,7 @@ impl Oracle {
 
     /// The user is about to drop its guard.
     pub(super) fn end(&self, id: u64) {
-        self.look(|seen| seen.uses.remove(&id));
+        self.look(|seen| seen.acquisitions.remove(&id));
     }
 
     /// Lease terms before this one have ended.
@@ -99,23 +99,23 @@ impl Oracle {
 
     /// The server is about to end the session. Fails if a guard is still valid.
     pub(super) fn check_all_dead(&self, local: &LocalLock) {
-        let uses: Vec<Use> = self.look(|seen| seen.uses.values().copied().collect());
-        for one in uses {
+        let acquisitions: Vec<Acquisition> = self.look(|seen| seen.acquisitions.values().copied().collect());
+        for one in acquisitions {
             assert!(!is_valid(one, local), "{one:?} is valid while its grant ends at the server");
         }
     }
 
     /// The hook starts. The session keeps the mode `to`.
     pub(super) fn begin_flush(&self, token: FencingToken, to: Option<Mode>, local: &LocalLock) {
-        let uses: Vec<Use> = self.look(|seen| {
+        let acquisitions: Vec<Acquisition> = self.look(|seen| {
             assert!(
                 seen.flushing.replace((token, to)).is_none_or(|(before, _)| before != token),
                 "one grant flushed twice at once"
             );
-            let is_in_the_way = |one: &Use| one.token == token && !is_kept(to, one.mode);
-            seen.uses.values().copied().filter(is_in_the_way).collect()
+            let is_in_the_way = |one: &Acquisition| one.token == token && !is_kept(to, one.mode);
+            seen.acquisitions.values().copied().filter(is_in_the_way).collect()
         });
-        for one in uses {
+        for one in acquisitions {
             assert!(!is_valid(one, local), "a hook while {one:?} lives");
         }
     }
@@ -126,7 +126,7 @@ impl Oracle {
     }
 }
 
-fn is_valid(one: Use, local: &LocalLock) -> bool {
+fn is_valid(one: Acquisition, local: &LocalLock) -> bool {
     let grant = crate::core::cache::GuardKey::new(one.token, one.mode, one.term);
     !local.valid_for(grant).is_zero()
 }

@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 
 use super::oracle::Oracle;
 use crate::core::cache::tests::interleavings::Server;
-use crate::core::cache::uses::CacheMode;
+use crate::core::cache::acquisitions::CacheMode;
 use crate::error::AcquireError;
 use crate::shell::hooks::releaser::{Job, Work};
 use crate::shell::locks::acquire::Acquire;

@@ -1,6 +1,6 @@
-//! A use that survives an outage (C14).
+//! An acquisition that survives an outage (C14).
 //!
-//! A loop such as `while held.valid` ends at a suspension, although its work is not done. So a use records
+//! A loop such as `while held.valid` ends at a suspension, although its work is not done. So an acquisition records
 //! that the program has seen it invalid. Until the program confirms it, the library treats its work as lost.
 
 use std::sync::Arc;
@@ -16,24 +16,24 @@ const GRACE_IS_OVER: &str = "is lost: its lease could not be renewed within its 
 const UNCONFIRMED: &str = "is treated as lost, because your code found it invalid during an outage and did not call \
     confirm() afterwards; the work may be incomplete, so check its results";
 
-/// What the library knows of the work under a use with a grace period.
+/// What the library knows of the work under an acquisition with a grace period.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Work {
     #[default]
     Runs,
-    /// The program has seen the use invalid, and has not confirmed it since.
+    /// The program has seen the acquisition invalid, and has not confirmed it since.
     MayHaveStopped,
-    /// The work has succeeded, and the use was valid after that.
+    /// The work has succeeded, and the acquisition was valid after that.
     IsDone,
 }
 
 impl Held {
-    /// Whether the use has an outage grace. Without one, no confirmation waits.
+    /// Whether the acquisition has an outage grace. Without one, no confirmation waits.
     pub fn has_grace(&self) -> bool {
         self.has_grace
     }
 
-    /// Whether the use is invalid for good.
+    /// Whether the acquisition is invalid for good.
     pub fn is_lost(&self) -> bool {
         self.state.get().is_none_or(|state| self.loss_in(&state.lock()).is_some())
     }
@@ -43,13 +43,13 @@ impl Held {
         self.has_grace && self.cause().is_some() && !self.is_lost()
     }
 
-    /// The program's confirmation. It waits while the use is suspended.
+    /// The program's confirmation. It waits while the acquisition is suspended.
     pub fn confirm(&self) -> impl Future<Output = Result<(), Error>> + use<> {
         self.confirm_as(Some(Work::Runs))
     }
 
     /// The library's confirmation before a fenced transaction, a transfer or a publication. Unlike
-    /// [`Held::confirm`], it fails if the program has seen the use invalid and has not confirmed it since.
+    /// [`Held::confirm`], it fails if the program has seen the acquisition invalid and has not confirmed it since.
     pub fn confirm_step(&self) -> impl Future<Output = Result<(), Error>> + use<> {
         self.confirm_as(None)
     }
@@ -62,7 +62,7 @@ impl Held {
         async move { if is_transferred { Ok(()) } else { confirmed.await } }
     }
 
-    /// Waits while the use is suspended, and then sets the state of its work to `next`, if that is given.
+    /// Waits while the acquisition is suspended, and then sets the state of its work to `next`, if that is given.
     fn confirm_as(&self, next: Option<Work>) -> impl Future<Output = Result<(), Error>> + use<> {
         // Only the program's own confirmation can declare that work which may have stopped runs again.
         let is_by_program = next == Some(Work::Runs);
@@ -85,7 +85,7 @@ impl Held {
         }
     }
 
-    /// Whether the use is not lost, but the program has seen it invalid and has not confirmed it since.
+    /// Whether the acquisition is not lost, but the program has seen it invalid and has not confirmed it since.
     fn needs_confirmation_by_program(&self) -> bool {
         self.while_held(|state| state.work == Work::MayHaveStopped && self.loss_in(state).is_none()).unwrap_or(false)
     }
@@ -97,7 +97,8 @@ impl Held {
     /// The result that [`Held::release`] would have.
     ///
     /// # Errors
-    /// The use is lost. Or it has a grace period, and is suspended or unconfirmed without a [`Held::confirm_end`].
+    /// The acquisition is lost. Or it has a grace period, and is suspended or unconfirmed without a
+    /// [`Held::confirm_end`].
     pub fn check_end(&self) -> Result<(), Error> {
         let state = self.state.get().ok_or_else(|| self.error(Loss::Forked))?.lock();
         self.check_end_in(&state, self.cause_in(&state))
@@ -114,7 +115,7 @@ impl Held {
         }
     }
 
-    /// Why the use is invalid for good. `None` if it is valid or suspended.
+    /// Why the acquisition is invalid for good. `None` if it is valid or suspended.
     pub(super) fn loss_in(&self, state: &State) -> Option<Loss> {
         // This comes first, because the cause of a suspension can change to that of a loss.
         let may_resume = self.has_grace && state.guard.as_ref().is_ok_and(|guard| !guard.is_lost());
@@ -123,7 +124,7 @@ impl Held {
         if is_suspended { None } else { Some(cause) }
     }
 
-    /// The program gets this answer to its question whether the use is valid.
+    /// The program gets this answer to its question whether the acquisition is valid.
     pub(super) fn shown(&self, is_valid: bool) -> bool {
         if self.has_grace && !is_valid {
             self.while_held(|state| {
@@ -141,7 +142,7 @@ impl Held {
         let (cluster, max_hold) = (self.cluster.clone(), self.max_hold);
         move |loss| {
             let error = if loss == Loss::LeaseEnded && has_grace {
-                Error::invalid_use(&name, is_permit, loss, GRACE_IS_OVER)
+                Error::invalid_acquisition(&name, is_permit, loss, GRACE_IS_OVER)
             } else if loss == Loss::MaxHold {
                 Error::held_too_long(&name, is_permit, max_hold)
             } else {
@@ -160,6 +161,6 @@ impl Held {
     }
 
     fn error_with(&self, state: &str) -> Error {
-        Error::invalid_use(&self.name, self.slot.is_some(), Loss::LeaseEnded, state)
+        Error::invalid_acquisition(&self.name, self.slot.is_some(), Loss::LeaseEnded, state)
     }
 }

@@ -1,4 +1,4 @@
-//! The use of a lock or permit, which any thread can end.
+//! The acquisition of a lock or permit, which any thread can end.
 
 mod grace;
 
@@ -20,7 +20,7 @@ use super::{Error, Loss, Mutex, ProcessLocal};
 use crate::listener::Outcome;
 use grace::Work;
 
-/// The use of a lock or permit, until it is released, lost or dropped.
+/// The acquisition of a lock or permit, until it is released, lost or dropped.
 pub struct Held {
     name: LockName,
     token: u64,
@@ -42,14 +42,14 @@ struct State {
     /// After the release, why the lock is invalid. Only `calls` share the guard.
     guard: Result<Arc<Hold>, Loss>,
     sections: Arc<Sections>,
-    /// Whether `sections` counts this use.
+    /// Whether `sections` counts this acquisition.
     is_section: bool,
     work: Work,
     /// Keeps the lock of a critical section after the end of its lease (C11).
     running: Option<RunningSection>,
-    /// Exists until the first read, if the use needs a token of its own (C3).
+    /// Exists until the first read, if the acquisition needs a token of its own (C3).
     receipt: Option<Receipt>,
-    /// The first read of the token came after a later use of the same grant.
+    /// The first read of the token came after a later acquisition of the same grant.
     is_read_late: bool,
     /// The write of the release.
     releasing: Releasing,
@@ -57,7 +57,7 @@ struct State {
     calls: Vec<Weak<Mutex<Call>>>,
     /// The task that releases the lock after the maximum hold, and its thread.
     expiry: Option<(tokio::task::AbortHandle, Arc<Timer>)>,
-    /// Exists until the end of the use, if the client has a listener.
+    /// Exists until the end of the acquisition, if the client has a listener.
     record: Option<Box<Record>>,
 }
 
@@ -102,7 +102,7 @@ impl Held {
     }
 
     pub(super) fn report_to(&self, mut record: Record) {
-        // The maximum hold can have ended the use already.
+        // The maximum hold can have ended the acquisition already.
         record.outcome = Outcome::Lost;
         self.while_held(|state| state.record = Some(Box::new(record)));
     }
@@ -139,7 +139,7 @@ impl Held {
         &self.name
     }
 
-    /// Fencing token of the grant, for the program. Without explicit caching, no later use of an
+    /// Fencing token of the grant, for the program. Without explicit caching, no later acquisition of an
     /// exclusive lock gets this grant (C3). The result is 0 if one has had it before the first call.
     pub fn token(&self) -> u64 {
         let Some(mut state) = self.state.get().map(|state| state.lock()) else { return self.token };
@@ -224,7 +224,7 @@ impl Held {
         (self.errors())(loss)
     }
 
-    /// Lets a close wait until this use is released, or until [`Held::end_section`] (C5). Returns false if
+    /// Lets a close wait until this acquisition is released, or until [`Held::end_section`] (C5). Returns false if
     /// a close has begun. The critical section must not run then.
     pub fn begin_section(&self) -> bool {
         let begin = |state: &mut State| {
@@ -244,7 +244,7 @@ impl Held {
         self.while_held(|state| state.running.as_ref().map(RunningSection::lock_id))?
     }
 
-    /// Makes the use a manual guard again.
+    /// Makes the acquisition a manual guard again.
     pub fn end_section(&self) {
         self.while_held(State::end_section);
     }
@@ -252,18 +252,19 @@ impl Held {
     /// Frees the lock. It does not wait until the release has left the process.
     ///
     /// # Errors
-    /// The lock was invalid before this call, unless a transfer has ended its use. See also [`Held::check_end`].
+    /// The lock was invalid before this call, unless a transfer has ended its acquisition. See also
+    /// [`Held::check_end`].
     pub fn release(&self) -> Result<(), Error> {
         let mut state = self.state.get().ok_or_else(|| self.error(Loss::Forked))?.lock();
         let cause = self.cause_in(&state);
         let checked = self.check_end_in(&state, cause);
 
-        // Later calls on this use fail with this reason.
+        // Later calls on this acquisition fail with this reason.
         let reason = match cause {
             None => Loss::Released,
             Some(cause) => match self.loss_in(&state) {
                 Some(loss) => loss,
-                // The use is only suspended. That counts as a loss, unless the end of its work was confirmed.
+                // The acquisition is only suspended. That counts as a loss, unless the end of its work was confirmed.
                 None if checked.is_err() => cause,
                 None => Loss::Released,
             },
@@ -273,17 +274,17 @@ impl Held {
         checked
     }
 
-    /// Ends the use. The future parks the lock and returns the ticket, see [`LockGuard::transfer`]. With a grace
-    /// period, call [`Held::confirm_step`] first.
+    /// Ends the acquisition. The future parks the lock and returns the ticket, see [`LockGuard::transfer`]. With a
+    /// grace period, call [`Held::confirm_step`] first.
     ///
     /// # Errors
-    /// The lock is invalid or cannot be transferred. The use has not ended then.
+    /// The lock is invalid or cannot be transferred. The acquisition has not ended then.
     pub fn transfer(&self, within: Duration) -> Result<impl Future<Output = Result<String, Error>> + use<>, Error> {
         let mut state = self.state.get().ok_or_else(|| self.error(Loss::Forked))?.lock();
         if let Some(loss) = self.loss_in(&state) {
             return Err(self.error(loss));
         }
-        // A use that is invalid but not lost is suspended (C14).
+        // An acquisition that is invalid but not lost is suspended (C14).
         if self.has_grace && self.cause_in(&state).is_some() {
             return Err(self.suspension());
         }
@@ -418,7 +419,7 @@ impl State {
         !is_done
     }
 
-    /// Ends the use, unless it has ended.
+    /// Ends the acquisition, unless it has ended.
     fn release(&mut self, loss: Loss) {
         if let Some(guard) = self.take_guard(loss) {
             // After a loss, the next user needs a greater token than the one that may still write.
@@ -434,7 +435,8 @@ impl State {
         }
     }
 
-    /// Makes the lock invalid, and stops all that refers to its guard. Returns `None` if the use has ended before.
+    /// Makes the lock invalid, and stops all that refers to its guard. Returns `None` if the acquisition has ended
+    /// before.
     fn take_guard(&mut self, loss: Loss) -> Option<Hold> {
         let loss = self.guard.as_ref().err().copied().unwrap_or(loss);
         let guard = std::mem::replace(&mut self.guard, Err(loss)).ok()?;

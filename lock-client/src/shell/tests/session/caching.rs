@@ -74,7 +74,7 @@ impl User {
         }
     }
 
-    /// The first hundred locks move to other clients after each use. Returns how many it keeps then.
+    /// The first hundred locks move to other clients after each acquisition ends. Returns how many it keeps then.
     fn use_moving_locks(&mut self) -> usize {
         self.use_locks(0..100);
         self.revoke(0..100);
@@ -159,8 +159,8 @@ impl User {
     fn heat(&mut self, numbers: Range<u64>) {
         self.script.client.set_cache_mode(CacheMode::Hot);
         let rounds = (1..=200).find(|_| self.use_locks(numbers.clone()) == numbers.clone().count());
-        let uses = rounds.expect("the locks become hot") * numbers.count();
-        assert!((100..=160).contains(&uses), "{uses} uses");
+        let acquisitions = rounds.expect("the locks become hot") * numbers.count();
+        assert!((100..=160).contains(&acquisitions), "{acquisitions} uses");
     }
 
     fn rest(&mut self, ms: u64) -> usize {

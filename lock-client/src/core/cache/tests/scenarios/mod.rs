@@ -38,7 +38,7 @@ fn c1_a_revoke_loses_a_trial_but_a_rest_does_not() {
         script.lock.take_trial_result()
     };
     let rest = |script: &mut Script| {
-        script.now_ns += crate::core::cache::uses::HOT_IDLE_NS;
+        script.now_ns += crate::core::cache::acquisitions::HOT_IDLE_NS;
         script.step(|lock, step| lock.cool(FencingToken(5), step));
     };
     assert_eq!(result_of(|script| _ = script.revoke(5, None)), Some(false));

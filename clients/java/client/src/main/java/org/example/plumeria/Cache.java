@@ -24,22 +24,22 @@ final class Cache {
         trials = new Trials(clerk.settings.cacheLocks());
     }
 
-    /** Starts a use without a waiter if the lock is cached and free. Call it outside a step. */
+    /** Starts an acquisition without a waiter if the lock is cached and free. Call it outside a step. */
     @Nullable
-    Guard use(String name, Mode mode, Caching caching, Use use, int allowed) {
+    Guard use(String name, Mode mode, Caching caching, Purpose purpose, int allowed) {
         clerk.hooks.refuseInHook();
-        if (use != Use.MANUAL) {
+        if (purpose != Purpose.MANUAL) {
             // The end of the critical section must not overflow the stack.
             Headroom.require(Headroom.CALL_FRAMES);
         }
-        Guard guard = clerk.getOrClose(() -> start(name, mode, caching, use)).orElse(null);
+        Guard guard = clerk.getOrClose(() -> start(name, mode, caching, purpose)).orElse(null);
         if (guard != null) {
             guard.state.allowed = allowed;
         }
         return guard;
     }
 
-    private Optional<Guard> start(String name, Mode mode, Caching caching, Use use) {
+    private Optional<Guard> start(String name, Mode mode, Caching caching, Purpose purpose) {
         LocalLock lock = clerk.locks.get(name);
         if (lock == null
                 || !clerk.isLive
@@ -52,7 +52,7 @@ final class Cache {
         }
         lock.onStarted(caching);
         Guard guard = new Guard(clerk, lock.alone, caching);
-        guard.state.begin(guard, use, use.runner());
+        guard.state.begin(guard, purpose, purpose.runner());
         if (clerk.events.isOn) {
             guard.state.usage = new Usage(clerk, List.of(name), Listener.Kind.LOCK);
         }
@@ -73,14 +73,14 @@ final class Cache {
         }
     }
 
-    /** Decides after the first use of a grant whether the lock stays, and enters it if so. */
+    /** Decides after the first acquisition of a grant whether the lock stays, and enters it if so. */
     boolean admits(LocalLock lock, Caching caching) {
         if (caching == Caching.NEVER || clerk.settings.cacheLocks() == 0) {
             return false;
         }
         if (caching == Caching.HOT) {
             Grant grant = lock.heldGrant();
-            grant.isOnTrial = heat.onUse(lock.name, clerk.now, grant.waited) && trials.favours(lock.name, grant.token);
+            grant.isOnTrial = heat.onAcquisition(lock.name, clerk.now, grant.waited) && trials.favours(lock.name, grant.token);
             if (!grant.isOnTrial) {
                 return false;
             }

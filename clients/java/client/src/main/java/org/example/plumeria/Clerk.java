@@ -389,7 +389,7 @@ final class Clerk {
             hold.next.previous = hold.previous;
         }
         hold.previous = hold.next = null;
-        if (isClosing || hold.use != Use.MANUAL) {
+        if (isClosing || hold.purpose != Purpose.MANUAL) {
             onProgress();
         }
     }
@@ -412,7 +412,7 @@ final class Clerk {
         if (grant.lastUser != null && grant.lastUser.isInUse()) {
             return true;
         }
-        // Only a shared grant can have further users. A list of them would slow down each use of a cached lock.
+        // Only a shared grant can have further users. A list of them would slow down each acquisition of a cached lock.
         return grant.mode == Mode.SHARED
                 && holds().stream().anyMatch(hold -> hold.grants.contains(grant) && hold.isInUse());
     }

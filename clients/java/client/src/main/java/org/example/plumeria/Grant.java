@@ -16,7 +16,7 @@ final class Grant {
     final long acquire;
 
     final List<Grant> alone = List.of(this);
-    /** The use that began last. */
+    /** The acquisition that began last. */
     @Nullable
     HoldState lastUser;
 
@@ -31,7 +31,7 @@ final class Grant {
     /** The program has read its token (C3). */
     boolean isTokenRead;
     /** It goes back when its current users have stopped. Other shared users can still join them. */
-    boolean isLastUse;
+    boolean isLastAcquisition;
     /** It serves no further user. */
     boolean isSpent;
     /** Another session waits for the lock. */
@@ -72,13 +72,13 @@ final class Grant {
     void onResumed() {
         if (mode == Mode.SHARED && isSpent) {
             isSpent = false;
-            isLastUse = true;
+            isLastAcquisition = true;
         }
     }
 
     void onStarted(Caching caching) {
         usedWith = caching;
-        isLastUse |= caching == Caching.NEVER;
+        isLastAcquisition |= caching == Caching.NEVER;
         startsLeft--;
     }
 }

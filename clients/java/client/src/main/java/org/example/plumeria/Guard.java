@@ -58,7 +58,7 @@ public final class Guard extends Hold implements AutoCloseable {
                 isShared |= caching != Caching.EXPLICIT;
             } else if (grant.mode == Mode.EXCLUSIVE) {
                 grant.isTokenRead = true;
-                grant.isLastUse |= caching != Caching.EXPLICIT;
+                grant.isLastAcquisition |= caching != Caching.EXPLICIT;
                 state.clerk.touch(state.locks.get(i));
             }
         }
@@ -126,7 +126,7 @@ public final class Guard extends Hold implements AutoCloseable {
     Call.Write nextWrite() {
         return state.clerk.get(() -> {
             state.checkNotLost("");
-            state.locks.get(0).endAfterUse();
+            state.locks.get(0).endAfterAcquisition();
             Session session = state.clerk.openSession();
             return new Call.Write(session.id, name(), state.token, ++session.writes);
         });

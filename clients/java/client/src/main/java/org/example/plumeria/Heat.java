@@ -24,8 +24,8 @@ final class Heat {
     private long seriesBegan;
     private long hotUntil;
 
-    /** Counts a use that has waited for a new grant, and returns whether the lock is hot. */
-    boolean onUse(String name, long now, long waited) {
+    /** Counts an acquisition that has waited for a new grant, and returns whether the lock is hot. */
+    boolean onAcquisition(String name, long now, long waited) {
         if (!remember(name, now / Clerk.SECOND)) {
             return false;
         }

@@ -7,8 +7,8 @@ import java.util.List;
 import org.jspecify.annotations.Nullable;
 
 /**
- * The client's state of one use. The program has the {@link Hold}. They are two objects, so that the garbage collector
- * can find a hold that the program has dropped.
+ * The client's state of one acquisition. The program has the {@link Hold}. They are two objects, so that the garbage
+ * collector can find a hold that the program has dropped.
  *
  * <p>Times are in ns. A step is code that runs under the clerk's mutex. A manual hold is one outside a critical
  * section, which the program must close itself. A hold is in one of three states:
@@ -35,7 +35,7 @@ final class HoldState {
     /** Null without the option {@code outageGrace}. */
     @Nullable
     OutageGrace outage;
-    /** Null unless a listener gets this use. */
+    /** Null unless a listener gets this acquisition. */
     @Nullable
     Usage usage;
     /** Whether the work has ended under a valid hold. The release then reports only a forced release. */
@@ -54,10 +54,10 @@ final class HoldState {
     /** Whether the hold counts as a user. Then it is in the clerk's list. */
     boolean counts;
 
-    /** The warnings that the program has turned off for this use, as {@link Warning#bits}. */
+    /** The warnings that the program has turned off for this acquisition, as {@link Warning#bits}. */
     int allowed;
 
-    Use use = Use.MANUAL;
+    Purpose purpose = Purpose.MANUAL;
     /** The thread that runs the critical section, if that is known. */
     @Nullable
     Thread runner;
@@ -82,7 +82,8 @@ final class HoldState {
     private @Nullable Promise<Loss> end;
 
     /**
-     * A manual hold until its first check. A weak reference from the start would slow down each use of a cached lock.
+     * A manual hold until its first check. A weak reference from the start would slow down each acquisition of a cached
+     * lock.
      */
     private @Nullable Hold unwatched;
 
@@ -103,11 +104,11 @@ final class HoldState {
         this.permit = permit;
     }
 
-    /** Begins the use by the program. */
-    void begin(Hold hold, Use kind, @Nullable Thread sectionRunner) {
-        use = kind;
+    /** Begins the acquisition by the program. */
+    void begin(Hold hold, Purpose kind, @Nullable Thread sectionRunner) {
+        purpose = kind;
         runner = sectionRunner;
-        unwatched = kind == Use.MANUAL ? hold : null;
+        unwatched = kind == Purpose.MANUAL ? hold : null;
         clerk.add(this);
     }
 
@@ -306,7 +307,7 @@ final class HoldState {
                 usage.end(Listener.Outcome.LOST);
             }
             // The critical section still runs, so the client's other sections must wait for it (C11).
-            if (use != Use.MANUAL && permit == null && (because == Loss.LEASE_ENDED || because == Loss.SESSION_LOST)) {
+            if (purpose != Purpose.MANUAL && permit == null && (because == Loss.LEASE_ENDED || because == Loss.SESSION_LOST)) {
                 clerk.sections.onLost(this, Math.min(deadline - clerk.now, Builder.LONGEST.toNanos()) + timeToStop);
             }
         }
@@ -378,8 +379,8 @@ final class HoldState {
     }
 
     /**
-     * Ends the use. The first call returns the loss that came before it, or null. With {@code waits}, it waits for a
-     * limited time until the release has left the process (C2).
+     * Ends the acquisition. The first call returns the loss that came before it, or null. With {@code waits}, it waits
+     * for a limited time until the release has left the process (C2).
      */
     @Nullable
     Loss release(boolean waits) {
@@ -399,7 +400,7 @@ final class HoldState {
         return released.earlierLoss();
     }
 
-    /** Gives the listener the outcome of this use, unless it has one. */
+    /** Gives the listener the outcome of this acquisition, unless it has one. */
     void report(Listener.Outcome outcome) {
         if (usage != null) {
             usage.end(outcome);

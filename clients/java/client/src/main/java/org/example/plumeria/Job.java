@@ -190,7 +190,7 @@ public final class Job {
      */
     public <E extends Exception> Turn runOnce(Work<E> work) throws E, InterruptedException {
         Objects.requireNonNull(work, "work");
-        return run(begin(Use.SECTION), work);
+        return run(begin(Purpose.SECTION), work);
     }
 
     /**
@@ -208,7 +208,7 @@ public final class Job {
         FutureTask<Boolean> wait = new FutureTask<>(
                 () -> {
                     try {
-                        begun.set(begin(Use.SECTION));
+                        begun.set(begin(Purpose.SECTION));
                     } catch (InterruptedException | RuntimeException | Error e) {
                         refusal.set(e);
                     }
@@ -267,12 +267,12 @@ public final class Job {
      * @throws InterruptedException if the thread is interrupted
      */
     public Turn begin() throws InterruptedException {
-        return begin(Use.MANUAL);
+        return begin(Purpose.MANUAL);
     }
 
-    private Turn begin(Use use) throws InterruptedException {
+    private Turn begin(Purpose purpose) throws InterruptedException {
         if (periods == Periods.RECURRING) {
-            return current().begin(use);
+            return current().begin(purpose);
         }
         if (!Warning.RELEASE_BEFORE_COMMIT.isIn(lock.allowed)) {
             Mistakes.beforeJob(name);
@@ -292,7 +292,7 @@ public final class Job {
         Looks looks = new Looks(client.clerk, name, start, end);
         Guard guard;
         try {
-            guard = request.asJob(looks).await(Duration.ZERO, use);
+            guard = request.asJob(looks).await(Duration.ZERO, purpose);
         } catch (InUseException e) {
             Answers.Mark done = looks.done;
             return done != null ? skippedFor(done) : new Turn(Turn.Status.ACTIVE, activeRun(), null);

@@ -142,9 +142,9 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
             return false;
         }
         if (mode == Mode.SHARED) {
-            return users > 0 || !held.isLastUse;
+            return users > 0 || !held.isLastAcquisition;
         }
-        return users == 0 && !held.isLastUse && (!held.isTokenRead || caching == Caching.EXPLICIT);
+        return users == 0 && !held.isLastAcquisition && (!held.isTokenRead || caching == Caching.EXPLICIT);
     }
 
     void onStarted(Caching caching) {
@@ -181,8 +181,8 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     }
 
     /** A grant with a value or a mark is not cached (L27). */
-    void endAfterUse() {
-        heldGrant().isLastUse = true;
+    void endAfterAcquisition() {
+        heldGrant().isLastAcquisition = true;
     }
 
     /** The grant goes back when its users have stopped. */
@@ -362,7 +362,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
 
         Caching caching = held.usedWith;
         // A session never waits for a lock that it holds (L15, L19).
-        boolean mayStay = first == null && !held.isSpent && !held.isLastUse && !held.isWanted;
+        boolean mayStay = first == null && !held.isSpent && !held.isLastAcquisition && !held.isWanted;
         if (caching != null && mayStay) {
             if (held.cachedAs == caching || held.cachedAs == Caching.EXPLICIT) {
                 return;

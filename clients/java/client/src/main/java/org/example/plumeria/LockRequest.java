@@ -189,9 +189,9 @@ public final class LockRequest extends Request<Guard> {
 
     @Override
     @Nullable
-    Guard useCached(Use use) {
+    Guard useCached(Purpose purpose) {
         return locks.size() == 1 && maxHold == null && outageGrace == 0 && ticket == null && kind == Listener.Kind.LOCK
-                ? clerk.cache.use(locks.firstKey(), locks.values().iterator().next(), caching, use, allowed)
+                ? clerk.cache.use(locks.firstKey(), locks.values().iterator().next(), caching, purpose, allowed)
                 : null;
     }
 }

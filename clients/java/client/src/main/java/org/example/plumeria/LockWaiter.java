@@ -80,13 +80,13 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
         List<HoldState> lost = new ArrayList<>();
         modes.keySet().forEach(wanted -> lost.addAll(clerk.lock(wanted).staleSections));
         isNested = !lost.isEmpty()
-                && use != Use.TASK
+                && purpose != Purpose.TASK
                 && lost.stream().anyMatch(section -> section.runner == Thread.currentThread());
         enqueue();
         // A task needs no questions, because it fails as soon as it is queued.
         if (looks != null && !result.isDone()) {
             looks.begin(this);
-        } else if (isTry && use != Use.TASK && !result.isDone()) {
+        } else if (isTry && purpose != Purpose.TASK && !result.isDone()) {
             inquiry = new Inquiry(this);
             if (asksBeforeAcquire()) {
                 inquiry.askBeforeAcquire();
@@ -99,7 +99,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
             return;
         }
         // Any thread can continue asynchronous work, so this call may be a part of it and would then wait for itself.
-        if (lost.stream().allMatch(section -> section.use == Use.ASYNC_SECTION)) {
+        if (lost.stream().allMatch(section -> section.purpose == Purpose.ASYNC_SECTION)) {
             clerk.after(clerk.settings.lease().toNanos(), this::failIfStuck);
         }
     }
@@ -163,9 +163,9 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
 
     /** Whether this is a manual acquire, or a critical section that counts as nested in a lost one. */
     boolean passesStaleSections() {
-        return use == Use.MANUAL
+        return purpose == Purpose.MANUAL
                 || isNested
-                || (use == Use.SECTION
+                || (purpose == Purpose.SECTION
                         && locks.stream()
                                 .flatMap(lock -> lock.staleSections.stream())
                                 .anyMatch(section -> section.runner == runner));
@@ -206,7 +206,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
             looks.onQueued();
         }
         super.onInUse();
-        if (use == Use.TASK && !locks.get(0).isInHook) {
+        if (purpose == Purpose.TASK && !locks.get(0).isInHook) {
             fail(inUse());
         }
     }
@@ -227,7 +227,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
         }
     }
 
-    /** Starts the use if all grants allow it. Returns whether it has. */
+    /** Starts the acquisition if all grants allow it. Returns whether it has. */
     boolean tryStart() {
         for (LocalLock lock : locks) {
             if (!lock.admits(mode(lock), caching) || (isSet() && lock.heldGrant().acquire != number)) {

@@ -174,7 +174,7 @@ final class OutageGrace {
         if (isSuspended() || wasSeenInvalid) {
             cause = wasSeenInvalid ? INCOMPLETE : UNCONFIRMED;
             hold.loss = Loss.LEASE_ENDED;
-            hold.grants.forEach(grant -> grant.isLastUse = true);
+            hold.grants.forEach(grant -> grant.isLastAcquisition = true);
         }
     }
 }

@@ -377,7 +377,7 @@ public final class Plumeria implements AutoCloseable {
         if (Thread.currentThread().isInterrupted()) {
             return null; // The request throws, and reports the call to the listener.
         }
-        return clerk.cache.use(name, Mode.EXCLUSIVE, clerk.settings.caching(), Use.MANUAL, 0);
+        return clerk.cache.use(name, Mode.EXCLUSIVE, clerk.settings.caching(), Purpose.MANUAL, 0);
     }
 
     private <T> T awaitAnswer(String name, Promise<T> answer, long timeout) throws InterruptedException {

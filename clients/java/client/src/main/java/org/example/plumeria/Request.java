@@ -69,7 +69,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
     final long outageGrace;
     /** Longest wait for a primary without a timeout, in ns. It changes only before the first use. */
     long outageWait;
-    /** What the listener gets, or null if this is no use. It changes only before the first use. */
+    /** What the listener gets, or null if this is no acquisition. It changes only before the first use. */
     Listener.@Nullable Kind kind = Listener.Kind.LOCK;
 
     /** See {@link Warning#bits}. It changes only before the first use. */
@@ -88,7 +88,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
 
     /** Returns null if the request needs a waiter. */
     @Nullable
-    T useCached(Use use) {
+    T useCached(Purpose purpose) {
         return null;
     }
 
@@ -99,7 +99,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
      * @throws InterruptedException if the thread is interrupted; the request then leaves the queue
      */
     public T acquire() throws InterruptedException {
-        return await(null, Use.MANUAL);
+        return await(null, Purpose.MANUAL);
     }
 
     /**
@@ -112,7 +112,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
      * @throws InterruptedException if the thread is interrupted; the request then leaves the queue
      */
     public T acquire(Duration timeout) throws InterruptedException {
-        return awaitNamingHolder(Builder.bounded("the timeout", timeout), Use.MANUAL);
+        return awaitNamingHolder(Builder.bounded("the timeout", timeout), Purpose.MANUAL);
     }
 
     /**
@@ -129,13 +129,13 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
      * @throws InterruptedException if the thread is interrupted
      */
     public Optional<T> tryAcquire() throws InterruptedException {
-        return Optional.ofNullable(attempt(Use.MANUAL));
+        return Optional.ofNullable(attempt(Purpose.MANUAL));
     }
 
     @Nullable
-    T attempt(Use use) throws InterruptedException {
+    T attempt(Purpose purpose) throws InterruptedException {
         try {
-            return await(Duration.ZERO, use);
+            return await(Duration.ZERO, purpose);
         } catch (InUseException e) {
             return null;
         }
@@ -221,7 +221,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
             @Nullable Duration timeout, Computation<? super T, R, E> work) throws E, InterruptedException {
         Objects.requireNonNull(work, "work");
         checkTransaction();
-        T hold = awaitNamingHolder(timeout, Use.SECTION);
+        T hold = awaitNamingHolder(timeout, Purpose.SECTION);
         R result;
         try {
             result = work.call(hold);
@@ -242,7 +242,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
      *     out, its action never runs and cannot close the hold, so prefer {@link #useAsync(Duration, Function)}.
      */
     public CompletableFuture<T> acquireAsync() {
-        return start(null, Use.MANUAL, new CompletableFuture<>());
+        return start(null, Purpose.MANUAL, new CompletableFuture<>());
     }
 
     /**
@@ -253,7 +253,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
      *     out, its action never runs and cannot close the hold, so prefer {@link #useAsync(Duration, Function)}.
      */
     public CompletableFuture<T> acquireAsync(Duration timeout) {
-        return start(Builder.bounded("the timeout", timeout), Use.MANUAL, new CompletableFuture<>());
+        return start(Builder.bounded("the timeout", timeout), Purpose.MANUAL, new CompletableFuture<>());
     }
 
     /**
@@ -305,7 +305,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
             }
         });
         // The wait starts last, so an error before this line leaves nothing behind.
-        start(timeout, Use.ASYNC_SECTION, acquired);
+        start(timeout, Purpose.ASYNC_SECTION, acquired);
         return result;
     }
 
@@ -380,9 +380,9 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
     }
 
     /** Like {@link #await}, for a caller that passes an {@link InUseException} on to the application. */
-    private T awaitNamingHolder(@Nullable Duration timeout, Use use) throws InterruptedException {
+    private T awaitNamingHolder(@Nullable Duration timeout, Purpose purpose) throws InterruptedException {
         try {
-            return await(timeout, use);
+            return await(timeout, purpose);
         } catch (InUseException e) {
             if (timeout != null && !timeout.isZero()) {
                 clerk.get(() -> HolderLookup.start(waiter(), timeout, e)).awaitUninterruptibly(HolderLookup.TIME_MAX);
@@ -391,13 +391,13 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
         }
     }
 
-    T await(@Nullable Duration timeout, Use use) throws InterruptedException {
+    T await(@Nullable Duration timeout, Purpose purpose) throws InterruptedException {
         checkInterrupt();
-        T cached = useCached(use);
+        T cached = useCached(purpose);
         if (cached != null) {
             return cached;
         }
-        Waiter<T> waiter = newWaiter(use);
+        Waiter<T> waiter = newWaiter(purpose);
         waiter.blocksCaller = timeout == null;
         try {
             waiter.start(timeout);
@@ -410,12 +410,12 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
     }
 
     /** An interrupt costs the waiter neither its place nor the thread's interrupt status. */
-    T awaitUninterruptibly(@Nullable Duration timeout, Use use) {
-        T cached = useCached(use);
+    T awaitUninterruptibly(@Nullable Duration timeout, Purpose purpose) {
+        T cached = useCached(purpose);
         if (cached != null) {
             return cached;
         }
-        Waiter<T> waiter = newWaiter(use);
+        Waiter<T> waiter = newWaiter(purpose);
         waiter.blocksCaller = timeout == null;
         try {
             waiter.start(timeout);
@@ -428,8 +428,8 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
     }
 
     @SuppressWarnings("FutureReturnValueIgnored") // The action only ends the wait.
-    private CompletableFuture<T> start(@Nullable Duration timeout, Use use, CompletableFuture<T> future) {
-        Waiter<T> waiter = newWaiter(use);
+    private CompletableFuture<T> start(@Nullable Duration timeout, Purpose purpose, CompletableFuture<T> future) {
+        Waiter<T> waiter = newWaiter(purpose);
         future.whenComplete((hold, failure) -> {
             if (failure != null) {
                 waiter.abandon();
@@ -459,16 +459,16 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
         return future;
     }
 
-    private Waiter<T> newWaiter(Use use) {
+    private Waiter<T> newWaiter(Purpose purpose) {
         clerk.hooks.refuseInHook();
         Headroom.require(Headroom.CALL_FRAMES);
         Waiter<T> waiter = waiter();
-        waiter.use = use;
+        waiter.purpose = purpose;
         waiter.isForRun = kind == Listener.Kind.RUN;
         waiter.allowed = allowed;
         waiter.outageGrace = outageGrace;
         waiter.outageWait = outageWait;
-        waiter.runner = use.runner();
+        waiter.runner = purpose.runner();
         waiter.kind = clerk.events.isOn ? kind : null;
         return waiter;
     }

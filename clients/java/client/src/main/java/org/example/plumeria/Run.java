@@ -67,7 +67,7 @@ final class Run {
             guard.checked(guard.ask(Call.setMark(guard.nextWrite(), fromMs, untilMs, startedMs, false)));
         }
         // The program can go on under a manual guard that is still valid.
-        if (!hasSucceeded && wasValid && (state.use != Use.MANUAL || !state.isValid())) {
+        if (!hasSucceeded && wasValid && (state.purpose != Purpose.MANUAL || !state.isValid())) {
             state.isFinished = true;
         }
         hasSucceeded = true;

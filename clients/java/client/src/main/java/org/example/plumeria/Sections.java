@@ -83,7 +83,7 @@ final class Sections {
 
     /** Whether any critical section, lost or not, depends on the session's renewals. */
     boolean needSession() {
-        return !clerk.isStopped && (keepAnyGrant() || clerk.holds().stream().anyMatch(hold -> hold.use != Use.MANUAL));
+        return !clerk.isStopped && (keepAnyGrant() || clerk.holds().stream().anyMatch(hold -> hold.purpose != Purpose.MANUAL));
     }
 
     void stop() {

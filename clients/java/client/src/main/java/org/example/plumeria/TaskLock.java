@@ -68,7 +68,7 @@ public final class TaskLock implements AutoCloseable {
                 .cache(false)
                 .outageGrace(outageGrace)
                 .as(Listener.Kind.RUN)
-                .attempt(Use.TASK);
+                .attempt(Purpose.TASK);
         Optional<TaskLock> taken = Optional.empty();
         if (guard != null) {
             try {

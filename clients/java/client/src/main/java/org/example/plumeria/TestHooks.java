@@ -66,7 +66,7 @@ public final class TestHooks {
             lock.grant = new Grant(token, Mode.EXCLUSIVE, 0);
             lock.onStarted(Caching.NEVER);
             Guard guard = new Guard(clerk, lock.alone, Caching.NEVER);
-            guard.state.begin(guard, Use.MANUAL, null);
+            guard.state.begin(guard, Purpose.MANUAL, null);
             return guard;
         });
     }

@@ -148,7 +148,7 @@ public final class ThreadLock implements Lock {
     @Override
     public void lock() {
         if (!reenters(false)) {
-            keep(request.awaitUninterruptibly(null, Use.SECTION), false);
+            keep(request.awaitUninterruptibly(null, Purpose.SECTION), false);
         }
     }
 
@@ -163,13 +163,13 @@ public final class ThreadLock implements Lock {
             Threads.checkInterrupt();
             throw e;
         }
-        keep(request.await(null, Use.SECTION), false);
+        keep(request.await(null, Purpose.SECTION), false);
     }
 
     @Override
     public boolean tryLock() {
         try {
-            return reenters(true) || keep(request.awaitUninterruptibly(Duration.ZERO, Use.SECTION), true);
+            return reenters(true) || keep(request.awaitUninterruptibly(Duration.ZERO, Purpose.SECTION), true);
         } catch (InUseException | LockLostException e) {
             return false;
         }
@@ -180,13 +180,13 @@ public final class ThreadLock implements Lock {
         Duration timeout = Builder.bounded("the timeout", Duration.ofNanos(Math.max(unit.toNanos(time), 0)));
         checkInterrupt();
         try {
-            return reenters(true) || keep(request.await(timeout, Use.SECTION), true);
+            return reenters(true) || keep(request.await(timeout, Purpose.SECTION), true);
         } catch (InUseException | LockLostException e) {
             return false;
         }
     }
 
-    /** A re-entry is no use, so it has no event. */
+    /** A re-entry is no acquisition, so it has no event. */
     private void checkInterrupt() throws InterruptedException {
         if (Thread.currentThread().isInterrupted() && !isHeldByCurrentThread()) {
             request.checkInterrupt();

@@ -12,7 +12,7 @@ final class Transfer {
     private final LocalLock lock;
     private final long withinMs;
     private final byte[] secret = new byte[Ticket.SECRET_BYTES];
-    /** Taken from the guard, because only the answer decides how the use has ended. */
+    /** Taken from the guard, because only the answer decides how the acquisition has ended. */
     private @Nullable Usage usage;
 
     private boolean isSent;

@@ -7,7 +7,10 @@ import org.example.plumeria.Listener.Kind;
 import org.example.plumeria.Listener.Outcome;
 import org.jspecify.annotations.Nullable;
 
-/** Times one call and its use for the listener. Only a client with a listener makes it, and only steps change it. */
+/**
+ * Times one call and its acquisition for the listener. Only a client with a listener makes it, and only steps change
+ * it.
+ */
 final class Usage {
     private final Clerk clerk;
     private final Collection<String> names;

@@ -22,7 +22,7 @@ abstract class Waiter<T extends Hold> {
     /** The hold from its grant until the caller takes it. The client must not keep it reachable. */
     private @Nullable T granted;
 
-    Use use = Use.MANUAL;
+    Purpose purpose = Purpose.MANUAL;
     /** The thread that will run the critical section, if that is known. */
     @Nullable
     Thread runner;
@@ -180,7 +180,7 @@ abstract class Waiter<T extends Hold> {
 
     void grant(T hold) {
         granted = hold;
-        hold.state.begin(hold, use, runner);
+        hold.state.begin(hold, purpose, runner);
         hold.state.allowed = allowed;
         hold.state.isUnused = true;
         clerk.longWaits.onObtained(names());

@@ -6,7 +6,7 @@ const { setImmediate } = require('node:timers');
 /** @import { Held } from './held.js' */
 
 /**
- * Counts the uses of one grant. It lives as long as one of their `Lock` objects.
+ * Counts the acquisitions of one grant. It lives as long as one of their `Lock` objects.
  * @typedef {{ token: number, uses: number }} Counter
  */
 
@@ -16,8 +16,10 @@ const { setImmediate } = require('node:timers');
  */
 const guards = new FinalizationRegistry((onDrop) => onDrop());
 
-/** It counts in JavaScript, because a native object with a finalizer would slow down each use of a cached lock. */
-class Uses {
+/**
+ * It counts in JavaScript, because a native object with a finalizer would slow down each acquisition of a cached lock.
+ */
+class Acquisitions {
   #client;
   #events;
   #caches;
@@ -46,25 +48,25 @@ class Uses {
   }
 
   /**
-   * Counts a use of a grant. An exclusive use without explicit caching needs a token of its own (C3). For such a use,
-   * it returns a function to call if the program first reads the token after the release. That function returns the
-   * token and ends the grant, or returns 0 if a later use has had the same grant.
+   * Counts an acquisition of a grant. An exclusive acquisition without explicit caching needs a token of its own (C3).
+   * For such an acquisition, it returns a function to call if the program first reads the token after the release. That
+   * function returns the token and ends the grant, or returns 0 if a later acquisition has had the same grant.
    * @param {import('./native.js').Grant} grant
    * @returns {(() => number) | undefined}
    */
   count({ name, token, mode }, cache = this.#caches) {
     const latest = this.#latest.get(name)?.deref();
     const known = latest?.token === token ? latest : undefined;
-    if (known) known.uses++;
+    if (known) known.acquisitions++;
     if (cache || mode === 'shared') return undefined;
-    const counter = known ?? { token, uses: 1 };
+    const counter = known ?? { token, acquisitions: 1 };
     if (token > (latest?.token ?? 0)) {
       this.#latest.set(name, new WeakRef(counter));
       this.#counters.register(counter, name);
     }
-    const number = counter.uses;
+    const number = counter.acquisitions;
     return () => {
-      if (counter.uses === number && this.#client.endGrant(name, token)) return token;
+      if (counter.acquisitions === number && this.#client.endGrant(name, token)) return token;
       this.#events.warn(
         `the token of '${name}' was first read after the lock was released and reused, so you get token 0, ` +
           'which every fence rejects; read the token while you hold the lock',
@@ -96,4 +98,4 @@ class Uses {
   }
 }
 
-exports.Uses = Uses;
+exports.Acquisitions = Acquisitions;

@@ -1,4 +1,4 @@
-//! What a lock records of its uses for the libraries: see [`sections`](super::sections) and
+//! What a lock records of its acquisitions for the libraries: see [`sections`](super::sections) and
 //! [`receipt`](super::receipt).
 
 use std::sync::atomic::AtomicU64;
@@ -11,7 +11,7 @@ use crate::shell::sync::unpoisoned;
 
 /// Only the mutex of the lease's outages is taken while this one is held.
 #[derive(Debug, Default)]
-pub(super) struct Uses(Mutex<List>);
+pub(super) struct Acquisitions(Mutex<List>);
 
 #[derive(Debug, Default)]
 pub(super) struct List {
@@ -21,11 +21,11 @@ pub(super) struct List {
     pub(super) passes: u32,
     /// Greatest token of a stale critical section that such an acquire has passed.
     pub(super) passed: Option<FencingToken>,
-    /// The grant of the latest receipt, and the number of its uses.
+    /// The grant of the latest receipt, and the number of its acquisitions.
     pub(super) latest: Option<(FencingToken, Arc<AtomicU64>)>,
 }
 
-impl Uses {
+impl Acquisitions {
     pub(super) fn lock(&self) -> MutexGuard<'_, List> {
         unpoisoned(self.0.lock())
     }

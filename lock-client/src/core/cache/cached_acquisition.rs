@@ -45,7 +45,7 @@ impl<W> CachedLock<W> {
     /// shell must call [`CachedLock::on_recalled`] before any other method.
     pub(crate) fn lendable(&self) -> Option<GuardKey> {
         let State::Held { grant, .. } = self.state else { return None };
-        // The core must see the use that wins a trial.
+        // The core must see the acquisition that wins a trial.
         let is_lendable =
             grant.used && self.is_idle() && !self.closed && !self.has_value() && !self.reuse.is_on_trial();
         is_lendable.then_some(GuardKey::new(grant.token, grant.mode, self.term))

@@ -5,7 +5,7 @@ use lock_protocol::FencingToken;
 
 use super::{CachedLock, Grant, State, Step};
 
-/// A hot lock is released when no use has begun for this time, ns.
+/// A hot lock is released when no acquisition has begun for this time, ns.
 pub(crate) const HOT_IDLE_NS: u64 = 200_000_000;
 
 /// Whether a lock stays cached between acquisitions; see [`crate::LockClient::with_cache_mode`].
@@ -21,12 +21,12 @@ pub enum CacheMode {
     /// Reading [`crate::LockGuard::token`] makes the grant end with that acquisition, and a grant whose
     /// token was read is never reused. Only overlapping shared acquisitions see the same token.
     Hot,
-    /// The client releases the lock after each acquisition. Tokens behave as with `Hot`.
+    /// The client releases the lock after each acquisition ends. Tokens behave as with `Hot`.
     Never,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Uses {
+pub(super) struct Acquisitions {
     /// The latest user has no explicit caching. The client keeps an idle grant only if it has decided
     /// that.
     pub(super) is_transient: bool,
@@ -44,13 +44,13 @@ impl<W> CachedLock<W> {
     /// Sets the cache mode of the user that waits or stops next.
     #[inline]
     pub fn on_user(&mut self, cache_mode: CacheMode) {
-        self.uses.is_transient = cache_mode != CacheMode::Explicit;
+        self.acquisitions.is_transient = cache_mode != CacheMode::Explicit;
     }
 
     /// The program has read this fencing token.
     #[inline]
     pub fn on_token_read(&mut self, token: FencingToken) {
-        self.uses.read = self.uses.read.max(token.0);
+        self.acquisitions.read = self.acquisitions.read.max(token.0);
     }
 
     /// Gives up the grant with this token, if it has no user and `is_last` agrees (C3). Returns whether
@@ -71,7 +71,7 @@ impl<W> CachedLock<W> {
 
     /// Whether the client has no reason to keep this grant, which has no user.
     pub(super) fn is_unwanted(&self, grant: Grant) -> bool {
-        self.uses.is_transient && self.reuse.tried != grant.token.0 && self.waiters.is_empty()
+        self.acquisitions.is_transient && self.reuse.tried != grant.token.0 && self.waiters.is_empty()
     }
 
     /// Checks a grant that is cached because it is hot. Returns the boot time of the next check, ns, or
@@ -91,29 +91,29 @@ impl<W> CachedLock<W> {
     }
 
     /// Takes back the decision to keep the grant. The client releases an idle grant, and otherwise
-    /// decides again at the end of the use.
+    /// decides again at the end of the acquisition.
     pub(crate) fn uncache(&mut self, step: &mut Step<'_, W>) {
-        (self.reuse.tried, self.uses.is_transient) = (0, true);
+        (self.reuse.tried, self.acquisitions.is_transient) = (0, true);
         self.settle(step);
     }
 
     /// Time for which the latest served waiter has waited, ns. A second call returns 0.
     pub(crate) fn take_waited_ns(&mut self) -> u64 {
-        std::mem::take(&mut self.uses.waited_ns)
+        std::mem::take(&mut self.acquisitions.waited_ns)
     }
 
     /// Whether the lock is in use, or its waiters knew at or after this boot time that it was (C6).
     pub fn was_in_use_since(&self, since_ns: u64) -> bool {
-        self.is_in_use() || self.uses.contended_ns.is_some_and(|contended_ns| contended_ns >= since_ns)
+        self.is_in_use() || self.acquisitions.contended_ns.is_some_and(|contended_ns| contended_ns >= since_ns)
     }
 
     /// To be called after each step. A flush does not count, because it takes no time without a hook.
     pub(super) fn note_contention(&mut self, now_ns: u64) {
         let is_contended =
             !self.waiters.is_empty() && self.is_in_use() && !matches!(self.state, State::Flushing { .. });
-        let was_contended = std::mem::replace(&mut self.uses.is_contended, is_contended);
+        let was_contended = std::mem::replace(&mut self.acquisitions.is_contended, is_contended);
         if was_contended || is_contended {
-            self.uses.contended_ns = Some(now_ns);
+            self.acquisitions.contended_ns = Some(now_ns);
         }
     }
 }

@@ -3,7 +3,7 @@ package org.example.plumeria;
 import org.jspecify.annotations.Nullable;
 
 /** How a program uses a lock. In a critical section, the library knows when the work ends (C11). */
-enum Use {
+enum Purpose {
     /** The program has a guard, and may abandon it after a loss. */
     MANUAL,
     /** A critical section on the calling thread. A further call of that thread is nested in it. */
