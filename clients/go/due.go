@@ -55,8 +55,8 @@ func (l *looks) begin(w *waiter) {
 	}()
 }
 
-// holderWait ends with the period, because a later run could keep the next period from its own. A period that is
-// already over was chosen on purpose, and has no known successor.
+// holderWait is how long a job waits for the lock's holder. The wait ends with the period, because a later run could
+// prevent the next period's run. A period that is already over was chosen on purpose, and has no known successor.
 func (l *looks) holderWait(s *session) time.Duration {
 	if left := l.period.End.Sub(time.Unix(0, int64(s.now.wall))); left > 0 {
 		return min(max(left, tryWait), jobWait)

@@ -206,7 +206,7 @@ func (h *hold) releaseAndWrite() error {
 
 var errReleased error = &Error{Kind: ErrReleased}
 
-// use starts the acquisition of a further lock. The first one gives the hold its name and token.
+// use adds another lock to the hold. The first one gives the hold its name and token.
 func (h *hold) use(l *lock, mode Mode, caching Caching) {
 	l.startAcquisition(mode, caching)
 	l.latestUser = h
@@ -352,7 +352,7 @@ func (h *hold) cancelAtEnd(cancel *context.CancelFunc) {
 	}
 }
 
-// workKind tells the work of a critical section from other work that depends on a hold.
+// workKind distinguishes the work of a critical section from other work that depends on a hold.
 type workKind uint8
 
 const (

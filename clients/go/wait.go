@@ -18,7 +18,7 @@ type wait struct {
 	done chan struct{}
 	// Receives a value when the lock is known to be in use. Nil unless this is a try.
 	inUse chan struct{}
-	// How long a try waits after that.
+	// How long a try then waits for the holder.
 	holderWait time.Duration
 	isOver   bool
 	// The result: one of the two is set when the wait is over.

@@ -1,7 +1,7 @@
 //! Building blocks for a client library that runs critical sections for its users, as the `plumeria` crate does.
 //!
-//! A *block* is code that the library runs under a lock. The session keeps a lost lock from other users until its
-//! section has ended (C11). Applications need none of this, and it can change in any version.
+//! The session keeps a lost lock from other users until its critical section has ended (C11). Applications need none of
+//! this, and it can change in any version.
 
 use std::pin::pin;
 use std::time::Duration;

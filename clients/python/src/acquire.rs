@@ -1,22 +1,19 @@
-//! Making holds.
+//! Acquires locks and records their holds.
 //!
-//! The call that obtains a lock also records its hold. So Python can end the hold with `_undo`,
-//! wherever a signal handler raises.
+//! The call that obtains a lock also records its hold, so Python can end the hold with `_undo` wherever a signal
+//! handler raises.
 //!
 //! - A *hold* is the client's record of one successful acquire of one lock.
-//! - A *block* is the code under a `with` statement, or a run-once job. A *stale critical section* is a section that
-//!   still runs after the loss of its lock. The argument `section` is the place that enters a section, or `None` for a
-//!   call of `acquire()`.
-//! - A *ticket* obtains a lock that its holder has transferred (C13). With an *outage grace*, the end of the lease only
-//!   *suspends* an acquisition for some time, instead of ending it (C14).
+//! - `section` is the place that enters a critical section (a `with` statement or a run-once job), or `None` for a call
+//!   of `acquire()`.
 //! - `this` is the Python lock object, and `caller` is the id of the calling thread or task.
 //! - `empty` has the `Held` objects that Python has made in advance. The acquire fills them.
 //!
 //! A section is identified by its frame rather than its thread or task, because FastAPI enters and exits the same
 //! section on different pool threads.
 //!
-//! `Request::holds` locks a mutex, under which no Python code may run. Examining a frame can run Python code. So these
-//! functions first copy the holds that they need, and then examine the copies.
+//! `Request::holds` locks a mutex, under which no Python code may run. Because examining a frame can run Python code,
+//! these functions first copy the holds that they need, and then examine the copies.
 
 use std::slice;
 use std::sync::atomic::Ordering;

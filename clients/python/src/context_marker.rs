@@ -15,7 +15,8 @@ use pyo3::prelude::*;
 
 use crate::interpreter::Interpreter;
 
-/// The value of the context variable. A hold can end in another context than it began, so it cannot remove its marker.
+/// The value of the context variable. A hold can end in a different context from its start, so it cannot remove its
+/// marker.
 #[pyclass(frozen, module = "plumeria._native")]
 struct Markers(Vec<Weak<()>>);
 

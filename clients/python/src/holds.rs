@@ -1,4 +1,4 @@
-//! Which critical section or acquire of a client holds which lock.
+//! Tracks which of a client's critical sections or `acquire` calls holds each lock.
 //!
 //! The list belongs to the client, not to a lock object. So a lock stays held if the program drops
 //! that object, and a hold is recognised through every object with the same name.

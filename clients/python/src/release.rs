@@ -1,11 +1,10 @@
-//! Ending holds.
+//! Ends holds, either on `release` or when a critical section exits.
 //!
 //! A hold belongs to its critical section or to its acquire (C8). The end of a section ends that section's hold, on
 //! any thread. `release` ends the caller's own hold or one that `acquire` made, but never the section
 //! of another thread or task.
 //!
-//! A *hold* is the client's record of one successful acquire of one lock. A *block* is the code under a `with`
-//! statement, or a run-once job. `this` is the Python lock object, which several threads or tasks can share.
+//! `this` is the Python lock object, which several threads or tasks can share.
 //!
 //! A *transfer* passes a lock on to another client, and so ends an acquisition without a `release` (C13).
 //! `Request::transferred` lists the callers that began such an acquisition with `acquire`, until a `release` counts for
@@ -281,8 +280,8 @@ fn of_frame(holds: &[Hold], this: &Bound<'_, Request>, frame: Option<&Bound<'_, 
     holds.iter().rposition(|hold| hold.request.is(this) && hold.section.as_ref().is_some_and(|site| site.is_at(frame)))
 }
 
-/// The hold of a critical section that ends in another frame than it began, as with `ExitStack`, or whose code
-/// has released the lock and acquired it again. It is never the hold of another `with` statement.
+/// The hold of a critical section that ends in a different frame from the one that entered it, as with `ExitStack`, or
+/// whose code has released the lock and acquired it again. It is never the hold of another `with` statement.
 fn without_frame(this: &Bound<'_, Request>, name: &LockName, caller: Caller) -> Option<Hold> {
     let py = this.py();
     // Examining a frame can run Python code, which must not happen under the mutex. So this works on copies.

@@ -1,5 +1,5 @@
-//! Which critical sections enclose the calling code. A section inside a stale critical section must not wait for it
-//! (C11).
+//! Tracks which critical sections enclose the calling code. A section inside a stale critical section must not wait for
+//! it (C11).
 
 use std::cell::RefCell;
 use std::future::poll_fn;

@@ -133,7 +133,7 @@ impl Caller<'_> {
         }
     }
 
-    /// A call that waited beyond its period could keep the next period from its run. A period that is already over was
+    /// A call that waited beyond its period could prevent the next period's run. A period that is already over was
     /// chosen on purpose, and has no known successor.
     fn holder_wait(&self) -> Duration {
         let end = UNIX_EPOCH + Duration::from_millis(self.period.until_ms());

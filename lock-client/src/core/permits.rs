@@ -153,7 +153,7 @@ impl<W> Permits<W> {
         (before != PermitState::Forced).then(|| wanted.waker.take())
     }
 
-    /// Guarantees the user that the client keeps the session until this boot time, ns.
+    /// Guarantees that the client keeps the session until the boot time `until_ns`.
     pub(crate) fn guarantee(&mut self, acquire: RequestNumber, until_ns: u64) {
         if let Some(wanted) = self.wanted.get_mut(&acquire) {
             wanted.guaranteed_ns = wanted.guaranteed_ns.max(until_ns);

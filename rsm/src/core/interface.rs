@@ -63,7 +63,7 @@ pub enum Input {
         /// The next primary. `None` chooses the member with the longest log.
         to: Option<MemberId>,
     },
-    /// In the mode `ring`: how far the mirror has a copy of this member's log (S14).
+    /// In `ring` mode, how much of this member's log the mirror has copied (S14).
     Mirrored {
         /// The member acknowledges nothing above this viewstamp. `None` if no mirror is needed.
         upto: Option<Viewstamp>,

@@ -204,7 +204,7 @@ impl Handle {
         Duration::from_micros(now.saturating_sub(self.shared.inbox.counts.view_at()))
     }
 
-    /// The silence after which this member suspects a primary. It rises after members have paused.
+    /// How long the primary may be silent before this member suspects it. It rises after members have paused.
     pub fn election_timeout(&self) -> Duration {
         Duration::from_micros(self.shared.inbox.counts.election_timeout())
     }

@@ -1,12 +1,7 @@
 //! Acquiring locks and permits, in as many sessions as it takes.
 //!
-//! - A *block* is code that the library runs under a lock. A *manual guard* is released by the program itself.
-//! - A *stale critical section* is a section that still runs after it has lost its lock. A new section of the same
-//!   client waits for its end (C11). An acquire inside the stale critical section would deadlock, so it *passes* that
-//!   section instead. See [`Purpose`].
-//! - With an *outage grace*, the end of the lease only suspends an acquisition for some time, instead of ending it
-//!   (C14).
-//! - A transfer *parks* a lock and returns a *ticket*. A *claim* presents the ticket and obtains that lock (C13).
+//! A new critical section waits for the client's stale sections of the same lock to end (C11). That would deadlock for
+//! an acquire inside a stale section, so such an acquire *passes* the section instead. See [`Purpose`].
 
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Once};

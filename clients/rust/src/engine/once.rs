@@ -1,9 +1,7 @@
 //! Jobs that run once per period.
 //!
-//! A run holds the job's lock. The cluster *marks* the period, so that no other client runs the job in
-//! it. A *stale critical section* is code of this client that still runs after losing its lock. It can be an earlier
-//! run of the job, so a new run must not begin beside it (C11). `grace` is the outage grace: how long an acquisition
-//! tolerates an outage.
+//! A run holds the job's lock. The cluster marks the period, so that no other client runs the job in it. A stale
+//! critical section can be an earlier run of the same job, so a new run must not begin while there is one (C11).
 
 use std::future::pending;
 use std::pin::pin;

@@ -1,4 +1,4 @@
-//! The running critical sections of a client, for which a close waits (C5).
+//! Counts a client's running critical sections, so that a close can wait for them (C5).
 //!
 //! A section first counts itself and then reads the flag. A close first sets the flag and then reads the
 //! count. Both are in one word, so one of the two sees the other (B5).
@@ -58,7 +58,7 @@ impl Sections {
         self.word.load(Ordering::Acquire) & !CLOSING
     }
 
-    /// Resolves when no critical section runs. Call [`Sections::begin_close`] first.
+    /// Resolves once no critical section is running. Call [`Sections::begin_close`] first.
     pub(super) async fn all_ended(&self) {
         loop {
             let mut ended = pin!(self.ended.notified());

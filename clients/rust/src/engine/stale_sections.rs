@@ -1,4 +1,4 @@
-//! Critical sections of one client exclude each other, also after their lease or session has ended (C11).
+//! Critical sections of one client exclude each other, even after their lease or session has ended (C11).
 //!
 //! A new section looks for stale critical sections before its request, and again after its grant. It holds nothing
 //! while it waits for them, so the acquires that may pass a stale critical section can overtake it.
@@ -41,7 +41,7 @@ impl Purpose {
         if is_nested { Purpose::NestedSection } else { Purpose::Section }
     }
 
-    /// Whether the acquisition may begin beside a stale critical section.
+    /// Whether the acquisition may begin while a stale critical section is running.
     pub(super) fn passes_stale_sections(self) -> bool {
         matches!(self, Purpose::Guard | Purpose::NestedSection)
     }
@@ -51,7 +51,7 @@ impl Purpose {
 #[derive(Default)]
 pub(super) struct FormerLocks {
     locks: Mutex<Vec<BlockedLock>>,
-    /// False if `locks` is empty. So the acquisition of a cached lock needs no mutex.
+    /// False if `locks` is empty, so that acquiring a cached lock needs no mutex.
     has_any: AtomicBool,
 }
 

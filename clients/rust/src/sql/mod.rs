@@ -111,7 +111,7 @@ async fn transact<A: Adapter, C, T, E: From<Error> + From<A::Error>>(
     }
 
     // Work that uses another connection by mistake has no fence, and adds no activity to this transaction. Reading
-    // the activity is slow on a busy server, so only a sample of the *blocks* (calls of `work`) is examined. A strict
+    // the activity is slow on a busy server, so only a sample of the calls of `work` is examined. A strict
     // client, which is meant for tests, examines all of them. An acquisition that allows `Warning::NoTable` is never
     // examined.
     let examination = held.examination();

@@ -1,8 +1,7 @@
 //! A lock at the end of its session.
 //!
-//! A *flush* runs the program's revoke hook, which writes out the changes that were made under a grant. A *guarantee*
-//! is a validity that the client has reported to a user or hook. A *stale* user has an invalid guard, but may still
-//! rely on a guarantee (L28). `term` is the new lease term, in which the earlier guards are invalid.
+//! The close still honours the guarantees that it has given to users and hooks (L28, see `guarantee.rs`). `term` is the
+//! new lease term, in which the earlier guards are invalid.
 
 use super::{CachedLock, Effect, Grant, State, Step, Upgrader};
 

@@ -1,4 +1,4 @@
-//! The guarantee of `valid_for` (L28).
+//! Keeps a lock for as long as `valid_for` has guaranteed (L28).
 //!
 //! A user that has read how long its guard is valid may write for that time without another check.
 //! But a guard can become invalid earlier: the wall-clock time steps forward, or the program closes the
@@ -23,7 +23,7 @@ pub(super) struct StaleUsers {
 }
 
 impl<W> CachedLock<W> {
-    /// Guarantees the user of a guard that the client keeps the grant until this boot time, ns.
+    /// Guarantees that the client keeps this guard's grant until the boot time `until_ns`.
     /// Returns false and guarantees nothing if the guard is invalid.
     pub fn guarantee(&mut self, guard: GuardKey, until_ns: u64) -> bool {
         let is_alive = self.is_alive(guard);

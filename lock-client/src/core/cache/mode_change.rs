@@ -28,7 +28,7 @@ impl<W> CachedLock<W> {
         let State::Held { grant, yielding: None } = self.state else { return Upgrade::Refused };
 
         // A user that has lost its lease may still rely on the shared grant. Either it was guaranteed more time (L28),
-        // or its *block*, the code that the library runs under the lock, has not ended (C11).
+        // or its critical section has not ended (C11).
         let has_lost_users = self.stale.is_some() || self.is_kept_for_section();
         let is_alone = self.users == 1 && !has_lost_users;
         // `step.live` says whether the lease is in force. An upgrade must not overtake local waiters (L14).

@@ -1,7 +1,7 @@
-//! A grant stays under a critical section that has lost its lease (C11).
+//! Keeps the grant of a critical section that has lost its lease (C11).
 //!
 //! A critical section is stale if it still runs, although its lease term has ended. It counts as a user while
-//! the lock is Held with its grant. So only a forced release or the end of the session takes the grant from it.
+//! the lock is Held with its grant, so only a forced release or the end of the session takes the grant away.
 
 use lock_protocol::FencingToken;
 

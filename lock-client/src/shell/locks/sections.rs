@@ -1,7 +1,7 @@
 //! The critical sections that run under one lock (C11). Only the libraries on top of this crate have sections.
 //!
-//! A section changes the list and then reads the lease term. The core reads the list after the term has
-//! ended. So either the core sees the change, or the section sees the end of its term.
+//! A section changes the list and then reads the lease term. The core reads the list after the term has ended, so
+//! either the core sees the change, or the section sees the end of its term.
 
 use std::sync::Arc;
 
@@ -94,7 +94,7 @@ impl BlockedLock {
         !self.0.acquisitions.lock().running.is_empty()
     }
 
-    /// Whether the guard of a critical section is lost. That can be so before its lease term has ended.
+    /// Whether the guard of a critical section is lost. That can happen before its lease term has ended.
     pub fn has_invalid_block(&self) -> bool {
         let list = self.0.acquisitions.lock();
         // Without a grace period, no critical section is lost before the oldest.

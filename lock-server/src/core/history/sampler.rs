@@ -27,7 +27,7 @@ const SETTLE_MS: u64 = 2000;
 pub(crate) enum ObservedRole {
     /// It serves, so its ops are new.
     Primary,
-    /// It has caught up since its start, and hears a serving primary.
+    /// It has caught up since it started, and is in contact with an active primary.
     Backup,
     /// It may lack ops.
     Behind,

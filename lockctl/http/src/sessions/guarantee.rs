@@ -1,4 +1,4 @@
-//! What the answers have guaranteed about one lock, and which requests may end that guarantee.
+//! The validity that responses have guaranteed for one lock, and which requests may end that guarantee.
 //!
 //! **A request cannot end a guarantee that was made after it was sent.** Requests of one session can
 //! overtake each other, for example when a caller gives up on a slow request and sends the next one

@@ -283,7 +283,7 @@ impl<G: Grant> Holdings<G> {
     }
 }
 
-/// A held lock for an answer. Every `valid_ms` comes from here, so that the guarantee knows all of them.
+/// A held lock for an answer. Every `valid_ms` comes from here, so that the guarantee covers all of them.
 fn guaranteed(grant: &impl Grant, guarantee: &mut Guarantee, lease: Duration, now: Duration, sent: Sent) -> HeldLock {
     // The request that is answered here has renewed the session, so its whole lease is left.
     let valid = grant.valid_for().min(lease);

@@ -291,7 +291,7 @@ impl<G: Grant> Sessions<G> {
             self.timers.insert((at, key));
         }
 
-        // An answer guarantees the caller that its lock stays valid for some time. A closed session has a timer until
+        // An answer guarantees that the caller's lock stays valid for some time. A closed session has a timer until
         // its last guarantee is over. Without a timer, no caller relies on its locks, so it can be removed.
         if session.is_closed && timer.is_none() {
             self.ended.insert(key);

@@ -124,7 +124,7 @@ impl Held {
         if is_suspended { None } else { Some(cause) }
     }
 
-    /// The program gets this answer to its question whether the acquisition is valid.
+    /// The answer for an application that asks whether the acquisition is valid.
     pub(super) fn shown(&self, is_valid: bool) -> bool {
         if self.has_grace && !is_valid {
             self.while_held(|state| {

@@ -1,4 +1,4 @@
-//! The acquisition of a lock or permit, which any thread can end.
+//! One acquisition of a lock or permit. Any thread can end it.
 
 mod grace;
 

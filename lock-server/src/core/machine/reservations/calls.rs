@@ -1,8 +1,8 @@
 //! Executes the calls that take, extend and free reservations.
 //!
 //! A reservation is a session without a client. It belongs to an `owner`, which is the identity of a certificate, and
-//! to a `holder`, which is a label that the caller chooses. A *guarantee* is a time during which an operator waits
-//! before ending the reservation. A *take-over* is a take that replaces another holder's reservation.
+//! to a `holder`, which is a label that the caller chooses. A *take-over* is a take that replaces another holder's
+//! reservation.
 //!
 //! A take never waits. A caller that wants to wait sends an ordinary acquire in a session of its own, the *taker*, and
 //! repeats the take with that session. When the taker has its grant, the next take turns it into the reservation.

@@ -10,8 +10,7 @@ import org.jspecify.annotations.Nullable;
  * The client's state of one acquisition. The program has the {@link Hold}. They are two objects, so that the garbage
  * collector can find a hold that the program has dropped.
  *
- * <p>Times are in ns. A step is code that runs under the clerk's mutex. A manual hold is one outside a critical
- * section, which the program must close itself. A hold is in one of three states:
+ * <p>Times are in ns. A step is code that runs under the clerk's mutex. A hold is in one of three states:
  *
  * <ul>
  *   <li>Valid: the program may rely on it.

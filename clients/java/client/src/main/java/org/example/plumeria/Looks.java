@@ -58,8 +58,8 @@ final class Looks {
     }
 
     /**
-     * How long the call waits for a holder, in ns. That ends with the period, because a later run could keep the next
-     * period from its own. A period that is already over was chosen on purpose, and has no known successor.
+     * How long the call waits for a holder, in ns. That ends with the period, because a later run could prevent the
+     * next period's run. A period that is already over was chosen on purpose, and has no known successor.
      */
     long holderWait() {
         long leftMs = end.toEpochMilli() - clerk.settings.wallClockMs().getAsLong();

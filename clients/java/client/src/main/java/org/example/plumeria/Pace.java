@@ -165,7 +165,7 @@ final class Pace {
         return Math.min(lease / 5, Clerk.ANSWER_WAIT) + spread;
     }
 
-    /** The same if no lease is at risk, so that an overloaded primary gets more time. */
+    /** The postponement when no lease is at risk, which gives an overloaded primary more time. */
     long dialPostponementWithoutLease(boolean hasSession) {
         return (hasSession ? welcomeTimeout() : DIAL_POSTPONEMENT_WITHOUT_SESSION) + spread;
     }

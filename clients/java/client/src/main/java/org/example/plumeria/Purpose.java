@@ -2,11 +2,11 @@ package org.example.plumeria;
 
 import org.jspecify.annotations.Nullable;
 
-/** How a program uses a lock. In a critical section, the library knows when the work ends (C11). */
+/** What a lock is acquired for. In a critical section, the library knows when the work ends (C11). */
 enum Purpose {
-    /** The program has a guard, and may abandon it after a loss. */
+    /** A manual guard, which the application may abandon after a loss. */
     MANUAL,
-    /** A critical section on the calling thread. A further call of that thread is nested in it. */
+    /** A critical section on the calling thread. Further calls from that thread are nested in it. */
     SECTION,
     /** A critical section on any thread. */
     ASYNC_SECTION,

@@ -69,7 +69,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
     final long outageGrace;
     /** Longest wait for a primary without a timeout, in ns. It changes only before the first use. */
     long outageWait;
-    /** What the listener gets, or null if this is no acquisition. It changes only before the first use. */
+    /** What the listener gets, or null if this is not an acquisition. It changes only before the first use. */
     Listener.@Nullable Kind kind = Listener.Kind.LOCK;
 
     /** See {@link Warning#bits}. It changes only before the first use. */

@@ -186,7 +186,7 @@ public final class ThreadLock implements Lock {
         }
     }
 
-    /** A re-entry is no acquisition, so it has no event. */
+    /** Re-entering is not an acquisition, so it produces no event. */
     private void checkInterrupt() throws InterruptedException {
         if (Thread.currentThread().isInterrupted() && !isHeldByCurrentThread()) {
             request.checkInterrupt();
