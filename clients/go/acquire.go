@@ -243,7 +243,8 @@ func (c *Client) acquire(ctx context.Context, wanted []wantedLock, o options) (*
 func (c *Client) acquireUncached(ctx context.Context, wanted []wantedLock, o options) (*Guard, error) {
 	ctx, cancel := o.limitWait(ctx)
 	defer cancel()
-	kind, names := KindLock, make([]string, len(wanted))
+	kind := KindLock
+	names := make([]string, len(wanted))
 	if o.isJob() {
 		kind = KindRun
 	}
@@ -356,7 +357,8 @@ func (s *session) take(ctx context.Context, wanted []wantedLock, o options, flus
 		s.successfulTries.Store(0)
 		return nil, o.try.err
 	}
-	name, mode := wanted[0].name, wanted[0].mode
+	name := wanted[0].name
+	mode := wanted[0].mode
 	if l := s.locks[name]; len(wanted) == 1 && s.servesAtOnce(l, mode, o.caching) {
 		h := new(hold)
 		h.use(l, mode, o.caching)

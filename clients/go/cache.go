@@ -70,7 +70,8 @@ func (c *cache) remove(l *lock) {
 
 // beginTrial decides whether to cache a grant that becomes idle for the first time.
 func (l *lock) beginTrial() bool {
-	c, g := &l.session.cache, l.grant
+	c := &l.session.cache
+	g := l.grant
 	_, hasWon := c.winners[l.name]
 	isLikelyToPay := hasWon || c.score > 0.5
 
@@ -112,7 +113,8 @@ func (l *lock) endTrial(isReused bool) {
 
 // onUsed notes that a user of the lock has stopped.
 func (s *session) onUsed(l *lock) {
-	order, g := &s.cache.explicit, l.grant
+	order := &s.cache.explicit
+	g := l.grant
 	if g == nil || g.isSingleAcquisition {
 		return
 	}

@@ -51,7 +51,9 @@ func (q *callQueue) next() (call func()) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if len(q.calls) == 0 {
-		q.calls, q.isRunning, q.hasDropped = nil, false, false
+		q.calls = nil
+		q.isRunning = false
+		q.hasDropped = false
 		return nil
 	}
 	call, q.calls = q.calls[0], q.calls[1:]
@@ -61,7 +63,8 @@ func (q *callQueue) next() (call func()) {
 // drain waits for the calls that are queued now.
 func (q *callQueue) drain() {
 	q.mu.Lock()
-	isRunning, done := q.isRunning, make(chan struct{})
+	isRunning := q.isRunning
+	done := make(chan struct{})
 	q.mu.Unlock()
 	if !isRunning {
 		return

@@ -53,7 +53,9 @@ func callWith[T any](ctx context.Context, s *session, kind callKind, build func(
 	var nothing T
 	for {
 		s.enter()
-		k, linked, ended := s.link, s.linked, s.ended
+		k := s.link
+		linked := s.linked
+		ended := s.ended
 		s.mu.Unlock()
 		switch {
 		case ended != nil:
@@ -181,7 +183,8 @@ func (c *sentCall[T]) leavePlace() {
 
 // await cancels the call if ctx ends (C7). It may take the mutex.
 func (c *sentCall[T]) await(ctx context.Context) (answer T, err error) {
-	k, s := c.link, c.link.session
+	k := c.link
+	s := c.link.session
 	select {
 	case got := <-c.results:
 		if got.refusal != nil {

@@ -99,7 +99,8 @@ func (s *session) claim(ctx context.Context, name string, secret wire.Secret, o 
 
 func (l *lock) addClaim(secret wire.Secret, o options) *claim {
 	c := &claim{lock: l, secret: secret, options: o, wait: newWait(false)}
-	l.session.claims[l], l.hasClaims = append(l.session.claims[l], c), true
+	l.session.claims[l] = append(l.session.claims[l], c)
+	l.hasClaims = true
 	return c
 }
 

@@ -59,9 +59,11 @@ func Connect(ctx context.Context, config Config) (*Client, error) {
 		return nil, err
 	}
 	// fmt calls no method of a value in an unexported field, so the client must not keep these copies of the key.
-	config.Credentials, config.line = "", credentials{}
+	config.Credentials = ""
+	config.line = credentials{}
 	c := &Client{config: config, certificates: certificates}
-	c.route.configured, c.lineage.staleSections = config.Endpoints, map[string][]*hold{}
+	c.route.configured = config.Endpoints
+	c.lineage.staleSections = map[string][]*hold{}
 	c.lineage.tries = pendingTries{}
 	c.lineage.longWaits.logged = map[string]struct{}{}
 	c.context, c.cancel = context.WithCancel(context.Background())
@@ -154,7 +156,8 @@ func (c *Client) open() error {
 	ctx, cancel := context.WithTimeout(c.context, c.config.ConnectTimeout)
 	defer cancel()
 	// A short job needs only the connection to the primary.
-	others, opener := newPool(c), newOpener(c)
+	others := newPool(c)
+	opener := newOpener(c)
 	defer others.close()
 	others.early = opener.sendEarly
 	conn, err := newSearch(others, opener.greet, nil, nil).run(ctx)

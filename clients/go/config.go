@@ -320,7 +320,8 @@ func (c *certificates) current(logf func(string, ...any)) *tls.Config {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	stamps, isSame := c.stat(), time.Now().Before(c.expiry)
+	stamps := c.stat()
+	isSame := time.Now().Before(c.expiry)
 	for i, now := range stamps {
 		old := c.stamps[i]
 		isSame = isSame && (c.texts[i] != nil ||
@@ -336,7 +337,9 @@ func (c *certificates) current(logf func(string, ...any)) *tls.Config {
 		}
 		c.problem = err.Error()
 	} else {
-		c.last, c.stamps, c.problem = config, stamps, ""
+		c.last = config
+		c.stamps = stamps
+		c.problem = ""
 	}
 	return c.last
 }

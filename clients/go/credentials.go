@@ -51,7 +51,8 @@ func parseCredentials(text string) (credentials, error) {
 	if err != nil || end < lengthBytes {
 		return wrong("is damaged")
 	}
-	sum, fields := sha256.Sum256(content[:end]), strings.Split(string(content[lengthBytes:end]), "\x00")
+	sum := sha256.Sum256(content[:end])
+	fields := strings.Split(string(content[lengthBytes:end]), "\x00")
 	if !bytes.Equal(sum[:checksumBytes], content[end:]) || len(fields) != 5 {
 		return wrong("is damaged")
 	}

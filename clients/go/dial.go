@@ -50,11 +50,13 @@ func (p *pool) startDial(endpoint string, wanted wire.MemberSet, timeout time.Du
 
 func (d *dial) run(ctx context.Context, p *pool, timeout time.Duration) (*wire.Conn, error) {
 	c := p.client
-	queue, latest := &handshakeTurns.arriving, time.Time{}
+	queue := &handshakeTurns.arriving
+	latest := time.Time{}
 	if d.wanted != 0 {
 		queue = &handshakeTurns.spare
 	} else if s := c.current.Load(); s != nil {
-		queue, latest = &handshakeTurns.returning, latestDial(s)
+		queue = &handshakeTurns.returning
+		latest = latestDial(s)
 	}
 	if err := handshakeTurns.awaitStart(ctx, queue, latest); err != nil {
 		return nil, err

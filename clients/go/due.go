@@ -32,11 +32,14 @@ type looks struct {
 
 // begin needs the mutex. It sends the first look at once, so that this shares a commit with the waiter's acquire.
 func (l *looks) begin(w *waiter) {
-	s, wanted := w.session, w.wanted()
+	s := w.session
+	wanted := w.wanted()
 	look := wire.LatestRun(s.id, wanted[0].name)
 	sent := sendIfPossible(s, look)
 	first := make(chan *wire.Job, 1)
-	l.first, w.queued, w.holderWait = first, make(chan struct{}), l.holderWait(s)
+	l.first = first
+	w.queued = make(chan struct{})
+	w.holderWait = l.holderWait(s)
 	go func() {
 		// The acquire reports any error.
 		var latest *wire.Job
@@ -66,7 +69,8 @@ func (l *looks) holderWait(s *session) time.Duration {
 
 // awaitSkip returns an error once waiting for the lock is pointless, or nil if the wait ends first.
 func (l *looks) awaitSkip(w *waiter, wanted []wantedLock, latest *wire.Job) error {
-	s, name := w.session, wanted[0].name
+	s := w.session
+	name := wanted[0].name
 	for pauses := 0; l.ctx.Err() == nil; pauses++ {
 		if mark := l.finishedRun(latest); mark != nil {
 			return &Error{Name: name, Kind: ErrInUse, done: mark}

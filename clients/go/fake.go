@@ -20,7 +20,8 @@ func fakeGuard(name string, token uint64) (guard any, lose func(), err error) {
 	if s.isFake, s.hasAnyToken = true, token == testhook.AnyToken; s.hasAnyToken {
 		token = 1
 	}
-	l, h := s.lock(name), new(hold)
+	l := s.lock(name)
+	h := new(hold)
 	l.grant = &grant{token: token}
 	h.use(l, Exclusive, NeverCache)
 	s.begin(h, options{caching: NeverCache})

@@ -52,7 +52,8 @@ func (l *lock) flush(keepsShared bool) {
 
 func (l *lock) onFlushed(keepsShared bool) {
 	if keepsShared {
-		l.grant.mustDowngrade, l.grant.failures = true, 0
+		l.grant.mustDowngrade = true
+		l.grant.failures = 0
 	} else {
 		l.endTrial(false)
 		l.grant, l.toRelease = nil, l.grant.token
@@ -90,7 +91,8 @@ func (s *session) replaceWaitingFlushers() {
 // runFlush unlocks the session while the hook runs. The hook has a hold like any user, so the same
 // events end its context. Whatever stops a flush, settling the lock starts it again if it is still due.
 func (s *session) runFlush(f flush) {
-	l, g := f.lock, f.grant
+	l := f.lock
+	g := f.grant
 	resume := func() {
 		l.isFlushing = false
 		s.settle(l)

@@ -24,7 +24,9 @@ const (
 // State returns the current state without sending a request.
 func (c *Client) State() State {
 	c.mu.Lock()
-	isClosed, isOpening, s := c.context.Err() != nil, c.opening != nil, c.current.Load()
+	isClosed := c.context.Err() != nil
+	isOpening := c.opening != nil
+	s := c.current.Load()
 	c.mu.Unlock()
 	switch {
 	case isClosed:
@@ -63,6 +65,7 @@ const logLinesMax = 256
 
 // mayWarn allows one warning in each interval. last has the time of the latest one.
 func mayWarn(last *atomic.Pointer[time.Time], interval time.Duration) bool {
-	before, now := last.Load(), time.Now()
+	before := last.Load()
+	now := time.Now()
 	return (before == nil || now.Sub(*before) >= interval) && last.CompareAndSwap(before, &now)
 }

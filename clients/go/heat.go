@@ -38,7 +38,9 @@ func (h *heat) onAcquisition(name string, now, waited time.Duration) bool {
 	// A series may outlast the window if the client has spent at least half of its time waiting for grants.
 	isTooSlow := age > max(hotWindow, 2*h.waited)
 	if h.repeats == 0 || isTooSlow {
-		h.repeats, h.waited, h.seriesBegan = 1, 0, now
+		h.repeats = 1
+		h.waited = 0
+		h.seriesBegan = now
 	} else {
 		h.repeats++
 		if h.repeats == hotRepeats {

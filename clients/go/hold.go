@@ -215,21 +215,31 @@ func (h *hold) use(l *lock, mode Mode, caching Caching) {
 
 func (h *hold) add(l *lock, mode Mode) {
 	if h.locks == nil {
-		h.name, h.token = l.name, l.grant.token
-		h.locks, h.grants = h.firstLock[:0], h.firstGrant[:0]
+		h.name = l.name
+		h.token = l.grant.token
+		h.locks = h.firstLock[:0]
+		h.grants = h.firstGrant[:0]
 	}
 	h.shared |= uint64(mode) << len(h.locks)
-	h.locks, h.grants = append(h.locks, l), append(h.grants, grantAcquisition{l.grant, l.grant.acquisitions})
+	h.locks = append(h.locks, l)
+	h.grants = append(h.grants, grantAcquisition{l.grant, l.grant.acquisitions})
 }
 
 func (h *hold) mode(position int) Mode { return Mode(h.shared >> position & 1) }
 
 func (s *session) begin(h *hold, o options) {
-	h.session, h.entry, h.allowed = s, s.holds.PushBack(h), o.allowed
-	h.caching, h.isHook, h.isSection, h.grace = o.caching, o.isOfHook, o.isSection, o.grace
+	h.session = s
+	h.entry = s.holds.PushBack(h)
+	h.allowed = o.allowed
+	h.caching = o.caching
+	h.isHook = o.isOfHook
+	h.isSection = o.isSection
+	h.grace = o.grace
 	h.isUnused = o.isSection || o.isCancellation
 	if own := o.observation; own != nil {
-		h.observation, own.isGranted, own.granted = own, true, s.now.mono
+		h.observation = own
+		own.isGranted = true
+		own.granted = s.now.mono
 	}
 	s.longWaits.onObtained(h)
 	if o.hasMaxHold {
@@ -346,7 +356,8 @@ func (s *session) force(selects func(*hold) bool) {
 
 // cancelAtEnd calls cancel when the hold becomes invalid.
 func (h *hold) cancelAtEnd(cancel *context.CancelFunc) {
-	h.cancels, h.session.hasContexts = append(h.cancels, cancel), true
+	h.cancels = append(h.cancels, cancel)
+	h.session.hasContexts = true
 	if h.err != nil {
 		(*cancel)()
 	}
@@ -400,7 +411,8 @@ func (h *hold) do(ctx context.Context, work func(context.Context) error) (err er
 		}
 	}()
 	if err = h.run(ctx, sectionWork, work); err == nil && h.grace > 0 {
-		err, hasResult = h.confirmWork(ctx), true
+		err = h.confirmWork(ctx)
+		hasResult = true
 	}
 	return err
 }
@@ -417,7 +429,8 @@ func withLoss(ctx context.Context, err, loss error) error {
 	}
 	both := *lost
 	both.Reason += "; the work returned: " + err.Error()
-	both.inner, both.isCancelled = err, ctx.Err() == context.Canceled
+	both.inner = err
+	both.isCancelled = ctx.Err() == context.Canceled
 	return &both
 }
 

@@ -86,7 +86,8 @@ func (c census) successor(old wire.Cluster, configured []string) (wire.Cluster, 
 			return old, false
 		}
 	}
-	addresses, votes := map[string]bool{}, map[wire.Cluster]int{}
+	addresses := map[string]bool{}
+	votes := map[wire.Cluster]int{}
 	for _, endpoint := range configured {
 		if cluster, hasAnswered := c[endpoint]; hasAnswered && !addresses[endpoint] {
 			votes[cluster]++
@@ -112,6 +113,7 @@ func (c *Client) moveIfReplaced(round census) bool {
 	}
 	c.warn("plumeria: cluster %v has replaced cluster %v at the configured endpoints, so the client has switched to it",
 		cluster, r.cluster)
-	r.cluster, r.members = cluster, nil
+	r.cluster = cluster
+	r.members = nil
 	return true
 }

@@ -69,7 +69,8 @@ func (k *link) sendStatus() {
 	k.statusSent = s.now.mono
 	send(k, wire.GetStatus(), func(status wire.Status, _ *wire.Refusal) {
 		k.usualStatus.add(s.now.mono - k.statusSent)
-		k.statusSent, k.view = 0, status.View
+		k.statusSent = 0
+		k.view = status.View
 		s.client.route.onMembers(status.Members)
 		if k.needsView {
 			k.needsView = false
@@ -82,7 +83,8 @@ func (k *link) sendStatus() {
 // untilSuspect returns the time after which the link is late if no answer arrives. All clients of a
 // member that hangs notice it at the same time, so each waits for its own part of the spread (L32).
 func (k *link) untilSuspect() time.Duration {
-	s, due := k.session, never
+	s := k.session
+	due := never
 	if len(k.submissions)+len(k.calls) > 0 {
 		due = s.now.mono - k.oldestCall()
 	}
@@ -105,7 +107,8 @@ func (k *link) partOf(spread time.Duration) time.Duration {
 // checkHealth updates the link's health, and tells the keeper of a change.
 func (k *link) checkHealth() {
 	if received := k.conn.Received(); received != k.received {
-		k.received, k.lastHeard = received, k.session.now.mono
+		k.received = received
+		k.lastHeard = k.session.now.mono
 	}
 	current := prompt
 	if k.untilSilent() <= 0 {

@@ -144,7 +144,8 @@ func (l *lock) settle() {
 		if g := l.grant; g != nil && g.token <= l.forced {
 			// The release confirms the forced end, so it must wait until all users have stopped (L23).
 			if l.users == 0 {
-				l.grant, l.toRelease = nil, g.token
+				l.grant = nil
+				l.toRelease = g.token
 			}
 		} else if g != nil && s.isLive {
 			if l.hasClaims {
@@ -166,7 +167,8 @@ func (l *lock) settle() {
 			w.onInUse()
 			w.beginAsking()
 		}
-		l.tries, l.inUseUpTo = nil, s.waiters
+		l.tries = nil
+		l.inUseUpTo = s.waiters
 	}
 
 	if l.grant == nil {
@@ -236,12 +238,14 @@ func (l *lock) takeNotices() {
 	if token := l.unconfirmed.Token; token != 0 && l.toRelease == 0 {
 		if l.grant == nil || l.grant.token > token {
 			// The ended grant may belong to the queued acquire, which has then lost its place.
-			l.toRelease, l.place.isStale = token, l.place.number != 0
+			l.toRelease = token
+			l.place.isStale = l.place.number != 0
 		}
 		l.unconfirmed = wire.Notice{}
 	}
 
-	revoked, g := l.revoked, l.grant
+	revoked := l.revoked
+	g := l.grant
 	switch {
 	case revoked.Token <= l.released:
 		// There is no revoke, or its grant is already released.
@@ -273,12 +277,16 @@ func (l *lock) onGranted(asked place, token uint64, othersWaiting bool) {
 
 // yield limits the local users that are served before other sessions (L14).
 func (l *lock) yield(wanted demand) {
-	s, g := l.session, l.grant
+	s := l.session
+	g := l.grant
 	if g.demand == demandNothing {
-		g.lastWaiter, g.startsLeft, g.startsUntil = s.waiters, yieldStartsMax, s.now.mono+yieldTime
+		g.lastWaiter = s.waiters
+		g.startsLeft = yieldStartsMax
+		g.startsUntil = s.now.mono+yieldTime
 	}
 	if wanted >= g.demand {
-		g.demand, g.demanded = wanted, s.now.mono
+		g.demand = wanted
+		g.demanded = s.now.mono
 		s.yielding[l] = struct{}{}
 	}
 }
@@ -345,7 +353,8 @@ func (l *lock) serve() {
 
 // giveBack begins to release or downgrade the grant if that is due.
 func (l *lock) giveBack() {
-	g, w := l.grant, l.front()
+	g := l.grant
+	w := l.front()
 	if l.isFlushing || g.mustDowngrade {
 		return
 	}

@@ -22,7 +22,8 @@ type longWaits struct {
 func (c *Client) warnOfLongWait(kind UseKind, names []string) {
 	c.lineage.mu.Lock()
 	defer c.lineage.mu.Unlock()
-	waits, now := &c.lineage.longWaits, c.config.clock().mono
+	waits := &c.lineage.longWaits
+	now := c.config.clock().mono
 	if now < waits.quietUntil {
 		return
 	}
@@ -31,7 +32,8 @@ func (c *Client) warnOfLongWait(kind UseKind, names []string) {
 		return
 	}
 	makeRoom(waits.logged, longWaitNamesMax)
-	waits.logged[name], waits.quietUntil = struct{}{}, now+longWaitInterval
+	waits.logged[name] = struct{}{}
+	waits.quietUntil = now+longWaitInterval
 	c.warn("plumeria: '%s': still waiting after %s; %s", name, readable(longWait), cause)
 }
 

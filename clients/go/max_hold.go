@@ -8,7 +8,8 @@ import "time"
 type MaxHold time.Duration
 
 func (m MaxHold) apply(o options) options {
-	o.maxHold, o.hasMaxHold = time.Duration(m), true
+	o.maxHold = time.Duration(m)
+	o.hasMaxHold = true
 	return o
 }
 
@@ -26,7 +27,8 @@ func (o options) checkMaxHold() error {
 func (h *hold) limit(maxHold time.Duration) {
 	s := h.session
 	maxHold = min(maxHold, maxHoldMax)
-	h.expires, h.maxHold = s.now.mono+maxHold, maxHold
+	h.expires = s.now.mono+maxHold
+	h.maxHold = maxHold
 	h.expiry = s.after(maxHold, func() {
 		h.checkMaxHold()
 		// The user gets this time to stop.

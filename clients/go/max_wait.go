@@ -14,7 +14,8 @@ import (
 type MaxWait time.Duration
 
 func (m MaxWait) apply(o options) options {
-	o.maxWait, o.isTry = time.Duration(m), o.isTry || m == 0
+	o.maxWait = time.Duration(m)
+	o.isTry = o.isTry || m == 0
 	return o
 }
 
@@ -34,7 +35,8 @@ func (o *options) nameMaxWait(name string, err error) error {
 	}
 	named := *own
 	if own.Kind == context.DeadlineExceeded && own.also == nil {
-		named.Name, named.also = name, ErrUnavailable
+		named.Name = name
+		named.also = ErrUnavailable
 	}
 	named.Reason = strings.TrimPrefix(fmt.Sprint(own.Reason, "; MaxWait is ", readable(o.maxWait)), "; ")
 	return &named

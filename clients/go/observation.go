@@ -123,7 +123,8 @@ func (o *observation) report(c *Client, outcome Outcome, wait, hold time.Duratio
 
 // reportEnd reports an invalid hold that has an observation.
 func (h *hold) reportEnd() {
-	o, outcome := h.observation, OutcomeLost
+	o := h.observation
+	outcome := OutcomeLost
 	switch h.observation = nil; h.err {
 	case errReleased:
 		outcome = OutcomeReleased

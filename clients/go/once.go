@@ -231,7 +231,9 @@ func (p Period) check() error {
 
 // PeriodAt returns the period that contains now.
 func (s Schedule) PeriodAt(now time.Time) (Period, error) {
-	length, offset, ms := s.Period.Milliseconds(), s.Offset.Milliseconds(), now.UnixMilli()
+	length := s.Period.Milliseconds()
+	offset := s.Offset.Milliseconds()
+	ms := now.UnixMilli()
 	switch {
 	case length < 1 || s.Period > periodMax:
 		return Period{}, outOfRange("the period", s.Period, time.Millisecond, periodMax)
@@ -262,7 +264,8 @@ func (r *runRecord) begin(ctx context.Context) (done *Mark, err error) {
 	if r.write, err = r.guard.beginWrite(); err != nil {
 		return nil, err
 	}
-	period, retries := r.job.Period, r.job.RetryAfterFailure
+	period := r.job.Period
+	retries := r.job.RetryAfterFailure
 	answer, err := ask(ctx, r.guard.hold, wire.BeginRun(r.write, period.Start, period.End, r.started, retries))
 	if err != nil {
 		return nil, err

@@ -146,7 +146,8 @@ func (o *outbox) take(onlyFrees bool) []*request {
 		if r.repeated != nil {
 			r = r.repeated()
 		}
-		batch, o.again = append(batch, r), o.again[1:]
+		batch = append(batch, r)
+		o.again = o.again[1:]
 	}
 	hasRoom := func() bool { return len(batch) < wire.SubmissionMax && o.last+1 < o.floor()+wire.RequestWindow }
 	for _, share := range shares {
@@ -228,7 +229,8 @@ func (k *link) onSubmitted(sent *submission, outcomes []wire.Outcome, refusal *w
 		k.onRefusal(refusal)
 		return
 	}
-	k.hasServed, k.isStalled = true, false
+	k.hasServed = true
+	k.isStalled = false
 	k.usualAnswer.add(s.now.mono - sent.sent)
 	for i, r := range sent.requests {
 		if outcomes[i].Kind == wire.SessionGone {

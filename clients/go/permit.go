@@ -59,7 +59,8 @@ type permit struct {
 
 func (p *permit) join() {
 	all := &p.session.permits
-	all.all[p], p.sending.owner = struct{}{}, p
+	all.all[p] = struct{}{}
+	p.sending.owner = p
 	if p.inUse != nil && all.lines[p.name] != nil {
 		p.enterLine()
 	}
@@ -162,7 +163,8 @@ func (p *permit) ask() *request {
 		return &request{Number: p.number, Command: command, answered: p.onAcquire}
 	}
 	r := p.session.outbox.number(command, p.onAcquire)
-	p.number, p.session.permits.byNumber[r.Number] = r.Number, p
+	p.number = r.Number
+	p.session.permits.byNumber[r.Number] = p
 	return r
 }
 
@@ -197,7 +199,9 @@ func (p *permit) release() *request {
 // forget notes that the server has nothing of this permit.
 func (p *permit) forget() {
 	delete(p.session.permits.byNumber, p.number)
-	p.number, p.token, p.mustRelease = 0, 0, false
+	p.number = 0
+	p.token = 0
+	p.mustRelease = false
 }
 
 func (s *session) onPermitNotice(notice wire.Notice) {

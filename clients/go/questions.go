@@ -67,7 +67,8 @@ func (w *waiter) beginAsking() {
 	} else if w.stopAsking != nil {
 		return
 	}
-	s, wanted := w.session, w.wanted()
+	s := w.session
+	wanted := w.wanted()
 	ctx, cancel := context.WithCancel(s.context)
 	w.stopAsking = cancel
 	go func() {

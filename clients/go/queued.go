@@ -54,7 +54,8 @@ func (k *link) onWaitsVersion(version *uint64) {
 
 // checkWaits does the check if it is due.
 func (k *link) checkWaits() {
-	s, c := k.session, &k.waits
+	s := k.session
+	c := &k.waits
 	if !c.isDue || c.isAsked {
 		return
 	}

@@ -154,10 +154,12 @@ func (l *lock) release() *request {
 	if t := l.session.transfers[l]; t != nil && t.token == l.toRelease {
 		return l.transfer(t)
 	}
-	command, mode := wire.Command{Kind: wire.Release, Token: l.toRelease}, Exclusive
+	command := wire.Command{Kind: wire.Release, Token: l.toRelease}
+	mode := Exclusive
 	if w := l.front(); w != nil && !w.isSet() && l.grant == nil && l.place.number == 0 {
 		mode = w.wants[0].mode
-		command.Requeues, command.Mode = true, mode.wire()
+		command.Requeues = true
+		command.Mode = mode.wire()
 	} else if command.Token > l.forced {
 		return l.releasePlainly(command)
 	}
@@ -177,7 +179,8 @@ func (l *lock) release() *request {
 // releasePlainly lets the next acquire follow without waiting for the answer, which cannot be a refusal (L13).
 func (l *lock) releasePlainly(command wire.Command) *request {
 	command.Name = l.name
-	l.isPending, l.isReleasing = false, true
+	l.isPending = false
+	l.isReleasing = true
 	l.onReleased(command.Token)
 	return l.session.outbox.number(command, func(uint64, wire.Outcome) {
 		l.isReleasing = false
@@ -201,7 +204,8 @@ func (l *lock) downgrade() *request {
 	return l.ask(wire.Command{Kind: wire.Downgrade, Token: g.token}, func(_ uint64, outcome wire.Outcome) {
 		switch outcome.Kind {
 		case wire.Downgraded:
-			g.mode, g.mustDowngrade = Shared, false
+			g.mode = Shared
+			g.mustDowngrade = false
 			if g.demand == demandShare {
 				g.demand = demandNothing
 			}

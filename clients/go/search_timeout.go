@@ -50,7 +50,8 @@ func (c *Client) session(ctx context.Context, searchTimeout searchTimeout) (*ses
 	if s := c.current.Load(); s != nil {
 		return s, nil
 	}
-	began, limit := time.Now(), time.Duration(0)
+	began := time.Now()
+	limit := time.Duration(0)
 	if searchTimeout != nil && c.config.mayOutlastConnectTimeout {
 		limit = searchTimeout()
 	}

@@ -43,7 +43,8 @@ func (m Semaphore) WithOutageGrace(grace time.Duration) Semaphore {
 
 // WithMaxWait returns a copy whose calls wait at most maxWait for a permit. See [MaxWait].
 func (m Semaphore) WithMaxWait(maxWait time.Duration) Semaphore {
-	m.given.maxWait, m.given.isTry = maxWait, maxWait == 0
+	m.given.maxWait = maxWait
+	m.given.isTry = maxWait == 0
 	return m
 }
 

@@ -114,11 +114,16 @@ func newSession(c *Client, id uint64, nonce wire.Uint128, opened lease) *session
 	s.context, s.cancel = context.WithCancel(context.Background())
 	// The first link starts the timer.
 	s.timer = time.AfterFunc(math.MaxInt64, s.onTimer)
-	s.stepped.L, s.outbox.session = &s.mu, s
-	s.locks, s.linked, s.permits = map[string]*lock{}, make(chan struct{}), newPermits()
-	s.transfers, s.claims = map[*lock]*transfer{}, map[*lock][]*claim{}
+	s.stepped.L = &s.mu
+	s.outbox.session = s
+	s.locks = map[string]*lock{}
+	s.linked = make(chan struct{})
+	s.permits = newPermits()
+	s.transfers = map[*lock]*transfer{}
+	s.claims = map[*lock][]*claim{}
 	s.yielding = map[*lock]struct{}{}
-	s.cache.winners, s.cache.score = map[string]struct{}{}, 1
+	s.cache.winners = map[string]struct{}{}
+	s.cache.score = 1
 	return s
 }
 
@@ -135,7 +140,8 @@ func (s *session) onEntered() {
 		s.setTimer(0)
 	}
 	if s.isLive && s.lease.left(s.now) == 0 {
-		s.isLive, s.pace.lastKeepAlive = false, 0
+		s.isLive = false
+		s.pace.lastKeepAlive = 0
 		s.outage = &outage{lease: s.lease, ended: make(chan struct{})}
 		s.client.warn("plumeria: session %d is suspended because its lease expired; do not rely on its locks while "+
 			"the client tries to renew the lease", s.id)
@@ -161,7 +167,8 @@ func (s *session) lock(name string) *lock {
 	l := s.locks[name]
 	if l == nil {
 		l = &lock{session: s, name: name}
-		l.sending.owner, s.locks[name] = l, l
+		l.sending.owner = l
+		s.locks[name] = l
 	}
 	return l
 }
@@ -234,7 +241,8 @@ func (s *session) renew(sent instant) {
 
 	// The renewal ends an outage, so users can start again.
 	close(s.outage.ended)
-	s.isLive, s.outage = true, nil
+	s.isLive = true
+	s.outage = nil
 	s.client.warn("plumeria: session %d has renewed its lease", s.id)
 	s.client.onChange(ChangeResumed)
 	for _, l := range s.locks {
@@ -282,7 +290,9 @@ func (s *session) end(cause error) {
 		return
 	}
 	isLoss := cause == errSessionGone && s.refusesUsers == nil
-	s.ended, s.isLive, s.refusesHooks = cause, false, true
+	s.ended = cause
+	s.isLive = false
+	s.refusesHooks = true
 	s.client.current.CompareAndSwap(s, nil)
 	s.loseAll(cause.Error(), 0, func(*hold) bool { return true })
 	s.refuseUsers(cause)

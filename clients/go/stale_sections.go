@@ -154,7 +154,8 @@ func (s *session) staleSectionBefore(wanted []wantedLock, g *gate) (blocker *hol
 			}
 			// Even a waiter without a conflict would make the session give back the stale critical section's grant.
 			if h.conflictsWith(one) || h.hasGrantOf(s.locks[one.name]) {
-				blocker, name = h, one.name
+				blocker = h
+				name = one.name
 			}
 		}
 	}
@@ -165,7 +166,8 @@ func (s *session) staleSectionBefore(wanted []wantedLock, g *gate) (blocker *hol
 // It unlocks the session while it waits. If it returns nil, the caller must check everything again.
 func (s *session) awaitStaleSection(ctx context.Context, h *hold, name string, o options, g *gate) error {
 	if !g.isMet {
-		g.isMet, g.givesUp = true, s.now.mono+s.lease.length
+		g.isMet = true
+		g.givesUp = s.now.mono+s.lease.length
 		s.client.warn("plumeria: %q is %s; make it stop when the lock is lost", name, staleSectionReason)
 	}
 	if o.isTry {

@@ -124,7 +124,9 @@ func (h *hold) awaitValid(ctx context.Context, isExplicit, mayBeFenced bool) err
 	for hasWaitedALease := false; ; {
 		h.enter()
 		err := h.usability(isExplicit)
-		o, length, isFencing := s.outage, s.lease.length, mayBeFenced && h.transactions > 0
+		o := s.outage
+		length := s.lease.length
+		isFencing := mayBeFenced && h.transactions > 0
 		s.mu.Unlock()
 		switch {
 		case !errors.Is(err, errSuspended) || hasOpen(ctx, anyPool{}) || isFencing && hasWaitedALease:

@@ -69,7 +69,8 @@ func (w *waiter) beginClaim(secret wire.Secret) {
 
 // onClaimEnded repeats a refused claim as often as a renewal, because its transfer can still be on its way (C13).
 func (w *waiter) onClaimEnded() {
-	s, c := w.session, w.claim
+	s := w.session
+	c := w.claim
 	if w.isOver {
 		return
 	} else if !errors.Is(c.err, ErrTicketSpent) {

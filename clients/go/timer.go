@@ -48,7 +48,8 @@ func (s *session) rest() time.Duration {
 	if s.refusesUsers != nil {
 		return 0
 	}
-	now, rest := s.now.mono, s.lease.length/5
+	now := s.now.mono
+	rest := s.lease.length/5
 	if oldest := s.cache.explicit.Front(); oldest != nil {
 		rest = min(rest, s.config.CacheIdle-(now-oldest.Value.(*lock).lastUsed))
 	}

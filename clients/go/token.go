@@ -31,10 +31,12 @@ func (h *hold) Token() uint64 {
 
 // readTokenLate handles a first read after the end of the acquisition (C3).
 func (h *hold) readTokenLate() {
-	s, isExclusive := h.session, false
+	s := h.session
+	isExclusive := false
 	for i, acquisition := range h.grants {
 		if h.mode(i) == Exclusive {
-			isExclusive, h.isTokenReused = true, h.isTokenReused || acquisition.grant.acquisitions != acquisition.number
+			isExclusive = true
+			h.isTokenReused = h.isTokenReused || acquisition.grant.acquisitions != acquisition.number
 		}
 	}
 	if h.isTokenReused {
@@ -51,6 +53,7 @@ func (h *hold) readTokenLate() {
 func (h *hold) reserveToken() {
 	for i, acquisition := range h.grants {
 		g := acquisition.grant
-		g.isSeen, g.isSingleAcquisition = true, g.isSingleAcquisition || h.caching == HotCache && h.mode(i) == Exclusive
+		g.isSeen = true
+		g.isSingleAcquisition = g.isSingleAcquisition || h.caching == HotCache && h.mode(i) == Exclusive
 	}
 }

@@ -39,7 +39,8 @@ type transfer struct {
 // which keeps its requests in order. After any other error, the lock is not parked.
 func (g *Guard) Transfer(within time.Duration) (ticket string, err error) {
 	defer runtime.KeepAlive(g)
-	s, l := g.session, g.locks[0]
+	s := g.session
+	l := g.locks[0]
 	t := &transfer{Within: within, token: g.token, wait: newWait(false)}
 	rand.Read(t.Secret[:])
 	ticket = wire.Ticket{Cluster: s.cluster, Secret: t.Secret, Name: g.name}.Text()
@@ -66,7 +67,8 @@ func (g *Guard) Transfer(within time.Duration) (ticket string, err error) {
 		}()
 	}
 	grant := l.grant
-	s.transfers[l], grant.isSpent = t, true
+	s.transfers[l] = t
+	grant.isSpent = true
 	g.invalidate(errTransferred)
 	g.release()
 	s.settle()

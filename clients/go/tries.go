@@ -156,7 +156,8 @@ func (h *hold) onRunConfirmed() {
 	s := h.session
 	s.enter()
 	defer s.mu.Unlock()
-	h.isTentative, h.isJob = false, true
+	h.isTentative = false
+	h.isJob = true
 	s.failTriesAgainst(h)
 	s.settle()
 }

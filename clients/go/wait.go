@@ -29,7 +29,8 @@ type wait struct {
 func newWait(isTry bool) wait {
 	w := wait{done: make(chan struct{})}
 	if isTry {
-		w.inUse, w.holderWait = make(chan struct{}, 1), tryWait
+		w.inUse = make(chan struct{}, 1)
+		w.holderWait = tryWait
 	}
 	return w
 }
@@ -47,7 +48,8 @@ func (w *wait) end(err error) bool {
 	if w.isOver {
 		return false
 	}
-	w.isOver, w.err = true, err
+	w.isOver = true
+	w.err = err
 	close(w.done)
 	return true
 }
@@ -106,7 +108,9 @@ func endedInUse(name string, ended error, reason string) error {
 
 // block returns the error of ctx, or nil. The monotonic deadline applies only to a try.
 func (s *session) block(ctx context.Context, w *wait, deadline time.Duration) error {
-	began, inUse, limit := s.now.mono, w.inUse, deadline-s.now.mono
+	began := s.now.mono
+	inUse := w.inUse
+	limit := deadline-s.now.mono
 	roundTripMax := s.timeout(time.Second)
 	s.mu.Unlock()
 	defer s.enter()

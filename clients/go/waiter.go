@@ -46,7 +46,8 @@ type want struct {
 func (w *waiter) join() {
 	s := w.session
 	s.waiters++
-	w.arrival, w.arrived = s.waiters, s.now.mono
+	w.arrival = s.waiters
+	w.arrived = s.now.mono
 	for i := range w.wants {
 		want := &w.wants[i]
 		want.entry = want.lock.waiters.PushBack(w)
@@ -87,7 +88,8 @@ func (w *waiter) explain(err error) error {
 	explained := *own
 	for _, want := range w.wants {
 		if want.lock.isUsedAgainst(want.mode) {
-			explained.Name, explained.Reason = want.lock.name, "it is held elsewhere in this client"
+			explained.Name = want.lock.name
+			explained.Reason = "it is held elsewhere in this client"
 			return &explained
 		}
 	}
@@ -111,7 +113,8 @@ func (e *Error) nameSet(wanted []wantedLock) {
 	for i, one := range wanted {
 		names[i] = one.name
 	}
-	e.set, e.Reason = fmt.Sprintf("%q", names), "at least one of these locks is in use"
+	e.set = fmt.Sprintf("%q", names)
+	e.Reason = "at least one of these locks is in use"
 }
 
 // isGathered reports whether the request for the set can be sent.

@@ -160,7 +160,8 @@ func (w *Watch) Next(ctx context.Context) (Event, error) {
 			w.resumes = false
 			return Event{Kind: EventResumed}, nil
 		}
-		q, changed := w.currentQuestion(), w.client.changes.next()
+		q := w.currentQuestion()
+		changed := w.client.changes.next()
 		// It is nil outside of an outage, so that thousands of idle watches cost no wake-ups.
 		var outageLasts <-chan time.Time
 		if left, isCutOff := w.untilSilence(); isCutOff && left <= 0 {
@@ -212,7 +213,8 @@ func (w *Watch) untilSilence() (left time.Duration, isCutOff bool) {
 func (w *Watch) currentQuestion() *question {
 	if w.question == nil {
 		ctx, cancel := context.WithCancel(context.Background())
-		q, from := &question{answers: make(chan watchAnswer, 1), cancel: cancel}, w.position
+		q := &question{answers: make(chan watchAnswer, 1), cancel: cancel}
+		from := w.position
 		w.question = q
 		go func() {
 			defer cancel()
@@ -304,7 +306,8 @@ func (w *Watch) read(ctx context.Context, s *session) (watchAnswer, error) {
 		if !page.HasMore || w.isExact {
 			break
 		}
-		lasts, ops = append(lasts, after), append(ops, page.Op)
+		lasts = append(lasts, after)
+		ops = append(ops, page.Op)
 	}
 	for isBehind := len(ops) > 0; isBehind; {
 		changes, err := w.fetch(ctx, s, answer.position.Position, 0)

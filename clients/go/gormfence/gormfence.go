@@ -19,7 +19,8 @@ var dialects = map[string]plumeria.Dialect{
 // New adapts a GORM database for fenced transactions. The options set the isolation level, and may be nil. As in GORM's
 // own transactions, DefaultTransactionTimeout applies unless the context has a deadline.
 func New(db *gorm.DB, options *sql.TxOptions) plumeria.Database[*gorm.DB] {
-	dialect, connections := dialects[db.Name()], db.Statement.ConnPool
+	dialect := dialects[db.Name()]
+	connections := db.Statement.ConnPool
 	prepared, isPrepared := connections.(*gorm.PreparedStmtDB)
 	if isPrepared {
 		connections = prepared.ConnPool
@@ -56,7 +57,8 @@ func beginWithin(ctx context.Context, timeout time.Duration, db plumeria.Databas
 	if err != nil {
 		defer cancel()
 	}
-	exec, end := adapted.Exec, adapted.Close
+	exec := adapted.Exec
+	end := adapted.Close
 	adapted.Close = func() { end(); cancel() }
 	adapted.Exec = func(ctx context.Context, statement string, values ...any) (int64, error) {
 		if err := limited.Err(); err != nil {

@@ -56,7 +56,8 @@ func New(options Options) plumeria.Listener {
 	l := &listener{prefixes: slices.Clone(options.Prefixes), tracer: options.TracerProvider.Tracer(scope)}
 	slices.SortFunc(l.prefixes, func(a, b string) int { return cmp.Compare(len(b), len(a)) })
 
-	meter, seconds := options.MeterProvider.Meter(scope), metric.WithUnit("s")
+	meter := options.MeterProvider.Meter(scope)
+	seconds := metric.WithUnit("s")
 	buckets := metric.WithExplicitBucketBoundaries(0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1, 5, 10, 60, 300)
 	var errs [6]error
 	l.wait, errs[0] = meter.Float64Histogram("plumeria.client.wait.duration", seconds, buckets,

@@ -89,7 +89,8 @@ func New(members int) (*Cluster, error) {
 // TLS environment variables, and fails the test on error.
 func (c *Cluster) Connect(t testing.TB, config plumeria.Config) *plumeria.Client {
 	t.Helper()
-	config.Endpoints, config.Credentials = c.Endpoints, testhook.Credentials
+	config.Endpoints = c.Endpoints
+	config.Credentials = testhook.Credentials
 	client, err := plumeria.Connect(context.Background(), config)
 	if err != nil {
 		t.Fatal(err)

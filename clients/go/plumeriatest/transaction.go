@@ -45,7 +45,8 @@ func savepoint(ctx context.Context, outer plumeria.Transaction, onEnd func()) (p
 		onEnd()
 		return plumeria.Transaction{}, err
 	}
-	inner, isReleased := outer, false
+	inner := outer
+	isReleased := false
 	inner.Commit = func(ctx context.Context) error {
 		_, err := outer.Exec(ctx, "RELEASE "+name)
 		isReleased = err == nil

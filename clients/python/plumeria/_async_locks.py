@@ -76,7 +76,8 @@ def current_task() -> int:
 
 def task_of_section() -> int:
     """Like `current_task`, but also records the task in `_section_tasks`."""
-    task, tasks = current_task(), _section_tasks.get()
+    task = current_task()
+    tasks = _section_tasks.get()
     if task not in tasks:
         _section_tasks.set((*tasks[-_ANCESTORS_MAX:], task))
     return task

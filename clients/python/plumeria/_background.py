@@ -81,7 +81,8 @@ class Consumer:
         self, take: Callable[[], Operation[T | None]], handle: Callable[[T], None]
     ) -> None:
         """Starts the thread, unless another caller has just done so."""
-        pid, sleep = os.getpid(), sleep_of_new_thread()
+        pid = os.getpid()
+        sleep = sleep_of_new_thread()
 
         def next_item() -> T | None:
             while True:

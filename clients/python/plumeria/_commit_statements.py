@@ -88,7 +88,9 @@ def _parse_next(sql: str, position: int, dialect: str) -> tuple[Statement, int]:
     """Also returns the position at which to continue."""
     word = _KEYWORD.match(sql, position)
     assert word is not None, "the pattern matches an empty string"
-    keyword, start, end = word[1].upper(), word.start(1), len(sql)
+    keyword = word[1].upper()
+    start = word.start(1)
+    end = len(sql)
     if start == end or sql[start] == ";":
         return Statement("no-data"), start + 1
     kind = _KINDS.get(keyword, "unknown")

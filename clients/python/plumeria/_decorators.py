@@ -17,7 +17,8 @@ class LockDecorator:
         name: Callable[..., str],
         lock: Callable[[str], Lock],
     ) -> None:
-        self._name, self._lock = name, lock
+        self._name = name
+        self._lock = lock
 
     def __call__[**P, R](self, function: Callable[P, R]) -> Callable[P, R]:
         check_can_decorate(function)
@@ -39,7 +40,8 @@ class AsyncLockDecorator:
         name: Callable[..., str],
         lock: Callable[[str], AsyncLock],
     ) -> None:
-        self._name, self._lock = name, lock
+        self._name = name
+        self._lock = lock
 
     def __call__[**P, R](
         self, function: Callable[P, Awaitable[R]]

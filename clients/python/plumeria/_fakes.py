@@ -35,7 +35,9 @@ class _Fake(_native.Held):
             raise InvalidArgument(
                 "a fake lock needs a non-empty name and a token of at least 1"
             )
-        self.name, self.token, self.shared = name, token, shared
+        self.name = name
+        self.token = token
+        self.shared = shared
         self._is_lost = threading.Event()
 
     def lose(self) -> None:

@@ -42,7 +42,8 @@ class Hook:
     @contextlib.contextmanager
     def _call(self, revocation: Revocation) -> Iterator[None]:
         """Surrounds one call, and reports its result to the client."""
-        has_succeeded, outside = False, _revocation.set(revocation)
+        has_succeeded = False
+        outside = _revocation.set(revocation)
         self._set_running(revocation)
         try:
             yield

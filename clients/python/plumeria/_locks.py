@@ -103,7 +103,8 @@ def means_in_use(error: BaseException) -> bool:
 def describe(request: _native.Request) -> str:
     """The `repr` of a lock object, in the form of `threading.Lock`."""
     state = "locked" if request._is_locked() else "unlocked"
-    kind, names = type(request).__name__, ", ".join(map(repr, request._names))
+    kind = type(request).__name__
+    names = ", ".join(map(repr, request._names))
     return f"<{state} plumeria.{kind} object {names} at {id(request):#x}>"
 
 
@@ -128,7 +129,8 @@ class Blocking[H: _native.Held](_native.Request):
         self, locks: list[H], timeout: float | None, frame: FrameType | None
     ) -> list[H]:
         """Waits for the grant, and returns `locks`, which are then filled."""
-        client, thread = self._client, threading.get_ident()
+        client = self._client
+        thread = threading.get_ident()
         client.prepare(self._kind == "lock")
         # The contexts below matter only with a listener or a running event loop.
         # Even contexts that do nothing would slow the usual acquire.

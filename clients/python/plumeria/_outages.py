@@ -21,11 +21,13 @@ class FencedBlock:
     """
 
     def __init__(self, connection: object) -> None:
-        self.is_open, self.connection = True, connection
+        self.is_open = True
+        self.connection = connection
         _blocks.set((*[block for block in _blocks.get() if block.is_open], self))
 
     def close(self) -> None:
-        self.is_open, self.connection = False, None
+        self.is_open = False
+        self.connection = None
 
 
 def is_in_transaction() -> bool:

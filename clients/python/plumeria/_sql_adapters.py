@@ -49,7 +49,8 @@ class Adapter:
         placeholder: str | None = None,
     ) -> None:
         self._dialect = dialect_of(dialect)
-        self._transaction, self._run = transaction, run
+        self._transaction = transaction
+        self._run = run
         self._placeholder = placeholder or ("?" if self._dialect == "sqlite" else "%s")
         self._is_verified = False
 
@@ -134,7 +135,8 @@ class AsyncAdapted(AsyncDatabase):
 
     def __init__(self, adapter: Adapter) -> None:
         super().__init__(None)
-        self.adapter, self.dialect = adapter, adapter._dialect
+        self.adapter = adapter
+        self.dialect = adapter._dialect
         self.handle: Any = None
 
     def lend(self, gate: Gate) -> Any:
@@ -191,7 +193,8 @@ def _guard_tortoise(transaction: Any, gate: Gate) -> Any:
 
     The models find this object by themselves, so a view cannot replace it.
     """
-    acquire, nest = transaction.acquire_connection, transaction._in_transaction
+    acquire = transaction.acquire_connection
+    nest = transaction._in_transaction
 
     @contextlib.asynccontextmanager
     async def acquire_connection() -> AsyncIterator[Any]:
@@ -221,7 +224,8 @@ def _tortoise(client: Any) -> Adapter:
 
     The models of the block join the transaction through a context variable.
     """
-    name, dialect = client.connection_name, client.capabilities.dialect
+    name = client.connection_name
+    dialect = client.capabilities.dialect
     connections = importlib.import_module("tortoise").connections
 
     def is_in_transaction() -> bool:

@@ -102,7 +102,8 @@ class _Psycopg(AsyncDatabase):
         refuse_pipeline(db)
         if db.info.transaction_status in OPEN_IN_LIBPQ:
             raise UnsafeTransaction(ENCLOSED + END_IT_FIRST)
-        had_autocommit, has_begun = db.autocommit, False
+        had_autocommit = db.autocommit
+        has_begun = False
         await db.set_autocommit(False)
         try:
             async with db.transaction():

@@ -118,7 +118,8 @@ async def close_psycopg_async(db: Any) -> None:
     The loop would otherwise take the next socket with that number for this one, and
     never report its events.
     """
-    is_closed, wait = asyncio.Event(), db.wait
+    is_closed = asyncio.Event()
+    wait = db.wait
 
     async def wait_after_close(*args: Any, **kwargs: Any) -> Any:
         await is_closed.wait()
@@ -161,7 +162,8 @@ def shut_down(db: Any) -> None:
 
 async def uninterrupted(work: Coroutine[Any, Any, None]) -> None:
     """Runs `work` to its end. Like a TaskGroup, it raises a cancellation only then."""
-    task, cancellation = asyncio.create_task(work), None
+    task = asyncio.create_task(work)
+    cancellation = None
     while not task.done():
         try:
             await asyncio.wait([task])

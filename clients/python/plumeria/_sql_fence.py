@@ -140,7 +140,8 @@ def _presentation(held: Held | Revocation) -> Presentation:
             f"`*held.values()` for a lock set, not {type(held).__name__}"
         )
     # The token comes first: a token that is read after the release may be shared.
-    token, slot = held.token, getattr(held, "slot", _NO_SLOT)
+    token = held.token
+    slot = getattr(held, "slot", _NO_SLOT)
     if not isinstance(held, Revocation):
         # `fenced` waits for a suspended lock, and `present` checks it again.
         with contextlib.suppress(Suspended):
@@ -301,7 +302,9 @@ def _own_row(rows: list[tuple[Any, ...]], presentation: Presentation) -> tuple[A
 
 def _judge(presentation: Presentation, seen: int, written: int) -> None:
     """Raises if a conflicting holder with a greater token has passed the fence."""
-    held, name, token = presentation.held, presentation.name, presentation.token
+    held = presentation.held
+    name = presentation.name
+    token = presentation.token
     greatest = written if presentation.is_reader else seen
     # Only the fake locks of tests have the attribute `_passes_each_fence`.
     if greatest <= token or getattr(held, "_passes_each_fence", False):
@@ -331,7 +334,9 @@ def _judge(presentation: Presentation, seen: int, written: int) -> None:
             f"holder (the fence has token {greatest}, and this holder has token "
             f"{token})"
         )
-    error.name, error.token, error.greatest = name, token, greatest
+    error.name = name
+    error.token = token
+    error.greatest = greatest
     raise error
 
 

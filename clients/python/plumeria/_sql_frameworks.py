@@ -159,7 +159,8 @@ class Alchemy(Database):
     @contextlib.contextmanager
     def one_connection(self) -> Iterator[None]:
         """Refuses a second connection, which a session's own `get_bind` can choose."""
-        event, own = importlib.import_module("sqlalchemy.event"), self.core()
+        event = importlib.import_module("sqlalchemy.event")
+        own = self.core()
 
         def check(session: object, transaction: object, connection: object) -> None:
             if connection is not own:

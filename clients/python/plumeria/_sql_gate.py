@@ -78,7 +78,8 @@ class Gate:
             try:
                 yield
             finally:
-                self.is_open, self._owner = False, asyncio.current_task()
+                self.is_open = False
+                self._owner = asyncio.current_task()
             await self._wait_for_others()
         except BaseException as error:
             # A rollback fails or waits while a statement runs.

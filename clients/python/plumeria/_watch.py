@@ -102,7 +102,8 @@ class WatchEvent:
 class _Watching:
     def __init__(self, session: Session, name: str, prefix: bool) -> None:
         self._session = session
-        self._name, self._prefix = name, prefix
+        self._name = name
+        self._prefix = prefix
         self._locks: dict[str, LockState] = {}
         self._start()
 

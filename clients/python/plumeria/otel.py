@@ -90,7 +90,8 @@ class Listener:
     def waiting(self, name: str, kind: str) -> Iterator[object]:
         """Adds a wait span to the caller's trace. A busy lock is not an error."""
         attributes = {"plumeria.name": name, "plumeria.kind": kind}
-        tracer, in_use = self._tracer, None
+        tracer = self._tracer
+        in_use = None
         with tracer.start_as_current_span("plumeria.wait", attributes=attributes) as it:
             try:
                 yield it
@@ -117,7 +118,8 @@ def _counter(
     known = {("lock", "other")}
 
     def observe(_options: object) -> list[metrics.Observation]:
-        default, counts = metrics.get_meter_provider(), dict.fromkeys(known, 0)
+        default = metrics.get_meter_provider()
+        counts = dict.fromkeys(known, 0)
         for delivery in all_deliveries():
             if not isinstance(listener := delivery.listener, Listener):
                 continue

@@ -128,7 +128,8 @@ class fenced:
         return steps.presentations_of(self._locks)
 
     def __enter__(self) -> Any:
-        presentations, conflicts = self._use(), itertools.count(1)
+        presentations = self._use()
+        conflicts = itertools.count(1)
         while True:
             for held in steps.with_grace(presentations):
                 confirmed(held._confirm_step())
@@ -147,7 +148,8 @@ class fenced:
         self._block.__exit__(*error)
 
     async def __aenter__(self) -> Any:
-        presentations, conflicts = self._use(), itertools.count(1)
+        presentations = self._use()
+        conflicts = itertools.count(1)
         while True:
             for held in steps.with_grace(presentations):
                 await confirmed_async(held._confirm_step())
@@ -283,7 +285,8 @@ def sqlalchemy_table(metadata: Any, dialect: Dialect, /) -> Any:
 def _open(connection: Any, dialect: Dialect | None) -> Database:
     if isinstance(connection, Adapter):
         return Adapted(connection)
-    kind, packages = connection.__class__.__name__, packages_of(connection)
+    kind = connection.__class__.__name__
+    packages = packages_of(connection)
     commit = getattr(connection, "commit", None)
     if {"asyncpg", "tortoise"} & {*packages} or inspect.iscoroutinefunction(commit):
         raise TypeError(

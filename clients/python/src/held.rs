@@ -50,8 +50,7 @@ impl Held {
 impl Held {
     #[new]
     fn new() -> Self {
-        let (lock, is_shown, is_strict, allowed, has_warned, acquisition) = Default::default();
-        Held { lock, is_shown, is_strict, allowed, has_warned, acquisition }
+        Held { lock: OnceLock::default(), is_shown: AtomicBool::default(), is_strict: AtomicBool::default(), allowed: AtomicU8::default(), has_warned: AtomicBool::default(), acquisition: Acquisition::default() }
     }
 
     /// Name of the lock.

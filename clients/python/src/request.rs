@@ -77,7 +77,6 @@ impl Request {
         let bits =
             |names| Python::attach(|py| py.import("plumeria._mistakes")?.call_method1("bits_of", (names,))?.extract());
         let allowed = allow.map_or(Ok(0), bits)?;
-        let (has_joined_grace, has_released_section, ticket, transferred) = Default::default();
         Ok(Request {
             client,
             request,
@@ -85,11 +84,11 @@ impl Request {
             timeout_s,
             grace,
             allowed,
-            has_joined_grace,
-            has_released_section,
-            ticket,
+            has_joined_grace: AtomicBool::default(),
+            has_released_section: AtomicBool::default(),
+            ticket: None,
             waits: true,
-            transferred,
+            transferred: Mutex::default(),
         })
     }
 

@@ -42,8 +42,7 @@ pub(crate) struct BreakPoints {
 
 impl BreakPoints {
     pub(crate) fn new(store: Arc<dyn ObjectStore>) -> Self {
-        let (armed, requests, resumed) = Default::default();
-        BreakPoints { store, conditions: Conditions::Atomic, armed, requests, resumed }
+        BreakPoints { store, conditions: Conditions::Atomic, armed: Arc::default(), requests: Arc::default(), resumed: Arc::default() }
     }
 
     pub(crate) fn arm(&self, point: &str) {

@@ -66,8 +66,7 @@ impl RunningCommand {
         match start_helpers() {
             Ok((listener, watchdog)) => {
                 processes.adoption = Some(Adoption { watchdog: watchdog.id(), inherited });
-                let (watched, signalled) = Default::default();
-                Ok(RunningCommand { first, processes, watchdog, listener, watched, signalled })
+                Ok(RunningCommand { first, processes, watchdog, listener, watched: Vec::default(), signalled: Signalled::default() })
             }
             Err(error) => {
                 first.kill().and_then(|()| first.wait()).map_err(failed)?;

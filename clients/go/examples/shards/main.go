@@ -54,7 +54,8 @@ func balance(ctx context.Context, client *plumeria.Client, me *plumeria.Guard) e
 		}
 
 		// Older workers get the remainder, so a newcomer raises no other worker's share.
-		all, share := watch.Lock(workers).Holders, 0
+		all := watch.Lock(workers).Holders
+		share := 0
 		if rank := slices.IndexFunc(all, func(it plumeria.Holder) bool { return it.Value == id }); rank >= 0 {
 			share = (count + len(all) - 1 - rank) / len(all)
 		}

@@ -91,7 +91,8 @@ func (d *driver) configure(arguments []string) plumeria.Config {
 		case key == "grace_ms":
 			d.graceNs.Store(int64(milliseconds(value)))
 		case setting == "listener=record" || setting == "listener=faulty":
-			d.recorder.isFaulty, config.Listener = value == "faulty", &d.recorder
+			d.recorder.isFaulty = value == "faulty"
+			config.Listener = &d.recorder
 		case key == "hook":
 			config.OnRevoke = func(_ context.Context, r *plumeria.Revocation) error { return appendLine(value, r.Name) }
 		default:

@@ -41,7 +41,8 @@ func (d *driver) claim(id, digits string) (string, error) {
 }
 
 func (d *driver) acquireWithTicket(id, name string, timeout time.Duration, ticket string) (string, error) {
-	ctx, acquire := context.Background(), d.client.Acquire
+	ctx := context.Background()
+	acquire := d.client.Acquire
 	if timeout == 0 {
 		acquire = d.client.TryAcquire
 	} else if timeout > 0 {

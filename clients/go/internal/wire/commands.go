@@ -148,7 +148,8 @@ func readOutcome(d *decoder) Outcome {
 	o := Outcome{Kind: OutcomeKind(d.variant("Outcome", uint8(outcomeCount)))}
 	switch o.Kind {
 	case Granted:
-		o.Token, o.OthersWaiting = d.uint(), d.bool()
+		o.Token = d.uint()
+		o.OthersWaiting = d.bool()
 	case Released:
 		if !d.bool() {
 			break
@@ -214,20 +215,26 @@ func readNotice(d *decoder) Notice {
 	n := Notice{Kind: NoticeKind(d.variant("Notice", uint8(noticeCount)))}
 	switch n.Kind {
 	case NoticeRevoke:
-		n.Name, n.Token = d.string(), d.uint()
+		n.Name = d.string()
+		n.Token = d.uint()
 		if n.KeepsShared = d.bool(); n.KeepsShared {
 			readMode(d)
 		}
 	case NoticeGranted:
-		n.Name, n.Acquire, n.Token, n.OthersWaiting = d.string(), d.uint(), d.uint(), d.bool()
+		n.Name = d.string()
+		n.Acquire = d.uint()
+		n.Token = d.uint()
+		n.OthersWaiting = d.bool()
 	case NoticeForced:
-		n.Name, n.Token = d.string(), d.uint()
+		n.Name = d.string()
+		n.Token = d.uint()
 	case NoticeRecover:
 		_, _, _, _, _, _ = d.uint(), d.uint(), d.string(), d.string(), d.string(), d.uint32()
 	case NoticePermitGranted:
 		n.Acquire, n.Token, n.Slot = d.uint(), d.uint(), d.uint32()
 	case NoticePermitForced:
-		n.Name, n.Acquire = d.string(), d.uint()
+		n.Name = d.string()
+		n.Acquire = d.uint()
 	}
 	return n
 }

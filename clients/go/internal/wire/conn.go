@@ -242,7 +242,8 @@ func (c *Conn) read() error {
 		d := &decoder{bytes: frame}
 		id := readEnvelope(d)
 		c.mu.Lock()
-		answered, wasUsed := c.unanswered[id], id != 0 && id <= c.lastID
+		answered := c.unanswered[id]
+		wasUsed := id != 0 && id <= c.lastID
 		delete(c.unanswered, id)
 		c.mu.Unlock()
 		if !wasUsed {

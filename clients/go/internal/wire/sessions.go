@@ -181,9 +181,12 @@ func Renew(session, stamp, floor uint64) Call[Renewed] {
 		if r.Session = d.uint(); d.bool() {
 			r.Refusal = readRefusal(d)
 		} else {
-			r.Stamp, r.Notices, r.HasMore = d.uint(), list(d, readNotice), d.bool()
+			r.Stamp = d.uint()
+			r.Notices = list(d, readNotice)
+			r.HasMore = d.bool()
 		}
-		r.Spread, r.IsCrowded = d.milliseconds(), d.bool()
+		r.Spread = d.milliseconds()
+		r.IsCrowded = d.bool()
 		if d.one(); d.bool() {
 			version := d.uint()
 			r.WaitsVersion = &version
@@ -231,13 +234,17 @@ func GetStatus() Call[Status] {
 		d.uint32()
 		s.IsServing, _ = d.bool(), d.optionalString()
 		if d.bool() {
-			s.View, s.Primary, s.Members = d.uint(), d.uint(), map[uint64]Member{}
+			s.View = d.uint()
+			s.Primary = d.uint()
+			s.Members = map[uint64]Member{}
 			isInSync := map[uint64]bool{}
 			for _, id := range list(d, (*decoder).uint) {
 				isInSync[id] = true
 			}
 			list(d, func(d *decoder) uint64 {
-				id, address, role := d.uint(), d.string(), d.uint32()
+				id := d.uint()
+				address := d.string()
+				role := d.uint32()
 				isVotingReplica := role == rolePrimary || role == roleBackup
 				s.Members[id] = Member{address, role == roleWitness, isVotingReplica && isInSync[id]}
 				return id

@@ -111,11 +111,14 @@ func readEvent(d *decoder) Event {
 	case ChangeWaiting:
 		*party = readWaiter(d)
 	case ChangePublished:
-		party.Session, party.Token, party.Value = d.uint(), d.uint(), d.string()
+		party.Session = d.uint()
+		party.Token = d.uint()
+		party.Value = d.string()
 	case ChangeLeft:
 		party.Session = d.uint()
 	default:
-		party.Session, party.Token = d.uint(), d.uint()
+		party.Session = d.uint()
+		party.Token = d.uint()
 	}
 	return event
 }

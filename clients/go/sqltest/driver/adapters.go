@@ -41,7 +41,8 @@ var levels = map[string]*sql.TxOptions{
 
 // connect also returns the function that disconnects.
 func connect(adapter string) (handle, func()) {
-	address, canPrepare := must(url.Parse(os.Getenv("DATABASE_URL"))), os.Getenv("PGBOUNCER") == ""
+	address := must(url.Parse(os.Getenv("DATABASE_URL")))
+	canPrepare := os.Getenv("PGBOUNCER") == ""
 	dialect, driver, open, source := plumeria.PostgreSQL, "pgx", postgres.Open, address.String()+"?sslmode=disable"
 	switch {
 	case address.Scheme == "mysql":

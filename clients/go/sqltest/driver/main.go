@@ -64,7 +64,8 @@ func main() {
 	disconnect := func() {}
 	for input.Scan() {
 		verb, argument, _ := strings.Cut(input.Text(), " ")
-		answer, err := "ok", error(nil)
+		answer := "ok"
+		err := error(nil)
 		switch verb {
 		case "reset":
 			if current != root {

@@ -26,7 +26,8 @@ func must[T any](value T, err error) T {
 }
 
 func main() {
-	ctx, name := context.Background(), os.Args[2]
+	ctx := context.Background()
+	name := os.Args[2]
 	var reader metric.Reader
 	if os.Args[1] == "otlp" {
 		reader = metric.NewPeriodicReader(must(otlpmetrichttp.New(ctx)))

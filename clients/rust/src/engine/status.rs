@@ -117,8 +117,7 @@ impl Reporter {
         if !is_observed {
             observed.end();
         }
-        let (last, current_uses) = Default::default();
-        Reporter(Arc::new(Reports { listener, last, observed, is_observed, current_uses }))
+        Reporter(Arc::new(Reports { listener, last: Mutex::default(), observed, is_observed, current_uses: CurrentUses::default() }))
     }
 
     #[inline]

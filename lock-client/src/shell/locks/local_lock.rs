@@ -164,7 +164,6 @@ impl LocalLock {
         let cache = Mutex::new(CachedLock::new(name.clone(), lease.term()));
         let (forced, read) = (AtomicU64::new(0), atomic::AtomicU64::new(0));
         let (is_pinned, is_hot) = (AtomicBool::new(false), AtomicBool::new(false));
-        let (unused_guards, first_questions, loan, acquisitions) = Default::default();
         LocalLock {
             name,
             name_hash,
@@ -174,11 +173,11 @@ impl LocalLock {
             is_pinned,
             is_hot,
             read,
-            unused_guards,
-            first_questions,
+            unused_guards: atomic::AtomicU32::default(),
+            first_questions: FirstQuestions::default(),
             wins: Wins::default(),
-            loan,
-            acquisitions,
+            loan: Loan::default(),
+            acquisitions: Acquisitions::default(),
             cache,
         }
     }

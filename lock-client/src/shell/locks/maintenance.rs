@@ -1,7 +1,7 @@
 //! All locks of a session. The clerk passes events to them, and does their periodic work in small parts.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use lock_protocol::{LockName, Mode};
@@ -10,12 +10,13 @@ use crate::core::cache::{CachedLock, Step};
 use crate::core::session_events::CacheLimits;
 use crate::core::shared_session::LockTable;
 use crate::error::AcquireError;
+use crate::shell::drop_wait::DropWait;
 use crate::shell::locks::caching::CachePolicy;
 use crate::shell::locks::local_lock::{LockContext, Reply};
 use crate::shell::locks::refusals::Refusals;
 use crate::shell::locks::table::Table;
 use crate::shell::shared::Shared;
-use crate::shell::sync::Mutex;
+use crate::shell::sync::{Mutex, Notify};
 use crate::shell::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 /// After this many locks, the clerk looks at the lease before it settles others.
@@ -53,32 +54,30 @@ pub(crate) struct Locks {
 
 impl Locks {
     pub(crate) fn new(shared: &Arc<Shared>, limits: CacheLimits, has_recovery_hook: bool) -> Self {
-        let (sets, revoked, stepped, revoke_hook, drop_wait) = Default::default();
         let (own, policy) = (Arc::clone(shared), CachePolicy::new(limits.caching));
         let context = Arc::new(LockContext {
             shared: own,
             policy,
-            sets,
-            revoked,
-            stepped,
-            revoke_hook,
+            sets: Mutex::default(),
+            revoked: Mutex::default(),
+            stepped: Notify::default(),
+            revoke_hook: OnceLock::default(),
             has_recovery_hook,
-            drop_wait,
+            drop_wait: DropWait::default(),
         });
         let table = Table::new(Arc::clone(&shared.lease), Arc::downgrade(&context));
-        let (waiters, next_set, successful_tries, is_sweeping, is_near_lock_limit) = Default::default();
         let (shared, next_shard) = (Arc::clone(shared), AtomicUsize::new(usize::MAX));
         Locks {
             shared,
             context,
             table,
-            waiters,
-            next_set,
-            successful_tries,
+            waiters: AtomicUsize::default(),
+            next_set: AtomicU64::default(),
+            successful_tries: AtomicU64::default(),
             refusals: Mutex::default(),
             limits,
-            is_sweeping,
-            is_near_lock_limit,
+            is_sweeping: AtomicBool::default(),
+            is_near_lock_limit: AtomicBool::default(),
             next_shard,
         }
     }

@@ -54,8 +54,7 @@ impl PermitEvents for PermitTable {
 
 impl PermitTable {
     pub(crate) fn new(shared: &Arc<Shared>) -> Arc<Self> {
-        let (core, changed) = Default::default();
-        Arc::new(PermitTable { shared: Arc::clone(shared), core, changed })
+        Arc::new(PermitTable { shared: Arc::clone(shared), core: Mutex::default(), changed: Notify::default() })
     }
 
     /// The lease is in force again, a guarantee has ended, or the session ends.

@@ -50,8 +50,7 @@ enum Guard {
 impl Held {
     fn new(item: Item, kind: &GrantKind, hold: Hold, link: &SessionLink) -> Self {
         let (kind, reports) = (Mutex::new(kind.clone()), link.reports.clone());
-        let (unused, reporting) = Default::default();
-        Held(Arc::new(Granted { item, kind, guard: Guard::Held(hold), unused, reports, reporting }))
+        Held(Arc::new(Granted { item, kind, guard: Guard::Held(hold), unused: OnceLock::default(), reports, reporting: Arc::default() }))
     }
 
     /// The caller has stopped using the lock. A task may keep the guard a little longer, and a try that follows the

@@ -78,17 +78,16 @@ struct Entry {
 impl Pending {
     /// The numbers of the extents follow `last_extent`.
     pub(super) fn new(mount: MountId, last_extent: u64) -> Self {
-        let (entries, to_store, abandoned) = Default::default();
         let (record_bytes, extent_bytes) = (0, 0);
         Pending {
             mount,
-            entries,
+            entries: VecDeque::default(),
             sent: 0,
             confirmed: 0,
             last: 0,
             last_extent,
-            to_store,
-            abandoned,
+            to_store: VecDeque::default(),
+            abandoned: HashMap::default(),
             record_bytes,
             extent_bytes,
         }

@@ -161,8 +161,7 @@ impl Head {
 
 impl Store {
     pub(crate) fn new(disk: Box<dyn Disk>) -> Self {
-        let (head, image, progress) = Default::default();
-        Store { head, image, snapshot: None, disk, progress, inherited_op: 0, bootstrap: Default::default() }
+        Store { head: Head::default(), image: Image::default(), snapshot: None, disk, progress: Progress::default(), inherited_op: 0, bootstrap: Default::default() }
     }
 
     /// The last op when this member began to serve as the primary, and the last op now.

@@ -81,10 +81,9 @@ impl Held {
         };
         let cluster = guard.cluster();
         let receipt = guard.lock().and_then(Receipt::take);
-        let (is_section, work, running, is_read_late, releasing, calls, expiry, record) = Default::default();
         let guard = Ok(Arc::new(guard));
         let state =
-            State { guard, sections, is_section, work, running, receipt, is_read_late, releasing, calls, expiry, record };
+            State { guard, sections, is_section: false, work: Work::default(), running: None, receipt, is_read_late: false, releasing: Releasing::default(), calls: Vec::default(), expiry: None, record: None };
         let state = ProcessLocal::new(Arc::new(Mutex::new(state)));
         Held {
             name,

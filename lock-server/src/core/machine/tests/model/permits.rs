@@ -154,8 +154,7 @@ impl Model {
             _ => {}
         }
         if !only_check {
-            let (client, host) = Default::default();
-            let mark = Mark { name: name.clone(), period, started_ms, session, client, host, pid: 0, token };
+            let mark = Mark { name: name.clone(), period, started_ms, session, client: String::default(), host: String::default(), pid: 0, token };
             self.marks.insert(name.clone(), (mark, number));
         }
         Marked::Yours
