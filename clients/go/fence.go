@@ -116,7 +116,9 @@ func (h *hold) presentations() ([]fenceRow, error) {
 
 // passFences raises the row of each presentation. It returns an error if a conflicting holder with a greater token has
 // passed, or if the hold is invalid afterwards. The tag is the id of the transaction in PostgreSQL.
-func (h *hold) passFences(ctx context.Context, tx Transaction, dialect Dialect, presentations []fenceRow) (tag string, err error) {
+func (h *hold) passFences(
+	ctx context.Context, tx Transaction, dialect Dialect, presentations []fenceRow,
+) (tag string, err error) {
 	if dialect == PostgreSQL {
 		tag, err = h.passInPostgreSQL(ctx, tx, presentations)
 	} else {
@@ -139,7 +141,8 @@ func (h *hold) passInPostgreSQL(ctx context.Context, tx Transaction, presentatio
 		return "", err
 	}
 	for i, row := range rows {
-		if err := h.judge(presentations[i], fenceRow{name: row.Name, seen: row.Seen, written: row.Written}); err != nil {
+		stored := fenceRow{name: row.Name, seen: row.Seen, written: row.Written}
+		if err := h.judge(presentations[i], stored); err != nil {
 			return "", err
 		}
 	}
@@ -278,7 +281,8 @@ func raiseMySQLRow(ctx context.Context, tx Transaction, presentation fenceRow) (
 		return stored, &Error{Name: presentation.name, Kind: ErrUnsafeTransaction,
 			Reason: "plumeria_fences must use InnoDB, because other engines do not keep its row locked"}
 	}
-	rows, err := tx.Exec(ctx, mysqlRaise, presentation.seen, presentation.written, presentation.name, presentation.slot, uses)
+	rows, err := tx.Exec(ctx, mysqlRaise,
+		presentation.seen, presentation.written, presentation.name, presentation.slot, uses)
 	if err == nil && rows != 1 {
 		err = oldSnapshot
 	}

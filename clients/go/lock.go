@@ -282,7 +282,7 @@ func (l *lock) yield(wanted demand) {
 	if g.demand == demandNothing {
 		g.lastWaiter = s.waiters
 		g.startsLeft = yieldStartsMax
-		g.startsUntil = s.now.mono+yieldTime
+		g.startsUntil = s.now.mono + yieldTime
 	}
 	if wanted >= g.demand {
 		g.demand = wanted

@@ -33,7 +33,7 @@ func (c *Client) warnOfLongWait(kind UseKind, names []string) {
 	}
 	makeRoom(waits.logged, longWaitNamesMax)
 	waits.logged[name] = struct{}{}
-	waits.quietUntil = now+longWaitInterval
+	waits.quietUntil = now + longWaitInterval
 	c.warn("plumeria: '%s': still waiting after %s; %s", name, readable(longWait), cause)
 }
 

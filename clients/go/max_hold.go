@@ -27,7 +27,7 @@ func (o options) checkMaxHold() error {
 func (h *hold) limit(maxHold time.Duration) {
 	s := h.session
 	maxHold = min(maxHold, maxHoldMax)
-	h.expires = s.now.mono+maxHold
+	h.expires = s.now.mono + maxHold
 	h.maxHold = maxHold
 	h.expiry = s.after(maxHold, func() {
 		h.checkMaxHold()

@@ -15,7 +15,9 @@ const shortConnectTimeout = 300 * time.Millisecond
 func TestC6ACallWithoutASessionSearchesAsLongAsItsUserSaid(t *testing.T) {
 	c, name, ctx, endless := commonCluster(t), t.Name(), limited(t), context.Background()
 	var n network
-	config := Config{Endpoints: c.endpoints, Dial: n.dial, ConnectTimeout: shortConnectTimeout, mayOutlastConnectTimeout: true}
+	config := Config{
+		Endpoints: c.endpoints, Dial: n.dial, ConnectTimeout: shortConnectTimeout, mayOutlastConnectTimeout: true,
+	}
 	client := c.connect(t, config)
 	ticket := must(must(client.Acquire(ctx, name+"/claim"))(t).Transfer(time.Hour))(t)
 	check(t, client.loseSession(ctx))

@@ -95,7 +95,7 @@ type lineage struct {
 	mu sync.Mutex
 	// Stale critical sections by the name of each of their locks (C11).
 	staleSections map[string][]*hold
-	tries      pendingTries
+	tries         pendingTries
 	// Greatest token or session id so far. The cluster takes both from one counter.
 	greatestToken uint64
 	longWaits     longWaits

@@ -167,7 +167,7 @@ func (s *session) staleSectionBefore(wanted []wantedLock, g *gate) (blocker *hol
 func (s *session) awaitStaleSection(ctx context.Context, h *hold, name string, o options, g *gate) error {
 	if !g.isMet {
 		g.isMet = true
-		g.givesUp = s.now.mono+s.lease.length
+		g.givesUp = s.now.mono + s.lease.length
 		s.client.warn("plumeria: %q is %s; make it stop when the lock is lost", name, staleSectionReason)
 	}
 	if o.isTry {

@@ -49,7 +49,7 @@ func (s *session) rest() time.Duration {
 		return 0
 	}
 	now := s.now.mono
-	rest := s.lease.length/5
+	rest := s.lease.length / 5
 	if oldest := s.cache.explicit.Front(); oldest != nil {
 		rest = min(rest, s.config.CacheIdle-(now-oldest.Value.(*lock).lastUsed))
 	}

@@ -20,7 +20,7 @@ type wait struct {
 	inUse chan struct{}
 	// How long a try then waits for the holder.
 	holderWait time.Duration
-	isOver   bool
+	isOver     bool
 	// The result: one of the two is set when the wait is over.
 	hold *hold
 	err  error
@@ -110,7 +110,7 @@ func endedInUse(name string, ended error, reason string) error {
 func (s *session) block(ctx context.Context, w *wait, deadline time.Duration) error {
 	began := s.now.mono
 	inUse := w.inUse
-	limit := deadline-s.now.mono
+	limit := deadline - s.now.mono
 	roundTripMax := s.timeout(time.Second)
 	s.mu.Unlock()
 	defer s.enter()

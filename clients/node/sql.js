@@ -55,7 +55,9 @@ const fenced = async (db, held, work, options = {}) => {
       if (confirm) await confirm();
     }
     try {
-      return await transact(db, options, (session) => fencedSteps(session, presentations, work, () => (hasBegun = true)));
+      return await transact(db, options, (session) =>
+        fencedSteps(session, presentations, work, () => (hasBegun = true)),
+      );
     } catch (error) {
       if (hasBegun) throw error;
       if (error instanceof Error && (hasCode(error, NO_TABLE) || error.message.includes('no such table'))) {
@@ -87,7 +89,11 @@ function* fencedSteps(session, presentations, work, onBegin) {
   if (presentations.some(checkLock)) throw new Suspended();
   yield* setTag(session);
   onBegin();
-  return yield* examined(session, presentations.map(({ held }) => held), (check) => checked(session, tag, () => session.call(work), check));
+  return yield* examined(
+    session,
+    presentations.map(({ held }) => held),
+    (check) => checked(session, tag, () => session.call(work), check),
+  );
 }
 
 /**
@@ -301,9 +307,13 @@ function rowsOf(result) {
  * @param {any} row
  */
 function judge(presentation, row) {
-  if (String(row?.name instanceof Uint8Array ? Buffer.from(row.name) : row?.name) !== presentation.name) throw unsafe('wrongTable');
+  if (String(row?.name instanceof Uint8Array ? Buffer.from(row.name) : row?.name) !== presentation.name) {
+    throw unsafe('wrongTable');
+  }
   const greatest = BigInt(presentation.written ? row.seen : row.written);
-  if (greatest > presentation.token && !Reflect.get(presentation.held, PASSES_EACH_FENCE)) refuse(presentation, greatest);
+  if (greatest > presentation.token && !Reflect.get(presentation.held, PASSES_EACH_FENCE)) {
+    refuse(presentation, greatest);
+  }
 }
 
 /**
@@ -317,13 +327,13 @@ function refuse(presentation, greatest) {
   checkLock(presentation);
   if (PASSES_EACH_FENCE in presentation.held) {
     throw new TokenRegressedError(
-      `'${presentation.name}': the fence has token ${greatest} from an earlier transaction, but this fake lock has token ` +
-        `${presentation.token}; create the fake lock without a token, or with a higher one`,
+      `'${presentation.name}': the fence has token ${greatest} from an earlier transaction, but this fake lock has ` +
+        `token ${presentation.token}; create the fake lock without a token, or with a higher one`,
     );
   }
   throw new TokenRegressedError(
-    `'${presentation.name}': the database has already seen token ${greatest}, but this lock is valid and has the lower ` +
-      `token ${presentation.token}. If the lock cluster has lost its data, restore it with ` +
+    `'${presentation.name}': the database has already seen token ${greatest}, but this lock is valid and has the ` +
+      `lower token ${presentation.token}. If the lock cluster has lost its data, restore it with ` +
       "'lock-server restore --token-floor N', where N is the highest value of plumeria_fences.seen. Otherwise, " +
       "check whether two clusters share that table, or someone has just run 'lockctl force-release --now'",
   );

@@ -10,8 +10,8 @@ use futures::future::{Either, select};
 
 use crate::core::cache::CachedLock;
 use crate::shell::background::Background;
-pub use crate::shell::locks::sections::{BlockedLock, LockId, Pass, RunningSection};
 pub use crate::shell::locks::receipt::Receipt;
+pub use crate::shell::locks::sections::{BlockedLock, LockId, Pass, RunningSection};
 use crate::shell::validity;
 use crate::{FencingToken, LockClient, LockGuard, OnceError, Run, Ticket, TransferError};
 

@@ -201,12 +201,16 @@ class Client {
     const isPlain = maxHold === undefined && !outageGrace && ticket === undefined;
     const token = isPlain ? client.acquireCached(key, name, isShared, cache, purpose) : null;
     try {
-      if (token === null && purpose === SECTION && client.hasStaleSection(name)) purpose = await this.#purposeBeside([name]);
+      if (token === null && purpose === SECTION && client.hasStaleSection(name)) {
+        purpose = await this.#purposeBeside([name]);
+      }
       const grant = token !== null
         ? { key, token, name, mode }
         : (await waiting(client, name, 'lock', () =>
           waitForGrant((ms) => client.acquire([[name, isShared]], ms, cache, maxHold, outageGrace, purpose, ticket), options)))?.[0];
-      const lock = grant ? Held.allow(new Lock(client, grant, this.#acquisitions.count(grant, cache)), options.allow) : null;
+      const lock = grant
+        ? Held.allow(new Lock(client, grant, this.#acquisitions.count(grant, cache)), options.allow)
+        : null;
       if (grant && lock && purpose === GUARD) this.#acquisitions.expectRelease(lock, grant);
       if (++this.#requests % REQUESTS_PER_TURN === 0) await nextTurn();
       return lock;
@@ -277,7 +281,10 @@ class Client {
     const purpose = lost.length > 0 ? await this.#purposeBeside(lost) : SECTION;
     const grants = await waiting(this.#client, all[0]?.[0], 'lock', () =>
       waitForGrant((ms) => this.#client.acquire(all, ms, cache, maxHold, outageGrace, purpose), options));
-    const locks = grants?.map((grant) => Held.allow(new Lock(this.#client, grant, this.#acquisitions.count(grant, cache)), options.allow)) ?? [];
+    const locks =
+      grants?.map((grant) =>
+        Held.allow(new Lock(this.#client, grant, this.#acquisitions.count(grant, cache)), options.allow),
+      ) ?? [];
     return await this.#callbacks.run(locks, signal, () => callback(grants && new Map(locks.map((lock) => [lock.name, lock]))));
   }
 

@@ -7,9 +7,9 @@ from plumeria._mistakes import NO_TABLE, UnsafeTransaction, report_transaction
 from plumeria._native import Revocation
 from plumeria._sql_fence import (
     ENDED,
-    Presentation,
     Dialect,
     Passage,
+    Presentation,
     Steps,
     explaining_abort,
     has_tag,
@@ -27,7 +27,9 @@ _UNUSED = (
 _numbers = itertools.count(1)
 
 
-def before_block(dialect: Dialect, presentations: list[Presentation]) -> Steps[int | None]:
+def before_block(
+    dialect: Dialect, presentations: list[Presentation]
+) -> Steps[int | None]:
     """Returns the activity after a block that does nothing, if this one is examined."""
     if dialect == "sqlite" or any(map(_allows_it, presentations)):
         return None
@@ -43,7 +45,10 @@ def before_block(dialect: Dialect, presentations: list[Presentation]) -> Steps[i
 
 
 def after_block(
-    dialect: Dialect, passage: Passage, presentations: list[Presentation], idle: int | None
+    dialect: Dialect,
+    passage: Passage,
+    presentations: list[Presentation],
+    idle: int | None,
 ) -> Steps[None]:
     """Raises if the block has ended the transaction, and reports if it did nothing.
 
@@ -65,7 +70,9 @@ def after_block(
     if activity is None:
         activity = yield from _mysql_activity()
     if int(activity) == idle:
-        report_transaction(NO_TABLE, _UNUSED, presentations[0].name, _is_strict(presentations))
+        report_transaction(
+            NO_TABLE, _UNUSED, presentations[0].name, _is_strict(presentations)
+        )
 
 
 def _allows_it(presentation: Presentation) -> bool:
@@ -75,7 +82,7 @@ def _allows_it(presentation: Presentation) -> bool:
 
 
 def _is_strict(presentations: list[Presentation]) -> bool:
-    return any(getattr(presentation.held, "_is_strict", False) for presentation in presentations)
+    return any(getattr(it.held, "_is_strict", False) for it in presentations)
 
 
 def _mysql_activity() -> Steps[int]:

@@ -130,7 +130,7 @@ class Passage(NamedTuple):
 
 def presentations_of(locks: Iterable[Held | Revocation]) -> list[Presentation]:
     """Refuses lost locks. The order of the rows avoids deadlocks in the database."""
-    return sorted(map(_presentation, locks), key=lambda presentation: (presentation.name, presentation.slot))
+    return sorted(map(_presentation, locks), key=lambda it: (it.name, it.slot))
 
 
 def _presentation(held: Held | Revocation) -> Presentation:
@@ -185,7 +185,7 @@ def _lost(held: Held | Revocation, reason: str) -> LockLost:
 
 
 def present(dialect: Dialect, presentations: list[Presentation]) -> Steps[Passage]:
-    """Locks and raises the rows. Raises unless all presentations pass and are still valid."""
+    """Locks and raises the rows. Raises unless all locks pass and are still valid."""
     try:
         if dialect == "mysql":
             passage = yield from _present_in_mysql(presentations)
@@ -239,7 +239,8 @@ def _batches(presentations: list[Presentation]) -> Iterator[list[Presentation]]:
     """Splits the sorted presentations so that no statement changes a row twice."""
     batch = presentations[:1]
     for presentation in presentations[1:]:
-        shares_row = (presentation.name, presentation.slot) == (batch[-1].name, batch[-1].slot)
+        last = batch[-1]
+        shares_row = (presentation.name, presentation.slot) == (last.name, last.slot)
         if shares_row or len(batch) == _BATCH_MAX:
             yield batch
             batch = []
@@ -271,7 +272,7 @@ def _present_in_mysql(presentations: list[Presentation]) -> Steps[Passage]:
     fenced transactions exactly if it shows the same `uses` as the newest row.
     """
     # Bytes do not depend on the character set of the connection.
-    rows = [(presentation, presentation.values() | {"name": presentation.name.encode()}) for presentation in presentations]
+    rows = [(it, it.values() | {"name": it.name.encode()}) for it in presentations]
     # The first SELECT takes the snapshot, so all rows must be locked before it.
     for _, values in rows:
         yield sql.MYSQL_LOCK, values
@@ -283,7 +284,9 @@ def _present_in_mysql(presentations: list[Presentation]) -> Steps[Passage]:
             newest = yield f"{sql.MYSQL_READ} FOR UPDATE", values
             _own_row(newest.rows, presentation)
             raise UnsafeTransaction(_OLD_SNAPSHOT)
-        _, seen, written, uses, autocommit, is_innodb = _own_row(found.rows, presentation)
+        _, seen, written, uses, autocommit, is_innodb = _own_row(
+            found.rows, presentation
+        )
         if not is_innodb:
             raise UnsafeTransaction(_WRONG_TABLE)
         _judge(presentation, seen, written)
@@ -293,9 +296,12 @@ def _present_in_mysql(presentations: list[Presentation]) -> Steps[Passage]:
     return Passage(autocommit=bool(autocommit))
 
 
-def _own_row(rows: list[tuple[Any, ...]], presentation: Presentation) -> tuple[Any, ...]:
+def _own_row(
+    rows: list[tuple[Any, ...]], presentation: Presentation
+) -> tuple[Any, ...]:
     """The only row. Its first column must be the name, or two locks share a fence."""
-    if [row[0] for row in rows] not in ([presentation.name], [presentation.name.encode()]):
+    name = presentation.name
+    if [row[0] for row in rows] not in ([name], [name.encode()]):
         raise UnsafeTransaction(_WRONG_TABLE)
     return rows[0]
 

@@ -11,8 +11,8 @@ from plumeria._sql_drivers import END_IT_FIRST, Database, dialect_of
 from plumeria._sql_fence import (
     ENCLOSED,
     ENDED,
-    Presentation,
     Passage,
+    Presentation,
     Result,
     Steps,
     UnsafeTransaction,

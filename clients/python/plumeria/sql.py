@@ -184,7 +184,9 @@ def _begins_again(error: Exception, conflicts: Iterator[int]) -> bool:
 
 
 @contextlib.contextmanager
-def _block(connection: object, presentations: list[steps.Presentation]) -> Iterator[Any]:
+def _block(
+    connection: object, presentations: list[steps.Presentation]
+) -> Iterator[Any]:
     """One attempt: begins, passes the fence, runs the program's block, and commits."""
     database = _open(connection, None)
     with database.transaction():
@@ -193,10 +195,14 @@ def _block(connection: object, presentations: list[steps.Presentation]) -> Itera
         idle = None
         # PostgreSQL counts a table only once, and the test may have used it.
         if not (database.is_in_test and database.dialect == "postgresql"):
-            idle = database.perform(activity.before_block(database.dialect, presentations))
+            idle = database.perform(
+                activity.before_block(database.dialect, presentations)
+            )
         yield database.handle
         database.after_block()
-        database.perform(activity.after_block(database.dialect, passage, presentations, idle))
+        database.perform(
+            activity.after_block(database.dialect, passage, presentations, idle)
+        )
 
 
 @contextlib.asynccontextmanager
@@ -230,7 +236,9 @@ async def _async_block(
         # The gate is closed, but must still admit the fence's own last statements.
         gate.checker = asyncio.current_task()
         try:
-            await database.perform(activity.after_block(dialect, passage, presentations, idle))
+            await database.perform(
+                activity.after_block(dialect, passage, presentations, idle)
+            )
         finally:
             gate.checker = None
 

@@ -69,7 +69,8 @@ impl Ending {
         let confirm = |hold: &Hold| {
             let is_same_acquisition = |other: &&Hold| other.held.is(&hold.held);
             // The work of a reentrant lock ends only with its last hold.
-            let is_last = self.request.get().holds().of(hold.lock().name()).iter().filter(is_same_acquisition).count() == 1;
+            let is_last =
+                self.request.get().holds().of(hold.lock().name()).iter().filter(is_same_acquisition).count() == 1;
             if is_last { hold.lock().confirm_end().boxed() } else { hold.lock().confirm_step().boxed() }
         };
         begin_all(self.request.bind(py), self.holds.iter().map(confirm).collect())

@@ -50,7 +50,14 @@ impl Held {
 impl Held {
     #[new]
     fn new() -> Self {
-        Held { lock: OnceLock::default(), is_shown: AtomicBool::default(), is_strict: AtomicBool::default(), allowed: AtomicU8::default(), has_warned: AtomicBool::default(), acquisition: Acquisition::default() }
+        Held {
+            lock: OnceLock::default(),
+            is_shown: AtomicBool::default(),
+            is_strict: AtomicBool::default(),
+            allowed: AtomicU8::default(),
+            has_warned: AtomicBool::default(),
+            acquisition: Acquisition::default(),
+        }
     }
 
     /// Name of the lock.

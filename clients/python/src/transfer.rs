@@ -50,7 +50,8 @@ fn has_reentrant_hold(clients: &[Py<Client>], name: &LockName, held: &Bound<'_, 
 fn remove_manual_hold(clients: &[Py<Client>], name: &LockName, held: &Bound<'_, Held>) -> Option<Hold> {
     for client in clients {
         let mut holds = client.get().holds.lock();
-        let removed = holds.remove(name, |all| all.iter().position(|hold| hold.held.is(held) && hold.section.is_none()));
+        let removed =
+            holds.remove(name, |all| all.iter().position(|hold| hold.held.is(held) && hold.section.is_none()));
         if removed.is_some() {
             return removed;
         }

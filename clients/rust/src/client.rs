@@ -187,7 +187,9 @@ impl Client {
         let (plan, sessions) = (request.plan(), self.sessions()?);
         let guards: R::Guard<Async> = match self.cached(&plan).and_then(|guard| guard.for_section(sessions)) {
             Some(guard) => Guards::of_one(guard),
-            None => Guards::of_all(Box::pin(self.acquire(plan, Purpose::Section, Wait::of(plan.options.timeout))).await?),
+            None => {
+                Guards::of_all(Box::pin(self.acquire(plan, Purpose::Section, Wait::of(plan.options.timeout))).await?)
+            }
         };
         // In this order, a cancelled critical section ends after its guards.
         let (_running, guards) = (sessions.enter_section()?, guards);

@@ -366,9 +366,10 @@ mod tests {
     /// Returns the id of the member that answers at a name.
     async fn answering(hosts: &LookUps, role: Role) -> Result<u64, DialError> {
         let hello = Hello { role, cluster: 0, sender: 0, secret: 0 };
-        let dialled = Dial { tls: None, hello: &hello, first_frames: &Vec::new, timeout: TIMEOUT, handshake_limit: None }
-            .host(hosts, NAME)
-            .await;
+        let dialled =
+            Dial { tls: None, hello: &hello, first_frames: &Vec::new, timeout: TIMEOUT, handshake_limit: None }
+                .host(hosts, NAME)
+                .await;
         dialled.map(|(_, _, member)| member)
     }
 
@@ -407,8 +408,13 @@ mod tests {
         let (slow, mute) = (bind().await, bind().await);
         let hosts = resolving_to(&[&slow, &mute].map(|listener| listener.address().expect("it has one")));
         let hello = Hello::wanting(0, []);
-        let dial =
-            Dial { tls: None, hello: &hello, first_frames: &Vec::new, timeout: TIMEOUT, handshake_limit: Some(100 * TIMEOUT) };
+        let dial = Dial {
+            tls: None,
+            hello: &hello,
+            first_frames: &Vec::new,
+            timeout: TIMEOUT,
+            handshake_limit: Some(100 * TIMEOUT),
+        };
         let members = async {
             let _unanswered = mute.accept().await.expect("the second dial");
             welcome_all(slow, 1).await;

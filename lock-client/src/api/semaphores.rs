@@ -14,7 +14,7 @@ use crate::shell::connection::calls::QUERY_TIMEOUT;
 use crate::shell::connection::cluster::ClusterIdentity;
 use crate::shell::locks::acquire::{timed, timeout_reason};
 use crate::shell::permits::held::{Asked, HeldPermit, acquire_permit};
-use crate::shell::validity::{Loss, GuardState};
+use crate::shell::validity::{GuardState, Loss};
 
 /// Why a permit was not acquired.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -2,7 +2,7 @@
 //!
 //! A guard belongs to a *lease term* and is invalid when that term ends, see `shell/lease.rs`. When
 //! the lease runs out, its term ends, and no user gets a new guard. A lock learns this at its next
-//! acquisition. When the lease is renewed, the client first extends the deadline, and then lets the locks
+//! use. When the lease is renewed, the client first extends the deadline, and then lets the locks
 //! serve their users.
 
 use lock_protocol::{NOTICES_MAX, Notice, Outcome, Renewed, Request};

@@ -42,7 +42,13 @@ pub(crate) struct BreakPoints {
 
 impl BreakPoints {
     pub(crate) fn new(store: Arc<dyn ObjectStore>) -> Self {
-        BreakPoints { store, conditions: Conditions::Atomic, armed: Arc::default(), requests: Arc::default(), resumed: Arc::default() }
+        BreakPoints {
+            store,
+            conditions: Conditions::Atomic,
+            armed: Arc::default(),
+            requests: Arc::default(),
+            resumed: Arc::default(),
+        }
     }
 
     pub(crate) fn arm(&self, point: &str) {

@@ -340,7 +340,9 @@ impl Application for LockApplication {
         self.outlets.retryer.give_all(grants, RetryerEvent::Granted);
         self.outlets.revoker.give_all(notices, RevokerEvent::Notices);
         self.outlets.revoker.give_all(revokes, RevokerEvent::Revokes);
-        self.outlets.revoker.give_all(widely_held.into_iter().map(|(name, _)| name).collect(), RevokerEvent::WidelyHeld);
+        self.outlets
+            .revoker
+            .give_all(widely_held.into_iter().map(|(name, _)| name).collect(), RevokerEvent::WidelyHeld);
         if has_lost {
             self.outlets.revoker.lose();
         }

@@ -66,7 +66,14 @@ impl RunningCommand {
         match start_helpers() {
             Ok((listener, watchdog)) => {
                 processes.adoption = Some(Adoption { watchdog: watchdog.id(), inherited });
-                Ok(RunningCommand { first, processes, watchdog, listener, watched: Vec::default(), signalled: Signalled::default() })
+                Ok(RunningCommand {
+                    first,
+                    processes,
+                    watchdog,
+                    listener,
+                    watched: Vec::default(),
+                    signalled: Signalled::default(),
+                })
             }
             Err(error) => {
                 first.kill().and_then(|()| first.wait()).map_err(failed)?;

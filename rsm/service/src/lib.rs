@@ -76,7 +76,7 @@ pub use crate::options::table::{Setting, SettingsSource, SettingsTable, path};
 pub use crate::output::{EXIT_FAULT, EXIT_USAGE, say};
 pub use crate::ports::{endpoints, free_ports};
 pub use crate::private_files::make_new_files_private;
-pub use crate::private_files::{create_private_file, create_private_directory};
+pub use crate::private_files::{create_private_directory, create_private_file};
 pub use crate::processes::{Processes, own_directory, shell};
 pub use crate::program::Program;
 pub use crate::signals::StopSignals;

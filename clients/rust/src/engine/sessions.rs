@@ -9,11 +9,11 @@ use lock_client::{AcquireError, CloseError, LockClient, SessionState};
 use tokio::sync::{Semaphore, watch};
 use wire::readable;
 
-use super::sections::{Section, Sections};
 use super::holder::LOOKUPS_MAX;
-use super::stale_sections::FormerLocks;
 use super::observation::LongWaits;
+use super::sections::{Section, Sections};
 use super::session::Session;
+use super::stale_sections::FormerLocks;
 use super::status::Reporter;
 use super::timer::Timer;
 use super::{CurrentUses, Error, EventKind, Listener, Mutex, Queue, Settings, State};

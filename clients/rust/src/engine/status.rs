@@ -117,7 +117,13 @@ impl Reporter {
         if !is_observed {
             observed.end();
         }
-        Reporter(Arc::new(Reports { listener, last: Mutex::default(), observed, is_observed, current_uses: CurrentUses::default() }))
+        Reporter(Arc::new(Reports {
+            listener,
+            last: Mutex::default(),
+            observed,
+            is_observed,
+            current_uses: CurrentUses::default(),
+        }))
     }
 
     #[inline]

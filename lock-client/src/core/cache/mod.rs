@@ -54,22 +54,22 @@
 //!   any case, so that each hand-over of a busy lock is useful. The release asks for the lock again
 //!   for the remaining waiters.
 
+pub(crate) mod acquisitions;
 mod answers;
-mod sections;
 mod cached_acquisition;
 mod closing;
 mod effect;
 mod forced;
 mod give_back;
+mod guarantee;
 mod mode_change;
 mod notices;
-mod guarantee;
 mod questions;
 pub(crate) mod reuse;
+mod sections;
 mod sets;
 mod suspension;
 mod transfer;
-pub(crate) mod acquisitions;
 mod waiter;
 
 use std::collections::VecDeque;
@@ -78,13 +78,13 @@ use lock_protocol::{Command, FencingToken, LockName, Mode, RequestNumber};
 
 use crate::core::grace::Grace;
 use crate::core::queued::QueuedAcquires;
+use acquisitions::Acquisitions;
 pub use effect::GuardKey;
 pub(crate) use effect::{AcquireRefusal, Effect, Step, Upgrade, WaiterId};
 use guarantee::StaleUsers;
 use reuse::Reuse;
 pub(crate) use sets::SetId;
 use transfer::Claim;
-use acquisitions::Acquisitions;
 use waiter::{LocalWaiter, Upgrader, Want};
 
 /// Most local users that a lock serves while other sessions wait for it. A greater number would

@@ -146,7 +146,8 @@ impl Cluster {
         let sent = OnceLock::new();
         let frames =
             || early_open.as_deref().map_or_else(Vec::new, |open| Line::first_frame(context(), sent.get_or_init(open)));
-        let dialled = wire::dial_with_handshake_limit(tls, endpoint, &Hello::wanting(0, wanted), &frames, timeout, limit).await;
+        let dialled =
+            wire::dial_with_handshake_limit(tls, endpoint, &Hello::wanting(0, wanted), &frames, timeout, limit).await;
         // If the lease runs out later, its report names this failure as a possible cause.
         if let Err(error) = &dialled
             && Cause::from(error) == Cause::TlsMismatch

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use lock_protocol::{FencingToken, LockName};
 
 use crate::core::cache::CachedLock;
-use crate::core::cache::reuse::{Caching, Score};
 use crate::core::cache::acquisitions::CacheMode;
+use crate::core::cache::reuse::{Caching, Score};
 use crate::core::heat::Heat;
 use crate::shell::sync::Mutex;
 

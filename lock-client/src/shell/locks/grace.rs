@@ -6,7 +6,7 @@ use crate::core::cache::GuardKey;
 use crate::core::grace::Grace;
 use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::local_lock::LocalLock;
-use crate::shell::validity::{Loss, GuardState};
+use crate::shell::validity::{GuardState, Loss};
 
 impl LockGuard {
     /// Lets the guard survive an outage that ends less than `grace` after the lease runs out. The grace period is

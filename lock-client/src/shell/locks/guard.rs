@@ -19,7 +19,7 @@ use crate::shell::connection::line::Service;
 use crate::shell::locks::local_lock::{LocalLock, Reply};
 use crate::shell::shared::Shared;
 use crate::shell::sync::atomic::Ordering;
-use crate::shell::validity::{Loss, GuardState, Validity};
+use crate::shell::validity::{GuardState, Loss, Validity};
 
 /// Holds a lock until the guard is dropped or lost.
 ///

@@ -16,8 +16,8 @@ use crate::shell::locks::local_lock::{LockContext, Reply};
 use crate::shell::locks::refusals::Refusals;
 use crate::shell::locks::table::Table;
 use crate::shell::shared::Shared;
-use crate::shell::sync::{Mutex, Notify};
 use crate::shell::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use crate::shell::sync::{Mutex, Notify};
 
 /// After this many locks, the clerk looks at the lease before it settles others.
 const SETTLED_AT_ONCE: usize = 4096;

@@ -6,7 +6,7 @@
 //! [`maintenance`] is the clerk's periodic work.
 
 pub(crate) mod acquire;
-pub(crate) mod sections;
+mod acquisitions;
 pub(crate) mod caching;
 mod first_question;
 mod grace;
@@ -17,10 +17,10 @@ pub(crate) mod maintenance;
 pub(crate) mod pending_tries;
 pub(crate) mod receipt;
 mod refusals;
+pub(crate) mod sections;
 pub(crate) mod sets;
 pub(crate) mod table;
 pub(crate) mod transfer;
 pub(crate) mod tries;
 pub(crate) mod unused;
-mod acquisitions;
 mod wins;

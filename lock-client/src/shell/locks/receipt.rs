@@ -27,10 +27,16 @@ impl Receipt {
         let (token, latest) = (guard.peek_token(), &mut guard.local.acquisitions.lock().latest);
         latest.take_if(|(latest, _)| *latest < token);
         // A guard of an earlier grant is invalid, and no acquisition of that grant follows it.
-        let (_, acquisitions) = Some(latest.get_or_insert_with(|| (token, Arc::default()))).filter(|grant| grant.0 == token)?;
+        let (_, acquisitions) =
+            Some(latest.get_or_insert_with(|| (token, Arc::default()))).filter(|grant| grant.0 == token)?;
         let number = acquisitions.fetch_add(1, Ordering::SeqCst) + 1;
         let is_own = guard.mode() == Mode::Exclusive && guard.cache_mode != CacheMode::Explicit;
-        is_own.then(|| Receipt { local: Arc::downgrade(&guard.local), token, acquisitions: Arc::clone(acquisitions), number })
+        is_own.then(|| Receipt {
+            local: Arc::downgrade(&guard.local),
+            token,
+            acquisitions: Arc::clone(acquisitions),
+            number,
+        })
     }
 
     /// Returns whether no later acquisition has had the grant. If so, none will. Call it after the acquisition has

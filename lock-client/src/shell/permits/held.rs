@@ -13,7 +13,7 @@ use crate::error::AcquireError;
 use crate::shell::connection::cluster::ClusterIdentity;
 use crate::shell::permits::PermitTable;
 use crate::shell::sync::Mutex;
-use crate::shell::validity::{self, Loss, GuardState, Validity};
+use crate::shell::validity::{self, GuardState, Loss, Validity};
 
 /// An acquire that the client knows. Its drop releases the permit.
 #[derive(Debug)]

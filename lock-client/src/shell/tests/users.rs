@@ -9,8 +9,8 @@ use shuttle::rand::{Rng, thread_rng};
 use tokio::sync::Notify;
 
 use super::oracle::Oracle;
-use crate::core::cache::tests::interleavings::Server;
 use crate::core::cache::acquisitions::CacheMode;
+use crate::core::cache::tests::interleavings::Server;
 use crate::error::AcquireError;
 use crate::shell::hooks::releaser::{Job, Work};
 use crate::shell::locks::acquire::Acquire;

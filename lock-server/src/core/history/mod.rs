@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use budget::Budget;
 pub(crate) use clock::Segment;
 pub(crate) use outages::{Clocks, OutageDetector, Progress, Served};
-pub(crate) use sampler::{Batch, SAMPLE_INTERVAL_MS, Sampler, ObservedRole};
+pub(crate) use sampler::{Batch, ObservedRole, SAMPLE_INTERVAL_MS, Sampler};
 
 /// Most prefixes in [`Dropped`]. With more, all names count as affected.
 const PREFIXES_MAX: usize = 8;

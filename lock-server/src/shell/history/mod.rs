@@ -24,7 +24,7 @@ use rsm::{Handle, Kind, SlotState};
 use tokio::sync::Semaphore;
 use tokio::time::MissedTickBehavior;
 
-use crate::core::history::{SAMPLE_INTERVAL_MS, Sampler, ObservedRole};
+use crate::core::history::{ObservedRole, SAMPLE_INTERVAL_MS, Sampler};
 use crate::core::machine::Machine;
 use crate::shell::application::LockApplication;
 use crate::shell::options::history::HistorySettings;

@@ -7,7 +7,7 @@ use lock_protocol::history::Outage;
 
 use super::writer::Message;
 use super::{History, files, now_ms};
-use crate::core::history::{Clocks, OutageDetector, ObservedRole};
+use crate::core::history::{Clocks, ObservedRole, OutageDetector};
 use crate::core::machine::Machine;
 use crate::shell::metrics::Counters;
 

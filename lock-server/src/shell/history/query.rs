@@ -136,7 +136,15 @@ pub(super) struct Reader<'a> {
 impl<'a> Reader<'a> {
     pub(super) fn new(query: &'a HistoryQuery, deadline: Instant) -> Self {
         let selection = Selection::new(query.clone());
-        Reader { query, deadline, selection, spans: Vec::default(), outages: Vec::default(), identities: BTreeMap::default(), is_cut_short: false }
+        Reader {
+            query,
+            deadline,
+            selection,
+            spans: Vec::default(),
+            outages: Vec::default(),
+            identities: BTreeMap::default(),
+            is_cut_short: false,
+        }
     }
 
     /// Remembers the identity that owns a session, for the answer.

@@ -19,7 +19,7 @@ use std::str::FromStr;
 use clap::Args;
 use rsm::{Kind, MemberId, NodeSettings};
 use rsm_service::certificates::{Authority, Holder};
-use rsm_service::{MemberList, client_name, create_private_file, create_private_directory, path};
+use rsm_service::{MemberList, client_name, create_private_directory, create_private_file, path};
 use wire::Endpoint;
 use wire::credentials::Credentials;
 use wire::input::read_text;

@@ -50,7 +50,14 @@ enum Guard {
 impl Held {
     fn new(item: Item, kind: &GrantKind, hold: Hold, link: &SessionLink) -> Self {
         let (kind, reports) = (Mutex::new(kind.clone()), link.reports.clone());
-        Held(Arc::new(Granted { item, kind, guard: Guard::Held(hold), unused: OnceLock::default(), reports, reporting: Arc::default() }))
+        Held(Arc::new(Granted {
+            item,
+            kind,
+            guard: Guard::Held(hold),
+            unused: OnceLock::default(),
+            reports,
+            reporting: Arc::default(),
+        }))
     }
 
     /// The caller has stopped using the lock. A task may keep the guard a little longer, and a try that follows the

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use lock_client::{Mode, lease_margin};
 
-use super::guarantee::{Order, Guarantee, Sent};
+use super::guarantee::{Guarantee, Order, Sent};
 use super::{Changeable, Effect, Grant, GrantKind, HeldLock, Item, LOCKS_MAX, Locks, LostLock, Refusal, Wanted};
 
 enum Lock<G> {
@@ -142,7 +142,9 @@ impl<G: Grant> Holdings<G> {
     pub(super) fn on_asked_again(&mut self, sent: Sent, item: &Item, effects: &mut Vec<Effect<G>>) {
         match self.locks.get(item) {
             Some(Lock::Granted(grant, _)) if !grant.valid_for().is_zero() => {}
-            Some(Lock::Granted(grant, guarantee)) if !guarantee.knows_loss(sent) => self.end_as_lost(item, grant.token()),
+            Some(Lock::Granted(grant, guarantee)) if !guarantee.knows_loss(sent) => {
+                self.end_as_lost(item, grant.token())
+            }
             Some(Lock::Transferred(_)) => {}
             _ => self.forget(item, effects),
         }

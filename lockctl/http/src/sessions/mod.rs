@@ -20,20 +20,20 @@
 //!
 //! Times are durations since the start of the service.
 
+mod guarantee;
 mod holdings;
 mod messages;
-mod guarantee;
 mod releases;
 mod session;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+pub(crate) use guarantee::Sent;
 pub(crate) use messages::{
     Asked, Changeable, Counts, Effect, Ending, Grant, GrantKind, HeldLock, Item, Locks, LostLock, NewSession, Refusal,
     SessionKey, Skipped, WaitId, Wanted,
 };
-pub(crate) use guarantee::Sent;
 use session::Session;
 
 /// Time for which a session keeps its place in the queue after its request has ended.

@@ -195,8 +195,7 @@ mod tests {
 
     fn view_with(port: u16) -> View {
         let address = at(port).to_string();
-        let slot =
-            Slot { member: MEMBER, incarnation: LISTED, address, kind: Kind::Replica, state: SlotState::InSync };
+        let slot = Slot { member: MEMBER, incarnation: LISTED, address, kind: Kind::Replica, state: SlotState::InSync };
         View { number: 1, parent: 0, cluster: ClusterId(7), primary: MEMBER, slots: vec![slot] }
     }
 

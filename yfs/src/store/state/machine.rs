@@ -161,7 +161,15 @@ impl Head {
 
 impl Store {
     pub(crate) fn new(disk: Box<dyn Disk>) -> Self {
-        Store { head: Head::default(), image: Image::default(), snapshot: None, disk, progress: Progress::default(), inherited_op: 0, bootstrap: Default::default() }
+        Store {
+            head: Head::default(),
+            image: Image::default(),
+            snapshot: None,
+            disk,
+            progress: Progress::default(),
+            inherited_op: 0,
+            bootstrap: Default::default(),
+        }
     }
 
     /// The last op when this member began to serve as the primary, and the last op now.

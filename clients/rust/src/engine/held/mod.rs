@@ -12,9 +12,9 @@ use futures::future::{BoxFuture, OptionFuture};
 use lock_client::library::{LockId, Receipt, RunningSection};
 use lock_client::{Hold, LockGuard, LockName, Mode, Period, Releasing, lease_margin};
 
-use super::sections::Sections;
 use super::guard::{check_transfer, failed, publish, succeeded, transfer};
 use super::observation::Record;
+use super::sections::Sections;
 use super::timer::Timer;
 use super::{Error, Loss, Mutex, ProcessLocal};
 use crate::listener::Outcome;
@@ -82,8 +82,19 @@ impl Held {
         let cluster = guard.cluster();
         let receipt = guard.lock().and_then(Receipt::take);
         let guard = Ok(Arc::new(guard));
-        let state =
-            State { guard, sections, is_section: false, work: Work::default(), running: None, receipt, is_read_late: false, releasing: Releasing::default(), calls: Vec::default(), expiry: None, record: None };
+        let state = State {
+            guard,
+            sections,
+            is_section: false,
+            work: Work::default(),
+            running: None,
+            receipt,
+            is_read_late: false,
+            releasing: Releasing::default(),
+            calls: Vec::default(),
+            expiry: None,
+            record: None,
+        };
         let state = ProcessLocal::new(Arc::new(Mutex::new(state)));
         Held {
             name,

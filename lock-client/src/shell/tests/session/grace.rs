@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::shell::locks::sections::RunningSection;
-use crate::shell::validity::{Loss, GuardState};
+use crate::shell::validity::{GuardState, Loss};
 
 const GRACE: Duration = Duration::from_secs(60);
 

@@ -23,8 +23,8 @@ use wire::Endpoint;
 
 use super::name;
 use crate::core::addresses::{Addresses, Peer};
-use crate::core::cache::reuse::Caching;
 use crate::core::cache::acquisitions::CacheMode;
+use crate::core::cache::reuse::Caching;
 use crate::core::clerk::{ClerkEffect, ClerkEvent};
 use crate::core::clock::Clocks;
 use crate::core::outbox::BatchId;

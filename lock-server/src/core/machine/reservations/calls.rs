@@ -339,7 +339,8 @@ impl Machine {
 
         // A reservation whose lock is borrowed has no grant to guarantee. One that is ending must not delay its end.
         let makes_guarantee = wants_promise && self.reserved_token(id).is_some() && !self.sessions.is_ending(id);
-        let promise_ms = if makes_guarantee { self.sessions.guarantee(self.applied, id, term, self.time) } else { None };
+        let promise_ms =
+            if makes_guarantee { self.sessions.guarantee(self.applied, id, term, self.time) } else { None };
 
         let Some(reservation) = self.reservation(id) else { return ReservationAnswer::Gone };
         // An id is the number of the op that made the reservation.

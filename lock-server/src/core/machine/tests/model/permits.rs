@@ -154,7 +154,16 @@ impl Model {
             _ => {}
         }
         if !only_check {
-            let mark = Mark { name: name.clone(), period, started_ms, session, client: String::default(), host: String::default(), pid: 0, token };
+            let mark = Mark {
+                name: name.clone(),
+                period,
+                started_ms,
+                session,
+                client: String::default(),
+                host: String::default(),
+                pid: 0,
+                token,
+            };
             self.marks.insert(name.clone(), (mark, number));
         }
         Marked::Yours

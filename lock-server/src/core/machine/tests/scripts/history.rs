@@ -6,7 +6,7 @@ use lock_protocol::{
 };
 
 use super::*;
-use crate::core::history::{Batch, Sampler, ObservedRole};
+use crate::core::history::{Batch, ObservedRole, Sampler};
 
 const HOUR_MS: u64 = 3_600_000;
 const A: SessionId = SessionId(1);

@@ -32,7 +32,8 @@ final class Cache {
             // The end of the critical section must not overflow the stack.
             Headroom.require(Headroom.CALL_FRAMES);
         }
-        Guard guard = clerk.getOrClose(() -> start(name, mode, caching, purpose)).orElse(null);
+        Guard guard =
+                clerk.getOrClose(() -> start(name, mode, caching, purpose)).orElse(null);
         if (guard != null) {
             guard.state.allowed = allowed;
         }
@@ -80,7 +81,8 @@ final class Cache {
         }
         if (caching == Caching.HOT) {
             Grant grant = lock.heldGrant();
-            grant.isOnTrial = heat.onAcquisition(lock.name, clerk.now, grant.waited) && trials.favours(lock.name, grant.token);
+            grant.isOnTrial =
+                    heat.onAcquisition(lock.name, clerk.now, grant.waited) && trials.favours(lock.name, grant.token);
             if (!grant.isOnTrial) {
                 return false;
             }

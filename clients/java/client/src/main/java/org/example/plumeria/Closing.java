@@ -87,7 +87,8 @@ final class Closing {
 
     private static void end(Clerk clerk, Session session, List<HoldState> users) {
         boolean areUsersLeft = !clerk.await(
-                usersWait(clerk), () -> users.stream().noneMatch(hold -> hold.counts) && !clerk.sections.keepAnyGrant());
+                usersWait(clerk),
+                () -> users.stream().noneMatch(hold -> hold.counts) && !clerk.sections.keepAnyGrant());
         List<LocalLock> idle = clerk.get(() -> idleLocks(clerk));
         if (areUsersLeft || clerk.settings.onRevoke() != null) {
             boolean needsHook = clerk.get(() -> {

@@ -101,8 +101,9 @@ final class FenceRows {
 
     private static String raiseInPostgresql(FenceConnection db, List<Presentation> batch) throws SQLException {
         String placeholders = String.join(", ", Collections.nCopies(batch.size(), ONE_ROW));
-        Object[] values =
-                batch.stream().flatMap(presentation -> presentation.values().stream()).toArray();
+        Object[] values = batch.stream()
+                .flatMap(presentation -> presentation.values().stream())
+                .toArray();
         try (PreparedStatement query = db.prepare(FenceSql.POSTGRESQL_RAISE.replace(ONE_ROW, placeholders), values);
                 ResultSet rows = query.executeQuery()) {
             for (Presentation presentation : batch) {
@@ -148,7 +149,14 @@ final class FenceRows {
             }
             judge(presentation, row);
             long uses = row.getLong("uses");
-            if (db.update(FenceSql.MYSQL_RAISE, presentation.token(), presentation.written(), name, presentation.slot(), uses) != 1) {
+            if (db.update(
+                            FenceSql.MYSQL_RAISE,
+                            presentation.token(),
+                            presentation.written(),
+                            name,
+                            presentation.slot(),
+                            uses)
+                    != 1) {
                 throw new FenceException(presentation.name(), OLD_SNAPSHOT);
             }
         }
@@ -168,7 +176,8 @@ final class FenceRows {
                 return List.of(new Presentation(hold, hold.name(), permit.slot(), token, false));
             }
             return hold.state.locks.stream()
-                    .map(lock -> new Presentation(hold, lock.name, NO_SLOT, token, lock.heldGrant().mode == Mode.SHARED))
+                    .map(lock ->
+                            new Presentation(hold, lock.name, NO_SLOT, token, lock.heldGrant().mode == Mode.SHARED))
                     .toList();
         });
     }

@@ -306,7 +306,9 @@ final class HoldState {
                 usage.end(Listener.Outcome.LOST);
             }
             // The critical section still runs, so the client's other sections must wait for it (C11).
-            if (purpose != Purpose.MANUAL && permit == null && (because == Loss.LEASE_ENDED || because == Loss.SESSION_LOST)) {
+            if (purpose != Purpose.MANUAL
+                    && permit == null
+                    && (because == Loss.LEASE_ENDED || because == Loss.SESSION_LOST)) {
                 clerk.sections.onLost(this, Math.min(deadline - clerk.now, Builder.LONGEST.toNanos()) + timeToStop);
             }
         }

@@ -63,7 +63,7 @@ public final class LockRequest extends Request<Guard> {
         if (more.size() > SET_MAX) {
             throw new IllegalArgumentException("a lock set must contain 1 to " + SET_MAX
                     + " locks; acquire them one at a time in sorted order, and never mix that with lock sets on"
- + " the same names, which can deadlock");
+                    + " the same names, which can deadlock");
         }
         return copy(more, caching, maxHold, outageGrace, null);
     }

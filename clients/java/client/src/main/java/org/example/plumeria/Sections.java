@@ -78,12 +78,15 @@ final class Sections {
 
     /** Whether a stale critical section has a grant of the current session. */
     boolean keepAnyGrant() {
-        return lost.keySet().stream().flatMap(section -> section.locks.stream()).anyMatch(LocalLock::isUnderStaleSection);
+        return lost.keySet().stream()
+                .flatMap(section -> section.locks.stream())
+                .anyMatch(LocalLock::isUnderStaleSection);
     }
 
     /** Whether any critical section, lost or not, depends on the session's renewals. */
     boolean needSession() {
-        return !clerk.isStopped && (keepAnyGrant() || clerk.holds().stream().anyMatch(hold -> hold.purpose != Purpose.MANUAL));
+        return !clerk.isStopped
+                && (keepAnyGrant() || clerk.holds().stream().anyMatch(hold -> hold.purpose != Purpose.MANUAL));
     }
 
     void stop() {

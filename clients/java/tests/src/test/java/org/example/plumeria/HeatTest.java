@@ -34,7 +34,8 @@ class HeatTest {
         int names = words.nextInt();
         boolean keeps = words.next().equals("keep");
         for (int use = 0; use < count; use++) {
-            assertEquals(keeps, heat.onAcquisition(String.valueOf(firstName + use % names), at + use * every, waited), row);
+            assertEquals(
+                    keeps, heat.onAcquisition(String.valueOf(firstName + use % names), at + use * every, waited), row);
         }
     }
 }
