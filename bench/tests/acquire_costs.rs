@@ -51,7 +51,8 @@ fn system_calls() -> f64 {
     let mut command = Command::new("strace");
     command.args(["-f", "-q", "-e", "trace=!sched_yield,kill", "-o"]).arg(file.path());
     output(command.args([PROGRAM, "--mark", &format!("--acquires={}", GROUP * GROUPS)]));
-    let (mut signals, mut calls) = (0, vec![0; GROUPS + 1]);
+    let mut signals = 0;
+    let mut calls = vec![0; GROUPS + 1];
     for line in std::fs::read_to_string(file.path()).expect("the calls").lines() {
         if line.contains("--- SIGWINCH") {
             signals += 1;

@@ -19,7 +19,8 @@ const NAME: &str = "accounts/7";
 fn main() -> Result<(), Box<dyn Error>> {
     let endpoints = std::env::var("LOCK_ENDPOINTS").unwrap_or("127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103".into());
     let connect = |name| block_on(LockClient::builder(endpoints.split(',')).name(name).connect());
-    let (slow, quick) = (connect("slow")?, connect("quick")?);
+    let slow = connect("slow")?;
+    let quick = connect("quick")?;
     let balance = FencedStore::new(100);
 
     let guard = block_on(slow.acquire(NAME, Mode::Exclusive))?;

@@ -137,7 +137,9 @@ fn l29_every_call_on_an_inherited_client_fails_at_once() {
     let cluster = Cluster::start(1);
     let addresses = cluster.addresses();
     let client = connect(&addresses);
-    let (lock, watch, session) = (client.lock("l").expect("a name"), client.watch(""), client.session());
+    let lock = client.lock("l").expect("a name");
+    let watch = client.watch("");
+    let session = client.session();
     in_child(watch, |mut watch| {
         let acquires = [
             block_on(client.acquire_timeout("l", Shared, HOUR)).err(),
@@ -199,7 +201,8 @@ fn l29_drops_in_a_child_wait_for_no_thread_of_the_parent_and_leave_its_session_a
     let (client, guard) = std::thread::scope(|scope| {
         // These threads hold the mutex of the lock for much of their time.
         for _ in 0..2 {
-            let (busy, is_done) = (block_on(client.acquire("l", Shared)).expect("the lock"), &is_done);
+            let busy = block_on(client.acquire("l", Shared)).expect("the lock");
+            let is_done = &is_done;
             scope.spawn(move || {
                 while !is_done.load(Ordering::Relaxed) {
                     std::hint::black_box(busy.valid_for());
@@ -245,7 +248,8 @@ fn l3_two_children_get_different_sessions_also_if_they_ask_to_share_a_connection
 }
 
 fn c4_a_child_stays_with_the_cluster_of_its_parent() {
-    let (own, foreign) = (Cluster::start(1), Cluster::start(1));
+    let own = Cluster::start(1);
+    let foreign = Cluster::start(1);
     let identity = lock_client::ClusterIdentity::default();
     let builder = |addresses| LockClient::builder(addresses).lease(HOUR).cluster(&identity);
     let _parent = block_on(builder(own.addresses()).connect()).expect("the cluster runs");

@@ -126,8 +126,8 @@ fn a_drop_without_an_answer_returns_soon() -> Result<(), Failed> {
 fn a_drop_beside_a_guard_in_use_does_not_end_it() -> Result<(), Failed> {
     let cluster = Cluster::start(1);
     let client = block_on(LockClient::builder(cluster.addresses()).connect())?;
-    let (first, second) =
-        (block_on(client.acquire("a", Mode::Exclusive))?, block_on(client.acquire("b", Mode::Exclusive))?);
+    let first = block_on(client.acquire("a", Mode::Exclusive))?;
+    let second = block_on(client.acquire("b", Mode::Exclusive))?;
     drop(client);
     drop(first);
     let closes = || cluster.control.closes.load(Ordering::SeqCst);

@@ -157,7 +157,8 @@ impl Cache {
     async fn write_objects(&self) -> Result<Option<(u64, u64)>, Error> {
         let (names, numbers) = {
             let state = self.state.lock();
-            let (first, last) = (state.entries.keys().next().copied(), state.entries.keys().next_back().copied());
+            let first = state.entries.keys().next().copied();
+            let last = state.entries.keys().next_back().copied();
             (state.unwritten.keys().cloned().collect::<Vec<_>>(), first.zip(last))
         };
         in_parallel(names.iter().map(|name| self.write_object(name)).collect()).await?;

@@ -63,7 +63,8 @@ impl Folder {
         location: &Path,
         work: impl FnOnce(&Entered<'_>, &Path) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let (root, location) = (Arc::clone(&self.root), location.clone());
+        let root = Arc::clone(&self.root);
+        let location = location.clone();
         // Outside of a runtime, `LocalFileSystem` works on the calling thread. So none of its calls outlives the
         // descriptor of the root, even if the request is cancelled.
         let (answer, answered) = oneshot::channel();
@@ -183,7 +184,8 @@ impl ObjectStore for Folder {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        let (this, prefix) = (self.clone(), prefix.cloned().unwrap_or_default());
+        let this = self.clone();
+        let prefix = prefix.cloned().unwrap_or_default();
         let walk = |root: &Entered<'_>, prefix: &Path| {
             let mut found = Vec::new();
             root.walk(prefix, &mut found).map(|()| found)

@@ -59,11 +59,13 @@ impl Journal {
         name: &str,
         versioning: Versioning,
     ) -> Result<Journal, Error> {
-        let (runtime, mut storage) = (Handle::current(), Storage::new(store, name)?);
+        let runtime = Handle::current();
+        let mut storage = Storage::new(store, name)?;
         probe(&storage, versioning).await?;
         let name = format!("{name}/{:08x}", storage.id().await?);
         // The hooks move their work to one runtime, because the connections to a bucket belong to it.
-        let (of_hook, on) = (storage.clone(), runtime.clone());
+        let of_hook = storage.clone();
+        let on = runtime.clone();
         let locks = locks.recovery_group(&name, move |dead| {
             let recovery = on.spawn(recover(of_hook.clone(), dead.session));
             async { recovery.await.map_err(RecoveryError::new)?.map_err(RecoveryError::new) }
@@ -72,7 +74,9 @@ impl Journal {
         let log = Log::new(&storage, client.session());
         let cache = Arc::new(Cache::new(client, log));
         let prefix: Arc<str> = format!("{name}/objects/").into();
-        let (weak, of_hook, on) = (Arc::downgrade(&cache), Arc::clone(&prefix), runtime.clone());
+        let weak = Arc::downgrade(&cache);
+        let of_hook = Arc::clone(&prefix);
+        let on = runtime.clone();
         cache.client.on_revoke(move |revocation| revoke(weak.clone(), Arc::clone(&of_hook), on.clone(), revocation));
 
         let presence = match join(&cache, &format!("{name}/logs/")).await {
@@ -170,7 +174,9 @@ async fn join(cache: &Cache, prefix: &str) -> Result<LockGuard, Error> {
 async fn revoke(cache: Weak<Cache>, prefix: Arc<str>, runtime: Handle, lock: Revocation) -> Result<(), FlushError> {
     let Some(name) = lock.name.as_str().strip_prefix(&*prefix) else { return Ok(()) };
     let cache = cache.upgrade().ok_or_else(|| FlushError::new(Error::Ended))?;
-    let (of_task, object, from) = (Arc::clone(&cache), name.to_owned(), lock.from);
+    let of_task = Arc::clone(&cache);
+    let object = name.to_owned();
+    let from = lock.from;
     let written = runtime.spawn(async move { of_task.before_revoke(&object, from).await });
     written.await.map_err(FlushError::new)?.map_err(FlushError::new)?;
     if lock.to.is_none() {

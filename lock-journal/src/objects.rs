@@ -36,7 +36,8 @@ pub(crate) async fn store(storage: &Storage, name: &str, object: Object) -> Resu
     }
     // A listed file with this version may come from a write that failed, so it is created again (J8).
     if stored <= object.version {
-        let (path, file) = (numbered(&directory, object.version), encode(&object));
+        let path = numbered(&directory, object.version);
+        let file = encode(&object);
         let found = storage.create(&path, file.clone()).await?;
         if found != file && decode::<Object>(&found).is_none() {
             return Err(Error::Damaged(path));

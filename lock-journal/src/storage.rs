@@ -50,7 +50,8 @@ impl Storage {
 
     /// Checks that the storage still has the journal that was opened (J9).
     pub(crate) async fn check_id(&self) -> Result<(), Error> {
-        let (path, is_same) = (self.path([FORMAT_FILE]), |file: &Bytes| *file == self.format);
+        let path = self.path([FORMAT_FILE]);
+        let is_same = |file: &Bytes| *file == self.format;
         let found = self.read_expecting(&path, is_same).await?.filter(is_same);
         found.map(drop).ok_or_else(|| {
             self.failed(

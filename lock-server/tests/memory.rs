@@ -58,7 +58,8 @@ impl Client {
 
     /// Returns the memory of a parked lock, and of the same lock after its claim, in bytes.
     fn parked_and_claimed_bytes(&mut self) -> [usize; 2] {
-        let (before, session) = (IN_USE_BYTES.load(Ordering::Relaxed), self.session);
+        let before = IN_USE_BYTES.load(Ordering::Relaxed);
+        let session = self.session;
         [false, true].map(|claims| {
             for name in (LOCKS..LOCKS + LOCKS / 50).map(name) {
                 let mut command = Command::Acquire { name: name.clone(), mode: Mode::Exclusive };

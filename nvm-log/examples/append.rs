@@ -21,7 +21,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         while flushes.len() < total / batch {
             let started = Instant::now();
             for _ in 0..batch.min(64) {
-                (frame.first_op, frame.previous) = (store.last_op() + 1, (1, store.last_op()));
+                frame.first_op = store.last_op() + 1;
+                frame.previous = (1, store.last_op());
                 if let Err(Error::Full { .. }) = store.append(&frame) {
                     store.write_snapshot(SnapshotMeta { view: 1, op: store.last_op(), tag: 0 }, b"")?;
                     store.release_prefix(store.last_op())?;
@@ -39,7 +40,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             median / batch as u32
         );
     }
-    let (last_op, free_bytes) = (store.last_op(), store.free_bytes());
+    let last_op = store.last_op();
+    let free_bytes = store.free_bytes();
     store.close()?;
     let (_store, contents) = Store::open(&dir, &options)?;
     println!(

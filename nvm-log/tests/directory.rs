@@ -103,7 +103,8 @@ fn a_store_of_another_format_version_is_refused() {
     drop(Store::format(dir.path(), &file(), identity()).expect("a new store"));
     let path = dir.path().join("store");
     let mut bytes = fs::read(&path).expect("it is there");
-    (bytes[8], bytes[0x1008]) = (9, 9);
+    bytes[8] = 9;
+    bytes[0x1008] = 9;
     fs::write(&path, bytes).expect("it can be written");
     assert_matches!(Store::open(dir.path(), &file()), Err(Error::Version { found: 9, known: 3 }));
 }

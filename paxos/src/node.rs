@@ -142,7 +142,9 @@ impl<V: Decree> Node<V> {
     /// round trips while [`Node::proposing`] returns a ballot.
     pub fn retransmit(&mut self) -> Effects<V> {
         let Some(attempt) = &self.attempt else { return Effects::none() };
-        let (instance, parent, ballot) = (self.durable.open_instance(), self.durable.last.hash(), attempt.ballot);
+        let instance = self.durable.open_instance();
+        let parent = self.durable.last.hash();
+        let ballot = attempt.ballot;
         let message = match &attempt.phase {
             Phase::Prepare { .. } => Message::Prepare { instance, parent, ballot },
             Phase::Accept { value, .. } => Message::Accept { instance, parent, ballot, value: value.clone() },
@@ -238,7 +240,8 @@ impl<V: Decree> Node<V> {
     }
 
     fn on_prepare(&mut self, from: Sender, ballot: Ballot) -> Effects<V> {
-        let (instance, parent) = (self.durable.open_instance(), self.durable.last.hash());
+        let instance = self.durable.open_instance();
+        let parent = self.durable.last.hash();
         match self.durable.promise(ballot) {
             Ok(vote) => {
                 self.note_own_refusal(ballot);
@@ -252,7 +255,8 @@ impl<V: Decree> Node<V> {
         if check_child(&self.durable.last, value).is_err() {
             return Effects::none();
         }
-        let (instance, parent) = (self.durable.open_instance(), self.durable.last.hash());
+        let instance = self.durable.open_instance();
+        let parent = self.durable.last.hash();
         match self.durable.vote(ballot, value) {
             VoteAnswer::Voted => {
                 self.note_own_refusal(ballot);

@@ -107,7 +107,8 @@ fn an_acceptor_promises_a_ballot_if_it_has_promised_no_higher_one() {
 #[test]
 fn a_promise_contains_the_latest_vote() {
     let mut acceptor = node(1, 3);
-    let (first, second) = (first_decree().child(7), first_decree().child(8));
+    let first = first_decree().child(7);
+    let second = first_decree().child(8);
     let _ = acceptor.on_message(listed(2), accept(ballot(1, 2), &first));
     let _ = acceptor.on_message(listed(3), accept(ballot(2, 3), &second));
     let effects = acceptor.on_message(listed(2), prepare(ballot(3, 2)));

@@ -53,7 +53,8 @@ pub fn runtime() -> Result<Runtime, String> {
 /// # Errors
 /// The work failed, or the signals cannot be handled.
 pub async fn interruptible<E: From<std::io::Error>>(work: impl Future<Output = Result<(), E>>) -> Result<(), E> {
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     let received = tokio::select! {
         // Ctrl-C also stops the members, which the work would report as a failure.
         biased;

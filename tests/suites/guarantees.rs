@@ -27,7 +27,8 @@ fn each_file(dir: &Path, ending: &str, look: &mut impl FnMut(&Path, &str)) {
 fn tests() -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     each_file(&root(), ".rs", &mut |_, text| {
-        let (mut is_test, has_own_main) = (false, text.contains("\nuse libtest_mimic::"));
+        let mut is_test = false;
+        let has_own_main = text.contains("\nuse libtest_mimic::");
         for line in text.lines().map(str::trim_start) {
             is_test |= line == "#[test]" || line.starts_with("#[tokio::test");
             let line = line.trim_start_matches("pub(crate) ").trim_start_matches("async ");

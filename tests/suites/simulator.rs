@@ -103,7 +103,8 @@ fn the_first_seeds_violate_no_invariant() {
 fn the_same_seed_is_the_same_run() {
     let seeds = 1..=short_or_long(2, 6);
     for seed in seeds.clone() {
-        let (one, other) = (run(seed, &Options::default()), run(seed, &Options::default()));
+        let one = run(seed, &Options::default());
+        let other = run(seed, &Options::default());
         assert_eq!(one.trace_hash, other.trace_hash, "seed {seed}");
         assert_eq!((one.events, one.simulated_us, &one.counters), (other.events, other.simulated_us, &other.counters));
         let traced = run(seed, &Options { trace_lines: 10, ..Options::default() });

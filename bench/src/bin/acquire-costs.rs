@@ -55,7 +55,8 @@ fn run(arguments: &Arguments) -> Checked<()> {
         false => block_on(client.acquire(format!("new/{number}"), Mode::Exclusive)).map(drop),
     };
     (0..WARM_UP).try_for_each(acquire)?;
-    let (mut allocations, mut woken) = (f64::INFINITY, f64::INFINITY);
+    let mut allocations = f64::INFINITY;
+    let mut woken = f64::INFINITY;
     for group in 0..arguments.acquires.div_ceil(GROUP) {
         let first = WARM_UP + group * GROUP;
         let before = wake_ups()?;

@@ -110,7 +110,8 @@ fn run(arguments: &Arguments) -> Result<(), String> {
         return Err(format!("the case `{case:?}` needs --library rust").to_lowercase());
     }
     let scale = arguments.scale()?;
-    let (machine, runtime) = (Machine::look(), program::runtime()?);
+    let machine = Machine::look();
+    let runtime = program::runtime()?;
     let load = format!("three members, all clients on the same machine, a log of {} MiB", scale.log_mib);
     let mut outcomes = Vec::new();
     let mut report = |outcome: Outcome| {
@@ -128,7 +129,8 @@ fn run(arguments: &Arguments) -> Result<(), String> {
         let case = case.clone().times(arguments.kills).library(arguments.library).idle(arguments.idle);
         runtime.block_on(run_many_clients(&scale, &case, &mut report)).map_err(explained)?;
     }
-    let (library, count) = (arguments.library, clients(15_000));
+    let library = arguments.library;
+    let count = clients(15_000);
     if arguments.includes(Case::Tls) {
         runtime.block_on(run_tls(&scale, library, count, &mut report)).map_err(explained)?;
     }

@@ -11,7 +11,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let [_, dir, delay_ms] = &std::env::args().collect::<Vec<_>>()[..] else {
         return Err("usage: slow-bucket DIR DELAY_MS".into());
     };
-    let (delay, server) = (Duration::from_millis(delay_ms.parse()?), S3Server::start(dir.as_ref()));
+    let delay = Duration::from_millis(delay_ms.parse()?);
+    let server = S3Server::start(dir.as_ref());
     let proxy = Proxy::before(&server.endpoint());
     proxy.set_rule(move |_| Some(Fault::Delay(delay)));
     println!("{}", proxy.endpoint());

@@ -61,7 +61,8 @@ impl Clients {
     fn command(&self, cluster: &Cluster, connections: u64, spacing_us: u64) -> Checked<Command> {
         let mut command = Command::new("nice");
         command.arg(format!("-n{}", if self.gives_way { GIVES_WAY } else { 0 }));
-        let (lease_ms, grace_ms) = (self.lease.as_millis(), self.grace.as_millis());
+        let lease_ms = self.lease.as_millis();
+        let grace_ms = self.grace.as_millis();
         let name = match self.library {
             Library::Go => "crowd-go",
             Library::Java => "crowd-java",

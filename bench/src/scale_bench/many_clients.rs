@@ -127,7 +127,9 @@ pub async fn run_many_clients(scale: &Scale, case: &ManyClients, report: &mut im
         report(idle(scale, case, &cluster).await?);
     }
     for change in case.failures.iter().filter(|_| case.times > 0) {
-        let (mut times, mut served, mut views) = (Vec::new(), Tally::default(), 0);
+        let mut times = Vec::new();
+        let mut served = Tally::default();
+        let mut views = 0;
         for _ in 0..case.times {
             cluster.agree(&anywhere()).await?;
             sleep(scale.pause).await;

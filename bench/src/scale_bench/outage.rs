@@ -59,7 +59,8 @@ pub(super) async fn outages(
 ) -> Checked<Vec<Row>> {
     let times = scale.times(change);
     let probe = Probe::start(&cluster.endpoints())?;
-    let (mut gaps, mut all_served) = (Vec::new(), Vec::new());
+    let mut gaps = Vec::new();
+    let mut all_served = Vec::new();
     let mut refused = 0;
     while (gaps.len() as u64) < times {
         cluster.agree(&anywhere()).await?;

@@ -53,7 +53,8 @@ impl Probe {
 
     /// Ends a measurement. Includes the acquire that is under way, and one more.
     pub(super) async fn since(&self, mark: usize) -> Checked<Latencies> {
-        let (enough, until) = (self.shared.count() + 2, Instant::now() + ANSWER_MAX);
+        let enough = self.shared.count() + 2;
+        let until = Instant::now() + ANSWER_MAX;
         while self.shared.count() < enough {
             if self.thread.is_finished() || Instant::now() > until {
                 return Err(Failure::Wrong(format!("the probe was not granted a lock within {ANSWER_MAX:?}")));

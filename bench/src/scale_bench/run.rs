@@ -111,7 +111,8 @@ async fn fill(scale: &Scale, cluster: &Cluster, add: &mut impl FnMut(Vec<Row>)) 
     let sessions = Sessions::connect(&cluster.endpoints(), scale.sessions, scale.lease)?;
     let open = memory_bytes(cluster, primary).await?;
     let idle = Idle::watch(cluster, primary, scale.watch).await?;
-    let (count, locks) = (sessions.len(), sessions.len() * scale.locks_each);
+    let count = sessions.len();
+    let locks = sessions.len() * scale.locks_each;
     add(vec![
         Row::new(
             format!("memory of the primary for each of {count} sessions, with its connections"),
@@ -153,7 +154,8 @@ async fn beside_snapshots(scale: &Scale, cluster: &Cluster) -> Checked<Vec<Row>>
     let builder = LockClient::builder(cluster.endpoints()).name("load").lease(LOAD_LEASE);
     let load = builder.cache(LOAD_KEPT, LOAD_LEASE).connect().await?;
     let probe = Probe::start(&cluster.endpoints())?;
-    let (mark, started) = (probe.mark(), Instant::now());
+    let mark = probe.mark();
+    let started = Instant::now();
     let acquire = async |number: u64| {
         let guard = load.acquire(format!("load/{number}"), Mode::Exclusive).await;
         guard.map(drop).map_err(Failure::from)
@@ -188,7 +190,8 @@ async fn all_is_held(scale: &Scale, cluster: &Cluster, sessions: &Sessions) -> C
     let held = holdings(cluster, primary).await?;
     let locks = sessions.len() * scale.locks_each + sessions.extra_locks();
     if held.sessions != sessions.len() || held.locks != locks {
-        let (sessions, ours) = (sessions.len(), held);
+        let sessions = sessions.len();
+        let ours = held;
         return Err(Failure::Wrong(format!(
             "{sessions} sessions should hold {locks} locks, the service knows {ours:?}"
         )));

@@ -85,12 +85,17 @@ impl Stage {
     }
 
     async fn fail_over(&mut self, scale: &Scale, change: Change, times: u64) -> Checked<Outcome> {
-        let (mut took, mut cpu_times, mut dials, mut views, mut failed) = (Vec::new(), Vec::new(), 0, 0, String::new());
+        let mut took = Vec::new();
+        let mut cpu_times = Vec::new();
+        let mut dials = 0;
+        let mut views = 0;
+        let mut failed = String::new();
         for _ in 0..times {
             let before = self.cluster.agree(&anywhere()).await?;
             let others: Vec<u64> = (1..=REPLICAS).filter(|id| *id != before.primary).collect();
             let cpu_before = others.iter().map(|id| cpu_time(&self.cluster, *id)).collect::<Checked<Vec<_>>>()?;
-            let (began, accepted) = (Instant::now(), accepted_connections()?);
+            let began = Instant::now();
+            let accepted = accepted_connections()?;
             self.cluster.signal(before.primary, if change == Change::Kill { Signal::KILL } else { Signal::STOP })?;
             failed += &failures(&self.crowd.execute(Order::Acquire).await?);
             took.push(began.elapsed());
@@ -109,7 +114,8 @@ impl Stage {
             eprintln!("{}: served after {:.1?}, {accepted} connections", change.name(), took[took.len() - 1]);
             dials = dials.max(accepted);
         }
-        let (dials, cpu_time) = (self.each(dials as f64), Latencies::new(cpu_times).longest());
+        let dials = self.each(dials as f64);
+        let cpu_time = Latencies::new(cpu_times).longest();
         let figure = format!(
             "served after {}; at most {dials:.2} handshakes and {:.0} µs of the new primary for each client; \
              view changes: {views}{failed}",
@@ -163,7 +169,8 @@ pub async fn run_tls(scale: &Scale, library: Library, count: u64, report: &mut i
 pub async fn run_cold(scale: &Scale, library: Library, count: u64, report: &mut impl FnMut(Outcome)) -> Checked<()> {
     let clients = Clients { grace: GRACE, ..Clients::new(library, count, scale.lease) };
     let mut stage = Stage::open(scale, clients, report).await?;
-    let (first, accepted) = (stage.settle(scale).await?, accepted_connections()?);
+    let first = stage.settle(scale).await?;
+    let accepted = accepted_connections()?;
     stage.cluster.stop(first, Blow::Kill).await?;
     stage.cluster.launch(first)?;
     sleep(SECOND_FAILURE).await;
@@ -190,10 +197,12 @@ pub async fn run_rush(scale: &Scale, library: Library, count: u64, report: &mut 
     let mut stage = Stage::open(scale, Clients::new(library, count.div_ceil(3), scale.lease), report).await?;
     stage.settle(scale).await?;
     let clients = Clients { is_sudden: true, ..Clients::new(library, count - count.div_ceil(3), scale.lease) };
-    let (began, accepted) = (Instant::now(), accepted_connections()?);
+    let began = Instant::now();
+    let accepted = accepted_connections()?;
     let (_newcomers, opened) = Crowd::open(&stage.cluster, clients).await?;
     let dials = (accepted_connections()? - accepted) as f64 / clients.connections as f64;
-    let (served, took) = (opened.succeeded, began.elapsed());
+    let served = opened.succeeded;
+    let took = began.elapsed();
     let details = format!("; {served} are served after {took:.1?}, {dials:.2} handshakes each{}", failures(&opened));
     let outcome = stage.kept(scale, &format!("{} new ones at once", clients.connections), began, &details).await?;
     report(Outcome { met: outcome.met && opened.failed == 0, ..outcome });

@@ -24,7 +24,9 @@ pub(super) struct Idle {
 impl Idle {
     /// Measures a member for this time.
     pub(super) async fn watch(cluster: &Cluster, id: u64, time: Duration) -> Checked<Idle> {
-        let (began, cpu, keep_alives) = (Instant::now(), cpu_time(cluster, id)?, keep_alives(cluster, id)?);
+        let began = Instant::now();
+        let cpu = cpu_time(cluster, id)?;
+        let keep_alives = keep_alives(cluster, id)?;
         sleep(time).await;
         let elapsed = began.elapsed().as_secs_f64();
         Ok(Idle {

@@ -145,7 +145,8 @@ impl Client {
         purpose: u32,
     ) -> napi::Result<Key, Code> {
         self.try_start(|| {
-            let (ticket, table) = (ticket.parse().map_err(Error::invalid)?, self.held.clone());
+            let ticket = ticket.parse().map_err(Error::invalid)?;
+            let table = self.held.clone();
             let client = self.client.with_grace(outage_grace(grace_ms)?);
             let claimed =
                 client.claim(ticket, from_ms(max_hold_ms)?, purpose_of(purpose), Wait::of(from_ms(timeout_ms)?));
@@ -177,7 +178,8 @@ impl Client {
     ) -> napi::Result<Key, Code> {
         self.try_start(|| {
             let name = LockName::new(name).map_err(Error::invalid)?;
-            let (size, table) = (PermitSize::new(limit, weight).map_err(Error::invalid)?, self.held.clone());
+            let size = PermitSize::new(limit, weight).map_err(Error::invalid)?;
+            let table = self.held.clone();
             let client = self.client.with_grace(outage_grace(grace_ms)?);
             let acquired = client.acquire_permit(name, size, from_ms(max_hold_ms)?, Wait::of(from_ms(timeout_ms)?));
             Ok(acquired.map_ok(move |permit| Grant::keep(permit, &table)))
@@ -195,7 +197,8 @@ impl Client {
         purpose: u32,
     ) -> napi::Result<Key, Code> {
         self.try_start(|| {
-            let (name, table) = (LockName::new(name).map_err(Error::invalid)?, self.held.clone());
+            let name = LockName::new(name).map_err(Error::invalid)?;
+            let table = self.held.clone();
             let is_regular = schedule.period.is_some();
             let job = Job { name, period: schedule.period()?, retry, max_hold: from_ms(max_hold_ms)? };
             let turn = self.client.with_grace(outage_grace(grace_ms)?).run_once(job, purpose_of(purpose), is_regular);
@@ -350,7 +353,8 @@ impl Client {
     /// The result is the next lock that needs the hook, or null when the client has ended.
     #[napi]
     pub fn next_revocation(&self) -> Key {
-        let (next, running) = (self.client.revocations().next(), Rc::clone(&self.revocation));
+        let next = self.client.revocations().next();
+        let running = Rc::clone(&self.revocation);
         self.pending.start(async move {
             let Some(pending) = next.await else { return Ok(None) };
             Ok(Some(Revoked::from(&running.borrow_mut().insert(pending).revocation)))

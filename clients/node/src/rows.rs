@@ -26,10 +26,14 @@ pub struct Grant {
 impl Grant {
     /// Keeps the lock in the table until JavaScript releases it.
     pub(crate) fn keep(held: Held, table: &Table<Held>) -> Self {
-        let (name, mode, token) = (held.name().to_string(), mode(held.mode()), held.peek_token() as f64);
-        let (slot, period_start) = (held.slot(), held.period().map(|period| period.from_ms() as f64));
+        let name = held.name().to_string();
+        let mode = mode(held.mode());
+        let token = held.peek_token() as f64;
+        let slot = held.slot();
+        let period_start = held.period().map(|period| period.from_ms() as f64);
         let period_end = held.period().map(|period| period.until_ms() as f64);
-        let (has_grace, is_claimed) = (held.has_grace(), held.is_claimed());
+        let has_grace = held.has_grace();
+        let is_claimed = held.is_claimed();
         Grant { has_grace, is_claimed, key: table.add(held), name, mode, token, slot, period_start, period_end }
     }
 }

@@ -64,7 +64,8 @@ pub(crate) fn take(
     caller: Caller,
     section: Option<Site>,
 ) -> PyResult<Option<Py<Held>>> {
-    let (request, py) = (this.get(), this.py());
+    let request = this.get();
+    let py = this.py();
 
     match request.kind {
         // Permits are never cached, and only the cluster can accept a ticket.
@@ -157,7 +158,8 @@ pub(crate) fn begin_once(
     caller: Caller,
     section: Option<Site>,
 ) -> PyResult<Operation> {
-    let (request, object) = (this.get(), this.clone().unbind());
+    let request = this.get();
+    let object = this.clone().unbind();
     let period = periods.current().map_err(exception)?;
     let job = Job { name: request.name().clone(), period, retry, max_hold: request.request.max_hold };
     let is_regular = matches!(periods, Periods::Every { .. });
@@ -303,7 +305,8 @@ fn add(
         held.get().allowed.fetch_or(this.get().allowed, Ordering::Relaxed);
     }
 
-    let (request, kind) = (this.clone().into_any().unbind(), this.get().kind);
+    let request = this.clone().into_any().unbind();
+    let kind = this.get().kind;
     let owner = Owner::current(this.py(), caller);
     let context_marker = if matches!(kind, Kind::Reentrant) { ContextMarker::set(this.py()) } else { None };
     let hold = Hold { caller, owner, context_marker, section, held, unused, request, kind };
@@ -392,7 +395,8 @@ pub(crate) fn confirm_outer(this: &Bound<'_, Request>, caller: Caller) -> PyResu
 /// A deadlock is certain only if the request conflicts with critical sections that cannot end before this call returns.
 /// These are the enclosing sections, and those of coroutines whose thread the call blocks.
 fn check_no_deadlock(this: &Bound<'_, Request>, caller: Caller) -> PyResult<()> {
-    let (request, py) = (this.get(), this.py());
+    let request = this.get();
+    let py = this.py();
     for (name, mode) in &request.request.locks {
         // The usual case needs no walk over the stack.
         if request.holds().of(name).is_empty() {

@@ -170,7 +170,8 @@ impl Client {
 
 impl Client {
     fn all_holds(&self, py: Python<'_>) -> Vec<Hold> {
-        let (holds, permits) = (self.holds.lock(), self.permits.lock());
+        let holds = self.holds.lock();
+        let permits = self.permits.lock();
         holds.all().chain(permits.all()).map(|hold| hold.clone_ref(py)).collect()
     }
 }

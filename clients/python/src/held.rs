@@ -71,7 +71,8 @@ impl Held {
     /// if you first read it after the release and a later acquisition has reused the grant.
     #[getter]
     fn token(&self, py: Python<'_>) -> PyResult<u64> {
-        let (name, token) = (self.get()?.name(), self.get()?.token());
+        let name = self.get()?.name();
+        let token = self.get()?.token();
         if token == 0 && !self.has_warned.swap(true, Ordering::Relaxed) {
             let message = format!(
                 "the token of '{name}' was first read after the lock was released and reused, so you get token 0, \

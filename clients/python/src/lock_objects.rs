@@ -64,7 +64,8 @@ impl ClaimRequest {
     fn new(client: Py<Client>, ticket: &str, options: RequestOptions) -> PyResult<PyClassInitializer<Self>> {
         let ticket: Ticket = ticket.parse().map_err(invalid)?;
         let mut request = Request::new(client, vec![(ticket.name().clone(), Mode::Exclusive)], Kind::Locks, options)?;
-        (request.ticket, request.waits) = (Some(Box::new(ticket)), false);
+        request.ticket = Some(Box::new(ticket));
+        request.waits = false;
         Ok(PyClassInitializer::from(request).add_subclass(LockRequest).add_subclass(Self))
     }
 }
@@ -82,10 +83,8 @@ impl TicketRequest {
         options: RequestOptions,
         ticket: &str,
     ) -> PyResult<PyClassInitializer<Self>> {
-        let (lock, ticket) = (
-            binding::Request::lock(text("the name", name)?, flag("shared", shared)?).map_err(exception)?,
-            ticket.parse().map_err(invalid)?,
-        );
+        let lock = binding::Request::lock(text("the name", name)?, flag("shared", shared)?).map_err(exception)?;
+        let ticket = ticket.parse().map_err(invalid)?;
         let mut request = Request::new(client, vec![lock], Kind::Locks, options)?;
         request.request.check_ticket(&ticket).map_err(exception)?;
         request.ticket = Some(Box::new(ticket));
@@ -149,7 +148,8 @@ impl Request {
 
     /// Lets `pickle` make an equal object that holds nothing. A decorated function contains its lock object.
     fn __getnewargs__<'py>(this: &Bound<'py, Self>) -> PyResult<Bound<'py, PyTuple>> {
-        let (py, Request { client, request, kind, timeout_s, grace, allowed, ticket, .. }) = (this.py(), this.get());
+        let py = this.py();
+        let Request { client, request, kind, timeout_s, grace, allowed, ticket, .. } = this.get();
         if ticket.is_some() {
             return Err(PyTypeError::new_err("a lock object with a ticket cannot be pickled; pass the ticket itself"));
         }

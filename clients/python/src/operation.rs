@@ -55,7 +55,8 @@ impl Operation {
     }
 
     fn poll_for(&self, limit: Duration, park: impl Fn(Duration) -> PyResult<()>) -> PyResult<Option<Conversion>> {
-        let (deadline, waker) = (Instant::now() + limit, thread_waker());
+        let deadline = Instant::now() + limit;
+        let waker = thread_waker();
         loop {
             match (self.poll_with(&waker)?, deadline.checked_duration_since(Instant::now())) {
                 (None, Some(left)) => park(left)?,

@@ -237,7 +237,8 @@ pub(crate) fn of_section<'py>(
     frame: impl FnOnce() -> Option<Bound<'py, PyAny>>,
     caller: impl Fn() -> Option<Caller>,
 ) -> Released {
-    let (request, mut released) = (this.get(), Released::default());
+    let request = this.get();
+    let mut released = Released::default();
     // If `release` has ended the hold of a critical section, the only remaining hold may be that of another section.
     let has_all_sections = !request.has_released_section.load(Ordering::Relaxed);
     if let Some(released) = of_only_hold(this, |hold| hold.section.is_some() && has_all_sections) {

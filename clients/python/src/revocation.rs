@@ -42,7 +42,10 @@ pub(crate) struct Revocation {
 impl Revocation {
     fn new(pending: PendingRevocation) -> Self {
         let lock_client::Revocation { name, token, from, to, .. } = &pending.revocation;
-        let (name, token, shared, keeps_shared) = (name.to_string(), token.0, *from == Mode::Shared, to.is_some());
+        let name = name.to_string();
+        let token = token.0;
+        let shared = *from == Mode::Shared;
+        let keeps_shared = to.is_some();
         Revocation { name, token, shared, keeps_shared, pending: ProcessLocal::new(Mutex::new(Some(pending))) }
     }
 }

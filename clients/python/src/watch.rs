@@ -79,7 +79,8 @@ impl Updates {
 }
 
 pub(crate) fn lock_row(lock: WatchedLock) -> LockRow {
-    let (holders, waiters) = (lock.holders.into_iter().map(holder_row), lock.waiters.into_iter().map(waiter_row));
+    let holders = lock.holders.into_iter().map(holder_row);
+    let waiters = lock.waiters.into_iter().map(waiter_row);
     (lock.name.to_string(), holders.collect(), waiters.collect())
 }
 

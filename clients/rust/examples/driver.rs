@@ -92,7 +92,8 @@ fn listener(is_faulty: bool) -> impl Fn(&Event) {
         assert!(!is_faulty || calls.fetch_add(1, Ordering::Relaxed) > 0, "a faulty listener");
         EVENTS.lock().expect("no panic").push(match event {
             Event::Use(it) => {
-                let (wait, hold) = (it.wait.as_millis(), it.hold.as_millis());
+                let wait = it.wait.as_millis();
+                let hold = it.hold.as_millis();
                 format!("{}:{}:{}:{wait}:{hold}", it.kind.as_str(), it.name, it.outcome.as_str())
             }
             Event::State(change) => format!("state:{}", change.as_str()),
@@ -118,7 +119,8 @@ impl Driver {
     }
 
     fn execute(&self, command: &str, id: &str, arguments: &[&str]) -> Result<Option<String>, Error> {
-        let (client, grace) = (&self.client, *self.grace.lock().expect("no command panics"));
+        let client = &self.client;
+        let grace = *self.grace.lock().expect("no command panics");
         Ok(Some(match (command, arguments) {
             ("acquire", &[name, mode, timeout_ms]) => {
                 let lock = if mode == "shared" { Lock::shared(name) } else { Lock::new(name) }.outage_grace(grace);
@@ -182,7 +184,8 @@ impl Driver {
             ("cancel", &[ticket]) => format!("cancelled {}", client.cancel_ticket(ticket)?),
             ("once", &[name, period_ms]) => self.once(&Job::every(name, ms(period_ms)).outage_grace(grace))?,
             ("job", &[name, period_ms]) => {
-                let (job, mut reports) = (Job::every(name, ms(period_ms)).retry(true).outage_grace(grace), None);
+                let job = Job::every(name, ms(period_ms)).retry(true).outage_grace(grace);
+                let mut reports = None;
                 let ended = client.run_once(&job, |guard| self.stay(id, guard).map(|it| reports = Some(it)));
                 end_of_block(reports, ended.map(drop))?
             }
@@ -204,7 +207,8 @@ impl Driver {
             ("enter", &[name, mode, timeout_ms, ref max_hold_ms @ ..]) => {
                 let lock = if mode == "shared" { Lock::shared(name) } else { Lock::new(name) }.outage_grace(grace);
                 let lock = limited(lock, max_hold_ms.first().unwrap_or(&"-1"), Lock::max_hold);
-                let (lock, mut reports) = (limited(lock, timeout_ms, Lock::timeout), None);
+                let lock = limited(lock, timeout_ms, Lock::timeout);
+                let mut reports = None;
                 let ended = client.with_lock(lock, |guard| self.stay(id, guard).map(|it| reports = Some(it)));
                 end_of_block(reports, ended.and_then(|stayed| stayed))?
             }

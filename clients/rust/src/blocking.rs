@@ -86,13 +86,15 @@ impl Client {
         request: R,
         block: impl FnOnce(&R::Guard<Blocking>) -> T,
     ) -> Result<T, Error> {
-        let (plan, sessions) = (request.plan(), self.0.sessions()?);
+        let plan = request.plan();
+        let sessions = self.0.sessions()?;
         let guards: R::Guard<Blocking> = match self.0.cached(&plan).and_then(|guard| guard.for_section(sessions)) {
             Some(guard) => Guards::of_one(guard),
             None => Guards::of_all(block_on(self.0.acquire(plan, Purpose::Section, Wait::of(plan.options.timeout)))?),
         };
         // In this order, a critical section that panics ends after its guards.
-        let (_running, guards) = (sessions.enter_section()?, guards);
+        let _running = sessions.enter_section()?;
+        let guards = guards;
         let result = nesting::run(guards.guards(), || block(&guards));
         if !plan.options.grace.is_zero() {
             block_on(guards.confirm_end())?;

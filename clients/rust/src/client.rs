@@ -184,7 +184,8 @@ impl Client {
         request: R,
         block: impl AsyncFnOnce(&R::Guard<Async>) -> T,
     ) -> Result<T, Error> {
-        let (plan, sessions) = (request.plan(), self.sessions()?);
+        let plan = request.plan();
+        let sessions = self.sessions()?;
         let guards: R::Guard<Async> = match self.cached(&plan).and_then(|guard| guard.for_section(sessions)) {
             Some(guard) => Guards::of_one(guard),
             None => {
@@ -192,7 +193,8 @@ impl Client {
             }
         };
         // In this order, a cancelled critical section ends after its guards.
-        let (_running, guards) = (sessions.enter_section()?, guards);
+        let _running = sessions.enter_section()?;
+        let guards = guards;
         let result = nesting::poll(guards.guards(), block(&guards)).await;
         if !plan.options.grace.is_zero() {
             Box::pin(guards.confirm_end()).await?;
@@ -325,7 +327,8 @@ impl Client {
     ) -> Result<Vec<Guard<F>>, Error> {
         let RequestOptions { cache, max_hold, grace, allows_no_table, .. } = plan.options;
         let guard = |held| self.guard(held, allows_no_table);
-        let (sessions, limits) = (self.sessions_outside_hook()?, WaitLimits::new(wait, engine::outage_grace(grace)?));
+        let sessions = self.sessions_outside_hook()?;
+        let limits = WaitLimits::new(wait, engine::outage_grace(grace)?);
         let mut ticket = None;
         let locks = match plan.what {
             What::Lock(name, mode) => vec![(LockName::new(name).map_err(Error::invalid)?, mode)],

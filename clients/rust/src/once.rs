@@ -146,7 +146,8 @@ impl Client {
     pub(crate) async fn begin_run<F: Form, T>(&self, job: &Job) -> Result<Result<Guard<F>, Outcome<T>>, Error> {
         let name = LockName::new(&job.name).map_err(Error::invalid)?;
         let period = job.current_period().map_err(|error| error.about(&name))?;
-        let (is_regular, grace) = (matches!(job.periods, Periods::Every(_)), engine::outage_grace(job.grace)?);
+        let is_regular = matches!(job.periods, Periods::Every(_));
+        let grace = engine::outage_grace(job.grace)?;
         let allows_no_table = job.allows_no_table;
         let job = engine::Job { name, period, retry: job.retry, max_hold: job.max_hold };
         let sessions = self.sessions_outside_hook()?;

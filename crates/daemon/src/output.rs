@@ -115,7 +115,8 @@ impl Drop for LogLine {
 }
 
 fn report_panic(panic: &PanicHookInfo<'_>) {
-    let (thread, backtrace) = (std::thread::current(), Backtrace::capture());
+    let thread = std::thread::current();
+    let backtrace = Backtrace::capture();
     let backtrace = if backtrace.status() == BacktraceStatus::Captured { backtrace.to_string() } else { String::new() };
     stderr(format!("thread '{}' {panic}\n{backtrace}", thread.name().unwrap_or("<unnamed>")));
     if let Some(Streams { stderr, .. }) = STREAMS.get() {
@@ -180,7 +181,8 @@ impl Stream {
     /// Waits until the queue is written, at most until `deadline`. All waits for the same write take
     /// at most `total` together, so a blocked stream does not delay every caller.
     fn wait_until_written(&self, deadline: Instant, total: Duration) {
-        let (mut queue, begun) = (self.queue.lock(), Instant::now());
+        let mut queue = self.queue.lock();
+        let begun = Instant::now();
         let deadline = deadline.min(begun + total.saturating_sub(queue.waited));
         let is_busy = |queue: &mut Queue| queue.writing_since.is_some() || !queue.texts.is_empty();
         self.is_written.wait_while_until(&mut queue, is_busy, deadline);
@@ -265,7 +267,8 @@ mod tests {
 
     /// Reads the numbers up to the last line.
     fn read_all(reader: PipeReader) -> Vec<u64> {
-        let (mut numbers, mut lines) = (Vec::new(), BufReader::new(reader).lines());
+        let mut numbers = Vec::new();
+        let mut lines = BufReader::new(reader).lines();
         while numbers.last() != Some(&LINES) {
             let line = lines.next().expect("a line").expect("text");
             assert_eq!(line.len(), 99, "{line}");

@@ -41,7 +41,8 @@ impl Vectors {
     fn call<C: Debug + Serialize + DeserializeOwned>(&mut self, name: &str, message: C) {
         // tarpc sends the time until the deadline. Only for a deadline that has passed is it exact: 0 s, 0 ns.
         let mut context = tarpc::context::current();
-        (context.deadline, context.trace_context) = (Instant::now(), tarpc::trace::Context::default());
+        context.deadline = Instant::now();
+        context.trace_context = tarpc::trace::Context::default();
         let mut body = encoded(&ClientMessage::Request(tarpc::Request { context, id: ID, message: &message }));
         assert_eq!(body.splice(1..3, encoded(&DEADLINE)).collect::<Vec<_>>(), [0, 0]);
 
@@ -125,7 +126,8 @@ fn status(vectors: &mut Vectors) {
 }
 
 fn commands(vectors: &mut Vectors) {
-    let (token, acquire) = (TOKEN, RequestNumber(127));
+    let token = TOKEN;
+    let acquire = RequestNumber(127);
     let set = LockSet::new([(name("b"), Mode::Shared), (name("a"), Mode::Exclusive)]).expect("a set");
     let commands = [
         Command::Acquire { name: name("orders/42"), mode: Mode::Exclusive },
@@ -182,7 +184,9 @@ fn mail_with(notices: Vec<Notice>) -> Answer {
 }
 
 fn values_and_marks(vectors: &mut Vectors) {
-    let (session, token, number) = (SESSION, TOKEN, 3);
+    let session = SESSION;
+    let token = TOKEN;
+    let number = 3;
     let value = LockValue::new("10.0.0.7:80").expect("a value");
     vectors.call("publish", Call::Publish { publish: Publish { session, name: name("a"), token, number, value } });
     vectors.answer("publish", Answer::Publish(Ok(Published::Done)));
@@ -202,7 +206,9 @@ fn values_and_marks(vectors: &mut Vectors) {
 }
 
 fn watches(vectors: &mut Vectors) {
-    let (session, token, since_ms) = (SESSION, TOKEN, 1000);
+    let session = SESSION;
+    let token = TOKEN;
+    let since_ms = 1000;
     let ClientIdentity { client, host, pid } = identity();
     let waiter = Waiter { session, client: client.clone(), host: host.clone(), pid, mode: Mode::Shared, since_ms };
     let holder = Holder { session, client, host, pid, mode: Mode::Exclusive, token, since_ms };
@@ -236,7 +242,8 @@ fn watches(vectors: &mut Vectors) {
 }
 
 fn waits(vectors: &mut Vectors) {
-    let (session, version) = (SESSION, WaitsVersion(u64::MAX));
+    let session = SESSION;
+    let version = WaitsVersion(u64::MAX);
     vectors.call(
         "renew_waits",
         Call::RenewWaits { renew: vec![KeepAlive { session, stamp: 9, floor: RequestNumber(128) }] },
@@ -378,7 +385,8 @@ fn owners(vectors: &mut Vectors) {
 fn the_call_for_the_history_keeps_its_number_and_bytes() {
     use history::{Blocker, Ended, Gap, GapCause, HistoryPage, HistoryQuery, Impact, Kind, Order, Outage, Record};
 
-    let (start_ms, end_ms) = (1_800_000_000_000, 1_800_003_600_000);
+    let start_ms = 1_800_000_000_000;
+    let end_ms = 1_800_003_600_000;
     let query = HistoryQuery {
         prefix: "a".into(),
         exact: true,
@@ -407,7 +415,8 @@ fn the_call_for_the_history_keeps_its_number_and_bytes() {
     };
     let gaps = vec![Gap { start_ms, end_ms: start_ms + 1000, cause: GapCause::Down }];
     let page = HistoryPage { records: vec![record], more: false, gaps, now_ms: end_ms, threshold_ms: 1000 };
-    let (shortest_lease_ms, impact) = (Some(15_000), Impact::LeaseExceeded);
+    let shortest_lease_ms = Some(15_000);
+    let impact = Impact::LeaseExceeded;
     let outage = Outage { start_ms, end_ms, start_estimated: false, shortest_lease_ms, impact };
     let answer = AuxiliaryAnswer::HistoryWithIdentities(page, vec![outage], Default::default());
     let expected = "0701000161000707696e64657865720568c3b67374f0a204c80101010080a0f1c2b1340080fdccc4b134050001030769\
@@ -417,7 +426,8 @@ fn the_call_for_the_history_keeps_its_number_and_bytes() {
 }
 
 fn transfers(vectors: &mut Vectors) {
-    let (number, secret) = (RequestNumber(5), TicketSecret(std::array::from_fn(|index| 0xf0 + index as u8)));
+    let number = RequestNumber(5);
+    let secret = TicketSecret(std::array::from_fn(|index| 0xf0 + index as u8));
     let call = |command, ticket| {
         let submission =
             Submission { session: SESSION, floor: RequestNumber(4), requests: vec![Request { number, command }] };

@@ -66,7 +66,8 @@ impl ClientSettings {
             self.endpoints = Some(parsed.map_err(|problem| format!("{source} has invalid endpoints: {problem}"))?);
         }
         if self.certificate.is_none() && self.key.is_none() {
-            (self.certificate, self.key) = (Some(Pem::Text(certificate)), Some(Pem::Text(key)));
+            self.certificate = Some(Pem::Text(certificate));
+            self.key = Some(Pem::Text(key));
         }
         self.authority.get_or_insert(Pem::Text(authority));
         self.cluster.get_or_insert(cluster);

@@ -501,7 +501,8 @@ mod tests {
         for socket in [Socket::tcp(dialled).expect("options are set"), accepted] {
             let Socket::Tcp(stream) = socket else { panic!("a local socket") };
             let socket = socket2::SockRef::from(&stream);
-            let (idle, interval) = (socket.tcp_keepalive_time(), socket.tcp_keepalive_interval());
+            let idle = socket.tcp_keepalive_time();
+            let interval = socket.tcp_keepalive_interval();
             let probes = socket.tcp_keepalive_retries().expect("set");
             assert!(socket.keepalive().expect("set"));
             assert_eq!(idle.expect("set") + probes * interval.expect("set"), Duration::from_secs(40));

@@ -161,7 +161,8 @@ impl Dial<'_> {
         // The name may stand for all members, and a client may be searching for the primary.
         hosts.arrange(name, &mut addresses, if self.hello.role == Role::Client { Turn::Next } else { Turn::Same });
         let mut failures = Vec::new();
-        let (mut waiting, mut running) = (addresses.into_iter(), FuturesUnordered::new());
+        let mut waiting = addresses.into_iter();
+        let mut running = FuturesUnordered::new();
         loop {
             let newest = waiting.next();
             running.extend(newest.map(|address| async move { (address, self.address(address).await) }));
@@ -375,7 +376,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_known_host_can_be_dialled_while_the_name_server_is_silent() {
-        let (server, address) = (NameServer::start(), member(2).await);
+        let server = NameServer::start();
+        let address = member(2).await;
         server.answers(Ok(address));
         for _ in 0..3 {
             let dialled = tokio::time::timeout(4 * TIMEOUT, answering(&server.look_ups, Role::Client)).await;
@@ -405,7 +407,8 @@ mod tests {
     #[tokio::test]
     async fn a_patient_dial_waits_for_a_slow_member_while_it_tries_the_next_address() {
         let bind = async || Listener::bind(&"127.0.0.1:0".parse().expect("an address")).await.expect("a free port");
-        let (slow, mute) = (bind().await, bind().await);
+        let slow = bind().await;
+        let mute = bind().await;
         let hosts = resolving_to(&[&slow, &mute].map(|listener| listener.address().expect("it has one")));
         let hello = Hello::wanting(0, []);
         let dial = Dial {
@@ -464,7 +467,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_process_counts_as_gone_only_if_it_listens_at_none_of_its_addresses() {
-        let ((_listener, stopped), (_first, first), (_second, second)) = (stopped(), closed(), closed());
+        let (_listener, stopped) = stopped();
+        let (_first, first) = closed();
+        let (_second, second) = closed();
         for (addresses, is_gone) in [([stopped, first], false), ([first, stopped], false), ([first, second], true)] {
             let error = answering(&resolving_to(&addresses), Role::Peer).await.expect_err("no member answers");
             assert_eq!(error.is_connection_refused(), is_gone, "{error}");

@@ -86,7 +86,8 @@ mod tests {
 
     #[test]
     fn a_fork_waits_for_the_work_and_then_lets_further_work_run() {
-        let (has_begun, has_ended) = (Barrier::new(2), AtomicBool::new(false));
+        let has_begun = Barrier::new(2);
+        let has_ended = AtomicBool::new(false);
         std::thread::scope(|threads| {
             threads.spawn(|| {
                 without_fork(|| {

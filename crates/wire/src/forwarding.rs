@@ -74,7 +74,8 @@ pub async fn connect(member: &Endpoint, sends_mark: bool, limit: Duration) -> Re
 ///
 /// A client can send a release and exit (C2). Writes to it then fail, but its bytes still reach the member.
 pub async fn relay(client: Connection, member: Connection) {
-    let ((mut from_client, mut to_client), (mut from_member, mut to_member)) = (split(client), split(member));
+    let (mut from_client, mut to_client) = split(client);
+    let (mut from_member, mut to_member) = split(member);
     let mut requests = pin!(async {
         drop(copy(&mut from_client, &mut to_member).await);
         drop(to_member.shutdown().await);
@@ -119,7 +120,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_last_bytes_of_a_client_that_has_gone_reach_a_member_that_still_writes() {
-        let ((mut client, front), (back, mut member)) = (pair(), pair());
+        let (mut client, front) = pair();
+        let (back, mut member) = pair();
         client.write_all(b"release").await.expect("written");
         drop(client);
         let relayed = tokio::spawn(relay(front, back));
@@ -133,7 +135,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_that_never_closes_does_not_keep_the_relay() {
-        let ((mut client, front), (back, mut member)) = (pair(), pair());
+        let (mut client, front) = pair();
+        let (back, mut member) = pair();
         member.write_all(b"refused").await.expect("written");
         drop(member);
         relay(front, back).await;

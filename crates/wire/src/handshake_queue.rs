@@ -108,7 +108,8 @@ mod tests {
 
     #[tokio::test]
     async fn other_tasks_run_after_every_two_handshakes() {
-        let (queue, begun) = (HandshakeQueue::default(), Cell::new(0));
+        let queue = HandshakeQueue::default();
+        let begun = Cell::new(0);
         let caller = async |_| {
             queue.arrive().turn(|| false).await;
             begun.set(begun.get() + 1);
@@ -125,7 +126,8 @@ mod tests {
 
     #[tokio::test]
     async fn no_handshake_starts_for_a_caller_that_leaves_while_others_start_theirs() {
-        let (queue, begun) = (HandshakeQueue::default(), Cell::new(0));
+        let queue = HandshakeQueue::default();
+        let begun = Cell::new(0);
         let caller = async |_| {
             if queue.arrive().turn(|| begun.get() >= 5).await {
                 begun.set(begun.get() + 1);
@@ -137,7 +139,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_caller_that_has_waited_for_five_seconds_lets_later_ones_go_first() {
-        let (queue, served) = (HandshakeQueue::default(), RefCell::new(Vec::new()));
+        let queue = HandshakeQueue::default();
+        let served = RefCell::new(Vec::new());
         let blocked = queue.block();
         let caller = async |arrives_s: u64| {
             sleep(Duration::from_secs(arrives_s)).await;

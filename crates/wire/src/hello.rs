@@ -146,7 +146,9 @@ impl Hello {
         let frame: [u8; HELLO_BYTES] = read_frame(from).await?;
         let mut fields = &frame[START_BYTES..];
         let role = fields.get_u8();
-        let (cluster, sender, secret) = (fields.get_u128_le(), fields.get_u64_le(), fields.get_u128_le());
+        let cluster = fields.get_u128_le();
+        let sender = fields.get_u64_le();
+        let secret = fields.get_u128_le();
         let role = match (role, sender) {
             (1, _) => Role::Peer,
             (2, 0) => Role::Client,
@@ -185,7 +187,9 @@ impl Welcome {
     pub(crate) async fn read<R: AsyncRead + Unpin>(from: &mut R) -> Result<(Self, Offer), HelloError> {
         let frame: [u8; WELCOME_BYTES] = read_frame(from).await?;
         let mut fields = &frame[START_BYTES..];
-        let (code, cluster, member) = (fields.get_u8(), fields.get_u128_le(), fields.get_u64_le());
+        let code = fields.get_u8();
+        let cluster = fields.get_u128_le();
+        let member = fields.get_u64_le();
         let length = usize::from(fields.get_u16_le());
         if length > REASON_MAX_BYTES {
             return Err(HelloError::Malformed);
@@ -207,7 +211,8 @@ impl Welcome {
 /// Reads the fixed part of a first frame. Fails as soon as its start is wrong, because another
 /// protocol may send fewer bytes and then wait for an answer.
 async fn read_frame<const BYTES: usize>(from: &mut (impl AsyncRead + Unpin)) -> Result<[u8; BYTES], HelloError> {
-    let (mut frame, mut length) = ([0; BYTES], 0);
+    let mut frame = [0; BYTES];
+    let mut length = 0;
     while length < BYTES {
         match from.read(&mut frame[length..]).await? {
             0 => return Err(HelloError::Io(io::ErrorKind::UnexpectedEof.into())),

@@ -111,7 +111,8 @@ impl Listener {
 
 /// Binds those of the addresses that this host has, and fails if it has none.
 async fn bind_local(addresses: impl Iterator<Item = SocketAddr>) -> io::Result<Vec<TcpListener>> {
-    let (mut sockets, mut seen) = (Vec::new(), HashSet::new());
+    let mut sockets = Vec::new();
+    let mut seen = HashSet::new();
     for address in addresses.filter(|address| seen.insert(*address)) {
         let socket = match TcpListener::bind(address).await {
             Ok(socket) => socket,

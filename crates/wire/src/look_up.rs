@@ -174,7 +174,9 @@ impl LookUps {
     /// Starts a look-up in its own thread.
     fn start(&self, address: &str) -> io::Result<watch::Receiver<Option<Resolved>>> {
         let (sender, receiver) = watch::channel(None);
-        let (names, resolve, address) = (Arc::clone(&self.names), Arc::clone(&self.resolve), address.to_owned());
+        let names = Arc::clone(&self.names);
+        let resolve = Arc::clone(&self.resolve);
+        let address = address.to_owned();
         let work = move || {
             let result = resolve(&address).map_err(Arc::new);
             if let Some(name) = lock(&names).get_mut(&address) {
@@ -261,7 +263,8 @@ pub(crate) mod tests {
     impl NameServer {
         pub(crate) fn start() -> NameServer {
             let (to_answer, answers) = mpsc::channel();
-            let (answers, asked) = (Mutex::new(answers), Arc::new(AtomicUsize::new(0)));
+            let answers = Mutex::new(answers);
+            let asked = Arc::new(AtomicUsize::new(0));
             let count = Arc::clone(&asked);
             let look_ups = LookUps::new(move |_| {
                 count.fetch_add(1, Ordering::Relaxed);

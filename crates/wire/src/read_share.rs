@@ -107,11 +107,13 @@ mod tests {
         let share = Arc::new(ReadShare::new(1024));
         let counts: Vec<Arc<AtomicUsize>> = (0..connections).map(|_| Arc::default()).collect();
         for count in &counts {
-            let (count, mut reader) = (Arc::clone(count), SharedReader::new(Arc::clone(&share)));
+            let count = Arc::clone(count);
+            let mut reader = SharedReader::new(Arc::clone(&share));
             tokio::spawn(std::future::poll_fn(move |cx| -> Poll<()> {
                 loop {
                     let mut bytes = [0; 4096];
-                    let (mut buf, mut source) = (ReadBuf::new(&mut bytes), tokio::io::repeat(1));
+                    let mut buf = ReadBuf::new(&mut bytes);
+                    let mut source = tokio::io::repeat(1);
                     ready!(reader.poll_read(cx, &mut buf, |cx, buf| Pin::new(&mut source).poll_read(cx, buf)))
                         .expect("read");
                     count.fetch_add(buf.filled().len(), Relaxed);
@@ -123,7 +125,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_with_many_connections_reads_as_much_as_a_client_with_one() {
-        let (one, many) = (flood(1), flood(20));
+        let one = flood(1);
+        let many = flood(20);
         while one[0].load(Relaxed) < 1_000_000 {
             tokio::task::yield_now().await;
         }

@@ -220,7 +220,9 @@ impl Route {
 
     /// A primary served a request.
     pub fn on_success(&mut self) {
-        (self.since_success, self.silences, self.hints_followed) = (0, 0, 0);
+        self.since_success = 0;
+        self.silences = 0;
+        self.hints_followed = 0;
         self.failures = Failures::default();
     }
 

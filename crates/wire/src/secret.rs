@@ -64,7 +64,8 @@ pub fn shown(text: &str) -> &str {
 /// itself, because it is the path in "cannot read PATH: CAUSE".
 pub fn hide_in(message: &str) -> String {
     const QUOTES: [char; 2] = ['\'', '`'];
-    let (mut result, mut part) = (String::new(), String::new());
+    let mut result = String::new();
+    let mut part = String::new();
     let mut words = message.split_inclusive(' ').peekable();
     while let Some(word) = words.next() {
         part += word;

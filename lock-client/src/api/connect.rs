@@ -248,7 +248,8 @@ impl Builder {
     /// # Errors
     /// See [`ConnectError`], which includes the response from each server tried.
     pub async fn connect(self) -> Result<LockClient, ConnectError> {
-        let (link, started) = (self.link()?, Instant::now());
+        let link = self.link()?;
+        let started = Instant::now();
         if let Some(Err(error)) = &self.recovery {
             return Err(ConnectError::Group(error.clone()));
         }
@@ -300,9 +301,12 @@ impl Builder {
     /// the client or the error to `answer`, and returns the session that the clerk has to serve.
     fn start(&self, link: Arc<Link>, answer: oneshot::Sender<Result<LockClient, ConnectError>>) -> Start {
         let releaser = Releaser::on_demand(self.flush_limit);
-        let (recoverer, limits) = (Recoverer::new(self.recovery_hook(), self.recovery_limit), self.limits);
-        let (mut observer, cluster) = (self.observer.clone(), Arc::clone(&link.cluster));
-        let (seen, started) = (cluster.identity.greatest_number(), Instant::now());
+        let recoverer = Recoverer::new(self.recovery_hook(), self.recovery_limit);
+        let limits = self.limits;
+        let mut observer = self.observer.clone();
+        let cluster = Arc::clone(&link.cluster);
+        let seen = cluster.identity.greatest_number();
+        let started = Instant::now();
         Box::new(move |opened| {
             // The clerk drops `in_use` when it has let go of the session. The client notices that through `served`.
             let (in_use, served) = watch::channel(());
@@ -368,7 +372,8 @@ impl LockClient {
     /// Directly after an outage, a grant can arrive before the renewal. A slow cluster never leaves
     /// three fifths, so the wait also ends when the lease has been in force for its whole length.
     pub async fn until_lease_is_fresh(&self) {
-        let (shared, mut in_force_for) = (self.shared(), Duration::ZERO);
+        let shared = self.shared();
+        let mut in_force_for = Duration::ZERO;
         let lease = shared.lease_length();
         while shared.lease.left() < lease / 5 * 3 && in_force_for < lease && !shared.is_over() && !self.is_inherited() {
             shared.sleep(FRESH_CHECK).await;

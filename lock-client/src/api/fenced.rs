@@ -90,7 +90,8 @@ impl<T> FencedStore<T> {
     pub fn write<R>(&self, token: FencingToken, write: impl FnOnce(&mut T) -> R) -> Result<R, StaleToken> {
         let mut state = unpoisoned(self.state.lock());
         check(token, state.seen)?;
-        (state.written, state.seen) = (token, token);
+        state.written = token;
+        state.seen = token;
         Ok(write(&mut state.resource))
     }
 
@@ -139,7 +140,8 @@ mod tests {
 
     #[test]
     fn a_read_refuses_the_late_write_of_an_earlier_grant_also_after_a_restart() {
-        let (slow, quick) = (FencingToken(33), FencingToken(34));
+        let slow = FencingToken(33);
+        let quick = FencingToken(34);
         let store = FencedStore::new(0);
         for token in [slow, quick, slow] {
             assert_eq!(store.read(token, |value| *value), Ok(0));

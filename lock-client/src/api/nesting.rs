@@ -15,7 +15,8 @@ impl LockClient {
     /// # Errors
     /// See [`QueryError`].
     pub async fn set_parent(&self, parent: SessionId) -> Result<bool, QueryError> {
-        let (shared, nesting) = (self.shared(), Nesting { session: self.session(), parent });
+        let shared = self.shared();
+        let nesting = Nesting { session: self.session(), parent };
         let ask = |service: Service| async move { service.set_parent(context(), nesting).await };
         shared.ask(ask).await
     }

@@ -228,7 +228,8 @@ impl Run {
 
     async fn report(&self, outcome: RunOutcome, ended_ms: u64) -> Result<(), OnceError> {
         let shared = self.guard.exclusive_session()?;
-        let (session, number) = (shared.session_id(), self.number);
+        let session = shared.session_id();
+        let number = self.number;
         let end = EndRun { session, name: self.guard.name().clone(), number, outcome, ended_ms };
         let ask = async |service: Service| service.end_run(context(), end.clone()).await;
         let is_stored = shared.ask(ask).await?;
@@ -251,9 +252,11 @@ impl LockGuard {
     pub async fn begin_run(mut self, request: &RunRequest) -> Result<Result<Run, Mark>, OnceError> {
         let RunRequest { period, retry, schedule, reports_end, grace } = request.clone();
         self.set_outage_grace(grace);
-        let (shared, started) = (self.exclusive_session()?, SystemTime::now());
+        let shared = self.exclusive_session()?;
+        let started = SystemTime::now();
         let mark = self.attempt(&shared, period, started);
-        let (number, marks_on_success) = (mark.number, retry == Retry::AfterFailure);
+        let number = mark.number;
+        let marks_on_success = retry == Retry::AfterFailure;
         let begin = BeginRun { mark, schedule, marks_on_success, reports_end };
         let ask = || async { other_mark(begin_run(&shared, &begin).await?.marked) };
         if let Some(other) = self.until_answered(ask).await? {

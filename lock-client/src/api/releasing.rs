@@ -70,7 +70,8 @@ impl Releasing {
     /// Waits until the release is written. Works with any executor.
     pub async fn written(self) {
         if let Some(unwritten) = self.0.filter(|unwritten| !unwritten.is_done()) {
-            let (shared, left) = (&unwritten.shared, unwritten.deadline.saturating_duration_since(Instant::now()));
+            let shared = &unwritten.shared;
+            let left = unwritten.deadline.saturating_duration_since(Instant::now());
             shared.confine((), async { shared.within(left, unwritten.done()).await.ok_or(()) }).await.ok();
             unwritten.after_wait();
         }

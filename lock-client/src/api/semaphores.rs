@@ -138,7 +138,8 @@ impl Semaphore {
     /// # Errors
     /// See [`PermitError`].
     pub async fn acquire_timeout(&self, timeout: Duration) -> Result<Permit, PermitError> {
-        let (shared, asked) = (self.client.shared(), Asked::default());
+        let shared = self.client.shared();
+        let asked = Asked::default();
         let reason = || timeout_reason(shared, asked.is_queued(&self.client.parts().permits));
         let limited = async { timed(shared, timeout, self.wait(&asked), reason).await? };
         shared.confine(AcquireError::SessionLost.into(), limited).await

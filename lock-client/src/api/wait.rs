@@ -75,7 +75,8 @@ impl LockClient {
         wait: Wait,
     ) -> Result<Vec<LockGuard>, AcquireError> {
         let (_wanted, locals) = self.locals(locks)?;
-        let (shared, locks) = (self.shared(), &self.parts().locks);
+        let shared = self.shared();
+        let locks = &self.parts().locks;
         let acquire = || sets::acquire_all(locks, Arc::clone(&locals), self.cache_mode);
         match wait {
             Wait::Unlimited => shared.confine(AcquireError::SessionLost, acquire()).await,

@@ -58,7 +58,8 @@ impl Addresses {
             is_witness: listed.role == Role::Witness,
             can_be_primary: matches!(listed.role, Role::Primary | Role::Backup) && view.in_sync.contains(&listed.id),
         });
-        (self.view, self.members) = (view.id, members.collect());
+        self.view = view.id;
+        self.members = members.collect();
     }
 
     /// The configured addresses and then the reported ones. So the client finds the cluster even if all configured

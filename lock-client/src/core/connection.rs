@@ -198,7 +198,8 @@ impl Connection {
     /// last of those that existed when the connection was opened.
     pub(crate) fn on_attached(&mut self) -> (Vec<SessionId>, bool) {
         let begins_to_serve = !self.is_serving && self.unattached.is_empty();
-        (self.is_primary, self.is_serving) = (true, self.is_serving || begins_to_serve);
+        self.is_primary = true;
+        self.is_serving = self.is_serving || begins_to_serve;
         (self.attaching.take().map(|attaching| attaching.sessions).unwrap_or_default(), begins_to_serve)
     }
 
@@ -329,7 +330,8 @@ impl Connection {
     /// The server has answered the question for the members.
     pub(crate) fn on_members(&mut self, now_ns: u64) {
         let Some((sent_ns, _)) = self.members_ns.take() else { return };
-        (self.answered_ns, self.needs_view) = (now_ns, false);
+        self.answered_ns = now_ns;
+        self.needs_view = false;
         self.lateness.on_status(now_ns.saturating_sub(sent_ns));
     }
 

@@ -90,12 +90,14 @@ mod tests {
 
     #[test]
     fn c1_the_decisions_are_those_of_the_shared_traces() {
-        let (mut heat, mut trace) = (Heat::default(), "");
+        let mut heat = Heat::default();
+        let mut trace = "";
         let lines = include_str!("../../../spec/hot-locks.txt").lines();
         for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
             let (numbers, last) = line.rsplit_once(' ').expect("two words");
             if numbers == "trace" {
-                (heat, trace) = (Heat::default(), last);
+                heat = Heat::default();
+                trace = last;
                 continue;
             }
             let numbers: Vec<u64> = numbers.split(' ').map(|number| number.parse().expect("a number")).collect();

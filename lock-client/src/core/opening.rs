@@ -67,7 +67,8 @@ impl Opening {
             self.open.nonce = fresh_nonce;
             self.first_sent = None;
         }
-        (self.is_spent, self.is_busy) = (false, false);
+        self.is_spent = false;
+        self.is_busy = false;
         self.first_sent.get_or_insert(now);
         self.last_sent_ns = now.boot_ns;
         self.open.clone()

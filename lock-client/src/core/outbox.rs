@@ -273,7 +273,8 @@ impl Outbox {
         outcomes: Vec<Outcome>,
     ) -> (Vec<Request>, Vec<Outcome>) {
         self.on_answered(id);
-        let (mut final_requests, mut final_outcomes) = (Vec::new(), Vec::new());
+        let mut final_requests = Vec::new();
+        let mut final_outcomes = Vec::new();
         for (request, outcome) in requests.into_iter().zip(outcomes) {
             // Any outcome of a transfer or claim is final, because its caller gets the refusal.
             let has_ticket = self.tickets.on_outcome(&request, &outcome);
@@ -437,7 +438,8 @@ mod tests {
 
     #[test]
     fn a_request_that_frees_is_in_the_next_batch_despite_20_000_new_and_20_000_repeated_acquires() {
-        let (mut outbox, mut sent) = (Outbox::new(), BTreeSet::new());
+        let mut outbox = Outbox::new();
+        let mut sent = BTreeSet::new();
         for i in 0..20_000 {
             outbox.send(acquire(&format!("new-{i}")));
             outbox.queued.repeat(RequestNumber(0), acquire(&format!("old-{i}")));
@@ -479,7 +481,8 @@ mod tests {
         let written = outbox.send(acquire("a"));
         let batch = outbox.take().expect("there is something to send");
         outbox.on_written(written);
-        let (first, second) = (outbox.send(acquire("b")), outbox.send(acquire("c")));
+        let first = outbox.send(acquire("b"));
+        let second = outbox.send(acquire("c"));
         outbox.on_wait_expired(written);
         assert!(!outbox.is_worth_waiting(written) && outbox.is_worth_waiting(second));
         outbox.on_wait_expired(first);

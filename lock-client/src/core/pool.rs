@@ -143,12 +143,14 @@ impl Pool {
 
     /// The dial timeout after this many dials have timed out.
     pub(crate) fn dial_timeout(&self, silences: usize) -> Duration {
-        let (servers, least) = (self.addresses.all().len(), 2 * self.addresses.last_dial);
+        let servers = self.addresses.all().len();
+        let least = 2 * self.addresses.last_dial;
         wire::route::dial_timeout(self.pace.lease, servers, silences, least) + self.pace.spread()
     }
 
     pub(crate) fn dial(&mut self, now_ns: u64, endpoint: Endpoint, wanted: Vec<u64>, timeout: Duration) -> SocketId {
-        let (socket, is_selective) = (self.new_socket(), !wanted.is_empty());
+        let socket = self.new_socket();
+        let is_selective = !wanted.is_empty();
         self.dials.push(Dial { socket, endpoint: endpoint.clone(), is_selective, began_ns: now_ns, timeout });
         let limit = self.pace.welcome_timeout().max(timeout);
         self.effects.push(PoolEffect::Dial { socket, endpoint, wanted, timeout, limit });

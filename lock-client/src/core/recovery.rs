@@ -85,14 +85,16 @@ impl Recoveries {
 
     /// The server assigns the recovery of a dead session to this session. It may repeat the notice.
     pub(crate) fn on_notice(&mut self, now_ns: u64, dead: DeadSession) {
-        let (session, token) = (dead.session, dead.token);
+        let session = dead.session;
+        let token = dead.token;
         let newest = self.jobs.get(&session).map(|job| job.token).max(self.ended.get(&session).copied());
         if newest >= Some(token) {
             return;
         }
         self.stop(session);
         if self.jobs.len() < JOBS_MAX {
-            let (due_ns, limit_ns) = (now_ns.saturating_add(PROGRESS_NS), now_ns.saturating_add(self.limit_ns));
+            let due_ns = now_ns.saturating_add(PROGRESS_NS);
+            let limit_ns = now_ns.saturating_add(self.limit_ns);
             self.jobs.insert(session, Job { token, ended: None, is_asking: false, due_ns, limit_ns });
             self.effects.push(RecoveryEffect::Start(dead));
         }

@@ -40,7 +40,8 @@ pub(crate) struct Upkeep {
 impl Upkeep {
     /// The sessions have moved to another connection.
     pub(crate) fn restart(&mut self) {
-        (self.last_ns, self.awaits_view) = (None, false);
+        self.last_ns = None;
+        self.awaits_view = false;
         self.offer_ns = 0;
         self.drop_plan();
     }
@@ -68,7 +69,9 @@ impl Upkeep {
         }
 
         if now_ns >= self.next_ns(pool, connection) {
-            (self.last_ns, self.awaits_view, connection.needs_view) = (Some(now_ns), true, true);
+            self.last_ns = Some(now_ns);
+            self.awaits_view = true;
+            connection.needs_view = true;
             check_spares(pool, now_ns);
         } else if self.awaits_view && !connection.needs_view {
             self.awaits_view = false;
@@ -83,7 +86,9 @@ impl Upkeep {
         let replicas: Vec<u64> = pool.addresses.members.iter().filter(|it| !it.is_witness).map(|it| it.id).collect();
         pool.close_spares(|spare| !replicas.contains(&spare.peer.member));
         if pool.addresses.view != self.view {
-            (self.view, self.failures, self.not_before_ns) = (pool.addresses.view, 0, 0);
+            self.view = pool.addresses.view;
+            self.failures = 0;
+            self.not_before_ns = 0;
         }
         if self.plan.is_empty() && now_ns >= self.not_before_ns {
             self.make_plan(pool, current);
@@ -107,7 +112,8 @@ impl Upkeep {
     /// Dials one address at a time, until no member is missing.
     fn follow_plan(&mut self, pool: &mut Pool, now_ns: u64, current: &Peer) {
         if missing(pool, current).next().is_none() {
-            (self.failures, self.not_before_ns) = (0, 0);
+            self.failures = 0;
+            self.not_before_ns = 0;
             self.drop_plan();
         } else if pool.dials.is_empty()
             && let Some(endpoint) = self.plan.pop_front()

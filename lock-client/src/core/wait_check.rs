@@ -44,11 +44,13 @@ impl WaitCheck {
     /// Repeats the acquires that the list lacks.
     pub(crate) fn on_listed(&mut self, waits: &SessionWaits, queued: &mut QueuedAcquires) {
         queued.repeat_if(|number| waits.lacks(number));
-        (self.is_asked, self.checked) = (false, (!queued.has_due()).then_some(waits.version));
+        self.is_asked = false;
+        self.checked = (!queued.has_due()).then_some(waits.version);
     }
 
     /// The server has refused the request for the list.
     pub(crate) fn on_refused(&mut self) {
-        (self.is_asked, self.is_due) = (false, true);
+        self.is_asked = false;
+        self.is_due = true;
     }
 }

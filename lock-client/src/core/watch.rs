@@ -158,8 +158,10 @@ mod tests {
     }
 
     fn holder(token: u64) -> Holder {
-        let (client, host) = ("c".to_owned(), "h".to_owned());
-        let (session, token) = (SessionId(token), FencingToken(token));
+        let client = "c".to_owned();
+        let host = "h".to_owned();
+        let session = SessionId(token);
+        let token = FencingToken(token);
         Holder { session, client, host, pid: 1, mode: Mode::Exclusive, token, since_ms: 0 }
     }
 

@@ -163,14 +163,16 @@ async fn run(
         }
     };
     let mut core = Clerk::new(Clocks::now(), found.peer.clone(), addresses);
-    (core.pool.pace.lot, core.pool.pace.has_tls) = (rand::random(), link.cluster.tls.is_some());
+    core.pool.pace.lot = rand::random();
+    core.pool.pace.has_tls = link.cluster.tls.is_some();
     let state = Arc::new(Mutex::new(ClerkState { core, line: None, timer_ns: 0 }));
     let context = ClerkContext::new(tokio::runtime::Handle::current(), Inbox::new(Arc::downgrade(&state)));
     let connection = Connection::new(found, Arc::clone(&link.cluster), Arc::clone(&context.calls));
     let timer = Box::pin(tokio::time::sleep(Duration::ZERO));
     let mut task = ClerkTask { state, context, connection, timer, runtime, served: BTreeMap::new() };
     task.begin(start, Ok(opened), |core, parts, nonce| core.add_first(Clocks::now().boot_ns, parts, nonce));
-    let (mut opens, mut event) = (FuturesUnordered::new(), None);
+    let mut opens = FuturesUnordered::new();
+    let mut event = None;
     loop {
         let ended = task.turn(event.take(), &link.cluster);
         if task.served.is_empty() && opens.is_empty() {
@@ -256,7 +258,8 @@ impl ClerkTask {
         let mut ended = Vec::new();
         // The core calls this for each session that was due.
         let visited = |SessionParts { shared, recoverer, .. }: &SessionParts| {
-            let (session, is_over) = (shared.session_id(), shared.is_over());
+            let session = shared.session_id();
+            let is_over = shared.is_over();
             // The client must not move to another cluster before this lease has ended (C4).
             cluster.on_lease(shared.session.lock().deadline_ns());
             if let Some(served) = served.get_mut(&session) {

@@ -21,7 +21,8 @@ struct Simulated {
 impl Clock {
     /// Clocks that stand still until they are set.
     pub(crate) fn simulated(now: Clocks) -> Self {
-        let (boot_ns, real_ns) = (AtomicU64::new(now.boot_ns), AtomicU64::new(now.real_ns));
+        let boot_ns = AtomicU64::new(now.boot_ns);
+        let real_ns = AtomicU64::new(now.real_ns);
         Clock(Some(Arc::new(Simulated { boot_ns, real_ns })))
     }
 

@@ -39,8 +39,10 @@ pub(crate) struct Leaving {
 
 impl SessionParts {
     pub(crate) fn new(shared: Arc<Shared>, releaser: Releaser, recoverer: Recoverer, limits: CacheLimits) -> Arc<Self> {
-        let (locks, permits) = (Locks::new(&shared, limits, recoverer.has_group()), PermitTable::new(&shared));
-        let (recoverer, leaving) = (Arc::new(recoverer), Mutex::default());
+        let locks = Locks::new(&shared, limits, recoverer.has_group());
+        let permits = PermitTable::new(&shared);
+        let recoverer = Arc::new(recoverer);
+        let leaving = Mutex::default();
         Arc::new(SessionParts { shared, locks, permits, releaser, recoverer, leaving })
     }
 

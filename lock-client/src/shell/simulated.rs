@@ -181,7 +181,8 @@ impl SimulatedClient {
 
     /// Serves another session on the same connection, with the same clocks.
     pub fn add_companion(&mut self, (session, nonce): (Session, u128), limits: CacheLimits) -> Companion {
-        let (releaser, recoverer) = (Releaser::on_demand(Duration::MAX), Recoverer::new(None, RECOVERY_LIMIT));
+        let releaser = Releaser::on_demand(Duration::MAX);
+        let recoverer = Recoverer::new(None, RECOVERY_LIMIT);
         let parts = SessionParts::new(
             Shared::new(session, &self.context, self.parts.shared.lease.clock.clone()),
             releaser,
@@ -225,7 +226,8 @@ impl SimulatedClient {
     /// is nothing left, and at [`SimulatedClient::next_ns`].
     pub fn act(&mut self, now: Clocks) -> Vec<ClientEffect> {
         self.set_clocks(now);
-        let (mut sessions, mut effects) = (Vec::new(), Vec::new());
+        let mut sessions = Vec::new();
+        let mut effects = Vec::new();
         self.context.inbox.take(|session| sessions.push(session));
         for session in sessions {
             // Without an event, the work comes from a user, which takes the short path.
@@ -266,7 +268,9 @@ impl SimulatedClient {
 
     /// As [`crate::LockClient::acquire_all`].
     pub fn acquire_all(&self, set: &LockSet) -> BoxFuture<'static, Result<Vec<LockGuard>, AcquireError>> {
-        let (parts, set, cache_mode) = (Arc::clone(&self.parts), set.clone(), self.cache_mode);
+        let parts = Arc::clone(&self.parts);
+        let set = set.clone();
+        let cache_mode = self.cache_mode;
         let acquire = async move {
             let locks = set.iter().map(|(name, mode)| Ok((parts.locks.table.local(name.as_str())?, mode)));
             let locks = locks.collect::<Result<_, AcquireError>>()?;
@@ -286,7 +290,9 @@ impl SimulatedClient {
 
     /// As [`crate::LockClient::claim`].
     pub fn claim(&self, ticket: &Ticket) -> BoxFuture<'static, Result<LockGuard, ClaimError>> {
-        let (parts, ticket, cache_mode) = (Arc::clone(&self.parts), ticket.clone(), self.cache_mode);
+        let parts = Arc::clone(&self.parts);
+        let ticket = ticket.clone();
+        let cache_mode = self.cache_mode;
         async move { transfer::claim(&parts.locks, &ticket, cache_mode).await }.boxed()
     }
 
@@ -297,7 +303,8 @@ impl SimulatedClient {
         size: PermitSize,
         wait: bool,
     ) -> BoxFuture<'static, Result<Option<HeldPermit>, AcquireError>> {
-        let (parts, name) = (Arc::clone(&self.parts), name.clone());
+        let parts = Arc::clone(&self.parts);
+        let name = name.clone();
         async move { acquire_permit(&parts.permits, &name, size, wait, &Default::default()).await }.boxed()
     }
 

@@ -31,7 +31,8 @@ async fn heat(client: &LockClient) {
 #[tokio::test]
 async fn c1_a_lock_that_is_used_ten_times_has_no_holder_after_each_use() {
     let cluster = Cluster::start(1);
-    let (client, other) = (connect(&cluster, CacheMode::Hot).await, connect(&cluster, CacheMode::Hot).await);
+    let client = connect(&cluster, CacheMode::Hot).await;
+    let other = connect(&cluster, CacheMode::Hot).await;
     for _ in 0..10 {
         drop(take(&client).await);
         until("the release", || cluster.control.holders("l") == 0).await;

@@ -24,7 +24,8 @@ async fn connect(cluster: &Cluster) -> (LockClient, impl Fn() -> Vec<String>) {
 #[tokio::test]
 async fn c5_a_lock_is_neither_flushed_nor_passed_on_before_its_work_has_stopped() {
     let cluster = Cluster::start(1);
-    let ((client, flushed), (other, _)) = (connect(&cluster).await, connect(&cluster).await);
+    let (client, flushed) = connect(&cluster).await;
+    let (other, _) = connect(&cluster).await;
     let guard = client.acquire("l", Exclusive).await.expect("the lock");
     let (waiter, ()) = tokio::join!(client.acquire("l", Exclusive), async { client.begin_close() });
     assert_eq!((waiter.err(), guard.loss()), (Some(AcquireError::Closed), Some(Loss::Closed)));
@@ -41,7 +42,8 @@ async fn c5_a_lock_is_neither_flushed_nor_passed_on_before_its_work_has_stopped(
 #[tokio::test]
 async fn c5_locks_and_permits_that_stay_in_use_are_left_as_after_a_crash() {
     let cluster = Cluster::start(1);
-    let ((client, flushed), (other, _)) = (connect(&cluster).await, connect(&cluster).await);
+    let (client, flushed) = connect(&cluster).await;
+    let (other, _) = connect(&cluster).await;
     drop(client.acquire("idle", Exclusive).await.expect("the lock"));
     let guard = client.acquire("busy", Exclusive).await.expect("the lock");
     let permit = client.semaphore("s", 1).expect("a semaphore").acquire().await.expect("a permit");

@@ -25,7 +25,8 @@ async fn is_dialled(cluster: &Cluster) {
 
 #[tokio::test]
 async fn c4_a_client_keeps_its_locks_while_another_cluster_runs_at_a_retired_address() {
-    let (own, foreign) = (Cluster::start(1), Cluster::start(1));
+    let own = Cluster::start(1);
+    let foreign = Cluster::start(1);
     let builder = LockClient::builder([own.addresses(), foreign.addresses()].concat()).lease(LONG);
     let builder = builder.cluster(&ClusterIdentity::default());
     let client = connect(builder.clone()).await;
@@ -70,7 +71,8 @@ async fn c4_a_client_moves_to_a_cluster_that_has_replaced_its_own_when_its_lease
 
 #[tokio::test]
 async fn c4_a_client_without_a_lease_does_not_move_to_half_of_its_endpoints() {
-    let (own, foreign) = (Cluster::start(1), Cluster::start(1));
+    let own = Cluster::start(1);
+    let foreign = Cluster::start(1);
     let builder = LockClient::builder([own.addresses(), foreign.addresses()].concat()).lease(SHORT);
     let client = connect(builder).await;
     own.control.kill(0);

@@ -31,7 +31,8 @@ async fn listen<F: Future<Output = io::Result<()>> + Send + 'static>(
 /// Forwards a connection like a slow link, on which the TCP handshake takes a round trip too.
 async fn forward_slowly(client: TcpStream, server: String) -> io::Result<()> {
     sleep(ROUND_TRIP).await;
-    let (client, server) = (client.into_split(), TcpStream::connect(server).await?.into_split());
+    let client = client.into_split();
+    let server = TcpStream::connect(server).await?.into_split();
     tokio::try_join!(delay(client.0, server.1), delay(server.0, client.1)).map(drop)
 }
 

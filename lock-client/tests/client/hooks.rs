@@ -62,7 +62,8 @@ impl Writer {
 
 /// A client whose hook writes for lock "l", and another client that waits for the lock.
 async fn writing(cluster: &Cluster, lease_ms: u64) -> (LockClient, Arc<Writer>, JoinHandle<()>) {
-    let (one, two) = (connect(cluster, lease_ms).await, connect(cluster, 60_000).await);
+    let one = connect(cluster, lease_ms).await;
+    let two = connect(cluster, 60_000).await;
     let writer = Arc::new(Writer {
         begun: AtomicUsize::new(0),
         writing: AtomicUsize::new(0),
@@ -134,7 +135,8 @@ fn a_hook_that_blocks_sees_the_end_of_the_lease() {
         let builder = LockClient::builder(cluster.addresses()).lease(Duration::from_millis(lease_ms));
         block_on(builder.connect()).expect("a session")
     };
-    let (one, two) = (connect(600), connect(60_000));
+    let one = connect(600);
+    let two = connect(60_000);
     let (says, hears) = std::sync::mpsc::channel();
     let hook = move |revocation: Revocation| {
         says.send("it writes").map_err(FlushError::new)?;
@@ -155,7 +157,8 @@ fn a_hook_that_blocks_sees_the_end_of_the_lease() {
 #[tokio::test]
 async fn l17_the_session_keeps_a_lock_until_its_hook_has_succeeded() {
     let cluster = Cluster::start(1);
-    let (one, two) = (connect(&cluster, 10_000).await, connect(&cluster, 10_000).await);
+    let one = connect(&cluster, 10_000).await;
+    let two = connect(&cluster, 10_000).await;
     let calls = Arc::new(AtomicUsize::new(0));
     let in_hook = Arc::clone(&calls);
     one.on_revoke(move |_| {
@@ -178,11 +181,15 @@ async fn l10_no_hook_is_called_without_a_valid_lease() {
     /// One more than the hooks that run at the same time.
     const LOCKS: usize = 33;
     let cluster = Cluster::start(1);
-    let (one, two) = (connect(&cluster, 2000).await, connect(&cluster, 2000).await);
-    let (begun, go_on) = (Arc::new(AtomicUsize::new(0)), Arc::new(tokio::sync::Semaphore::new(0)));
-    let (begins, may_go_on) = (Arc::clone(&begun), Arc::clone(&go_on));
+    let one = connect(&cluster, 2000).await;
+    let two = connect(&cluster, 2000).await;
+    let begun = Arc::new(AtomicUsize::new(0));
+    let go_on = Arc::new(tokio::sync::Semaphore::new(0));
+    let begins = Arc::clone(&begun);
+    let may_go_on = Arc::clone(&go_on);
     one.on_revoke(move |revocation| {
-        let (begins, may_go_on) = (Arc::clone(&begins), Arc::clone(&may_go_on));
+        let begins = Arc::clone(&begins);
+        let may_go_on = Arc::clone(&may_go_on);
         async move {
             begins.fetch_add(usize::from(revocation.name.as_str() != "kept"), Ordering::SeqCst);
             drop(may_go_on.acquire().await);
@@ -213,7 +220,8 @@ async fn l10_no_hook_is_called_without_a_valid_lease() {
 async fn a_hook_that_owns_its_client_is_dropped_at_the_end_of_the_session() {
     let cluster = Cluster::start(1);
     let client = connect(&cluster, 10_000).await;
-    let (owned, is_owned) = (client.clone(), Arc::new(()));
+    let owned = client.clone();
+    let is_owned = Arc::new(());
     let seen = Arc::downgrade(&is_owned);
     client.on_lost(move || drop((owned.clone(), Arc::clone(&is_owned))));
     soon("the close", client.close()).await.expect("a clean close");

@@ -36,7 +36,8 @@ async fn are_unavailable(client: &LockClient) -> [bool; 3] {
 #[tokio::test]
 async fn c6_a_timeout_means_in_use_only_if_the_server_or_a_local_user_said_so() {
     let cluster = Cluster::start(1);
-    let (holder, client) = (connect(&cluster).await, connect(&cluster).await);
+    let holder = connect(&cluster).await;
+    let client = connect(&cluster).await;
     let _guard = holder.acquire("l", Exclusive).await.expect("the lock");
     let _permit = holder.semaphore("s", 1).expect("a semaphore").acquire().await.expect("a permit");
     // On a busy machine, an answer can take longer than the wait.
@@ -54,11 +55,13 @@ async fn c6_a_timeout_means_in_use_only_if_the_server_or_a_local_user_said_so() 
 #[tokio::test]
 async fn c6_a_wait_that_is_shorter_than_a_round_trip_gets_its_first_answer() {
     let cluster = Cluster::start(1);
-    let (holder, client) = (connect(&cluster).await, connect(&cluster).await);
+    let holder = connect(&cluster).await;
+    let client = connect(&cluster).await;
     let _guard = holder.acquire("l", Exclusive).await.expect("the lock");
     let _permit = holder.semaphore("s", 1).expect("a semaphore").acquire().await.expect("a permit");
     cluster.control.way_ms.store(10, SeqCst);
-    let (short, semaphore) = (Duration::from_millis(1), client.semaphore("s", 1).expect("a semaphore"));
+    let short = Duration::from_millis(1);
+    let semaphore = client.semaphore("s", 1).expect("a semaphore");
     // Only a busy machine needs more than one attempt, and no number of attempts beats the round trip.
     let answers = async {
         while client.acquire_timeout("l", Exclusive, short).await.expect_err("it is held").is_unavailable() {
@@ -77,7 +80,8 @@ async fn c6_a_wait_that_is_shorter_than_a_round_trip_gets_its_first_answer() {
 #[tokio::test]
 async fn c6_a_wait_that_was_queued_and_ends_during_an_outage_is_unavailable() {
     let cluster = Cluster::start(1);
-    let (holder, client) = (connect(&cluster).await, connect(&cluster).await);
+    let holder = connect(&cluster).await;
+    let client = connect(&cluster).await;
     let _guard = holder.acquire("l", Exclusive).await.expect("the lock");
     let outage = async {
         until("the waiter", || cluster.control.waiters("l") == 1).await;
@@ -90,7 +94,8 @@ async fn c6_a_wait_that_was_queued_and_ends_during_an_outage_is_unavailable() {
 #[tokio::test]
 async fn c6_a_try_of_several_locks_gets_all_or_none_and_fails_without_an_answer() {
     let cluster = Cluster::start(1);
-    let (holder, client) = (connect(&cluster).await, connect(&cluster).await);
+    let holder = connect(&cluster).await;
+    let client = connect(&cluster).await;
     let guard = holder.acquire("l", Exclusive).await.expect("the lock");
     for client in [&holder, &client] {
         assert!(client.acquire_with(&SET, Wait::Try).await.is_err_and(|error| !error.is_unavailable()));

@@ -28,7 +28,8 @@ async fn an_outdated_cluster_is_reported_long_before_the_connect_timeout() {
 
 #[tokio::test]
 async fn one_outdated_member_neither_stops_a_client_nor_hides_an_outage() {
-    let (old, new) = (outdated_cluster(1), Cluster::start(2));
+    let old = outdated_cluster(1);
+    let new = Cluster::start(2);
     let builder = || LockClient::builder([old.addresses(), new.addresses()].concat());
     let client = builder().connect().await.expect("the other members serve");
     drop(soon("the lock", client.acquire("l", Mode::Exclusive)).await.expect("the lock"));

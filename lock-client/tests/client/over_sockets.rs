@@ -53,7 +53,8 @@ async fn a_released_lock_has_a_greater_token_for_the_next_user_of_the_same_clien
 #[tokio::test]
 async fn a_cached_lock_is_flushed_before_another_client_has_it() {
     let cluster = Cluster::start(1);
-    let (one, two) = (connect(&cluster, 10_000).await, connect(&cluster, 10_000).await);
+    let one = connect(&cluster, 10_000).await;
+    let two = connect(&cluster, 10_000).await;
     let flushed = Arc::new(AtomicUsize::new(0));
     let in_hook = Arc::clone(&flushed);
     one.on_revoke(move |revocation| {
@@ -123,7 +124,8 @@ async fn l10_guards_die_with_the_lease_and_a_later_renewal_resumes_the_session()
     let cluster = Cluster::start(1);
     let client = connect(&cluster, 600).await;
     let events = Arc::new(parking_lot::Mutex::new(Vec::new()));
-    let (suspended, resumed) = (Arc::clone(&events), Arc::clone(&events));
+    let suspended = Arc::clone(&events);
+    let resumed = Arc::clone(&events);
     client.on_suspend(move || suspended.lock().push("suspended"));
     client.on_resume(move || resumed.lock().push("resumed"));
     let guard = client.acquire("used", Exclusive).await.expect("the lock");
@@ -184,7 +186,8 @@ async fn a_connect_gives_up_only_at_its_timeout() {
     let cluster = Cluster::start(1);
     cluster.control.set_primary(9);
     let fails_in_time = async |ms| {
-        let (began, timeout) = (std::time::Instant::now(), Duration::from_millis(ms));
+        let began = std::time::Instant::now();
+        let timeout = Duration::from_millis(ms);
         let connecting = LockClient::builder(cluster.addresses()).connect_timeout(timeout).connect();
         let error = soon("the error", connecting).await.expect_err("there is no primary");
         assert!(began.elapsed() >= timeout, "{error}");
@@ -212,7 +215,8 @@ async fn a_failed_connect_reports_the_answer_of_each_server() {
 #[tokio::test]
 async fn l12_a_dropped_acquire_leaves_the_queue() {
     let cluster = Cluster::start(1);
-    let (one, two) = (connect(&cluster, 10_000).await, connect(&cluster, 10_000).await);
+    let one = connect(&cluster, 10_000).await;
+    let two = connect(&cluster, 10_000).await;
     let guard = one.acquire("l", Exclusive).await.expect("the lock");
     let waiting = tokio::spawn(async move { two.acquire("l", Exclusive).await.map(drop) });
     until("it waits", || cluster.control.waiters("l") == 1).await;
@@ -224,7 +228,8 @@ async fn l12_a_dropped_acquire_leaves_the_queue() {
 #[tokio::test]
 async fn l18_a_try_gets_a_lock_that_is_idle_in_another_cache() {
     let cluster = Cluster::start(1);
-    let (one, two) = (connect(&cluster, 10_000).await, connect(&cluster, 10_000).await);
+    let one = connect(&cluster, 10_000).await;
+    let two = connect(&cluster, 10_000).await;
     drop(one.acquire("l", Exclusive).await.expect("the lock"));
     // On a busy machine the other client can need longer than a try waits. Then the next try finds
     // the lock free.
@@ -240,7 +245,8 @@ async fn l18_a_try_gets_a_lock_that_is_idle_in_another_cache() {
 #[tokio::test]
 async fn l23_a_lock_taken_by_force_is_granted_to_another_client_after_the_drop_of_its_guard() {
     let cluster = Cluster::start(1);
-    let (one, two) = (connect(&cluster, 5000).await, connect(&cluster, 5000).await);
+    let one = connect(&cluster, 5000).await;
+    let two = connect(&cluster, 5000).await;
     one.on_revoke(|_| async { panic!("no hook runs for a grant that has ended") });
     let guard = one.acquire("l", Exclusive).await.expect("the lock");
     let kept = one.acquire("kept", Exclusive).await.expect("the lock");
@@ -362,7 +368,8 @@ async fn hundreds_of_questions_take_turns() {
 fn the_client_needs_no_runtime() {
     let cluster = Cluster::start(1);
     let connect = || block_on(LockClient::builder(cluster.addresses()).name("test").connect()).expect("a session");
-    let (one, two) = (connect(), connect());
+    let one = connect();
+    let two = connect();
     let flushed = Arc::new(AtomicUsize::new(0));
     let in_hook = Arc::clone(&flushed);
     one.on_revoke(move |_| {
@@ -395,7 +402,8 @@ async fn tasks_of_three_clients_use_one_busy_lock_one_at_a_time() {
     for _ in 0..3 {
         let client = connect(&cluster, 10_000).await;
         for _ in 0..20 {
-            let (client, inside) = (client.clone(), Arc::clone(&inside));
+            let client = client.clone();
+            let inside = Arc::clone(&inside);
             tasks.spawn(async move {
                 for _ in 0..5 {
                     let guard = client.acquire("hot", Exclusive).await.expect("the lock");
@@ -415,7 +423,8 @@ async fn tasks_of_three_clients_use_one_busy_lock_one_at_a_time() {
 #[tokio::test]
 async fn a_try_with_a_long_round_trip_reports_in_use_only_for_a_used_lock() {
     let cluster = Cluster::start(1);
-    let (one, two) = (connect(&cluster, 10_000).await, connect(&cluster, 10_000).await);
+    let one = connect(&cluster, 10_000).await;
+    let two = connect(&cluster, 10_000).await;
     drop(one.acquire("idle", Exclusive).await.expect("the lock"));
     let _guard = one.acquire("used", Exclusive).await.expect("the lock");
     cluster.control.way_ms.store(2 * lock_client::TRY_WAIT.as_millis() as u64, Ordering::SeqCst);
@@ -465,7 +474,8 @@ async fn a_lock_set_can_be_passed_by_value_or_by_reference() {
 async fn l18_a_fast_try_reports_a_conflicting_local_user_without_waiting() {
     use futures::FutureExt;
     let cluster = Cluster::start(1);
-    let (client, other) = (connect(&cluster, 60_000).await, connect(&cluster, 60_000).await);
+    let client = connect(&cluster, 60_000).await;
+    let other = connect(&cluster, 60_000).await;
     assert!(client.acquire_if_cached("l", Shared).is_none() && client.acquire_if_cached("", Shared).is_none());
     let try_lock = async |client: &LockClient, name, mode| client.acquire_with(&[(name, mode)], Wait::Try).await;
     let is_in_use = |error: AcquireError| matches!(error, AcquireError::Timeout { .. }) && !error.is_unavailable();

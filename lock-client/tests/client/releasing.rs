@@ -46,7 +46,8 @@ fn hang(cluster: &Cluster) {
 
 /// Returns a client whose primary hangs, and more guards than it sends releases without an answer.
 async fn guards_at_a_hanging_primary(cluster: &Cluster) -> (LockClient, Vec<LockGuard>) {
-    let (client, mut guards) = (connect(cluster).await, Vec::new());
+    let client = connect(cluster).await;
+    let mut guards = Vec::new();
     for number in 0..12 {
         guards.push(take(&client, &number.to_string()).await);
     }
@@ -56,7 +57,8 @@ async fn guards_at_a_hanging_primary(cluster: &Cluster) -> (LockClient, Vec<Lock
 
 /// Opens another session, whose observer drops the guard and stops the client's clerk until the sender is dropped.
 async fn stop_in_a_turn(cluster: &Cluster, client: &LockClient, guard: Option<LockGuard>) -> (LockClient, Sender<()>) {
-    let (stopped, (resume, resumed)) = (Arc::new(Flag::default()), channel());
+    let stopped = Arc::new(Flag::default());
+    let (resume, resumed) = channel();
     let first_call = Mutex::new(Some((guard, Arc::clone(&stopped), resumed)));
     let other = builder(cluster).share_connection(client).on_state_change(move |_| {
         let Some((guard, stopped, resumed)) = first_call.lock().expect("no panic").take() else { return };
@@ -92,7 +94,8 @@ impl Wake for Stop {
 async fn c2_a_user_writes_its_release_while_the_clerk_stands_still_between_turns() {
     let cluster = Cluster::start(1);
     let client = connect(&cluster).await;
-    let (guard, _busy) = (take(&client, "l").await, take(&client, "busy").await);
+    let guard = take(&client, "l").await;
+    let _busy = take(&client, "busy").await;
     let stop = Arc::new(Stop(std::sync::Barrier::new(2)));
     // The clerk's thread runs the timers between its turns.
     let (_other, resume) = stop_in_a_turn(&cluster, &client, None).await;
@@ -158,7 +161,8 @@ async fn c2_the_wait_ends_with_the_connection_or_the_session() {
             for guard in guards.drain(..4) {
                 guard.finish_uncached().written().await;
             }
-            let (began, releasing) = (Instant::now(), guards.remove(0).finish_uncached());
+            let began = Instant::now();
+            let releasing = guards.remove(0).finish_uncached();
             let end = async { if ends_session { client.abandon() } else { cluster.control.kill(0) } };
             futures::future::join(releasing.written(), end).await;
             let waited = began.elapsed();
@@ -201,7 +205,8 @@ async fn an_idle_clerk_notices_that_a_request_of_a_user_has_no_answer() {
 async fn c6_a_timeout_during_the_clerks_turn_finds_the_grant_of_that_turn() {
     let cluster = Cluster::start(1);
     let client = connect(&cluster).await;
-    let (guard, expired) = (take(&client, "l").await, Arc::new(Flag::default()));
+    let guard = take(&client, "l").await;
+    let expired = Arc::new(Flag::default());
     // The clerk's thread runs the timers, so this one cannot end during the first poll.
     let (_first, resume) = stop_in_a_turn(&cluster, &client, None).await;
     let mut waiting = client.acquire_timeout("l", Exclusive, Duration::from_millis(10)).boxed();

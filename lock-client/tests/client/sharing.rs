@@ -97,7 +97,8 @@ async fn a_session_that_ended_during_a_failover_is_lost() {
 async fn l16_a_session_without_notices_is_attached_again() {
     let cluster = Cluster::start(1);
     let lease = Duration::from_secs(2);
-    let (one, two) = (connect(builder(&cluster, lease)).await, connect(builder(&cluster, lease)).await);
+    let one = connect(builder(&cluster, lease)).await;
+    let two = connect(builder(&cluster, lease)).await;
     takes(&one, "l").await;
     takes(&two, "other").await;
     cluster.control.mute_callbacks.store(true, SeqCst);
@@ -110,7 +111,8 @@ async fn l16_a_session_without_notices_is_attached_again() {
 #[tokio::test]
 async fn a_lock_that_the_program_asks_for_in_the_cache_stays_there_while_other_locks_move() {
     let cluster = Cluster::start(1);
-    let (one, two) = (connect(builder(&cluster, LONG)).await, connect(builder(&cluster, LONG).no_cache()).await);
+    let one = connect(builder(&cluster, LONG)).await;
+    let two = connect(builder(&cluster, LONG).no_cache()).await;
     for round in 0..30 {
         let name = format!("moves/{round}");
         takes(&one, &name).await;

@@ -73,10 +73,12 @@ pub(crate) fn one_bad_answer_is_not_damage(setup: Setup) {
 /// `JOURNAL_FAULT_SECONDS` sets the duration.
 pub(crate) fn failing_requests_keep_the_sum_and_every_confirmed_transfer(mut setup: Setup) {
     let seconds = std::env::var("JOURNAL_FAULT_SECONDS").map_or(20, |text| text.parse().expect("a number"));
-    let (proxy, seed) = (Proxy::before(&setup.storage), test_size::seed());
+    let proxy = Proxy::before(&setup.storage);
+    let seed = test_size::seed();
     proxy.fail_at_random(seed, 40, &Fault::TRANSIENT);
     // The tellers use this address, and the audit uses the store that the setup has opened.
-    (setup.storage, setup.has_faults) = (proxy.endpoint(), true);
+    setup.storage = proxy.endpoint();
+    setup.has_faults = true;
     let plan = Plan { faults: 3, at_least: Duration::from_secs(seconds) };
     run_banks(&setup, 1, plan, || proxy.heal());
     let counts = proxy.counts();

@@ -36,11 +36,13 @@ impl Client {
     /// Starts a process that has not opened the journal.
     pub(crate) fn start(setup: &Setup, name: &str, lease: Duration) -> Self {
         let mut command = Command::new(std::env::current_exe().expect("it runs"));
-        let (server, lease) = (setup.servers.endpoints[0].to_string(), lease.as_millis().to_string());
+        let server = setup.servers.endpoints[0].to_string();
+        let lease = lease.as_millis().to_string();
         command.args(["--as-client", &server, &setup.storage, name, &lease]);
         command.envs(setup.has_faults.then_some((IMPATIENT, "1")));
         let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it starts");
-        let (output, (sender, lines)) = (BufReader::new(process.stdout.take().expect("a pipe")), mpsc::channel());
+        let output = BufReader::new(process.stdout.take().expect("a pipe"));
+        let (sender, lines) = mpsc::channel();
         std::thread::spawn(move || output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
         Client { process, lines }
     }

@@ -148,7 +148,8 @@ fn exchange(directory: &str, mount_point: &TempDir) {
 pub(crate) fn an_empty_mount_point_gives_errors_until_the_share_is_back(setup: Setup) {
     let mount_point = share_with_an_object(&setup);
     setup.run(async {
-        let (reader, writer) = (setup.open().await, setup.open().await);
+        let reader = setup.open().await;
+        let writer = setup.open().await;
         begin(&writer, "b=1").await.expect("locked").commit().await.expect("committed");
         exchange(&setup.storage, &mount_point);
         let value = reader.read("a").await;
@@ -165,10 +166,14 @@ pub(crate) fn an_empty_mount_point_gives_errors_until_the_share_is_back(setup: S
 }
 
 pub(crate) fn a_share_that_comes_and_goes_during_requests_gives_no_wrong_answer(setup: Setup) {
-    let (mount_point, mut stored) = (share_with_an_object(&setup), 0);
-    let (object, (running, ended)) = (setup.list("objects")[0].as_str().into(), std::sync::mpsc::channel::<()>());
+    let mount_point = share_with_an_object(&setup);
+    let mut stored = 0;
+    let object = setup.list("objects")[0].as_str().into();
+    let (running, ended) = std::sync::mpsc::channel::<()>();
     std::thread::scope(|threads| {
-        let (_running, directory, mount_point) = (running, &setup.storage, &mount_point);
+        let _running = running;
+        let directory = &setup.storage;
+        let mount_point = &mount_point;
         threads.spawn(move || {
             while ended.try_recv() == Err(std::sync::mpsc::TryRecvError::Empty) {
                 (0..2).for_each(|_| exchange(directory, mount_point));

@@ -46,7 +46,8 @@ pub(crate) fn run_banks(setup: &Setup, banks: usize, plan: Plan, heal: impl FnOn
     });
     heal();
     let audits = names.iter().zip(&outputs).map(|(name, (_, output))| setup.run(audit(setup, name, output)));
-    let (confirmed, faults): (usize, usize) = (audits.sum(), outputs.iter().map(|(faults, _)| faults).sum());
+    let confirmed: usize = audits.sum();
+    let faults: usize = outputs.iter().map(|(faults, _)| faults).sum();
     eprintln!("{faults} kills and pauses, {confirmed} confirmed transfers");
 }
 
@@ -60,7 +61,8 @@ fn disturb(setup: &Setup, bank: &str, plan: Plan, seed: u64) -> (usize, Vec<Stri
         teller
     };
     let mut random = StdRng::seed_from_u64(seed);
-    let (mut tellers, mut output): (Vec<_>, Vec<String>) = ((0..TELLERS).map(|_| start()).collect(), Vec::new());
+    let mut tellers: Vec<_> = (0..TELLERS).map(|_| start()).collect();
+    let mut output: Vec<String> = Vec::new();
     let mut fault = 0;
     while fault < plan.faults || Instant::now() < end {
         let victim = random.random_range(0..TELLERS);
@@ -70,7 +72,8 @@ fn disturb(setup: &Setup, bank: &str, plan: Plan, seed: u64) -> (usize, Vec<Stri
             sleep_up_to(2 * lease);
         } else {
             output.extend(tellers.iter().flat_map(|teller| teller.lines.try_iter()));
-            let (known, started) = (output.len(), Instant::now());
+            let known = output.len();
+            let started = Instant::now();
             while !output[known..].iter().any(|line| line.starts_with("confirmed")) {
                 assert!(
                     started.elapsed() < PROGRESS_DEADLINE,

@@ -17,7 +17,8 @@ fn stored(setup: &Setup, names: &str) -> String {
 }
 
 pub(crate) fn a_paused_client_cannot_extend_its_log(setup: Setup) {
-    let (other, paused) = (Client::open(&setup, LONG_LEASE), Client::open(&setup, SHORT_LEASE));
+    let other = Client::open(&setup, LONG_LEASE);
+    let paused = Client::open(&setup, SHORT_LEASE);
     paused.run("commit a=1 b=1");
     paused.stop("before put logs/", "commit a=late b=late");
     paused.signal(Signal::STOP);
@@ -29,7 +30,8 @@ pub(crate) fn a_paused_client_cannot_extend_its_log(setup: Setup) {
 }
 
 pub(crate) fn a_paused_client_cannot_overwrite_a_newer_version_or_a_tombstone(setup: Setup) {
-    let (other, paused) = (Client::open(&setup, LONG_LEASE), Client::open(&setup, SHORT_LEASE));
+    let other = Client::open(&setup, LONG_LEASE);
+    let paused = Client::open(&setup, SHORT_LEASE);
     paused.run("commit a=late b=late");
     paused.run("break stop before put objects/a");
     paused.stop("before put objects/b", "flush");
@@ -101,7 +103,8 @@ fn outage(setup: &Setup) {
 }
 
 pub(crate) fn a_lock_is_kept_while_an_append_outlasts_the_lease(setup: Setup) {
-    let (reader, writer) = (Client::open(&setup, LONG_LEASE), Client::open(&setup, SHORT_LEASE));
+    let reader = Client::open(&setup, LONG_LEASE);
+    let writer = Client::open(&setup, SHORT_LEASE);
     writer.run("commit a=1");
     writer.stop("before put logs/", "commit a=2");
     outage(&setup);

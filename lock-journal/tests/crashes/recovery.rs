@@ -11,7 +11,8 @@ use crate::setup::{LONG_LEASE, SHORT_LEASE, Setup};
 
 /// Kills a client at a break point of its second commit, and returns what another client reads then.
 fn crash_in_commit(setup: &Setup, point: &str) -> String {
-    let (survivor, victim) = (Client::open(setup, LONG_LEASE), Client::open(setup, SHORT_LEASE));
+    let survivor = Client::open(setup, LONG_LEASE);
+    let victim = Client::open(setup, SHORT_LEASE);
     victim.run("commit a=1 b=1");
     victim.stop(point, "commit a=2 b= c=2");
     assert_eq!(setup.list("objects"), [""; 0], "the objects are only in the log");
@@ -31,7 +32,8 @@ pub(crate) fn a_crash_after_the_write_of_the_log_changes_all_objects(setup: Setu
 }
 
 pub(crate) fn a_crash_between_the_writes_of_two_objects_changes_both(setup: Setup) {
-    let (survivor, victim) = (Client::open(&setup, LONG_LEASE), Client::open(&setup, SHORT_LEASE));
+    let survivor = Client::open(&setup, LONG_LEASE);
+    let victim = Client::open(&setup, SHORT_LEASE);
     victim.run("commit a=1 b=1");
     victim.stop("before put objects/b", "flush");
     setup.wait_until("a is written", || setup.list("objects").len() == 1);
@@ -115,7 +117,8 @@ pub(crate) fn a_log_is_replayed_after_the_servers_have_lost_their_state(mut setu
 }
 
 pub(crate) fn a_crash_of_a_closing_client_frees_its_locks(setup: Setup) {
-    let (survivor, victim) = (Client::open(&setup, LONG_LEASE), Client::open(&setup, SHORT_LEASE));
+    let survivor = Client::open(&setup, LONG_LEASE);
+    let victim = Client::open(&setup, SHORT_LEASE);
     victim.run("commit a=1");
     victim.stop("after delete open/", "close");
     assert_eq!(setup.list("logs"), [""; 0]);
@@ -125,7 +128,8 @@ pub(crate) fn a_crash_of_a_closing_client_frees_its_locks(setup: Setup) {
 
 pub(crate) fn a_journal_with_the_same_name_in_another_storage_is_independent(setup: Setup) {
     let stranger = setup.run(Journal::open(setup.locks(), Arc::new(InMemory::new()), &setup.name)).expect("it opens");
-    let (survivor, victim) = (Client::open(&setup, LONG_LEASE), Client::open(&setup, SHORT_LEASE));
+    let survivor = Client::open(&setup, LONG_LEASE);
+    let victim = Client::open(&setup, SHORT_LEASE);
     victim.run("commit a=1");
     victim.run("begin a=2");
     assert_eq!(setup.run(read(&stranger, "a")).expect("read"), "a=");

@@ -66,7 +66,8 @@ impl Setup {
     }
 
     fn new(storage: String, directory: Option<TempDir>) -> Self {
-        let (runtime, name) = (runtime(), format!("j{:08x}", rand::random::<u32>()));
+        let runtime = runtime();
+        let name = format!("j{:08x}", rand::random::<u32>());
         let servers = runtime.block_on(Launcher::start(1));
         Setup { servers, store: open_store(&storage), storage, name, has_faults: false, runtime, _directory: directory }
     }

@@ -115,7 +115,8 @@ pub(crate) fn a_transaction_sees_its_changes_and_a_dropped_one_makes_none(setup:
 
 pub(crate) fn any_name_works_and_limits_are_reported(setup: Setup) {
     setup.run(async {
-        let (journal, longest) = (setup.open().await, "/".repeat(85));
+        let journal = setup.open().await;
+        let longest = "/".repeat(85);
         let names = ["a", "A", "a/b", "a=2fb", "..", "/", "x#1", "100%", "größe ü", &longest];
         let mut transaction = journal.transaction(names.into_iter().chain(["empty"])).await.expect("locked");
         names.into_iter().for_each(|name| transaction.put(name, name.to_owned()).expect("locked"));
@@ -170,7 +171,8 @@ async fn force_of(operator: &LockClient, setup: &Setup, object: &str) -> (ForceR
 
 pub(crate) fn a_forced_release_cannot_skip_the_log_of_a_holder(setup: Setup) {
     setup.run(async {
-        let (holder, other) = (setup.open().await, setup.open().await);
+        let holder = setup.open().await;
+        let other = setup.open().await;
         commit(&holder, "a=1 b=1").await;
         let operator = setup.locks().connect().await.expect("a session");
         let (force, session) = force_of(&operator, &setup, "a").await;

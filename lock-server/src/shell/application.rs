@@ -177,9 +177,10 @@ impl LockApplication {
     }
 
     fn beat(&self, serving: impl FnOnce(Option<Serving>) -> Option<Serving>) {
-        let (shortest_lease, needs_sweep) = (self.machine.shortest_lease(), self.machine.needs_sweep());
-        let (restore_wait, is_at_session_limit) =
-            (self.machine.waits_after_restore(), self.machine.is_at_session_limit());
+        let shortest_lease = self.machine.shortest_lease();
+        let needs_sweep = self.machine.needs_sweep();
+        let restore_wait = self.machine.waits_after_restore();
+        let is_at_session_limit = self.machine.is_at_session_limit();
         self.outlets.pulse.send_if_modified(|pulse| {
             let next = Pulse {
                 serving: serving(pulse.serving),
@@ -303,7 +304,8 @@ impl Application for LockApplication {
         self.end_replay(true);
         self.machine.set_serving(true);
         self.terms += 1;
-        let (op, sessions) = (self.machine.applied(), self.machine.session_count());
+        let op = self.machine.applied();
+        let sessions = self.machine.session_count();
         let serving = Serving { since: RawTime::now(), term: self.terms, sessions, op };
         tracing::info!(op, sessions, "serving");
         if let Some(wait) = self.machine.waits_after_restore() {

@@ -62,7 +62,8 @@ impl Backups {
 
     /// Returns the task that lets a backup state its age after the member has lost its majority.
     pub(crate) fn follow_age(&self) -> impl Future<Output = ()> + use<> {
-        let (handle, up_to_date_us) = (self.handle.clone(), Arc::clone(&self.up_to_date_us));
+        let handle = self.handle.clone();
+        let up_to_date_us = Arc::clone(&self.up_to_date_us);
         async move {
             loop {
                 last_up_to_date_us(&handle, &up_to_date_us);

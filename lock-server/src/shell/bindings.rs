@@ -99,7 +99,8 @@ mod tests {
 
     #[test]
     fn bindings_of_ended_sessions_take_memory_in_proportion_to_the_live_ones() {
-        let (bindings, live) = (Bindings::default(), 3_000);
+        let bindings = Bindings::default();
+        let live = 3_000;
         let mut searches = 0;
         for id in 1..=100_000 {
             bindings.lock().insert(SessionId(id), ());

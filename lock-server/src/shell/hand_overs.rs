@@ -165,11 +165,14 @@ mod tests {
 
     #[test]
     fn two_members_that_prefer_each_other_hand_over_ever_more_rarely() {
-        let (mut members, mut primary, mut hand_overs) = ([Timer::default(), Timer::default()], 0, 0);
+        let mut members = [Timer::default(), Timer::default()];
+        let mut primary = 0;
+        let mut hand_overs = 0;
         for _ in 0..30 * 24 * 3600 {
             let wishes = [0, 1].map(|id| members[id].on_check((id == primary).then_some(MemberId(9))));
             if wishes[primary].is_some() {
-                (primary, hand_overs) = (1 - primary, hand_overs + 1);
+                primary = 1 - primary;
+                hand_overs = hand_overs + 1;
             }
         }
         assert_eq!(hand_overs, 32, "in a month");

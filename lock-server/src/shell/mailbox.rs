@@ -39,7 +39,8 @@ struct Letter {
 impl Mailbox {
     /// Adds a call, and ends those that the client has not fetched in time.
     pub(crate) fn post(&self, notices: SessionNotices, ended: Ended) {
-        let (mut letters, posted) = (self.letters.lock(), Instant::now());
+        let mut letters = self.letters.lock();
+        let posted = Instant::now();
         while let Some(late) = letters.pop_front_if(|letter| posted - letter.posted >= CALL_TIMEOUT) {
             (late.ended)(false);
         }
@@ -85,7 +86,9 @@ impl Mailbox {
     /// Takes the questions, and the oldest calls with less than twice [`NOTICES_MAX`] notices.
     pub(crate) fn take(&self) -> Mail {
         let questions = self.questions.lock().as_mut().map(Questions::send).unwrap_or_default();
-        let (mut letters, mut taken, mut count) = (self.letters.lock(), Vec::new(), 0);
+        let mut letters = self.letters.lock();
+        let mut taken = Vec::new();
+        let mut count = 0;
         while let Some(Letter { notices, ended, .. }) = letters.pop_front_if(|_| count < NOTICES_MAX) {
             count += notices.notices.len();
             taken.push(notices);

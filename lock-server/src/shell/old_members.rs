@@ -123,8 +123,10 @@ impl OldMemberWatch {
 
     /// Like [`OldMembers::awaited`], with new answers.
     pub(crate) async fn ask(&self) -> Option<OldMembers> {
-        let (pulse, status) = (*self.pulse.borrow(), self.handle.status());
-        let (awaited, view) = (OldMembers::awaited(&pulse, &status)?, status.view.clone()?);
+        let pulse = *self.pulse.borrow();
+        let status = self.handle.status();
+        let awaited = OldMembers::awaited(&pulse, &status)?;
+        let view = status.view.clone()?;
         let slots = view.slots.iter().filter(|slot| awaited.ids.contains(&slot.member));
         let addresses: Vec<_> = slots.filter_map(|slot| slot.address.parse().ok()).collect();
         let is_enough = |answer: &Answer| answer.cluster != view.cluster && answer.activity == Activity::Confirmed;

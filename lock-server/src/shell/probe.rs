@@ -58,7 +58,8 @@ async fn ask(address: Endpoint, tls: Option<&Tls>) -> Option<Answer> {
                 %error,
                 "a member is too old to report whether its cluster is active, so that cluster is assumed to be active"
             );
-            let (address, cluster) = (address.to_string(), ClusterId(cluster));
+            let address = address.to_string();
+            let cluster = ClusterId(cluster);
             return Some(Answer { address, cluster, name: None, activity: Activity::Presumed, listed: Vec::new() });
         }
         Err(_) => return None,

@@ -81,7 +81,8 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
     let seats = Seats::new(table.max_connections.map(usize::from), rsm_service::connections_max());
     let own_entry = settings.node.members.iter().find(|(member, ..)| *member == settings.node.member);
     let own_addresses = own_entry.map(|(_, endpoint, _)| (endpoint.clone(), settings.listen.clone()));
-    let (cluster, tls) = (settings.node.cluster.clone(), settings.node.tls.clone());
+    let cluster = settings.node.cluster.clone();
+    let tls = settings.node.tls.clone();
 
     // The application runs on the replica thread. It publishes a summary of its state as the pulse, and sends events to
     // the revoker and the retryer, which notify clients of revokes and grants.
@@ -90,7 +91,8 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
     let (retryer, retryer_inlet) = outlet();
     let counters = Arc::new(Counters::new(ShownNames::new(&table)));
     let backup_file = BackupFile::new(table.backup_file.clone());
-    let (forward_listen, preferred) = (table.forward_listen.clone(), table.preferred_primaries());
+    let forward_listen = table.forward_listen.clone();
+    let preferred = table.preferred_primaries();
     let forwards = forward_listen.is_some();
     let allows_forwarded_spares = table.allows_forwarded_spares();
     let watches = Arc::new(Watches::default());
@@ -125,7 +127,8 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
         // The member's connection counters include the connections that it forwards. They are filled in here, because
         // they exist only once the member listens.
         resources.forwarders.own.get_or_init(|| Arc::clone(member.counters()));
-        let (handle, runtime) = (member.handle().clone(), runtime::Handle::current());
+        let handle = member.handle().clone();
+        let runtime = runtime::Handle::current();
         let callbacks = Arc::new(Callbacks::new(Arc::clone(&counters)));
         let keep_alives = Arc::new(KeepAlives::default());
 

@@ -90,7 +90,8 @@ impl TickerTask {
         // The time since `start` only schedules the ticks, because tokio's timers need an `Instant`. A time daemon can
         // speed that clock up, which would end leases early. So service time uses `RawTime`, which no daemon adjusts.
         let start = Instant::now();
-        let (mut term, mut status) = (None, self.handle.status_changes());
+        let mut term = None;
+        let mut status = self.handle.status_changes();
         loop {
             // A restored cluster opens no sessions for `restore_wait` of service time, so that the old cluster's leases
             // end first. This countdown stands still while members that have not joined could still run the old
@@ -181,12 +182,15 @@ impl TickerTask {
     /// take several visits to the replica thread, which does other work between them.
     async fn renewed(&self, renewals: Renewals<Sender>) {
         let sessions: Arc<[_]> = renewals.sessions().into();
-        let (mut notices, mut versions) = (Vec::new(), Vec::new());
+        let mut notices = Vec::new();
+        let mut versions = Vec::new();
         // A visit must be short, so `notices_of` may stop before the last session. The next visit continues there.
         while notices.len() < sessions.len() {
-            let (sessions, first) = (Arc::clone(&sessions), notices.len());
+            let sessions = Arc::clone(&sessions);
+            let first = notices.len();
             let look = move |application: &mut LockApplication| {
-                let (machine, sessions) = (application.machine(), &sessions[first..]);
+                let machine = application.machine();
+                let sessions = &sessions[first..];
                 let versions = sessions.iter().map(|&session| machine.waits_version(session));
                 notices_of(machine, sessions).into_iter().zip(versions).collect::<Vec<_>>()
             };

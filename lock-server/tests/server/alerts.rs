@@ -93,10 +93,8 @@ fn the_queries_of_the_dashboard_are_valid_and_a_cluster_that_is_down_does_not_se
     let series = |job, values| json!({ "series": format!("plumeria_serving{{job=\"{job}\"}}"), "values": values });
     let input = [series("a", "1 1 stale"), series("b", "1x10")];
     let dir = directory();
-    let (file, tests) = (
-        dir.path().join("test.json"),
-        json!([{ "interval": "1m", "input_series": input, "promql_expr_test": checks }]),
-    );
+    let file = dir.path().join("test.json");
+    let tests = json!([{ "interval": "1m", "input_series": input, "promql_expr_test": checks }]);
     std::fs::write(&file, json!({ "tests": tests }).to_string()).expect("written");
     promtool(&file);
 }
@@ -123,7 +121,8 @@ fn a_killed_member_is_reported_as_unreachable_until_it_returns() {
     run(async {
         let (mut cluster, ports) = started(3).await;
         let primary = cluster.primary().await;
-        let (killed, port) = (primary % 3 + 1, ports[primary - 1]);
+        let killed = primary % 3 + 1;
+        let port = ports[primary - 1];
         cluster.kill(killed);
         wait_for(port, "plumeria_members{standing=\"unreachable\"}", |count| count == 1.0).await;
         let view = cluster.status(primary).await.and_then(|status| status.view).expect("a view");

@@ -70,7 +70,8 @@ fn now_us() -> u64 {
 /// Begins the run of a job for the period that starts now.
 async fn begin_job(cluster: &Cluster, job: &str) -> Result<Marked, Refusal> {
     let mut client = Client::open(cluster, LEASE).await;
-    let (token, started_ms) = (token(&client.acquire(job).await), now_us() / 1000);
+    let token = token(&client.acquire(job).await);
+    let started_ms = now_us() / 1000;
     let period = Period::new(started_ms, started_ms + 60_000).expect("a period");
     let mark =
         SetMark { session: client.session, name: name(job), token, number: 1, period, started_ms, only_check: false };
@@ -150,7 +151,8 @@ fn without_a_majority_that_agrees_the_primary_uses_its_own_clock_and_names_both_
     run(async {
         let hosts = Hosts::start().await;
         let primary = hosts.cluster.primary().await;
-        let (ahead, further) = (primary % 3 + 1, (primary + 1) % 3 + 1);
+        let ahead = primary % 3 + 1;
+        let further = (primary + 1) % 3 + 1;
         hosts.set_clock(ahead, -600);
         hosts.set_clock(further, -1200);
         hosts.reports(&format!("member {ahead} is 600 s behind the primary's")).await;
@@ -164,7 +166,8 @@ fn a_paused_member_does_not_look_like_a_wrong_clock() {
     run(async {
         let hosts = Hosts::start().await;
         let primary = hosts.cluster.primary().await;
-        let (paused, port) = (primary % 3 + 1, hosts.ports[primary - 1]);
+        let paused = primary % 3 + 1;
+        let port = hosts.ports[primary - 1];
         let metric = format!("plumeria_clock_difference_seconds{{member=\"{paused}\"}}");
         wait_for(port, &metric, |seconds| seconds.abs() < 0.1).await;
         for (how, length_s) in [(Signal::STOP, 4), (Signal::CONT, 1)] {

@@ -18,7 +18,8 @@ fn c2_the_primary_executes_releases_that_arrived_before_the_connection_closed() 
     const LEASE: Duration = Duration::from_secs(600);
     run(async {
         let cluster = Cluster::start(1).await;
-        let (mut holder, mut next) = (Client::open(&cluster, LEASE).await, Client::open(&cluster, LEASE).await);
+        let mut holder = Client::open(&cluster, LEASE).await;
+        let mut next = Client::open(&cluster, LEASE).await;
         let mut messages = Vec::new();
         for lock in 0..LOCKS {
             let token = token(&holder.acquire(&lock.to_string()).await);

@@ -61,7 +61,8 @@ fn a_member_that_missed_ops_or_lost_its_directory_is_ready_only_when_it_has_the_
 fn a_member_warns_before_its_certificate_expires_and_is_not_ready_until_it_is_renewed() {
     run(async {
         let (mut cluster, ports) = watched(1);
-        let (authority, dir) = (Authority::new().expect("an authority"), cluster.dir.path().to_owned());
+        let authority = Authority::new().expect("an authority");
+        let dir = cluster.dir.path().to_owned();
         let install = |valid_for: Duration| {
             let end = SystemTime::now() + valid_for;
             let issued = authority.issue(&Holder::Member(1, "plumeria".into()), end).expect("issued");
@@ -114,7 +115,8 @@ fn a_restored_cluster_reports_that_it_opens_no_sessions_until_it_does() {
 fn the_oldest_revoke_ages_while_other_locks_are_granted() {
     run(async {
         let (cluster, ports) = started(1).await;
-        let (mut holder, mut waiter) = (Client::open(&cluster, LONG).await, Client::open(&cluster, LONG).await);
+        let mut holder = Client::open(&cluster, LONG).await;
+        let mut waiter = Client::open(&cluster, LONG).await;
         let held = crate::cluster::token(&holder.acquire("stuck").await);
         waiter.acquire("stuck").await;
         waiter.acquire("other").await;

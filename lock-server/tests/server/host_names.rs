@@ -48,7 +48,8 @@ fn a_member_listens_on_each_local_address_of_its_name_and_logs_them() {
         return test_size::skip("it needs IPv6 and a mount namespace");
     }
     run(async {
-        let (mut cluster, ports) = (Launcher::<WithOwnHosts>::stopped(1), free_ports(3));
+        let mut cluster = Launcher::<WithOwnHosts>::stopped(1);
+        let ports = free_ports(3);
         for (flag, port) in ["listen", "forward-listen", "metrics-listen"].iter().zip(&ports) {
             cluster.extra[0].push(format!("--{flag}=db-1:{port}"));
         }

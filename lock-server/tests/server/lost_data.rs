@@ -42,7 +42,8 @@ fn copy(from: &Path, to: &Path) {
 /// Starts the only member in this process, and submits a command that no client could send.
 async fn server_after(cluster: &Cluster, command: Vec<u8>) -> Server {
     let server = loop {
-        let (list, data_dir) = (format!("1={}", cluster.endpoints[0]).parse().ok(), Some(cluster.data_dir(1)));
+        let list = format!("1={}", cluster.endpoints[0]).parse().ok();
+        let data_dir = Some(cluster.data_dir(1));
         let flags = CommonSettings { id: Some(1), cluster: list, data_dir, ..CommonSettings::default() };
         let (settings, ()) = PROGRAM.resolve(flags, None, |_| Ok(())).expect("valid");
         match Server::start(settings).await {
@@ -137,7 +138,8 @@ fn a_member_that_stops_for_lost_entries_keeps_them_when_it_is_restarted() {
         let mut cluster = Cluster::start(3).await;
         grant(&cluster, "first").await;
         let keeper = cluster.primary().await;
-        let (copied, absent) = (keeper % 3 + 1, (keeper + 1) % 3 + 1);
+        let copied = keeper % 3 + 1;
+        let absent = (keeper + 1) % 3 + 1;
         let saved = cluster.data_dir(copied).with_file_name("saved");
         // The primary keeps its majority, so that the lost entries contain no failover.
         signal(cluster.pid(copied), Signal::STOP);

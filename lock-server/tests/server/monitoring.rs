@@ -165,7 +165,8 @@ fn a_restarted_primary_or_backup_counts_only_new_events() {
         for count in [1, 3] {
             let (mut secured, ports, client) = start(count, &[SHOW_TEAM]).await;
             let id = client.member % count + 1;
-            let (port, failures) = (ports[id - 1], "plumeria_runs_failed_total");
+            let port = ports[id - 1];
+            let failures = "plumeria_runs_failed_total";
             fail(&client, 1, "team/old").await;
             wait_for(port, "plumeria_marks", |marks| marks == 1.0).await;
             secured.cluster.kill(id);

@@ -145,8 +145,8 @@ fn the_guide_lists_exactly_the_metrics_of_the_page() {
         let mut on_page = Vec::new();
         for (help, kind) in page.lines().zip(page.lines().skip(1)) {
             if let (Some(help), Some(kind)) = (help.strip_prefix("# HELP "), kind.strip_prefix("# TYPE ")) {
-                let ((name, help), (same, kind)) =
-                    (help.split_once(' ').expect("a help"), kind.split_once(' ').expect("a type"));
+                let (name, help) = help.split_once(' ').expect("a help");
+                let (same, kind) = kind.split_once(' ').expect("a type");
                 assert_eq!(name, same);
                 on_page.push((name.to_owned(), kind.to_owned(), help.to_owned()));
             }

@@ -23,7 +23,8 @@ const LEASE: Duration = Duration::from_secs(300);
 async fn try_job(cluster: &Cluster, job: &str) -> (Client, FencingToken, Marked) {
     let mut client = Client::open(cluster, LEASE).await;
     let token = token(&client.acquire(job).await);
-    let (session, period) = (client.session, Period::new(0, 1000).expect("a period"));
+    let session = client.session;
+    let period = Period::new(0, 1000).expect("a period");
     let mark = SetMark { session, name: name(job), token, number: 1, period, started_ms: 0, only_check: false };
     loop {
         if let Ok(Ok(marked)) = call(client.service.set_mark(context(), mark.clone())).await {
@@ -260,7 +261,8 @@ fn a_restore_with_an_outdated_list_waits_for_a_majority_of_the_stored_members_to
 #[test]
 fn a_restore_onto_other_addresses_neither_lists_nor_awaits_the_stored_members() {
     run(async {
-        let (original, mut copy) = (restored_on(&[]).await, Cluster::stopped(1));
+        let original = restored_on(&[]).await;
+        let mut copy = Cluster::stopped(1);
         let text = restore(&copy, 1, &[&old(&original, 1)]).expect("restored");
         assert_says(&text, &[&original.endpoints[2].to_string(), "stored members must never start again"]);
         copy.spawn(1);
@@ -308,7 +310,8 @@ fn two_restores_that_stand_still_name_the_same_one_to_keep() {
             restores.push((rsm::ClusterId(cluster.status(id).await.expect("it answers").cluster), id));
         }
         restores.sort();
-        let ((lowest, kept), (_, emptied)) = (restores[0], restores[1]);
+        let (lowest, kept) = restores[0];
+        let (_, emptied) = restores[1];
         until_reported(&cluster, kept, &format!("keep this one (cluster {lowest})")).await;
         until_reported(&cluster, emptied, &format!("keep that one (cluster {lowest})")).await;
         cluster.kill(emptied);
@@ -321,7 +324,8 @@ fn two_restores_that_stand_still_name_the_same_one_to_keep() {
 fn a_restore_beside_the_serving_cluster_is_refused_and_creates_no_store() {
     run(async {
         // A single member has no failover, during which the restore would find no serving cluster.
-        let (serving, earlier) = (Cluster::start(1).await, Cluster::start(1).await);
+        let serving = Cluster::start(1).await;
+        let earlier = Cluster::start(1).await;
         job(&serving, "a").await;
         job(&earlier, "b").await;
         let files = [backup(&serving, 1).await.1, backup(&earlier, 1).await.1];
@@ -484,7 +488,8 @@ fn a_directory_of_a_replaced_cluster_gives_no_state_until_the_record_is_deleted(
         [1, 2].into_iter().for_each(|id| cluster.kill(id));
         cluster.terminate(3);
 
-        let (replaced, current) = (old(&cluster, 1), old(&cluster, 3));
+        let replaced = old(&cluster, 1);
+        let current = old(&cluster, 3);
         for sources in [&[&*replaced][..], &[&replaced, &current]] {
             let refused = restore_elsewhere(sources).expect_err("it lacks the later mark");
             assert_says(&refused, &["another one has replaced", &format!("delete {}", record.display())]);
@@ -660,7 +665,8 @@ fn a_backup_from_a_member_without_a_majority_has_the_time_of_its_state() {
 #[test]
 fn the_state_of_another_cluster_is_left_out_with_a_warning() {
     run(async {
-        let (mut first, mut second) = (Cluster::start(1).await, Cluster::start(1).await);
+        let mut first = Cluster::start(1).await;
+        let mut second = Cluster::start(1).await;
         job(&first, "a").await;
         let (_, file) = backup(&first, 1).await;
         for name in ["b", "c", "d"] {
@@ -771,7 +777,8 @@ fn has_clock_tokens(cluster: &Cluster) -> bool {
 fn a_restore_of_counter_tokens_changes_nothing_until_the_operator_chooses() {
     run(async {
         let cluster = stopped_with_counter_tokens().await;
-        let (source, before) = (old(&cluster, 1), files(&cluster.data_dir(1)));
+        let source = old(&cluster, 1);
+        let before = files(&cluster.data_dir(1));
         for result in [
             restore(&cluster, 1, &[&source]),
             restore(&cluster, 1, &[&source, "--token-floor=5000"]),
@@ -829,7 +836,8 @@ fn clock_tokens_need_no_choice_and_outlast_the_setting_for_a_counter() {
 #[test]
 fn the_configured_backup_file_is_a_source_for_its_own_cluster() {
     run(async {
-        let (mut cluster, mut other) = (Cluster::start(3).await, Cluster::start(1).await);
+        let mut cluster = Cluster::start(3).await;
+        let mut other = Cluster::start(1).await;
         job(&cluster, "a").await;
         catch_up(&cluster, 2).await;
         cluster.terminate(2);

@@ -16,7 +16,8 @@ impl Client {
         denied(self.keep_alive(session).await);
         denied(call(self.service.close(context(), session)).await.expect("an answer"));
         denied(call(self.service.end(context(), session, SessionEnd::Abandoned)).await.expect("an answer"));
-        let (token, step) = (lock_protocol::RecoveryToken(1), lock_protocol::RecoveryStep::Recovered);
+        let token = lock_protocol::RecoveryToken(1);
+        let step = lock_protocol::RecoveryStep::Recovered;
         let report = lock_protocol::RecoveryReport { session, dead: SessionId(1), token, step };
         denied(call(self.service.report_recovery(context(), report)).await.expect("an answer").map(drop));
     }
@@ -30,7 +31,8 @@ fn token(outcome: Result<Outcome, Refusal>) -> FencingToken {
 fn a_client_with_another_certificate_can_neither_use_nor_end_a_session_before_and_after_a_failover() {
     run(async {
         let mut secured = Secured::start(Cluster::stopped(3));
-        let (owner, thief) = (secured.issue("indexer-7"), secured.issue("indexer-8"));
+        let owner = secured.issue("indexer-7");
+        let thief = secured.issue("indexer-8");
         let client = secured.connect(owner.clone()).await;
         let session = client.open(0xdead_beef).await;
         let held = token(client.acquire(session, 1, "orders/1").await);

@@ -19,7 +19,8 @@ fn setup(dir: &Path, flags: &str) -> (bool, String) {
 /// What `check-config` says about a member's directory in the place of /etc/plumeria.
 fn check(dir: &Path) -> String {
     let text = fs::read_to_string(dir.join("plumeria.toml")).expect("read");
-    let (file, here) = (dir.join("checked.toml"), dir.display().to_string());
+    let file = dir.join("checked.toml");
+    let here = dir.display().to_string();
     fs::write(&file, text.replace("/etc/plumeria", &here).replace("/var/lib", &here)).expect("written");
     let ended = output(&["check-config", &file.display().to_string()]);
     assert!(ended.status.success(), "{ended:?}");
@@ -69,7 +70,8 @@ fn each_directory_is_valid_and_private_and_a_later_member_never_creates_a_cluste
 #[test]
 fn a_kept_directory_is_named_with_the_settings_that_it_lacks() {
     let parent = directory();
-    let (dir, first) = (parent.path().join("locks"), format!("--cluster {THREE} --client shop"));
+    let dir = parent.path().join("locks");
+    let first = format!("--cluster {THREE} --client shop");
     let second = format!("{first} --address locks.example:7121 --preferred-primaries 1");
     assert!(setup(&dir, &first).0);
     assert!(!setup(&dir, &first).1.contains("lacks"));

@@ -30,8 +30,10 @@ async fn open(service: &LockServiceClient, nonce: u128) -> Result<SessionId, Ref
 fn l30_a_connection_gets_the_notices_of_the_sessions_whose_nonces_it_knows() {
     run(async {
         let cluster = Cluster::start(1).await;
-        let (mut first, mut second) = (Client::open(&cluster, LONG).await, Client::open(&cluster, LONG).await);
-        let (mut stranger, mut waiter) = (Client::open(&cluster, LONG).await, Client::open(&cluster, LONG).await);
+        let mut first = Client::open(&cluster, LONG).await;
+        let mut second = Client::open(&cluster, LONG).await;
+        let mut stranger = Client::open(&cluster, LONG).await;
+        let mut waiter = Client::open(&cluster, LONG).await;
         for (client, lock) in [(&mut first, "a"), (&mut second, "b"), (&mut stranger, "c")] {
             token(&client.acquire(lock).await);
         }
@@ -63,7 +65,8 @@ fn l30_a_connection_gets_the_notices_of_the_sessions_whose_nonces_it_knows() {
 fn l31_one_message_renews_the_live_sessions_and_names_the_ended_one() {
     run(async {
         let cluster = Cluster::start(1).await;
-        let (live, ended) = (Client::open(&cluster, Duration::from_secs(4)).await, Client::open(&cluster, LONG).await);
+        let live = Client::open(&cluster, Duration::from_secs(4)).await;
+        let ended = Client::open(&cluster, LONG).await;
         call(ended.service.close(context(), ended.session)).await.expect("an answer").expect("closed");
         let keep_alive = |client: &Client, stamp| KeepAlive { session: client.session, stamp, floor: RequestNumber(1) };
         let renewed =
@@ -78,7 +81,8 @@ fn l31_one_message_renews_the_live_sessions_and_names_the_ended_one() {
 fn a_primary_that_hands_over_refuses_the_calls_that_wait_for_notices() {
     run(async {
         let cluster = Cluster::start(3).await;
-        let (client, primary) = (Client::open(&cluster, LONG).await, cluster.primary().await);
+        let client = Client::open(&cluster, LONG).await;
+        let primary = cluster.primary().await;
         assert_eq!(attach(&client.service, vec![proof(&client)]).await, Ok(vec![true]));
         let promote = async {
             let change = lock_protocol::MemberChange::Promote { member: primary as u64 % 3 + 1 };
@@ -132,7 +136,8 @@ fn a_primary_at_its_limit_refuses_new_clients_and_takes_back_those_that_have_a_s
         let mut cluster = Cluster::stopped(1);
         let arguments = [cluster.arguments(1), vec!["--max-connections=2".to_owned()]].concat();
         cluster.spawn_with(1, &arguments);
-        let (first, second) = (Client::open(&cluster, LONG).await, Client::open(&cluster, LONG).await);
+        let first = Client::open(&cluster, LONG).await;
+        let second = Client::open(&cluster, LONG).await;
         let third = dial(&cluster.endpoints[0]).await.expect("operators can connect");
         let refused = open(&third, 3).await;
         assert_matches!(&refused, Err(Refusal::Invalid(text)) if text.contains("limit of 2 "));
@@ -148,7 +153,8 @@ fn l32_a_backup_names_the_primary_only_while_it_hears_it() {
     run(async {
         let mut cluster = Cluster::start(3).await;
         let primary = cluster.primary().await;
-        let (third, backup) = (primary % 3 + 1, (primary + 1) % 3 + 1);
+        let third = primary % 3 + 1;
+        let backup = (primary + 1) % 3 + 1;
         let service = dial(&cluster.endpoints[backup - 1]).await.expect("it listens");
         while !matches!(attach(&service, Vec::new()).await, Err(Refusal::NotPrimary { hint: Some(_) })) {}
         cluster.kill(third);
@@ -162,7 +168,8 @@ fn l32_a_backup_that_misses_its_primary_holds_an_attach_while_an_election_could_
     run(async {
         let mut cluster = Cluster::start(3).await;
         let primary = cluster.primary().await;
-        let (third, backup) = (primary % 3 + 1, (primary + 1) % 3 + 1);
+        let third = primary % 3 + 1;
+        let backup = (primary + 1) % 3 + 1;
         let service = dial(&cluster.endpoints[backup - 1]).await.expect("it listens");
         cluster.kill(third);
         signal(cluster.pid(primary), Signal::STOP);

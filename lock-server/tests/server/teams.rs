@@ -72,8 +72,10 @@ impl Client {
 fn each_quota_refuses_only_its_identity_and_shows_in_the_usage_and_the_metrics() {
     run(async {
         let (secured, port) = start(RULES);
-        let (shop, mail) = (secured.client(SHOP).await, secured.client("mail").await);
-        let (session, second) = (shop.open(1).await, shop.open(2).await);
+        let shop = secured.client(SHOP).await;
+        let mail = secured.client("mail").await;
+        let session = shop.open(1).await;
+        let second = shop.open(2).await;
         let third = secured.client(SHOP).await;
         assert_eq!(third.refused_open().await, Refusal::Invalid(used_up("sessions = 2")));
         assert_eq!(third.used("seats").await, 1, "a refused open takes no seat");
@@ -82,7 +84,8 @@ fn each_quota_refuses_only_its_identity_and_shows_in_the_usage_and_the_metrics()
         let mut marks = Vec::new();
         for (number, lock) in [(1, "a/1"), (2, "a/2")] {
             let token = token(&shop.acquire(session, number, lock).await.expect("an outcome"));
-            let (name, period) = (name(lock), Period::new(0, 1).expect("a period"));
+            let name = name(lock);
+            let period = Period::new(0, 1).expect("a period");
             let mark = SetMark { session, name, token, number, period, started_ms: 0, only_check: false };
             marks.push((token, shop.service.set_mark(context(), mark).await.expect("an answer")));
         }
@@ -112,12 +115,14 @@ fn each_quota_refuses_only_its_identity_and_shows_in_the_usage_and_the_metrics()
             .await;
         }
 
-        let (fetch, operator) = (shop.watch("a/w").await.expect("the first"), secured.client("operator").await);
+        let fetch = shop.watch("a/w").await.expect("the first");
+        let operator = secured.client("operator").await;
         let while_it_waits = async {
             let listing = Listing::Permits { prefix: "a/".into(), after: None, watch: true };
             let refused = shop.service.list(context(), listing).await.expect("an answer");
             assert_eq!(refused, Err(Refusal::Invalid(used_up("watches = 1"))));
-            let (own, all) = (shop.usage().await.identities.entries, operator.usage().await.identities.entries);
+            let own = shop.usage().await.identities.entries;
+            let all = operator.usage().await.identities.entries;
             assert_eq!((&*all[0].identity, &all[1..]), ("mail", &own[..]));
             assert_eq!(own[0].used, Amounts { sessions: 2, lock_entries: 2, watches: 1, marks: 1 });
             for resource in ["sessions", "lock_entries", "watches", "marks"] {
@@ -171,8 +176,10 @@ fn a_client_that_no_rule_names_gets_few_sessions_and_cannot_use_that_of_another_
 fn after_its_rule_is_removed_a_waiter_leaves_the_queue_and_a_holder_can_release() {
     run(async {
         let (secured, _) = start(RULES);
-        let (mail, operator) = (secured.client("mail").await, secured.client("operator").await);
-        let (holder, waiter) = (mail.open(1).await, mail.open(2).await);
+        let mail = secured.client("mail").await;
+        let operator = secured.client("operator").await;
+        let holder = mail.open(1).await;
+        let waiter = mail.open(2).await;
         let held = token(&mail.acquire(holder, 1, "a/1").await.expect("an outcome"));
         assert_eq!(mail.acquire(waiter, 1, "a/1").await, Ok(Outcome::Queued));
         let change = |rules: &str| {
@@ -248,8 +255,10 @@ fn many_short_watches_block_no_other_client_and_end_with_their_connection() {
 fn a_quiet_client_is_served_while_another_sends_full_batches_on_several_connections() {
     run(async {
         let (secured, _) = start(RULES);
-        let (quiet, first) = (secured.client("operator").await, secured.client("mail").await);
-        let (own, session) = (quiet.open(1).await, first.open(2).await);
+        let quiet = secured.client("operator").await;
+        let first = secured.client("mail").await;
+        let own = quiet.open(1).await;
+        let session = first.open(2).await;
         let greedy = [first, secured.client("mail").await];
         let request = |number| Request { number: RequestNumber(number), command: acquire(&format!("a/{number}")) };
         let batch = Submission { session, floor: RequestNumber(1), requests: (1..=256).map(request).collect() };

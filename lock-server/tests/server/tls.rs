@@ -68,7 +68,8 @@ fn the_error_for_an_unsupported_signature_names_its_hash_and_padding_and_a_remed
     if !Command::new("openssl").arg("version").output().is_ok_and(|it| it.stdout.starts_with(b"OpenSSL")) {
         return test_size::skip("it needs OpenSSL");
     }
-    let (p256, rsa) = ("ec -pkeyopt ec_paramgen_curve:P-256", "rsa:2048");
+    let p256 = "ec -pkeyopt ec_paramgen_curve:P-256";
+    let rsa = "rsa:2048";
     let pss = |salt: &str| format!("-sha256 -sigopt rsa_padding_mode:pss -sigopt rsa_pss_saltlen:{salt}");
     for (ca_key, options, expected) in [
         (p256, "-sha224", "ECDSA and SHA-224, which is not supported; have the CA sign it with SHA-256"),

@@ -62,7 +62,8 @@ fn a_parked_lock_survives_a_restart_without_its_secret_on_disk_and_the_rules_app
         assert_eq!(damage(&secured.cluster.data_dir(1), &SECRET.0), 0);
         secured.cluster.spawn(1);
 
-        let (mut worker, mut mail) = (User::open(&secured, "shop", 2).await, User::open(&secured, "mail", 3).await);
+        let mut worker = User::open(&secured, "shop", 2).await;
+        let mut mail = User::open(&secured, "mail", 3).await;
         wait_for(port, "plumeria_parked_locks", |count| count == 1.0).await;
         let list = |prefix: &str, after| AuxiliaryCall::Parked { prefix: prefix.into(), after };
         let Ok(AuxiliaryAnswer::Parked(page)) = secured.auxiliary(&worker.client, list("a/", None)).await else {

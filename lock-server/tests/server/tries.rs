@@ -36,7 +36,8 @@ async fn answer_with(holder: &Client, says_yes: fn(&Question) -> bool) {
 fn l45_a_lock_is_in_use_only_if_a_conflicting_holder_says_so() {
     run(async {
         let cluster = Cluster::start(1).await;
-        let (mut holder, other) = (Client::open(&cluster, LEASE).await, Client::open(&cluster, LEASE).await);
+        let mut holder = Client::open(&cluster, LEASE).await;
+        let other = Client::open(&cluster, LEASE).await;
         answer_with(&holder, |question| question.name.as_str() != "cached").await;
         token(&holder.acquire("used").await);
         token(&holder.acquire("cached").await);

@@ -22,7 +22,8 @@ async fn version(client: &Client) -> Option<WaitsVersion> {
 fn l11_the_version_changes_with_a_grant_even_if_another_wait_takes_its_place() {
     run(async {
         let cluster = Cluster::start(1).await;
-        let (mut holder, mut waiter) = (Client::open(&cluster, LEASE).await, Client::open(&cluster, LEASE).await);
+        let mut holder = Client::open(&cluster, LEASE).await;
+        let mut waiter = Client::open(&cluster, LEASE).await;
         let grant = token(&holder.acquire("a").await);
         holder.acquire("b").await;
         waiter.acquire("a").await;

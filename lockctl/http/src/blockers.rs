@@ -119,8 +119,9 @@ fn party(party: &Party) -> Value {
     match party.share {
         Share::Lock(mode) => listed["mode"] = json!(mode),
         Share::Permit { size, slot } => {
-            (listed["limit"], listed["weight"], listed["slot"]) =
-                (json!(size.limit()), json!(size.weight()), json!(slot));
+            listed["limit"] = json!(size.limit());
+            listed["weight"] = json!(size.weight());
+            listed["slot"] = json!(slot);
         }
     }
     listed

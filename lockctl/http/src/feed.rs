@@ -84,7 +84,8 @@ impl Feed {
         let feed = Arc::new(Feed { status: watch::Sender::new(None), wanted: Notify::new() });
         let asking = Arc::clone(&feed);
         drop(tokio::spawn(async move {
-            let (feed, mut status) = (asking, Status::default());
+            let feed = asking;
+            let mut status = Status::default();
             loop {
                 feed.wanted.notified().await;
                 status = Status::ask(&mut backend, &status).await;

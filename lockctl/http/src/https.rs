@@ -42,7 +42,8 @@ impl Certificate {
 
     /// Returns a line for the operator if callers refuse the certificate, or will soon.
     pub(crate) fn warning(&self, now: SystemTime) -> Option<String> {
-        let (start, end) = (*self.validity.start(), *self.validity.end());
+        let start = *self.validity.start();
+        let end = *self.validity.end();
         if now < start {
             return Some(format!(
                 "the HTTPS certificate is not valid before {}, so clients will reject it until then; check this \
@@ -50,7 +51,8 @@ impl Certificate {
                 format_rfc3339_seconds(start)
             ));
         }
-        let (life, left) = (end.duration_since(start).unwrap_or_default(), end.duration_since(now).unwrap_or_default());
+        let life = end.duration_since(start).unwrap_or_default();
+        let left = end.duration_since(now).unwrap_or_default();
         let verb = if left.is_zero() { "expired" } else { "expires" };
         (left <= WARNING_BEFORE.min(life / 4))
             .then(|| format!("the HTTPS certificate {verb} at {}; renew it", format_rfc3339_seconds(end)))

@@ -125,7 +125,8 @@ impl<T: Clone> Reloaded<T> {
 
     /// Returns the value. It first reads the files again if they have changed, or if that `is_forced`.
     fn current(&self, is_forced: bool) -> T {
-        let (stamps, mut last) = (stamps(&self.files), self.last.lock());
+        let stamps = stamps(&self.files);
+        let mut last = self.last.lock();
         if is_forced || stamps != last.stamps {
             last.stamps = stamps;
             match (self.read)(&self.files) {

@@ -226,7 +226,8 @@ impl Running {
         self.service.decide(Sessions::stop);
         let counts = || self.service.look(Sessions::counts);
         if counts().busy > 0 && !limit.is_zero() {
-            let (busy, limit) = (counts().busy, wire::readable(limit));
+            let busy = counts().busy;
+            let limit = wire::readable(limit);
             backend.say(&format!(
                 "waiting up to {limit} for sessions to release their locks ({busy} left); send the signal again to \
                  stop immediately"

@@ -45,7 +45,8 @@ pub fn time_span(since: Option<&str>, until: Option<&str>, now: &ZonedDateTime) 
             format!("{text:?} is not a time; use a form such as 02:00, yesterday, 2h, 2026-03-01, '2026-03-01 02:00' or 2026-03-01T02:00:00Z")
         })
     };
-    let (since, until) = (since.map(read).transpose()?, until.map(read).transpose()?);
+    let since = since.map(read).transpose()?;
+    let until = until.map(read).transpose()?;
     let (start, end) =
         resolve(since, until, now).map_err(|_| "the time is out of range; use a year from 1970 to 9999".to_owned())?;
 
@@ -252,7 +253,8 @@ mod tests {
             (0..random.random_range(1..4)).map(|_| parts[random.random_range(0..parts.len())]).collect()
         };
         for _ in 0..3000 {
-            let (since, until) = (text(), text());
+            let since = text();
+            let until = text();
             for (since, until) in [(Some(&*since), Some(&*until)), (Some(&*since), None), (None, Some(&*until))] {
                 assert!(
                     time_span(since, until, &now()).ok().is_none_or(|(start, end)| start <= end),

@@ -92,7 +92,8 @@ fn absolute(endpoint: &Endpoint) -> std::io::Result<Endpoint> {
 async fn hold_until_released(options: &Acquire, common: &Common) -> Result<u8, Failure> {
     let mut signals = Signals::listen().map_err(cannot)?;
     let mut front = Front::connect().map_err(cannot)?;
-    let (owner, name) = (options.pid, &options.name);
+    let owner = options.pid;
+    let name = &options.name;
     let watched = WatchedOwner::open(owner)?;
 
     // An owner must not wait for a lock that it has requested itself. In that case, the socket for `lockctl release`

@@ -130,7 +130,8 @@ mod tests {
 
     fn member(id: u64) -> Setup {
         let mut level = Level::default();
-        (level.rules_fingerprint, level.authorities_fingerprint) = ("aa".into(), Some("bb".into()));
+        level.rules_fingerprint = "aa".into();
+        level.authorities_fingerprint = Some("bb".into());
         Setup {
             id,
             version: Some("0.2.0".into()),
@@ -151,8 +152,10 @@ mod tests {
     fn each_difference_names_its_members() {
         assert_eq!(compare(&[member(1), member(2), Setup { version: None, level: None, ..member(3) }]), [""; 0]);
         let mut level = Level::default();
-        (level.rules_fingerprint, level.authorities_fingerprint) = ("none".into(), Some("cc".into()));
-        let (other, older) = (Setup { level: Some(level), ..member(2) }, Some("0.1.9".into()));
+        level.rules_fingerprint = "none".into();
+        level.authorities_fingerprint = Some("cc".into());
+        let other = Setup { level: Some(level), ..member(2) };
+        let older = Some("0.1.9".into());
         assert_eq!(
             compare(&[member(1), other, Setup { version: older, level: None, ..member(3) }]),
             [

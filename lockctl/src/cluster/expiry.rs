@@ -19,7 +19,8 @@ pub(crate) async fn warnings(cluster: &Cluster, common: &Common) -> Vec<String> 
     let Some(tls) = &common.tls else { return Vec::new() };
     let now = SystemTime::now();
     let of_member = |(id, address): (u64, String)| async move {
-        let (endpoint, hello) = (address.parse().ok()?, Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 });
+        let endpoint = address.parse().ok()?;
+        let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
         let dialled = dial(Some((tls, Expected::AnyMember)), &endpoint, &hello, cluster.timeout).await;
         warning(&format!("member {id}"), &dialled.ok()?.0.validity()?, now)
     };

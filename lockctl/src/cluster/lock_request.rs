@@ -150,7 +150,8 @@ pub(super) async fn in_session<T>(
     mut interrupted: impl AsyncFnMut() -> Failure,
     attempt: impl AsyncFn(&LockClient, &Waiting<'_>) -> Result<T, NotAcquired>,
 ) -> Result<(LockClient, T, Duration), Failure> {
-    let (waiting, attempt) = (&Waiting::new(request), &attempt);
+    let waiting = &Waiting::new(request);
+    let attempt = &attempt;
     let sessions = Sessions::new(common, request.lease, |cause: &str| waiting.show_outage(cause));
     let attempt = |client: LockClient| async move {
         let acquired = attempt(&client, waiting).await;

@@ -86,7 +86,8 @@ fn conflict(name: &LockName, request: &LockRequest<'_>, runs: &[OuterRun]) -> Op
     let name = quoted(name.as_str());
     if let Some(size) = request.permit {
         let used = holders.filter_map(|run| run.weight).map(u64::from).sum();
-        let (limit, weight) = (size.limit(), size.weight());
+        let limit = size.limit();
+        let weight = size.weight();
         return (!size.fits(used)).then(|| {
             format!(
                 "this nested call can never get a permit for {name}: it needs {weight} of the {limit} permits, but the \

@@ -106,7 +106,9 @@ impl Rounds<'_> {
     }
 
     async fn ask(&mut self, mut silent: BTreeSet<String>) {
-        let (begun, tls, first) = (Instant::now(), self.tls, self.reports.len());
+        let begun = Instant::now();
+        let tls = self.tls;
+        let first = self.reports.len();
         let ask = |address: String| async move { (member_status(&address, tls).await, address) };
         let mut asking: FuturesUnordered<_> = silent.iter().cloned().map(ask).collect();
         while let Ok(Some((answer, address))) = timeout_at((begun + self.current_timeout()).into(), asking.next()).await

@@ -54,8 +54,11 @@ struct Queued {
 
 impl<'a> Waiting<'a> {
     pub(crate) fn new(request: &LockRequest<'a>) -> Self {
-        let (names, permit, at_terminal) = (request.names, request.permit, isatty(stderr()));
-        let (takes_any, is_quiet) = (request.takes_any && names.len() > 1, request.is_quiet);
+        let names = request.names;
+        let permit = request.permit;
+        let at_terminal = isatty(stderr());
+        let takes_any = request.takes_any && names.len() > 1;
+        let is_quiet = request.is_quiet;
         let is_shown = Cell::new(is_quiet && !at_terminal);
         Waiting { names, takes_any, permit, at_terminal, is_quiet, is_shown, since: Instant::now() }
     }
@@ -76,7 +79,8 @@ impl<'a> Waiting<'a> {
             Wait::AtMost(limit) => Some(limit),
             Wait::Try => Some(Duration::ZERO),
         };
-        let (began, mut was_queued) = (Instant::now(), false);
+        let began = Instant::now();
+        let mut was_queued = false;
         loop {
             if limit.is_none() && self.is_shown.get() && !self.at_terminal {
                 // Nothing more is written, so further checks would only put load on the cluster.
@@ -140,7 +144,8 @@ impl<'a> Waiting<'a> {
 
     /// The failure if the cluster has not said whether the locks are in use.
     pub(crate) fn unanswered(&self, why: &str) -> NotAcquired {
-        let (subject, waited) = (self.subject("is", "are"), readable(self.elapsed()));
+        let subject = self.subject("is", "are");
+        let waited = readable(self.elapsed());
         let line = format!("could not determine within {waited} whether {subject} in use: {why}");
         NotAcquired::Unanswered(Failure::new(exit::UNAVAILABLE, line).with_hint(SEE_STATUS.trim_start_matches("; ")))
     }
@@ -165,7 +170,8 @@ impl<'a> Waiting<'a> {
         let mut is_queued = false;
         let mut blockers = Vec::new();
         for name in self.names {
-            let (own, operator) = (client.session(), client.operator());
+            let own = client.session();
+            let operator = client.operator();
             // Reservations only improve the description of a holder, so an error is ignored.
             let reservations = async || Ok(operator.reservations_of(name).await.unwrap_or_default());
             let answer = match self.permit {
@@ -339,7 +345,8 @@ mod tests {
     #[test]
     fn a_wait_for_a_permit_is_described_from_the_permits_of_its_own_semaphore() {
         let first = permit("a", 3, Some(0));
-        let (name, size) = (first.name.clone(), first.size);
+        let name = first.name.clone();
+        let size = first.size;
         let of = |permits: &[PermitEntry], has_more, own| {
             queued_permit(&name, size, &(permits.to_vec(), has_more), SessionId(own), &[])
         };

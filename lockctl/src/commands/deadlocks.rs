@@ -71,7 +71,8 @@ fn text(cycles: &[Deadlock], layout: Layout) -> String {
     for (cycle, number) in cycles.iter().zip(1..) {
         text += &format!("possible deadlock {number} of {}:\n", cycles.len());
         for (link, inner) in links(cycle) {
-            let (blocker, since) = (who(&link.blocker), readable_ms(link.blocker.since_ms));
+            let blocker = who(&link.blocker);
+            let since = readable_ms(link.blocker.since_ms);
             text += &layout.wrap_indented(2, &wait(&link.waiter, &link.resource));
             text += &layout.wrap_indented(
                 6,

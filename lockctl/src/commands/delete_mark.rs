@@ -52,7 +52,9 @@ async fn delete_one(name: &LockName, common: &Common) -> Result<(), Failure> {
 async fn delete_all(prefix: &str, common: &Common) -> Result<(), Failure> {
     let client = operator(common).await?;
     let change = deletion(&format!("marks with the prefix {}", quoted(prefix)), prefix);
-    let (mut deleted, mut after, mut reported) = (0, None, Instant::now());
+    let mut deleted = 0;
+    let mut after = None;
+    let mut reported = Instant::now();
     loop {
         let step = change.make(client.delete_marks(prefix, after)).await;
         // An error does not undo the earlier batches, so the operator gets their count first.

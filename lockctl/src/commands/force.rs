@@ -27,7 +27,8 @@ struct Report<'a> {
 /// `lockctl force-release`: ends the grants with the given name and token, and prints them. Fails if there is none.
 pub(crate) async fn release(options: &arguments::ForceRelease, common: &Common) -> Result<u8, Failure> {
     let arguments::ForceRelease { name, token, now, without_recovery } = options;
-    let (token, now) = (FencingToken(*token), *now);
+    let token = FencingToken(*token);
+    let now = *now;
     let client = operator(common).await?;
     // The release can end a reservation, so they are read first. They only serve notes, so an error is ignored.
     let reservations = client.reservations_of(name).await.unwrap_or_default();
@@ -48,7 +49,8 @@ pub(crate) async fn release(options: &arguments::ForceRelease, common: &Common) 
     };
     if ended.is_empty() {
         let who = if *without_recovery { "no dead session holds" } else { "no session holds" };
-        let (name, argument) = (quoted(name.as_str()), shell_argument(name.as_str()));
+        let argument = shell_argument(name.as_str());
+        let name = quoted(name.as_str());
         let line = format!(
             "{who} {name} with token {token}; run 'lockctl inspect {argument}' to see the current holder and token"
         );

@@ -36,7 +36,9 @@ pub(crate) async fn show(options: &Options, common: &Common) -> Result<u8, Failu
     let (since_ms, until_ms) =
         lock_http::time_span(options.since.as_deref(), options.until.as_deref(), &now).map_err(Failure::usage)?;
     let order = if options.longest_waits { Order::LongestWaits } else { Order::Latest };
-    let (prefix, exact, limit) = (options.prefix.clone(), options.exact, options.limit);
+    let prefix = options.prefix.clone();
+    let exact = options.exact;
+    let limit = options.limit;
     let query = HistoryQuery { prefix, exact, since_ms, until_ms, order, limit };
     let history = match history::read(&common.endpoints, common.tls.as_ref(), &query).await {
         Ok(history) => history,
@@ -84,7 +86,8 @@ async fn present_reservations(history: &History, common: &Common) -> Vec<Reserva
 
 /// If no member answers at all, the message has the same remedy as that of other commands.
 async fn unavailable(line: &str, common: &Common) -> Failure {
-    let (began, cluster) = (Instant::now(), gather(common).await);
+    let began = Instant::now();
+    let cluster = gather(common).await;
     if cluster.is_answered() {
         Failure::new(exit::UNAVAILABLE, line)
     } else {
@@ -139,7 +142,8 @@ impl Report<'_> {
 
     fn outage(&self, outage: &Outage) -> String {
         let bound = if outage.start_estimated { "at most " } else { "" };
-        let (length, span) = (readable_ms(outage.duration_ms()), self.span(outage.start_ms, outage.end_ms));
+        let length = readable_ms(outage.duration_ms());
+        let span = self.span(outage.start_ms, outage.end_ms);
         let lease =
             outage.shortest_lease_ms.map(|ms| format!(" (shortest lease: {})", readable_ms(ms))).unwrap_or_default();
         format!("outage of {bound}{length} {span}{lease}: {}", outage.impact)
@@ -178,7 +182,8 @@ impl Report<'_> {
     /// Returns the title and alignment of each column, and whether it is shown.
     fn columns(&self) -> [(&'static str, Align, bool); COLUMN_COUNT] {
         use Align::{Left, Right};
-        let (records, is_wide) = (&self.history.records, self.options.wide);
+        let records = &self.history.records;
+        let is_wide = self.options.wide;
         // The name is left out if all records have the one that the user has typed.
         let has_names = is_wide || records.iter().any(|record| record.resource.name().as_str() != self.options.prefix);
         [

@@ -32,7 +32,8 @@ pub(crate) async fn wait(options: &Wait, common: &Common) -> Result<u8, Failure>
 /// Each member must answer for itself, unless the cluster `is_new`. The primary of a new cluster can speak for the
 /// other members, because none of them has been restarted.
 pub(super) async fn wait_for(options: &Wait, is_new: bool, common: &Common) -> Result<u8, Failure> {
-    let (begun, mut needed_op) = (Instant::now(), None);
+    let begun = Instant::now();
+    let mut needed_op = None;
     loop {
         let cluster = gather(common).await;
         if !is_new {

@@ -78,7 +78,8 @@ async fn create_cluster(
 ) -> Result<(), Failure> {
     // The cluster counts as older than this call, unless members answer without one.
     let mut existed_before = true;
-    let (mut has_requested_creation, mut has_announced_creation) = (false, false);
+    let mut has_requested_creation = false;
+    let mut has_announced_creation = false;
     loop {
         let cluster = gather(common).await;
         let exists = cluster.status.view.is_some();

@@ -20,7 +20,8 @@ pub(crate) fn pages(dir: &Path) -> Result<u8, Failure> {
 
 /// Writes the pages of a command and its subcommands. A failure leaves no incomplete page.
 fn write(command: &Command, dir: &Path) -> io::Result<()> {
-    let (page, mut text) = (Man::new(command.clone()), Vec::new());
+    let page = Man::new(command.clone());
+    let mut text = Vec::new();
     page.render(&mut text)?;
     daemon::files::replace(&dir.join(page.get_filename()), &text, 0o666)?;
     command.get_subcommands().filter(|command| !command.is_hide_set()).try_for_each(|command| write(command, dir))

@@ -52,7 +52,8 @@ pub(crate) struct MarkJson<'a> {
 impl<'a> From<&'a Mark> for MarkJson<'a> {
     fn from(mark: &'a Mark) -> Self {
         let &Mark { ref name, period, started_ms, session, ref client, ref host, pid, token } = mark;
-        let (from_ms, until_ms) = (period.from_ms(), period.until_ms());
+        let from_ms = period.from_ms();
+        let until_ms = period.until_ms();
         MarkJson { name, from_ms, until_ms, started_ms, session, client, host, pid, token }
     }
 }
@@ -84,7 +85,8 @@ pub(super) struct JobState {
 /// `lockctl marks`. It prints each page as it comes, so a list of any length takes little memory.
 pub(crate) async fn list(options: &Marks, common: &Common) -> Result<u8, Failure> {
     // `layout(true)` cuts no column, even without `--wide`, because a part of an outcome or schedule would mislead.
-    let (client, layout) = (operator(common).await?, layout(true));
+    let client = operator(common).await?;
+    let layout = layout(true);
     let mut table = Table::new(&shown(COLUMNS, options.wide));
     let mut last_name = None;
     let mut is_array_open = false;
@@ -223,7 +225,8 @@ impl JobState {
 
 /// "mark of report: started at ... by ..., done until ...".
 pub(super) fn describe(mark: &Mark) -> String {
-    let (name, who) = (lock_name(mark.name.as_str()), process(&mark.client, &mark.host, mark.pid));
+    let name = lock_name(mark.name.as_str());
+    let who = process(&mark.client, &mark.host, mark.pid);
     format!("mark of {name}: started at {} by {who}, done until {}", utc(mark.started_ms), utc(mark.period.until_ms()))
 }
 

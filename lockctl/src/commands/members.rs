@@ -218,7 +218,9 @@ fn check_removal(ids: &[u64], cluster: &Cluster) -> Result<(), Failure> {
 /// Returns why the primary would refuse to remove member `id` after the `earlier` ones, if the status shows a reason.
 fn why_not_removable(id: u64, earlier: &[u64], cluster: &Cluster) -> Option<String> {
     // Only the remaining voters matter. A learner still copies the state, and has no vote.
-    let (mut voters, mut witnesses, mut in_sync) = (0, 0, 0);
+    let mut voters = 0;
+    let mut witnesses = 0;
+    let mut in_sync = 0;
     for member in &cluster.status.members {
         // An id is missing only in a status without a view, and `all_members` has waited for a view.
         let Some(member_id) = member.id else { continue };
@@ -322,7 +324,8 @@ mod tests {
         let check = |id, address: &str, cluster: &Cluster| {
             check_address(id, &address.parse().expect("an address"), cluster).err().map(|failure| failure.line)
         };
-        let (spread, local) = (cluster(&["10.0.0.1:7101", "db2:7101"]), cluster(&["127.0.0.1:7101"]));
+        let spread = cluster(&["10.0.0.1:7101", "db2:7101"]);
+        let local = cluster(&["127.0.0.1:7101"]);
         assert_eq!(check(4, "10.0.0.4:7101", &spread), None);
         assert!(check(4, "127.0.0.1:7104", &spread).is_some_and(|line| line.contains("is a local address")));
         assert!(check(4, "unix:/run/4", &spread).is_some_and(|line| line.contains("is a local address")));

@@ -71,7 +71,8 @@ fn largest(sessions: &[OwnedSession]) -> Vec<Process<'_>> {
     }
     let processes = by_process.into_iter().filter_map(|((identity, host, pid), own)| {
         let largest = &own.iter().max_by_key(|session| session.lock_entries)?.entry;
-        let (sessions, lock_entries) = (own.len(), own.iter().map(|session| session.lock_entries).sum());
+        let sessions = own.len();
+        let lock_entries = own.iter().map(|session| session.lock_entries).sum();
         Some(Process {
             identity,
             client: &largest.client,
@@ -135,7 +136,8 @@ impl Report<'_> {
             ("LARGEST", Right),
         ]);
         for Process { client, host, pid, sessions, lock_entries, largest_session, .. } in &self.processes {
-            let (client, largest) = (client_on_host(client, host), format!("session {largest_session}"));
+            let client = client_on_host(client, host);
+            let largest = format!("session {largest_session}");
             table.row([client, pid.to_string(), sessions.to_string(), lock_entries.to_string(), largest]);
         }
         table
@@ -166,7 +168,9 @@ mod tests {
     use super::*;
 
     fn session(pid: u32, lock_entries: u64) -> OwnedSession {
-        let (session, client, host) = (SessionId(lock_entries), "web".into(), "db1".into());
+        let session = SessionId(lock_entries);
+        let client = "web".into();
+        let host = "db1".into();
         let entry = SessionEntry {
             session,
             client,

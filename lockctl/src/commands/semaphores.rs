@@ -51,7 +51,8 @@ impl<'a> From<&'a SemaphoreEntry> for SemaphoreJson<'a> {
 impl<'a> From<&'a PermitEntry> for PermitJson<'a> {
     fn from(permit: &'a PermitEntry) -> Self {
         let &PermitEntry { session, ref client, ref host, pid, size, token, slot, since_ms, blocked_ms, .. } = permit;
-        let (limit, weight) = (size.limit(), size.weight());
+        let limit = size.limit();
+        let weight = size.weight();
         PermitJson { session, client, host, pid, limit, weight, token, slot, since_ms, blocked_ms }
     }
 }
@@ -82,7 +83,8 @@ fn table(entries: &[SemaphoreEntry]) -> Table {
             [one] => client_on_host(&one.client, &one.host),
             [first, rest @ ..] => format!("{} +{} more", client_on_host(&first.client, &first.host), rest.len()),
         };
-        let (used, waiting) = (entry.used().to_string(), entry.waiters.len().to_string());
+        let used = entry.used().to_string();
+        let waiting = entry.waiters.len().to_string();
         table.row([lock_name(entry.name.as_str()), used, limits(entry), holder, waiting]);
     }
     table
@@ -132,7 +134,8 @@ pub(super) fn details(entry: &SemaphoreEntry, layout: Layout) -> String {
     let mut text = layout.wrap(&title) + &table.render(layout);
     for holder in &entry.holders {
         let Some(blocked_ms) = holder.blocked_ms else { continue };
-        let (session, left) = (holder.session, readable_ms(blocked_ms));
+        let session = holder.session;
+        let left = readable_ms(blocked_ms);
         text += &layout.wrap(&format!(
             "blocked: a permit was force-released, but session {session} has not acknowledged that yet; it will be \
              free in {left} at the latest"

@@ -140,7 +140,8 @@ impl Backend for Access {
     /// Asks the members for their state, and returns the summary for the HTTP status and the web page.
     async fn overview(&mut self) -> Overview {
         let Look { cluster, activity, rates } = self.observer.look(&self.common).await;
-        let (verdict, commit_op) = (cluster.verdict_for_clients(), cluster.commit_op());
+        let verdict = cluster.verdict_for_clients();
+        let commit_op = cluster.commit_op();
         let summary = if cluster.is_answered() {
             verdict.lines
         } else {

@@ -290,7 +290,10 @@ fn describe(file: &Path, header: &BackupHeader, common: &Common) -> Result<Strin
     let cluster = format!("{cluster:032x}");
     let state_ms = state_ms(header);
     if common.json {
-        let (member, view, op, state_bytes) = (*member, *view, *op, *state_bytes);
+        let member = *member;
+        let view = *view;
+        let op = *op;
+        let state_bytes = *state_bytes;
         return Ok(json(&Description { file, cluster, name, member, view, op, state_bytes, state_ms })? + "\n");
     }
     let file = if is_dash(file) { "backup".into() } else { file.display().to_string() };

@@ -56,7 +56,8 @@ fn failure(refusal: Refusal) -> Failure {
 /// clock tokens cannot be undone. So the members must agree on it first.
 async fn upgrade(cluster: &Cluster, tls: Option<&Tls>) -> Result<lock_client::Level, Refusal> {
     let primary = cluster.primary().and_then(|primary| primary.parse().ok()).ok_or(Refusal::ViewChanging)?;
-    let (mut clock, mut counter) = (Vec::new(), Vec::new());
+    let mut clock = Vec::new();
+    let mut counter = Vec::new();
     for (id, address) in cluster.answered_in_view() {
         let level = Operator::level_at(&address.parse().map_err(|_| Refusal::Unknown)?, tls).await?;
         // The cluster has clock tokens already, so the setting has nothing left to decide.
@@ -70,7 +71,8 @@ async fn upgrade(cluster: &Cluster, tls: Option<&Tls>) -> Result<lock_client::Le
         }
     }
     if !clock.is_empty() && !counter.is_empty() {
-        let (clock, counter) = (clock.join(", "), counter.join(", "));
+        let clock = clock.join(", ");
+        let counter = counter.join(", ");
         return Err(Refusal::Invalid(format!(
             "the members' 'tokens' settings differ (clock on {clock}; counter on {counter}); set the same value on all \
              members"

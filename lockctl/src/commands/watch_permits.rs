@@ -59,7 +59,9 @@ fn event_name(change: PermitChange) -> &'static str {
 
 fn permit_line(op: u64, event: &str, permit: &PermitEntry) -> String {
     let PermitEntry { name, size, session, token, .. } = permit;
-    let (weight, limit, client) = (size.weight(), size.limit(), one_line(&permit.client));
+    let weight = size.weight();
+    let limit = size.limit();
+    let client = one_line(&permit.client);
     let grant = permit.slot.map(|slot| format!(", slot {slot}, token {token}")).unwrap_or_default();
     line(
         op,

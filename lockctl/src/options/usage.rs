@@ -282,7 +282,8 @@ fn dashed_value<'a>(
 
     // The parser reports only the beginning of the word, such as `-a` for `-abc`.
     let pair = arguments.windows(2).find(|pair| pair[1].to_string_lossy().starts_with(unknown))?;
-    let (option, value) = (pair[0].to_str()?, pair[1].to_str()?);
+    let option = pair[0].to_str()?;
+    let value = pair[1].to_str()?;
 
     // The word before it must be a long option that takes a value.
     let long = option.strip_prefix("--")?;

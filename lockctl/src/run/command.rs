@@ -48,7 +48,8 @@ impl RunningCommand {
         has_terminal: bool,
     ) -> Result<Self, Failure> {
         let failed = |error| Failure::system(format!("the command could not be started: {error}"));
-        let (run_id, inherited) = (new_run_id(), platform::adopt_orphans().map_err(failed)?);
+        let run_id = new_run_id();
+        let inherited = platform::adopt_orphans().map_err(failed)?;
         let mut first = launch::command(command);
         // A run around this one can have set these lists. They would contradict the name and token of a single lock.
         first.env_remove("LOCK_NAMES").env_remove("LOCK_TOKENS");

@@ -124,7 +124,8 @@ async fn run_locked(
     common: &Common,
     signals: &mut Signals,
 ) -> Result<u8, Failure> {
-    let (asked, period) = (Instant::now(), once.map(|once| once.period));
+    let asked = Instant::now();
+    let period = once.map(|once| once.period);
     let interrupted = async || signals.interruption().await;
     let mut held = match once {
         None => acquire(request, common, interrupted).await?,
@@ -139,7 +140,9 @@ async fn run_locked(
         },
     };
 
-    let (tokens, slot, waited_ms) = (held.tokens(), held.slot(), ms(held.waited));
+    let tokens = held.tokens();
+    let slot = held.slot();
+    let waited_ms = ms(held.waited);
     let begun = Instant::now();
     // With `--any`, only one of the requested locks is held.
     let names = &held.names();
@@ -150,7 +153,8 @@ async fn run_locked(
     // After the command, several steps wait for the cluster. They share `ending`, so that an outage is reported once,
     // and one signal also cuts the later waits short. `reports.sent` collects the signals with which `lockctl` ends the
     // command's processes.
-    let (mut ending, mut reports) = (Ending::default(), Reports::new(common));
+    let mut ending = Ending::default();
+    let mut reports = Reports::new(common);
     let mut ended = match schedule(options, request, &held) {
         Ok(schedule) => supervise(options, environment, schedule, &held, signals, &mut ending, &mut reports).await,
         Err(failure) => Err(failure),
@@ -273,7 +277,8 @@ fn report_failure(options: &Run, failure: Failure, waited: Duration, common: &Co
 
 /// Reports that a scheduled job is skipped. Returns the exit status.
 fn report_skip(options: &Run, period: Period, skip: &Skip, waited: Duration, common: &Common) -> u8 {
-    let (names, exit) = (&options.names, skip.exit(period));
+    let names = &options.names;
+    let exit = skip.exit(period);
     if common.json {
         let once = Some(OnceReport::new(period, Some(skip)));
         report(&Report { once, ..Report::without_locks(names, exit, waited) });

@@ -496,7 +496,8 @@ impl Supervisor<'_> {
     /// Records a signal in the core. Then forwards it, unless the command has it from the terminal or P7 holds it
     /// back.
     fn on_signal(&mut self, signal: Signal, origin: Origin) {
-        let (now, all) = (self.now(), self.command.search().descendants);
+        let now = self.now();
+        let all = self.command.search().descendants;
         self.interruptions.on_signal(signal, origin);
         if self.countdown.awaits_work() {
             self.interruptions.on_work_signalled(signal);

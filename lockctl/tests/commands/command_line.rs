@@ -185,7 +185,8 @@ fn a_lock_is_taken_from_its_holder_with_its_token_and_not_with_another() {
     let builder = LockClient::builder(cluster.addresses()).lease(Duration::from_secs(5));
     let client = block_on(builder.connect()).expect("a session");
     let guard = block_on(client.acquire("orders", Mode::Exclusive)).expect("it is free");
-    let (endpoints, token) = (endpoints(&cluster), guard.token().0);
+    let endpoints = endpoints(&cluster);
+    let token = guard.token().0;
     let other = (token + 1).to_string();
     let (exit, stdout, stderr) = output(&endpoints, &["force-release", "orders", "--token", &other]);
     assert!(exit == 1 && stdout.is_empty() && stderr.contains("no session holds 'orders' with token"), "{stderr}");

@@ -29,7 +29,8 @@ impl Deployment {
         arguments.extend(flags.iter().map(ToString::to_string));
         assert!(ThisProgram.command(0, &arguments).stdout(Stdio::null()).status().expect("it runs").success());
         for id in 1..=count {
-            let (directory, file) = (self.path(&format!("member-{id}")), self.config(id));
+            let directory = self.path(&format!("member-{id}"));
+            let file = self.config(id);
             let text =
                 fs::read_to_string(&file).expect("read").replace("/etc/plumeria", &directory.display().to_string());
             fs::write(file, text.replace("metrics-listen", "#")).expect("written");
@@ -51,7 +52,8 @@ impl Deployment {
     }
 
     fn start(&mut self, id: usize) {
-        let (config, data_dir) = (self.config(id), self.0.data_dir(id));
+        let config = self.config(id);
+        let data_dir = self.0.data_dir(id);
         let flags = [format!("--config={}", config.display()), format!("--data-dir={}", data_dir.display())];
         self.0.auto_init = false;
         self.0.spawn_with(id, &[&flags[..], &["--log-mib=4".into()]].concat());
@@ -188,7 +190,8 @@ fn the_consent_from_a_failed_init_expires() {
 
 #[test]
 fn each_step_of_moving_a_prefix_shows_what_would_give_a_second_holder_or_run() {
-    let (mut old, new) = (Deployment::new(), Server::start_members(1));
+    let mut old = Deployment::new();
+    let new = Server::start_members(1);
     new.text(&["run", "c/early", "--", "true"]);
     let set_rules = |old: &Deployment, id, prefix| {
         let rule = |rest| format!("[[rule]]\nclient = 'operator'\n{rest}\n");

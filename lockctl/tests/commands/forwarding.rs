@@ -78,7 +78,8 @@ fn p5_single_child_keeps_sigint_from_a_worker() {
 fn p5_a_hangup_reaches_the_group_whether_the_kernel_or_a_shell_sends_it() {
     let run = format!("{} run l -- sh job > log 2>&1", env!("CARGO_BIN_EXE_lockctl"));
     for job in [run.clone(), format!("bash --norc -ic '{run} & wait'")] {
-        let (cluster, dir) = (Cluster::start(1), tempfile::tempdir().expect("a directory"));
+        let cluster = Cluster::start(1);
+        let dir = tempfile::tempdir().expect("a directory");
         let script = "trap 'exit 3' HUP; sh -c 'echo $$ > worker; exec sleep 60'; exit 4";
         fs::write(dir.path().join("job"), script).expect("written");
         let (mut terminal, _keyboard) = in_terminal(&cluster, dir.path(), &format!("exec env --default-signal {job}"));

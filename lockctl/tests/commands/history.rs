@@ -31,7 +31,8 @@ fn after_a_failover_and_a_restart_of_all_members_the_history_shows_who_delayed_a
     let culprit = Job::spawn(&server, "--lease 60s --name \u{1b}[31mmigration db/schema");
     culprit.started();
     let job = Job::spawn(&server, "--lease 60s --name nightly db/schema");
-    let (holder, waiter) = (culprit.pid(), job.pid());
+    let holder = culprit.pid();
+    let waiter = job.pid();
     let ongoing = [json!(["hold", holder, "ongoing"]), json!(["wait", waiter, "ongoing"])];
     until("both uses are long", || records(&server.endpoint) == ongoing);
 
@@ -129,7 +130,8 @@ fn outages_at(server: &Server, time_ms: u64) -> Vec<Value> {
 /// Checks the reports of the outage between two actions. The actions get the indexes of the backups.
 fn is_reported(begin: fn(&mut Server, &[usize]), end: fn(&mut Server, &[usize])) {
     let (mut server, _client, primary) = with_short_lease();
-    let (backups, before_ms) = ([(primary + 1) % 3, (primary + 2) % 3], now_ms());
+    let backups = [(primary + 1) % 3, (primary + 2) % 3];
+    let before_ms = now_ms();
     begin(&mut server, &backups);
     sleep(FAULT);
     let ended_ms = now_ms();

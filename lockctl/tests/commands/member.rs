@@ -22,7 +22,8 @@ const STATE_CRC32C: u32 = 0x7be0_2b35;
 
 /// Header of that backup.
 pub(crate) fn backup_header() -> BackupHeader {
-    let (name, state_bytes) = ("test".to_owned(), STATE.len() as u64);
+    let name = "test".to_owned();
+    let state_bytes = STATE.len() as u64;
     BackupHeader { cluster: 7, name, member: 1, view: 4, op: 9, taken_us: 1, state_bytes, state_crc32c: STATE_CRC32C }
 }
 

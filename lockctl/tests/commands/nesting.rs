@@ -15,7 +15,8 @@ pub(crate) fn words(line: &str) -> Vec<&str> {
 
 #[test]
 fn an_inner_run_fails_at_once_only_if_it_could_never_get_its_lock_or_permit() {
-    let ((server, _client), (other, _other_client)) = (Server::serving(), Server::serving());
+    let (server, _client) = Server::serving();
+    let (other, _other_client) = Server::serving();
     let elsewhere = format!("--endpoints {} a", other.endpoint);
     for (runs, status, has_run) in [
         (&["a", "a"][..], 75, false),
@@ -85,7 +86,8 @@ fn an_inner_run_hides_the_lists_of_the_outer_run_but_not_its_slot() {
 
 #[test]
 fn holds_succeeds_only_if_the_innermost_run_has_the_exclusive_lock() {
-    let ((server, _client), (other, _other_client)) = (Server::serving(), Server::serving());
+    let (server, _client) = Server::serving();
+    let (other, _other_client) = Server::serving();
     let elsewhere = format!("--endpoints {} a", other.endpoint);
     for (runs, status) in [
         (&["a"][..], 0),

@@ -41,7 +41,8 @@ impl Today {
 
 #[test]
 fn one_of_many_hosts_runs_a_short_job_also_across_a_fail_over_and_a_restart() {
-    let (mut server, today) = (Server::start_members(3), Today::new());
+    let mut server = Server::start_members(3);
+    let today = Today::new();
     until("all members are in sync", || output(&server.endpoint, &["status"]).1.contains("3 of 3 members in sync"));
     let line = format!("run {} report -- echo ran", today.options());
     let hosts = [(); 6].map(|()| {
@@ -104,7 +105,8 @@ fn check_early_calls(length: Duration, jobs: &[(&str, &[&str])]) {
 
 #[test]
 fn the_offset_sets_the_period_and_a_deleted_mark_lets_the_job_run_again() {
-    let ((server, _client), today) = (Server::serving(), Today::new());
+    let (server, _client) = Server::serving();
+    let today = Today::new();
     let (exit, stdout, stderr) = today.run(&server, "--json --name cron report", "echo $LOCK_PERIOD; exit 4");
     let from = UNIX_EPOCH + Duration::from_secs(today.from_s);
     assert_eq!((exit, humantime::parse_rfc3339(stdout.trim())), (4, Ok(from)), "{stderr}");
@@ -142,7 +144,8 @@ fn mark(guard: &lock_client::LockGuard, from_s: u64) {
 
 #[test]
 fn a_run_of_the_previous_period_prevents_a_start_only_while_it_is_active() {
-    let ((server, client), today) = (Server::serving(), Today::new());
+    let (server, client) = Server::serving();
+    let today = Today::new();
     let earlier = mark_day(&client, "report", today.from_s - DAY_S);
     for words in ["--quiet report", "--quiet --wait 100ms report"] {
         let (exit, stdout, stderr) = today.run(&server, words, "echo ran");
@@ -170,7 +173,8 @@ fn a_host_whose_clock_is_behind_does_not_run_after_one_whose_clock_is_ahead() {
 
 #[test]
 fn with_retries_a_waiting_host_takes_over_after_a_failure_and_not_after_a_success() {
-    let ((server, client), today) = (Server::serving(), Today::new());
+    let (server, client) = Server::serving();
+    let today = Today::new();
     let first = today.spawn(&server, "--retry-failed sync");
     first.started();
     let [second, mut third] = [1, 2].map(|place| {
@@ -190,7 +194,8 @@ fn with_retries_a_waiting_host_takes_over_after_a_failure_and_not_after_a_succes
 
 #[test]
 fn a_killed_run_counts_only_without_retries() {
-    let ((server, _client), today) = (Server::serving(), Today::new());
+    let (server, _client) = Server::serving();
+    let today = Today::new();
     let cases = [("once", ""), ("--retry-failed again", "ran\n")];
     program::in_parallel(&cases, |(words, expected)| {
         let mut job = today.spawn(&server, &format!("--lease 3s {words}"));
@@ -211,7 +216,8 @@ pub(crate) fn latest(server: &Server, name: &str) -> lock_client::Job {
 
 #[test]
 fn each_end_of_a_command_has_its_outcome() {
-    let ((server, _client), today) = (Server::serving(), Today::new());
+    let (server, _client) = Server::serving();
+    let today = Today::new();
     let failed = |status| RunOutcome::Failed { status: Some(status) };
     for (options, name, script, status, outcome) in [
         ("--max-hold 1h", "good", "true", 0, RunOutcome::Succeeded),
@@ -235,7 +241,8 @@ fn each_end_of_a_command_has_its_outcome() {
 
 #[test]
 fn a_success_marks_its_period_although_the_record_of_the_run_was_deleted() {
-    let ((server, _client), today) = (Server::serving(), Today::new());
+    let (server, _client) = Server::serving();
+    let today = Today::new();
     let job = today.spawn(&server, "--retry-failed sync");
     job.started();
     assert_eq!(latest(&server, "sync").outcome, RunOutcome::Running);
@@ -246,7 +253,8 @@ fn a_success_marks_its_period_although_the_record_of_the_run_was_deleted() {
 
 #[test]
 fn hosts_without_zone_files_that_start_together_run_a_schedule_once_and_say_nothing() {
-    let ((server, _client), zones) = (Server::serving(), tempfile::tempdir().expect("a directory"));
+    let (server, _client) = Server::serving();
+    let zones = tempfile::tempdir().expect("a directory");
     // An empty directory would be ignored.
     std::fs::write(zones.path().join("Other"), "TZif").expect("written");
     let line = ["run", "--quiet", "--schedule", "0\t3 29 feb *", "--time-zone", "asia/tokyo", "leap", "--"];
@@ -266,7 +274,8 @@ fn hosts_without_zone_files_that_start_together_run_a_schedule_once_and_say_noth
 
 #[test]
 fn a_quiet_call_fails_for_a_holder_without_a_run_and_for_a_mark_of_another_length() {
-    let ((server, client), today) = (Server::serving(), Today::new());
+    let (server, client) = Server::serving();
+    let today = Today::new();
     let _foreign = block_on(client.acquire("held", Mode::Exclusive)).expect("it is free");
     assert_eq!(output(&server.endpoint, &["run", "--once-per", "7d", "weekly", "--", "true"]).0, 0);
     for (name, status, expected) in
@@ -280,7 +289,8 @@ fn a_quiet_call_fails_for_a_holder_without_a_run_and_for_a_mark_of_another_lengt
 
 #[test]
 fn a_quiet_call_gives_a_faster_host_time_to_begin_its_run() {
-    let ((server, client), today) = (Server::serving(), Today::new());
+    let (server, client) = Server::serving();
+    let today = Today::new();
     let faster = block_on(client.acquire("report", Mode::Exclusive)).expect("it is free");
     let line = format!("run --quiet {} report -- false", today.options());
     let mut call = lockctl(&server.endpoint, &line.split(' ').collect::<Vec<_>>());

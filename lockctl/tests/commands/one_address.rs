@@ -116,7 +116,8 @@ fn without_a_primary_the_member_answers_itself_and_names_no_address() {
 #[tokio::test]
 async fn a_connection_to_a_primary_that_hangs_is_closed_when_another_one_serves() {
     let (server, _) = start();
-    let (port, client) = (server.endpoint.parse().expect("an address"), hello(Role::Client));
+    let port = server.endpoint.parse().expect("an address");
+    let client = hello(Role::Client);
     let dial = async || wire::dial(None, &port, &client, TIMEOUT).await.ok().filter(|(.., member)| *member != 3);
     let (mut connection, _, first) = test_cluster::wait::found("a primary", dial).await;
     signal(server.cluster.pid(first as usize), Signal::STOP);

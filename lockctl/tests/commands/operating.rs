@@ -127,7 +127,8 @@ fn a_missing_empty_or_double_selection_is_refused_before_the_cluster_is_asked() 
 
 #[tokio::test]
 async fn marks_of_several_pages_are_listed_and_deleted_by_prefix() {
-    let (server, orders) = (Server::start(), short_or_long(1001, 20_000));
+    let server = Server::start();
+    let orders = short_or_long(1001, 20_000);
     let client = LockClient::builder([&server.endpoint]).connect_timeout(TIMEOUT).connect().await.expect("a session");
     let period = Period::containing(SystemTime::now(), Duration::from_secs(3600), Duration::ZERO).expect("a period");
     let names: Vec<_> = (0..orders).map(|id| format!("order/{id}")).chain(["order".into(), "orders".into()]).collect();

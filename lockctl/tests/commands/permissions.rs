@@ -15,7 +15,8 @@ pub(crate) struct Site(Launcher<ThisProgram>);
 impl Site {
     pub(crate) fn start(rules: Option<&str>) -> Site {
         let mut site = Site(Launcher::stopped(1));
-        let (dir, members) = (site.path("").display().to_string(), format!("1={}", site.0.endpoints[0]));
+        let dir = site.path("").display().to_string();
+        let members = format!("1={}", site.0.endpoints[0]);
         let setup = ["setup", &dir, "--cluster", &members, "--client=nightly", "--client=shop"].map(str::to_owned);
         assert!(ThisProgram.command(0, &setup).stdout(Stdio::null()).status().expect("it runs").success());
 

@@ -120,7 +120,8 @@ fn a_command_can_handle_the_signals_that_lockctl_gets() {
 
 #[test]
 fn p6_sigint_from_a_process_gives_the_status_130() {
-    let (cluster, directory) = (Cluster::start(1), tempfile::tempdir().expect("a directory"));
+    let cluster = Cluster::start(1);
+    let directory = tempfile::tempdir().expect("a directory");
     let mut command = Command::new("env");
     command.args(["--default-signal=INT", env!("CARGO_BIN_EXE_lockctl"), "run", "l", "--"]);
     command.args(["sh", "-c", "echo $$ > pid; exec sleep 60"]).env("LOCK_ENDPOINTS", endpoints(&cluster));
@@ -135,7 +136,8 @@ fn p6_sigint_from_a_process_gives_the_status_130() {
 fn p3_ctrl_c_ends_a_worker_although_its_script_then_succeeds() {
     // In some rounds, the wrapper dies while `lockctl` searches for its processes.
     for round in 0..20 {
-        let (cluster, directory) = (Cluster::start(1), tempfile::tempdir().expect("a directory"));
+        let cluster = Cluster::start(1);
+        let directory = tempfile::tempdir().expect("a directory");
         let script = "trap '[ -e late ] && sleep 1; exit 0' INT; setsid -fw sh -c 'echo $$ > pid; exec sleep 60'";
         fs::write(directory.path().join("job"), script).expect("written");
         let job = format!("exec env --default-signal=INT {} run --linger 0 l -- sh job", env!("CARGO_BIN_EXE_lockctl"));
@@ -157,7 +159,8 @@ fn p3_ctrl_c_ends_a_worker_although_its_script_then_succeeds() {
 #[test]
 #[cfg(not(plumeria_portable))]
 fn a_lingering_process_continues_after_ctrl_z() {
-    let (cluster, directory) = (Cluster::start(1), tempfile::tempdir().expect("a directory"));
+    let cluster = Cluster::start(1);
+    let directory = tempfile::tempdir().expect("a directory");
     fs::write(directory.path().join("job"), "echo $$ > pid; head -n 1 /dev/tty > log &").expect("written");
     let job = format!("exec env --default-signal {} run --linger 1m l -- sh job", env!("CARGO_BIN_EXE_lockctl"));
     let (mut terminal, mut keyboard) = in_terminal(&cluster, directory.path(), &job);
@@ -171,7 +174,8 @@ fn a_lingering_process_continues_after_ctrl_z() {
 #[test]
 #[cfg(not(plumeria_portable))]
 fn a_background_job_of_a_script_leaves_the_terminal_to_that_script() {
-    let (cluster, directory) = (Cluster::start(1), tempfile::tempdir().expect("a directory"));
+    let cluster = Cluster::start(1);
+    let directory = tempfile::tempdir().expect("a directory");
     let job = format!("{} run l -- cp /proc/self/stat . < /dev/tty & wait", env!("CARGO_BIN_EXE_lockctl"));
     let (mut terminal, _keyboard) = in_terminal(&cluster, directory.path(), &job);
     assert_eq!(exit_of(&mut terminal), Some(0));
@@ -183,7 +187,8 @@ fn a_background_job_of_a_script_leaves_the_terminal_to_that_script() {
 #[test]
 #[cfg(not(plumeria_portable))]
 fn a_program_gets_the_terminal_although_its_wrapper_does_not_stop_for_it() {
-    let (cluster, directory) = (Cluster::start(1), tempfile::tempdir().expect("a directory"));
+    let cluster = Cluster::start(1);
+    let directory = tempfile::tempdir().expect("a directory");
     let job = format!("{} run l -- timeout --foreground 60 head -n 1 > log", env!("CARGO_BIN_EXE_lockctl"));
     let (mut terminal, mut keyboard) = in_terminal(&cluster, directory.path(), &job);
     keyboard.write_all(b"hello\n").expect("it listens");
@@ -208,7 +213,8 @@ fn a_stopped_command_gets_forwarded_signals() {
 fn processes_that_the_command_left_get_forwarded_signals() {
     let cluster = Cluster::start(1);
     let directory = tempfile::tempdir().expect("a directory");
-    let (file, termed) = (directory.path().join("pid"), directory.path().join("termed"));
+    let file = directory.path().join("pid");
+    let termed = directory.path().join("termed");
     // Not SIGHUP: it is ignored if the caller of the tests ignores it.
     let rest = format!(
         "trap '[ -e {0} ] && exit; echo > {0}' TERM; echo $$ > {1}; while :; do sleep 0.02; done",
@@ -264,7 +270,8 @@ fn p2_the_leftovers_that_lockctl_ends_are_named() {
 fn l22_without_renewals_a_command_gets_sigterm_and_then_sigkill() {
     let cluster = Cluster::start(1);
     let directory = tempfile::tempdir().expect("a directory");
-    let (file, termed) = (directory.path().join("pid"), directory.path().join("termed"));
+    let file = directory.path().join("pid");
+    let termed = directory.path().join("termed");
     let script = format!(
         "trap 'echo > {}' TERM; sh -c 'trap \"\" TERM; while :; do sleep 0.02; done' & echo $! > {}; while :; do sleep \
          0.02; done",
@@ -456,8 +463,10 @@ fn orphans_that_come_to_lockctl_are_reaped() {
     }
     let cluster = Cluster::start(1);
     let directory = tempfile::tempdir().expect("a directory");
-    let (file, stop) = (directory.path().join("pid"), directory.path().join("stop"));
-    let (file_path, stop_path) = (file.display(), stop.display());
+    let file = directory.path().join("pid");
+    let stop = directory.path().join("stop");
+    let file_path = file.display();
+    let stop_path = stop.display();
     let script = format!(
         "for i in 1 2 3 4 5; do (sleep 0.01 &); done; echo $$ > {file_path}; while [ ! -e {stop_path} ]; do sleep \
          0.02; done"
@@ -512,7 +521,8 @@ fn a_command_whose_terminal_sudo_keeps_gets_a_remedy_that_works() {
     if !geteuid().is_root() || !settings.is_ok_and(|it| String::from_utf8_lossy(&it.stdout).contains(" use_pty")) {
         return test_size::skip("this test needs root, and sudo with use_pty");
     }
-    let (cluster, directory) = (Cluster::start(1), tempfile::tempdir().expect("a directory"));
+    let cluster = Cluster::start(1);
+    let directory = tempfile::tempdir().expect("a directory");
     let read = |name| fs::read_to_string(directory.path().join(name)).unwrap_or_default();
     fs::write(directory.path().join("job"), "read answer; echo got $answer").expect("written");
     let run = format!("{} --endpoints {} run l -- sh job", env!("CARGO_BIN_EXE_lockctl"), endpoints(&cluster));
@@ -603,7 +613,8 @@ fn a_cluster_that_does_not_answer_is_not_reported_as_a_lock_in_use() {
 fn a_command_in_a_pipeline_continues_after_ctrl_z() {
     let cluster = Cluster::start(1);
     let directory = tempfile::tempdir().expect("a directory");
-    let (file, stop) = (directory.path().join("pid"), directory.path().join("stop"));
+    let file = directory.path().join("pid");
+    let stop = directory.path().join("stop");
     let script = format!("echo $$ > {}; while [ ! -e {} ]; do sleep 0.02; done", file.display(), stop.display());
     let mut command = lockctl(&endpoints(&cluster), &["run", "l", "--", "sh", "-c", &script]);
     let mut child = command.process_group(0).stderr(Stdio::piped()).spawn().expect("it starts");
@@ -705,7 +716,8 @@ fn a_command_with_its_own_dashes_is_not_mistaken_for_lock_names() {
 #[test]
 fn a_run_that_does_not_start_its_command_ends_with_a_json_report() {
     let cluster = Cluster::start(1);
-    let (serving, _held) = (endpoints(&cluster), held_elsewhere(&cluster, "l"));
+    let serving = endpoints(&cluster);
+    let _held = held_elsewhere(&cluster, "l");
     for (endpoints, rest, status) in [
         (serving.as_str(), "--try l -- true", 75),
         (&serving, "--try --quiet l -- true", 75),

@@ -68,7 +68,8 @@ fn listings_and_completions_show_permits() {
     let waiter = Job::spawn(&server, "--limit 3 --weight 3 gpu/1");
     until_waiting(&client, "gpu/1", 1);
     let listed = server.json(&["semaphores", "gpu/"]);
-    let (held, wanted) = (&listed[0]["holders"][0], &listed[0]["waiters"][0]);
+    let held = &listed[0]["holders"][0];
+    let wanted = &listed[0]["waiters"][0];
     assert!(listed[0]["used"] == 2 && held["token"] == token && held["pid"] == holder.pid(), "{listed}");
     assert!(wanted["weight"] == 3 && wanted["pid"] == waiter.pid(), "{listed}");
     assert_eq!(server.json(&["semaphores", "cpu/"]), json!([]));

@@ -17,7 +17,8 @@ fn waiters(client: &LockClient, name: &str) -> usize {
 #[test]
 fn clients_that_acquire_the_same_locks_in_different_order_do_not_block_each_other() {
     let server = Server::start();
-    let (client, other) = (server.connect(), server.connect());
+    let client = server.connect();
+    let other = server.connect();
     let first = block_on(client.acquire("a", Mode::Exclusive)).expect("it is free");
     let mut run = lockctl(&server.endpoint, &["run", "--all", "a", "b", "--", "true"]).spawn().expect("it starts");
     until("the run waits", || waiters(&client, "a") == 1);
@@ -75,9 +76,10 @@ fn a_command_gets_names_and_tokens_in_the_order_typed() {
 fn a_try_for_several_locks_fails_if_one_is_in_use_and_succeeds_if_one_is_only_cached() {
     let server = Server::start();
     let client = server.connect();
-    let (used, cached) =
-        (block_on(client.acquire("b", Mode::Exclusive)), block_on(client.acquire("a", Mode::Exclusive)));
-    let (used, cached) = (used.expect("it is free"), cached.expect("it is free"));
+    let used = block_on(client.acquire("b", Mode::Exclusive));
+    let cached = block_on(client.acquire("a", Mode::Exclusive));
+    let used = used.expect("it is free");
+    let cached = cached.expect("it is free");
     drop(cached);
     let (exit, _, stderr) = output(&server.endpoint, &["run", "--try", "--all", "a", "b", "--", "true"]);
     assert_eq!(exit, 75, "{stderr}");
@@ -153,7 +155,8 @@ fn the_benchmark_releases_the_names_that_it_uses_once() {
 #[test]
 fn workers_that_nest_a_shared_parent_and_their_child_run_together_and_exclude_the_parent() {
     let server = Server::start();
-    let (workers, other) = (server.connect(), server.connect());
+    let workers = server.connect();
+    let other = server.connect();
     let enter = |order| {
         let acquire =
             |name: &str, mode| block_on(workers.acquire_timeout(name, mode, program::TIMEOUT)).expect("it is free");

@@ -65,7 +65,8 @@ fn directory() -> TempDir {
 
 #[test]
 fn a_shell_holds_the_lock_from_acquire_to_release() {
-    let (cluster, dir) = (Cluster::start(1), directory());
+    let cluster = Cluster::start(1);
+    let dir = directory();
     let text = "token=$(lockctl acquire --pid $$ l && true) || exit 9; echo $token > token; \
                 while [ -e token ]; do sleep 0.02; done; lockctl release --pid $$ l";
     let mut shell = started(script(&cluster, &dir, text));
@@ -78,7 +79,8 @@ fn a_shell_holds_the_lock_from_acquire_to_release() {
 
 #[test]
 fn a_lock_ends_with_the_shell_however_that_ends() {
-    let (cluster, dir) = (Cluster::start(1), directory());
+    let cluster = Cluster::start(1);
+    let dir = directory();
     let mut shell =
         started(script(&cluster, &dir, "lockctl acquire --pid $$ l > token; while [ -e token ]; do sleep 0.02; done"));
     pid_in(&dir.path().join("token"));
@@ -90,7 +92,8 @@ fn a_lock_ends_with_the_shell_however_that_ends() {
 
 #[test]
 fn reading_the_output_of_a_script_does_not_wait_for_the_release() {
-    let (cluster, dir) = (Cluster::start(1), directory());
+    let cluster = Cluster::start(1);
+    let dir = directory();
     let text = "all=$(lockctl acquire --pid $$ l 2>&1) && echo got $all; lockctl release --pid $$ l";
     let (exit, text) = said(script(&cluster, &dir, text));
     assert!(exit == Some(0) && text.starts_with("got "), "{exit:?} {text}");
@@ -99,7 +102,8 @@ fn reading_the_output_of_a_script_does_not_wait_for_the_release() {
 #[test]
 fn a_shell_releases_only_its_own_lock_and_acquires_none_twice() {
     // The shells of all tests belong to one user, so no other test uses these names.
-    let (cluster, dir) = (Cluster::start(1), directory());
+    let cluster = Cluster::start(1);
+    let dir = directory();
     let mut owner = started(script(
         &cluster,
         &dir,
@@ -123,7 +127,8 @@ fn a_shell_releases_only_its_own_lock_and_acquires_none_twice() {
 
 #[test]
 fn a_release_reports_a_lock_that_was_lost() {
-    let (cluster, dir) = (Cluster::start(1), directory());
+    let cluster = Cluster::start(1);
+    let dir = directory();
     let text = "lockctl acquire --pid $$ --lease 1s l > token; while [ -e token ]; do sleep 0.02; done; lockctl \
         release --pid $$ l 2> said";
     let mut shell = started(script(&cluster, &dir, text));
@@ -139,7 +144,8 @@ fn a_release_reports_a_lock_that_was_lost() {
 
 #[test]
 fn an_acquire_that_fails_or_is_killed_leaves_the_queue() {
-    let (cluster, dir) = (Cluster::start(1), directory());
+    let cluster = Cluster::start(1);
+    let dir = directory();
     let held = held_elsewhere(&cluster, "l");
     let (exit, text) = said(script(&cluster, &dir, "lockctl acquire --pid $$ --try l; exit $?"));
     assert!(exit == Some(75) && text.contains("'l' was not acquired") && text.lines().count() == 1, "{text}");
@@ -156,7 +162,8 @@ fn an_acquire_that_fails_or_is_killed_leaves_the_queue() {
 
 #[test]
 fn without_a_process_that_stays_no_lock_is_acquired_and_the_error_shows_the_remedy() {
-    let (cluster, dir) = (Cluster::start(1), directory());
+    let cluster = Cluster::start(1);
+    let dir = directory();
     for (call, remedy) in [
         ("lockctl acquire l; exit $?", "lockctl acquire --pid $$ NAME || exit"),
         ("(lockctl acquire --try l; exit $?)", "lockctl acquire --pid $$ NAME || exit"),
@@ -197,7 +204,8 @@ fn bash_subshells_that_pass_their_own_pid_take_turns() {
 
 #[test]
 fn make_holds_a_lock_from_one_line_of_a_recipe_to_another() {
-    let (cluster, dir) = (Cluster::start(1), directory());
+    let cluster = Cluster::start(1);
+    let dir = directory();
     let recipe = "all:\n\tlockctl acquire --pid $$PPID l > token\n\tsleep 0.2; lockctl --json inspect l > state\n\
                   \tlockctl release --pid $$PPID l\n";
     fs::write(dir.path().join("Makefile"), recipe).expect("written");
@@ -211,7 +219,8 @@ fn make_holds_a_lock_from_one_line_of_a_recipe_to_another() {
 
 #[test]
 fn shells_of_one_caller_that_work_under_a_lock_exclude_each_other() {
-    let (cluster, dir) = (Cluster::start(1), directory());
+    let cluster = Cluster::start(1);
+    let dir = directory();
     let work = "lockctl acquire --pid $$ l > /dev/null; mkdir busy && sleep 0.05 && rmdir busy || echo both";
     let text = format!("for i in 1 2 3 4; do sh -c '{work}' & done; wait");
     let (exit, text) = said(script(&cluster, &dir, &text));
@@ -221,7 +230,8 @@ fn shells_of_one_caller_that_work_under_a_lock_exclude_each_other() {
 
 #[test]
 fn only_sigterm_to_the_background_process_releases_a_lock_while_its_owner_works() {
-    let (cluster, dir) = (Cluster::start(1), directory());
+    let cluster = Cluster::start(1);
+    let dir = directory();
     let text = "lockctl acquire --pid $$ own-signal > new; mv new token; while [ -e token ]; do sleep 0.02; done; \
         lockctl release --pid $$ own-signal";
     let mut shell = started(script(&cluster, &dir, text));
@@ -253,7 +263,8 @@ fn background_process(owner: u32, lock: &str) -> Pid {
 
 #[test]
 fn the_background_process_keeps_no_file_and_no_directory_of_its_caller() {
-    let (cluster, dir) = (Cluster::start(1), directory());
+    let cluster = Cluster::start(1);
+    let dir = directory();
     fs::create_dir(dir.path().join("mount")).expect("made");
     let text = "cd mount; exec 9> file; flock 9; lockctl acquire --pid $$ l > ../token; exec 9>&-; flock -n file true || exit 3; \
                 cd ..; while [ -e token ]; do sleep 0.02; done";
@@ -267,7 +278,8 @@ fn the_background_process_keeps_no_file_and_no_directory_of_its_caller() {
 
 #[test]
 fn an_acquire_has_its_own_exit_status_although_the_caller_ignores_sigchld() {
-    let (cluster, dir) = (Cluster::start(1), directory());
+    let cluster = Cluster::start(1);
+    let dir = directory();
     // The owner is the process of all tests, so no other test uses this name.
     let _held = held_elsewhere(&cluster, "own-status");
     let text = "trap '' CHLD; exec lockctl acquire --pid $PPID --try own-status";

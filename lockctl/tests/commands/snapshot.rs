@@ -57,7 +57,8 @@ fn overwrite_puts_a_backup_of_another_cluster_or_of_a_later_state_aside() {
         (BackupHeader { op: 8, ..backup_header() }, None),
     ] {
         let dir = tempfile::tempdir().expect("a directory");
-        let (file, bytes) = (dir.path().join("backup"), [&old.encode()[..], STATE].concat());
+        let file = dir.path().join("backup");
+        let bytes = [&old.encode()[..], STATE].concat();
         fs::write(&file, &bytes).expect("written");
         let (exit, text) =
             lockctl(&members.addresses[0], &["snapshot", "save", "--overwrite", &file.display().to_string()]);
@@ -71,7 +72,8 @@ fn overwrite_puts_a_backup_of_another_cluster_or_of_a_later_state_aside() {
 
 #[test]
 fn overwrite_puts_a_backup_of_a_newer_format_aside() {
-    let (members, dir) = (member::start(2), tempfile::tempdir().expect("a directory"));
+    let members = member::start(2);
+    let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("backup");
     fs::write(&file, b"PLUMBAK\x03").expect("written");
     let (exit, text) =
@@ -91,7 +93,8 @@ fn a_backup_of_an_outdated_member_has_the_time_of_its_state_and_a_warning() {
 fn a_failure_is_one_line_and_leaves_no_file() {
     let members = member::start(2);
     let dir = tempfile::tempdir().expect("a directory");
-    let (file, nowhere) = (dir.path().join("backup").display().to_string(), dir.path().join("no/backup"));
+    let file = dir.path().join("backup").display().to_string();
+    let nowhere = dir.path().join("no/backup");
     let nowhere = nowhere.display().to_string();
     let second = &members.addresses[1];
     for (endpoint, arguments, status, expected) in [

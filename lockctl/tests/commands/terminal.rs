@@ -56,7 +56,9 @@ fn a_key_ends_a_watch_and_the_terminal_is_as_before() {
     let members = member::start(2);
     for arguments in ["status --watch", "locks --watch"] {
         let mut watch = at_terminal(&members, &format!("{arguments} && stty -a"), &[]);
-        let (mut output, mut part, begun) = (Vec::new(), [0; 4096], Instant::now());
+        let mut output = Vec::new();
+        let mut part = [0; 4096];
+        let begun = Instant::now();
         let mut stdout = watch.stdout.take().expect("it is piped");
         while !String::from_utf8_lossy(&output).contains("\u{1b}[J") {
             assert!(begun.elapsed() < TIMEOUT, "{arguments} shows nothing");

@@ -70,7 +70,8 @@ fn said(command: &mut Command) -> (Option<i32>, String) {
 #[test]
 fn the_file_of_the_user_is_enough_and_variables_and_flags_take_precedence() {
     let cluster = start("");
-    let (dir, endpoint) = (cluster.dir.path(), cluster.endpoints[0].to_string());
+    let dir = cluster.dir.path();
+    let endpoint = cluster.endpoints[0].to_string();
     assert_eq!(said(&mut configured(dir, &["run", "a", "--", "echo", "done"])), (Some(0), "done\n".to_owned()));
     let (exit, text) = said(configured(dir, &["status"]).env("LOCK_ENDPOINTS", NO_SERVER));
     assert!(exit == Some(69) && text.contains(NO_SERVER), "{text}");
@@ -203,7 +204,8 @@ fn a_client_with_rights_for_one_prefix_sees_its_own_use_and_ends_nothing_outside
 
 #[test]
 fn a_run_that_loses_its_lock_after_a_change_of_the_ca_names_the_refusal() {
-    let (mut cluster, other) = (start(""), start(""));
+    let mut cluster = start("");
+    let other = start("");
     let started = cluster.dir.path().join("started");
     let job = format!("touch {}; sleep 600", started.display());
     let mut command = configured(cluster.dir.path(), &["run", "--lease=8s", "a", "--", "sh", "-c", &job]);

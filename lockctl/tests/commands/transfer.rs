@@ -43,7 +43,8 @@ fn the_steps_of_the_guide_pass_a_lock_with_rising_tokens() {
 
 #[test]
 fn a_mistake_is_refused_before_the_ticket_is_used() {
-    let ((server, _client), (other, _other_client)) = (Server::serving(), Server::serving());
+    let (server, _client) = Server::serving();
+    let (other, _other_client) = Server::serving();
     shell(&server, &format!("{PARK}; head -c 50 ticket > cut; : > empty; echo text > notes; ln -s empty link"), 0);
     shell(&server, "iconv -t UTF-16LE ticket > wide", 0);
     for (arguments, cause) in [

@@ -45,13 +45,14 @@ fn pausing_address(server: &Server, trigger: Vec<u8>) -> String {
     thread::spawn(move || {
         for mut client in listener.incoming().flatten() {
             let Ok(mut member) = UnixStream::connect(&primary) else { return };
-            let (mut answers, mut to_client) =
-                (member.try_clone().expect("a copy"), client.try_clone().expect("a copy"));
+            let mut answers = member.try_clone().expect("a copy");
+            let mut to_client = client.try_clone().expect("a copy");
             thread::spawn(move || {
                 drop(std::io::copy(&mut answers, &mut to_client));
                 to_client.shutdown(Shutdown::Both)
             });
-            let (trigger, backups) = (trigger.clone(), backups.clone());
+            let trigger = trigger.clone();
+            let backups = backups.clone();
             thread::spawn(move || {
                 let mut buffer = vec![0; 1 << 16];
                 while let Ok(length @ 1..) = client.read(&mut buffer) {
@@ -69,7 +70,8 @@ fn pausing_address(server: &Server, trigger: Vec<u8>) -> String {
 
 /// A number as requests encode it.
 fn encoded(number: &Value) -> Vec<u8> {
-    let (mut rest, mut bytes) = (number.as_u64().expect("a number"), Vec::new());
+    let mut rest = number.as_u64().expect("a number");
+    let mut bytes = Vec::new();
     while rest >= 0x80 {
         bytes.push(rest.to_le_bytes()[0] | 0x80);
         rest >>= 7;
@@ -92,7 +94,8 @@ fn a_change_that_the_primary_cannot_commit_has_an_unknown_outcome() {
         let server = Server::start_members(3);
         server.text(&["members", "wait"]);
         let reservation = server.json(&["reserve", "lab", "--as", "ann", "--for", "1h"]);
-        let (token, id) = (&reservation["token"], &reservation["id"]);
+        let token = &reservation["token"];
+        let id = &reservation["id"];
         let trigger = if line.contains("trigger") {
             b"trigger".to_vec()
         } else {
@@ -116,7 +119,8 @@ fn a_change_that_the_primary_cannot_commit_has_an_unknown_outcome() {
 #[test]
 fn a_transfer_that_the_primary_cannot_commit_has_an_unknown_outcome_and_a_ticket() {
     let server = Server::start_members(3);
-    let (ticket, within_ms) = (server.cluster.dir.path().join("ticket"), 3_210_987);
+    let ticket = server.cluster.dir.path().join("ticket");
+    let within_ms = 3_210_987;
     let address = pausing_address(&server, encoded(&json!(within_ms)));
     let line = format!("run --json --transfer {} --within {within_ms}ms a -- true", ticket.display());
 

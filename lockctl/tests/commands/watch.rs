@@ -26,7 +26,8 @@ pub(crate) fn event(lines: &Lines) -> Value {
 #[test]
 fn a_watch_reports_that_the_cluster_is_silent_and_that_it_answers_again() {
     let server = Server::start();
-    let ((_json, events), (_text, lines)) = (watch(&server, &["--json"]), watch(&server, &[]));
+    let (_json, events) = watch(&server, &["--json"]);
+    let (_text, lines) = watch(&server, &[]);
     assert_eq!(event(&events)["event"], "state");
     assert!(lines.next().is_some_and(|line| line.starts_with("current state: ")));
     signal(server.cluster.pid(1), Signal::STOP);

@@ -116,20 +116,28 @@ impl LogBuffer {
     /// Continues after frames that were not read, because a snapshot contains their ops.
     pub(crate) fn skip_to(&mut self, start: Head) {
         assert!(self.entries.is_empty() && start.position >= self.tail, "reading begins at or after the head");
-        let (position, end, after) = (self.tail, start.position, (start.view, start.op));
+        let position = self.tail;
+        let end = start.position;
+        let after = (start.view, start.op);
         if end > position {
-            let (previous, sum, last_op) = (self.previous, start.previous, start.op);
+            let previous = self.previous;
+            let sum = start.previous;
+            let last_op = start.op;
             let lowest = start.op;
             self.entries.push_back(Entry { position, end, previous, sum, last_op, is_boundary: true, after, lowest });
         }
-        (self.tail, self.previous, self.floor, self.last) = (end, start.previous, after, after);
+        self.tail = end;
+        self.previous = start.previous;
+        self.floor = after;
+        self.last = after;
         self.skipped_end = end;
     }
 
     /// Continues the chain after damage.
     pub(crate) fn jump(&mut self, to: u64, previous: u32) {
         assert!(to >= self.tail, "the tail never goes back");
-        (self.tail, self.previous) = (to, previous);
+        self.tail = to;
+        self.previous = previous;
     }
 
     /// Moves the tail to a later position, so that the space before it is not overwritten. The last
@@ -214,7 +222,9 @@ impl LogBuffer {
         match header.class {
             Class::Padding => {}
             Class::Batch => {
-                let (first_op, last_op, view) = (header.first_op, header.last_op(), header.view);
+                let first_op = header.first_op;
+                let last_op = header.last_op();
+                let view = header.view;
                 match self.live.back_mut() {
                     Some(span) if span.view == view => span.last_op = last_op,
                     _ => self.live.push_back(Span { first_op, last_op, view }),
@@ -298,7 +308,9 @@ impl LogBuffer {
         let last_op = self.last.1;
         let fits = frame.first_op.checked_add(u64::from(frame.count)).is_some();
         if frame.count == 0 || !fits || frame.first_op != last_op + 1 || frame.previous.1 != last_op {
-            let (first_op, count, previous_op) = (frame.first_op, frame.count, frame.previous.1);
+            let first_op = frame.first_op;
+            let count = frame.count;
+            let previous_op = frame.previous.1;
             return Err(Error::NotContiguous { first_op, count, previous_op, last_op });
         }
         let need_bytes = self.need_at(self.tail, frame)?;

@@ -180,8 +180,11 @@ pub(crate) fn scan<M: Medium>(
     };
     let scanner = Scanner::new(medium, salt, log.geometry(), record, marks.reach());
     let proven = known.position.max(log.tail());
-    let (frames, bridges) = (Vec::new(), Vec::new());
-    let (scanned_frames, scanned_bytes, resume) = (0, 0, [None; 2]);
+    let frames = Vec::new();
+    let bridges = Vec::new();
+    let scanned_frames = 0;
+    let scanned_bytes = 0;
+    let resume = [None; 2];
     let reading = Reading { scanner, log, opening: 0, frames, bridges, scanned_frames, scanned_bytes, proven, resume };
     reading.read(known, marks.reach(), record)
 }
@@ -334,7 +337,8 @@ impl<M: Medium> Reading<'_, M> {
 
             // If the snapshot contains all ops before this batch, the log could begin here, without the damage.
             if header.class == Class::Batch && header.first_op - 1 <= covered_op {
-                let (op, view) = (header.first_op - 1, header.previous_view);
+                let op = header.first_op - 1;
+                let view = header.previous_view;
                 let head = Head { position: header.position, op, view, previous: header.previous };
                 let [earliest, latest] = &mut self.resume;
                 if follows_gap {

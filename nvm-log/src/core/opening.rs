@@ -28,7 +28,8 @@ impl<M: Medium> Store<M> {
     pub fn open_on(mut media: Media<M>, options: &Options) -> Result<(Store<M>, StoreContents), Error> {
         let started_ns = media.store.clock_ns();
         let superblock = Superblock::read(&mut media.store)?;
-        let (geometry, salt) = (superblock.geometry, superblock.salt);
+        let geometry = superblock.geometry;
+        let salt = superblock.salt;
         superblock.check_boot(media.store.boot_id())?;
         let page_bytes = media.store.page_bytes();
         if geometry.layout.end < Layout::for_pages(page_bytes).end {

@@ -89,7 +89,8 @@ impl<'a, M: Medium> Scanner<'a, M> {
     /// The header at a position, if it was written for that position and has a valid opening number
     /// there.
     fn header(&mut self, position: u64) -> Result<Option<(Header, u32)>, Error> {
-        let (salt, geometry) = (self.salt, self.geometry);
+        let salt = self.salt;
+        let geometry = self.geometry;
         let bytes = self.window.bytes(position, HEADER as u64)?;
         if u64_at(bytes, 24) != position {
             return Ok(None);
@@ -262,7 +263,8 @@ impl<'a, M: Medium> Window<'a, M> {
         self.buffer.resize(self.buffer.len().max(wanted as usize), 0);
         let into = &mut self.buffer[..wanted as usize];
         read_with_gaps(self.medium, self.geometry.offset(position), into).map_err(Error::io("reading the log"))?;
-        (self.start, self.len) = (position, wanted);
+        self.start = position;
+        self.len = wanted;
         Ok(())
     }
 }

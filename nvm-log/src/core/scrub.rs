@@ -344,7 +344,8 @@ impl Plan {
     }
 
     fn check_fixed_parts(&self, medium: &impl Medium, report: &mut ScrubReport) -> Result<(), Error> {
-        let (layout, salt) = (self.superblock.geometry.layout, self.superblock.salt);
+        let layout = self.superblock.geometry.layout;
+        let salt = self.superblock.salt;
 
         // Without a mark, damage to the last frames would look like an incomplete tail.
         let mark = FlushMarks::read(medium, layout, salt)?.newest().unwrap_or_default();

@@ -53,7 +53,9 @@ impl Stored {
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Stored> {
         let meta = SnapshotMeta { view: u64_at(bytes, 8), op: u64_at(bytes, 16), tag: u64_at(bytes, 24) };
-        let (generation, size, manifest_sum) = (u64_at(bytes, 0), u64_at(bytes, 32), u32_at(bytes, 40));
+        let generation = u64_at(bytes, 0);
+        let size = u64_at(bytes, 32);
+        let manifest_sum = u32_at(bytes, 40);
         (u32_at(bytes, 44) == 1).then_some(Stored { generation, meta, bytes: size, manifest_sum })
     }
 }

@@ -392,7 +392,8 @@ impl<M: Medium> Store<M> {
 
     /// Counters since the store was opened, and the use of the log buffer.
     pub fn statistics(&self) -> Statistics {
-        let (ring_used_bytes, ring_bytes) = (self.log.used_bytes(), self.log_bytes());
+        let ring_used_bytes = self.log.used_bytes();
+        let ring_bytes = self.log_bytes();
         Statistics { ring_used_bytes, ring_bytes, ..self.counters }
     }
 
@@ -410,6 +411,7 @@ impl<M: Medium> Store<M> {
 }
 
 pub(crate) fn check_blob(blob: &[u8]) -> Result<(), Error> {
-    let (bytes, limit_bytes) = (blob.len() as u64, CONTROL_MAX_BYTES as u64);
+    let bytes = blob.len() as u64;
+    let limit_bytes = CONTROL_MAX_BYTES as u64;
     if bytes > limit_bytes { Err(Error::TooLarge { what: "control blob", bytes, limit_bytes }) } else { Ok(()) }
 }

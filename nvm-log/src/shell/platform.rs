@@ -48,7 +48,8 @@ mod linux {
     pub(crate) fn keeps_caches(file: &File) -> bool {
         let domain = || {
             let device = file.metadata().ok()?.dev();
-            let (major, minor) = (major(device), minor(device));
+            let major = major(device);
+            let minor = minor(device);
             let device = fs::canonicalize(format!("/sys/dev/block/{major}:{minor}")).ok()?;
             device.ancestors().find_map(|dir| fs::read_to_string(dir.join("persistence_domain")).ok())
         };
@@ -58,7 +59,8 @@ mod linux {
     /// Id of the process that holds the `flock` on this file, from the kernel's list of locks.
     pub(crate) fn lock_holder(file: &File) -> Option<u32> {
         let found = file.metadata().ok()?;
-        let (major, minor) = (major(found.dev()), minor(found.dev()));
+        let major = major(found.dev());
+        let minor = minor(found.dev());
         let id = format!("{major:02x}:{minor:02x}:{}", found.ino());
         let locks = fs::read_to_string("/proc/locks").ok()?;
         let line =

@@ -30,7 +30,8 @@ impl Medium for ReadOnly {
     }
 
     fn resize(&mut self, size: u64) -> io::Result<()> {
-        (self.size, self.file_bytes) = (size, self.file_bytes.min(size));
+        self.size = size;
+        self.file_bytes = self.file_bytes.min(size);
         for (offset, bytes) in &mut self.writes {
             bytes.truncate(size.saturating_sub(*offset) as usize);
         }
@@ -48,7 +49,8 @@ impl Medium for ReadOnly {
         }
         added.fill(0);
         for (at, bytes) in &self.writes {
-            let (from, to) = (offset.max(*at), end.min(at + bytes.len() as u64));
+            let from = offset.max(*at);
+            let to = end.min(at + bytes.len() as u64);
             if from < to {
                 let part = &bytes[(from - at) as usize..(to - at) as usize];
                 into[(from - offset) as usize..(to - offset) as usize].copy_from_slice(part);

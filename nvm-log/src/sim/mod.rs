@@ -232,7 +232,8 @@ impl SimDisk {
                     cut(&mut point.pieces, journal.unit, which, offset, bytes);
                 }
                 Event::Resize { which, .. } => {
-                    let (durable, visible) = (&journal.base[which], &mut journal.visible[which]);
+                    let durable = &journal.base[which];
+                    let visible = &mut journal.visible[which];
                     visible.truncate(durable.len());
                     visible.extend_from_slice(&durable[visible.len()..]);
                     point.pieces.push(event);
@@ -266,7 +267,8 @@ pub(crate) fn cut(pieces: &mut Vec<Event>, unit: usize, which: usize, mut offset
     while !bytes.is_empty() {
         let len = (unit - offset % unit).min(bytes.len());
         pieces.push(Event::Store { which, offset, bytes: bytes[..len].to_vec() });
-        (offset, bytes) = (offset + len, &bytes[len..]);
+        offset = offset + len;
+        bytes = &bytes[len..];
     }
 }
 
@@ -342,7 +344,8 @@ impl Journal {
 
     /// Applies and forgets the events of a medium that was flushed.
     fn settle(&mut self, flushed: usize) {
-        let (base, events) = (&mut self.base, &mut self.events);
+        let base = &mut self.base;
+        let events = &mut self.events;
         events.retain(|event| match event {
             Event::Store { which, .. } | Event::Resize { which, .. } if *which == flushed => {
                 apply(base, event);

@@ -47,7 +47,8 @@ fn put(media: &UndoMedia, (which, page): Place, bytes: &[u8], size: usize) {
 /// Overwrites each page in turn, in three ways.
 fn every_page_lost(oracle: &Oracle) -> Result<Verdicts, String> {
     let page_bytes = oracle.media.page_bytes();
-    let (images, mut verdicts) = (oracle.media.images(), Verdicts::default());
+    let images = oracle.media.images();
+    let mut verdicts = Verdicts::default();
     let noise: Vec<u8> = (0..page_bytes).map(|at| (at * at / 7 + 13) as u8).collect();
     for place in places(&images, page_bytes) {
         for bytes in [&vec![0; page_bytes], &vec![0xff; page_bytes], &noise] {
@@ -73,7 +74,8 @@ fn every_unreadable_page(oracle: &Oracle) -> Result<Verdicts, String> {
 /// Swaps any two pages.
 fn every_two_pages_swapped(oracle: &Oracle) -> Result<Verdicts, String> {
     let page_bytes = oracle.media.page_bytes();
-    let (images, mut verdicts) = (oracle.media.images(), Verdicts::default());
+    let images = oracle.media.images();
+    let mut verdicts = Verdicts::default();
     let places = places(&images, page_bytes);
     let pairs =
         places.iter().enumerate().flat_map(|(index, one)| places[..index].iter().map(move |other| (*one, *other)));
@@ -92,7 +94,8 @@ fn every_two_pages_swapped(oracle: &Oracle) -> Result<Verdicts, String> {
 /// Replaces each page in turn by each of its earlier versions.
 fn every_older_page(oracle: &Oracle) -> Result<Verdicts, String> {
     let page_bytes = oracle.media.page_bytes();
-    let (images, mut verdicts) = (oracle.media.images(), Verdicts::default());
+    let images = oracle.media.images();
+    let mut verdicts = Verdicts::default();
     let (base, events) = &oracle.history;
     let past = UndoMedia::new(base.clone());
     let mut seen: Vec<(Place, Vec<u8>)> = Vec::new();

@@ -100,7 +100,8 @@ fn crash_at_each_event(
     then: &[Step],
 ) -> Result<Count, String> {
     let media = UndoMedia::new(base);
-    let (mut count, mut visited) = (Count::default(), 0);
+    let mut count = Count::default();
+    let mut visited = 0;
     let unit_bytes = search.tearing.unit_bytes();
     walk(&media, unit_bytes, events, |at, pieces| {
         let bounds = run.model.bounds(at);

@@ -37,7 +37,8 @@ fn from_environment(name: &str) -> Option<u64> {
 pub(super) fn for_a_while(case: impl Fn(&mut Random) -> Result<(), String>) -> u64 {
     let only = from_environment("NVM_LOG_FUZZ_SEED");
     let end = Instant::now() + Duration::from_secs(from_environment("NVM_LOG_FUZZ_SECONDS").unwrap_or(SECONDS));
-    let (mut seed, mut tried) = (only.unwrap_or(0), 0);
+    let mut seed = only.unwrap_or(0);
+    let mut tried = 0;
     let alive = watchdog();
     loop {
         alive.send(seed).expect("the watchdog lives as long as this");
@@ -47,7 +48,8 @@ pub(super) fn for_a_while(case: impl Fn(&mut Random) -> Result<(), String>) -> u
             Err(_) => Some("a panic, above".to_owned()),
         };
         assert!(why.is_none(), "{}; NVM_LOG_FUZZ_SEED={seed} repeats it", why.unwrap_or_default());
-        (seed, tried) = (seed + 1, tried + 1);
+        seed = seed + 1;
+        tried = tried + 1;
         if only.is_some() || (Instant::now() >= end && tried >= SEEDS_MIN) {
             println!("{tried} seeds");
             return tried;

@@ -52,7 +52,8 @@ fn few(tearing: Tearing) -> Search {
 
 #[test]
 fn crashes_repairs_and_flipped_bits_lose_nothing_without_a_report() -> Result<(), String> {
-    let (lines, sectors) = (few(Tearing::Lines), few(Tearing::Sectors(512)));
+    let lines = few(Tearing::Lines);
+    let sectors = few(Tearing::Sectors(512));
     crash_everywhere(lines, &workloads::equal_frames(), &again())?;
     crash_everywhere(sectors, &workloads::full_log(), &[])?;
     crash_everywhere(lines, &workloads::batches_and_control(), &again())?;

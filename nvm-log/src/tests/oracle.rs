@@ -212,10 +212,13 @@ impl Oracle {
     /// After harmless damage the store must keep working: with more ops, and with later heads of
     /// the log, it opens with the same contents.
     fn lives_on(&self, store: Store<UndoMedium>, found: StoreContents) -> Result<(), String> {
-        let (mut store, mut frames) = (store, found.frames);
+        let mut store = store;
+        let mut frames = found.frames;
         for round in 0..LATER_OPS {
             let (last_view, last_op) = store.last_viewstamp();
-            let (first_op, previous, body) = (last_op + 1, (last_view, last_op), vec![round; 20]);
+            let first_op = last_op + 1;
+            let previous = (last_view, last_op);
+            let body = vec![round; 20];
             let frame = Frame { kind: 5, view: last_view + 1, first_op, count: 1, previous, body };
             store.append(&frame).and_then(|()| store.flush()).map_err(text)?;
             frames.push(frame);

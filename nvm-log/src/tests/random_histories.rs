@@ -44,7 +44,8 @@ impl History {
             7 if !ends.is_empty() => self.truncate(ends[random.index(ends.len())].1),
             8 if !ends.is_empty() && random.one_in(2) => {
                 let (view, op) = ends[random.index(ends.len())];
-                (self.before, self.snapshot) = (self.snapshot.1, (view, op));
+                self.before = self.snapshot.1;
+                self.snapshot = (view, op);
                 self.store.write_snapshot(SnapshotMeta { view, op, tag: 0 }, b"state")
             }
             9 => self.store.release_prefix(self.before),
@@ -58,7 +59,8 @@ impl History {
 
     fn append(&mut self, random: &mut Random) -> Result<(), Error> {
         let previous = self.store.last_viewstamp();
-        let (count, body) = (1 + random.index(3) as u32, vec![random.index(200) as u8; random.index(150)]);
+        let count = 1 + random.index(3) as u32;
+        let body = vec![random.index(200) as u8; random.index(150)];
         let frame = Frame { kind: 0, view: self.view, first_op: previous.1 + 1, count, previous, body };
         self.store.append(&frame)?;
         self.log.push(frame);
@@ -75,13 +77,15 @@ impl History {
     /// Flushes everything, damages the log in some places and opens the store again.
     fn spoil(&mut self, random: &mut Random) -> Result<StoreContents, String> {
         self.store.flush().map_err(text)?;
-        let (log_bytes, line_bytes) = (self.disk.size(0) - LOG_OFFSET, LINE as usize);
+        let log_bytes = self.disk.size(0) - LOG_OFFSET;
+        let line_bytes = LINE as usize;
         let used = self.disk.visible()[0][LOG_OFFSET..]
             .iter()
             .rposition(|byte| *byte != 0)
             .map_or(0, |last| last / line_bytes + 1);
         for _ in 0..random.index(5) {
-            let (line, lines) = (random.index(used.max(1)), 1 + random.index(6));
+            let line = random.index(used.max(1));
+            let lines = 1 + random.index(6);
             let end = ((line + lines) * line_bytes).min(log_bytes);
             self.disk.damage(0, LOG_OFFSET + line * line_bytes..LOG_OFFSET + end, |bytes| bytes.fill(0x55));
         }
@@ -110,7 +114,8 @@ impl History {
         let beyond = |frames: &[Frame]| -> Vec<(u64, u64)> {
             frames.iter().map(|frame| (frame.view, frame.last_op())).filter(|(_, op)| *op > sure).collect()
         };
-        let (log, returned) = (beyond(&self.log), beyond(&found.frames));
+        let log = beyond(&self.log);
+        let returned = beyond(&found.frames);
         let goes_on = named.is_some() || found.frames.first().is_none_or(|frame| frame.previous.1 <= self.snapshot.1);
         // If nothing follows the last missing op, the end of the log is one of the missing ops.
         if (returned == log || (named.is_some() && returned.is_empty())) && goes_on {
@@ -129,7 +134,8 @@ impl History {
 
 #[test]
 fn repeated_damage_in_several_places_never_yields_a_wrong_log() {
-    let (whole, repaired) = (Cell::new(0), Cell::new(0));
+    let whole = Cell::new(0);
+    let repaired = Cell::new(0);
     let seeds = for_a_while(|random| {
         let mut history = History::begin();
         for _ in 0..LIVES {

@@ -117,7 +117,8 @@ impl Run {
             Step::Reopen => {
                 let bounds = (self.model.acked(), self.model.asked());
                 let (store, found) = Store::open_on(self.disk.media(), &self.options).map_err(text)?;
-                (self.store, self.parts) = (store, None);
+                self.store = store;
+                self.parts = None;
                 let kept = self.model.explain(&found, bounds)?;
                 self.model.cut_to(kept);
                 true
@@ -193,7 +194,8 @@ impl Run {
     fn install(&mut self, ahead: u64, keep: bool) -> Result<bool, String> {
         let tag = self.model.records() as u64;
         let meta = SnapshotMeta { view: self.view, op: self.store.last_op() + ahead, tag };
-        let (data, blob) = (vec![tag as u8; 70], vec![tag as u8; 9]);
+        let data = vec![tag as u8; 70];
+        let blob = vec![tag as u8; 9];
         if !keep || ahead > 0 {
             self.model.push(LogOp::Drop(meta.op, self.model.records()));
         }

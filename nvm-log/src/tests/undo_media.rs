@@ -42,7 +42,8 @@ pub(super) struct Mark(usize);
 
 impl UndoMedia {
     pub(super) fn new(images: Images) -> UndoMedia {
-        let (bad_pages, bad_before) = (BadPages::new(PAGE as usize), Vec::new());
+        let bad_pages = BadPages::new(PAGE as usize);
+        let bad_before = Vec::new();
         let state = State { images, undo: Vec::new(), old: Vec::new(), bad_pages, bad_before, journal: None };
         UndoMedia { state: Rc::new(RefCell::new(state)) }
     }
@@ -118,7 +119,8 @@ impl State {
 
     fn store(&mut self, which: usize, offset: usize, bytes: &[u8]) {
         let image = &mut self.images[which];
-        let (size, end) = (image.len(), offset + bytes.len());
+        let size = image.len();
+        let end = offset + bytes.len();
         let kept = size.min(end).saturating_sub(offset);
         self.undo.push((which, offset.min(size), kept, size));
         self.old.extend_from_slice(&image[offset.min(size)..offset.min(size) + kept]);

@@ -147,7 +147,8 @@ impl World {
             .collect();
         let mut decided = BTreeMap::new();
         decided.insert(1, first);
-        let (network, values) = (Vec::new(), BTreeMap::new());
+        let network = Vec::new();
+        let values = BTreeMap::new();
         let mut rng = Pcg32::seed_from_u64(seed);
         let rates = Rates::draw(&mut rng);
         Self {

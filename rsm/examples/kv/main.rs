@@ -65,7 +65,8 @@ pub(crate) type Member = (Node, Handle, JoinSet<()>);
 /// Starts a member that accepts other members on one listener and clients on the other.
 pub(crate) fn start(settings: NodeSettings, peers: Listener, clients: Listener) -> Result<Member, StartError> {
     let (node, handle) = Node::start(settings, Kv::default(), tokio::runtime::Handle::current())?;
-    let (member, server) = (handle.clone(), handle.clone());
+    let member = handle.clone();
+    let server = handle.clone();
     let mut accepting = JoinSet::new();
     accepting.spawn(accept(peers, move |connection| accept_peer(connection, member.clone())));
     accepting.spawn(accept(clients, move |connection| serve(connection, server.clone())));
@@ -146,7 +147,8 @@ async fn main() -> anyhow::Result<()> {
     let members = option("--cluster")?.split(',').map(member).collect::<anyhow::Result<Vec<_>>>()?;
     let id = MemberId(option("--id")?.parse().context("--id is a number")?);
     let own = members.iter().find(|member| member.0 == id).context("--cluster does not list --id")?;
-    let (peers, clients) = (Listener::bind(&own.1).await?, Listener::bind(&option("--listen")?.parse()?).await?);
+    let peers = Listener::bind(&own.1).await?;
+    let clients = Listener::bind(&option("--listen")?.parse()?).await?;
     let (node, handle, _accepting) =
         start(NodeSettings::new(id, "kv", members, option("--data-dir")?), peers, clients)?;
     tokio::select! {

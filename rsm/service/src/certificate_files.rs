@@ -302,7 +302,8 @@ mod tests {
     fn end_authority_in(dir: &Path, year: i32) {
         let key = rcgen::KeyPair::from_pem(&fs::read_to_string(dir.join("ca.key")).expect("read")).expect("a key");
         let mut params = crate::certificates::authority_params();
-        (params.not_before, params.not_after) = (rcgen::date_time_ymd(2000, 1, 1), rcgen::date_time_ymd(year, 1, 1));
+        params.not_before = rcgen::date_time_ymd(2000, 1, 1);
+        params.not_after = rcgen::date_time_ymd(year, 1, 1);
         fs::write(dir.join("ca.crt"), params.self_signed(&key).expect("signed").pem()).expect("written");
     }
 

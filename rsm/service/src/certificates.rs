@@ -47,7 +47,8 @@ impl Authority {
     /// # Errors
     /// No key can be generated.
     pub fn new() -> Result<Authority, rcgen::Error> {
-        let (params, key) = (authority_params(), KeyPair::generate()?);
+        let params = authority_params();
+        let key = KeyPair::generate()?;
         let certificate = params.self_signed(&key)?.pem();
         let issued = Issued { certificate, key: key.serialize_pem() };
         Ok(Authority { issuer: Issuer::new(params, key), issued })

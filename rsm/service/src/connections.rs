@@ -330,7 +330,8 @@ impl<C: Clients> Edge<C> {
 
     /// Why this member does not take a spare connection, which is one that asks for particular members.
     fn reason_to_decline(&self, wanted: Option<Wanted>, port: Port) -> Option<String> {
-        let (wanted, member) = (wanted?, self.handle.member());
+        let wanted = wanted?;
+        let member = self.handle.member();
         if port == Port::Forwarding && !self.clients.allows_forwarded_spares() {
             return Some(format!("member {member} takes spare connections at this port only with forward-spares"));
         }
@@ -385,7 +386,8 @@ impl<C: Clients> Edge<C> {
     async fn on_hello_error(&self, connection: &mut Connection, peer: &str, error: HelloError) {
         match error {
             HelloError::Version { theirs } => {
-                let (own, version) = (self.handle.member(), wire::VERSION);
+                let own = self.handle.member();
+                let version = wire::VERSION;
                 let advice = "upgrade the older of the two";
                 let line =
                     format!("member {own} uses protocol version {version}, but the peer uses {theirs}; {advice}");
@@ -462,7 +464,8 @@ impl<C: Clients> Edge<C> {
     }
 
     fn may_log_refusal(&self) -> bool {
-        let (mut last, now) = (self.last_refusal.lock(), Instant::now());
+        let mut last = self.last_refusal.lock();
+        let now = Instant::now();
         let is_due = last.is_none_or(|last| now - last >= REFUSAL_LINE_MIN);
         if is_due {
             *last = Some(now);
@@ -490,7 +493,8 @@ impl<C: Clients> Edge<C> {
 
     /// Whether to accept a client's connection. If not, one line for the client says why.
     fn check(&self, connection: &Connection, hello: &Hello) -> Result<(), (TurnedAway, String)> {
-        let (member, cluster) = (self.handle.member(), self.cluster());
+        let member = self.handle.member();
+        let cluster = self.cluster();
         if self.open.load(Ordering::Relaxed) > self.clients_max {
             let full = format!(
                 "member {member} has reached its limit of {} client connections; try again later",
@@ -499,7 +503,8 @@ impl<C: Clients> Edge<C> {
             return Err((TurnedAway::Full, full));
         }
         if hello.cluster != 0 && cluster != 0 && hello.cluster != cluster {
-            let (theirs, ours) = (rsm::ClusterId(hello.cluster), rsm::ClusterId(cluster));
+            let theirs = rsm::ClusterId(hello.cluster);
+            let ours = rsm::ClusterId(cluster);
             let other = format!(
                 "member {member} belongs to cluster {ours}, not {theirs}; check that all the addresses belong to the \
                  same cluster"

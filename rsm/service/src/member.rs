@@ -204,7 +204,8 @@ impl Member {
         member.spawn(accept_all(listener, forward_listener, Arc::new(Edge::new(&member, tls, clients))));
 
         let Member { handle, watch, .. } = &member;
-        let (mode, durability) = (watch.mode(), handle.durability());
+        let mode = watch.mode();
+        let durability = handle.durability();
         let writer = if handle.is_inline() { "inline" } else { "thread" };
         tracing::info!(member = handle.member().0, %listen, mode, durability, writer, "listening");
         Ok(member)

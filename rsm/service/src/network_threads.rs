@@ -35,7 +35,8 @@ impl NetworkThreads {
     /// Starts this number of threads beside the current runtime.
     pub(crate) fn start(count: usize) -> io::Result<Self> {
         let start = |_| {
-            let ((end, ended), (started, handle)) = (oneshot::channel(), std::sync::mpsc::channel());
+            let (end, ended) = oneshot::channel();
+            let (started, handle) = std::sync::mpsc::channel();
             // The thread makes its runtime itself, because a task must not drop one.
             std::thread::Builder::new().name("network".into()).spawn(move || match single_threaded() {
                 Ok(runtime) => drop(started.send(Ok(runtime.handle().clone())).map(|()| runtime.block_on(ended))),

@@ -46,7 +46,8 @@ impl Program {
             StyledStr::from(text.replace("{cluster}", self.cluster))
         };
         let command = command.mut_args(|argument| {
-            let (help, long_help) = (argument.get_help().map(named), argument.get_long_help().map(named));
+            let help = argument.get_help().map(named);
+            let long_help = argument.get_long_help().map(named);
             let argument = argument.help(Resettable::from(help)).long_help(Resettable::from(long_help));
             match argument.get_default_values() == ["{cluster}"] {
                 true => argument.default_value(self.cluster),

@@ -138,7 +138,8 @@ impl Program {
     /// Starts logging to stderr. The result sends spans to the collector, if there is one, until it
     /// is dropped.
     fn start_logs(&self, settings: &MemberSettings) -> Option<Spans> {
-        let (variables, node) = (Variables::from_environment(), &settings.node);
+        let variables = Variables::from_environment();
+        let node = &settings.node;
         let collector = if variables.is_disabled { None } else { settings.otlp_endpoint.as_ref() };
         let spans = collector.map(|collector| Spans::new(self, collector, node.member.0, &node.cluster, &variables));
         let (spans, problem) = match spans.transpose() {
@@ -225,7 +226,8 @@ fn open_socket(listen: &Endpoint, umask: u32) {
 
 /// Logs the member's address, role and view when it serves, and each change of these.
 async fn log_changes(handle: &Handle, listen: &Endpoint) -> ! {
-    let (mut logged, mut served_at) = (String::new(), Instant::now());
+    let mut logged = String::new();
+    let mut served_at = Instant::now();
     loop {
         let status = handle.status();
         let line = match &status.waits_for {

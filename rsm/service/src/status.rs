@@ -158,7 +158,8 @@ impl MemberWatch {
 
     /// The durability mode, the medium, and which other member holds a copy of the log.
     fn durability(&self, handle: &Handle) -> String {
-        let (mode, on) = (&self.mode, handle.durability());
+        let mode = &self.mode;
+        let on = handle.durability();
         match *handle.mirror().borrow() {
             Some(mirror) => format!("{mode}: {on}, guarded by member {mirror}"),
             None => format!("{mode}: {on}"),
@@ -167,7 +168,9 @@ impl MemberWatch {
 
     /// The members of the view that this member cannot reach, or excludes because of their version.
     pub(crate) fn unreachable(&self, handle: &Handle, status: &Status) -> BTreeSet<MemberId> {
-        let (now, core, own) = (self.started.elapsed(), self.core.lock(), status.identity.member);
+        let now = self.started.elapsed();
+        let core = self.core.lock();
+        let own = status.identity.member;
         let others = status.view.iter().flat_map(|view| &view.slots).filter(|slot| slot.member != own);
         let silent = others.filter(|slot| {
             !core.is_reachable(now, (slot.member, slot.incarnation)) || handle.why_outdated(slot.member).is_some()
@@ -183,7 +186,8 @@ fn is_stuck(handle: &Handle) -> bool {
 /// One line for the operator while the replica thread is stuck.
 pub(crate) fn why_stuck(handle: &Handle) -> Option<String> {
     is_stuck(handle).then(|| {
-        let (member, seconds) = (handle.member(), handle.silent_for().as_secs());
+        let member = handle.member();
+        let seconds = handle.silent_for().as_secs();
         format!("the replica thread of member {member} has been stuck for {seconds} s; check its disk and CPU")
     })
 }

@@ -39,7 +39,8 @@ impl StoreFiles {
         let mut checks_with_change = 0_u32;
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            let (owner, paths) = (handle.identity(), self.paths.clone());
+            let owner = handle.identity();
+            let paths = self.paths.clone();
             // Reading file metadata can block. The task fails only if it panics or the runtime shuts down.
             let Ok(found) = tokio::task::spawn_blocking(move || StoreFiles::new(owner, paths)).await else { return };
 

@@ -181,7 +181,8 @@ mod tests {
     #[test]
     fn successors_form_no_cycle_and_with_exact_measurements_the_first_one_stays() {
         const SECONDS: [i128; 6] = [0, 2, 3, 5, 7, 600];
-        let (view, mut outvoted) = (view(5), 0);
+        let view = view(5);
+        let mut outvoted = 0;
         for number in 0..SECONDS.len().pow(5) {
             let clocks_s = [0, 1, 2, 3, 4].map(|digit| SECONDS[number / SECONDS.len().pow(digit) % SECONDS.len()]);
             for (delay_s, hand_overs_max) in [(0, 1), (1, 2)] {

@@ -27,7 +27,8 @@ impl FlushNote {
 
     /// The note for this moment. `None` if no entry is durable.
     pub fn of(replica: &Replica<impl StateMachine>) -> Option<FlushNote> {
-        let (incarnation, entry) = (replica.identity().incarnation, replica.stored());
+        let incarnation = replica.identity().incarnation;
+        let entry = replica.stored();
         (entry.op > 0).then_some(FlushNote { incarnation, entry })
     }
 

@@ -66,7 +66,8 @@ mod tests {
 
     #[test]
     fn moving_bytes_between_command_and_reply_changes_the_hash() {
-        let (mut left, mut right) = (RunningHash::default(), RunningHash::default());
+        let mut left = RunningHash::default();
+        let mut right = RunningHash::default();
         left.absorb(1, b"ab", b"c");
         right.absorb(1, b"a", b"bc");
         assert_ne!(left, right);
@@ -74,7 +75,8 @@ mod tests {
 
     #[test]
     fn members_that_differed_once_stay_different_under_equal_ops() {
-        let (mut left, mut right) = (RunningHash::default(), RunningHash::default());
+        let mut left = RunningHash::default();
+        let mut right = RunningHash::default();
         left.absorb(1, b"x", b"granted");
         right.absorb(1, b"x", b"queued");
         for op in 2..1000 {

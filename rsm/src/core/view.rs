@@ -189,7 +189,8 @@ impl View {
         // S13: each majority must contain a replica, because a witness has no state.
         let witnesses = self.voters().filter(|slot| slot.kind == Kind::Witness).count();
         if witnesses > self.tolerated_failures() {
-            let (tolerated, voters) = (self.tolerated_failures(), self.voters().count());
+            let tolerated = self.tolerated_failures();
+            let voters = self.voters().count();
             return Err(format!("{witnesses} of {voters} members would be witnesses, but the limit is {tolerated}"));
         }
 
@@ -261,7 +262,8 @@ impl View {
             (Change::Add { address, kind, .. }, Err(index)) => {
                 self.check_addition(*kind)?;
                 // The slot has no store until the new member joins.
-                let (address, kind) = (address.clone(), *kind);
+                let address = address.clone();
+                let kind = *kind;
                 let incarnation = Incarnation::NONE;
                 slots.insert(index, Slot { member, incarnation, address, kind, state: SlotState::Learner });
             }

@@ -248,7 +248,8 @@ pub(super) fn repaired<S: RecordStore>(
     begin_anew: BeginAnew<S>,
 ) -> Option<Ready<S>> {
     let Parts { clock, tick, requests, inbox, links, status, .. } = &mut parts;
-    let (clock, tick) = (*clock, *tick);
+    let clock = *clock;
+    let tick = *tick;
     let mut thread =
         RepairThread { clock, tick, requests, inbox, links, context, status, application: &mut application };
     let fail = |line: String| inbox.fail(line);

@@ -38,7 +38,8 @@ mod tests {
 
     #[test]
     fn members_may_be_silent_for_longer_only_while_successive_flushes_are_slow() {
-        let (mut flushes, mut timing) = (BlockingFlushes::default(), Timing::default());
+        let mut flushes = BlockingFlushes::default();
+        let mut timing = Timing::default();
         let suspect_ms = [5, 900, 5, 500, 600, 60_000, 60_000, 5].map(|flush_ms| {
             timing = flushes.on_flush(flush_ms * 1000, timing);
             timing.suspect / 1000

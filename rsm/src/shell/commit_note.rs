@@ -63,8 +63,10 @@ impl CommitNote {
 
 /// Reads the note of the last run. The returned task keeps both files up to date, and never ends.
 pub(super) fn keep_in(dir: &Path, inbox: Arc<Inbox>) -> impl Future<Output = ()> + use<> {
-    let (path, flushed_path) = (dir.join(FILE), dir.join(FLUSHED_FILE));
-    let (mut written, mut written_flushed) = (read(&path), None);
+    let path = dir.join(FILE);
+    let flushed_path = dir.join(FLUSHED_FILE);
+    let mut written = read(&path);
+    let mut written_flushed = None;
     inbox.commit_note.0.lock().last = written;
     async move {
         loop {

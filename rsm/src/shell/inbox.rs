@@ -383,7 +383,8 @@ mod tests {
     #[test]
     fn all_snapshots_without_room_are_reported() {
         let (inbox, _requests) = Inbox::new();
-        let (own, fetched) = (Viewstamp { view: 1, op: 5 }, Viewstamp { view: 1, op: 9 });
+        let own = Viewstamp { view: 1, op: 5 };
+        let fetched = Viewstamp { view: 1, op: 9 };
         for told in
             [WriterEvent::NoRoom(own), WriterEvent::Durable(1), WriterEvent::NoRoom(fetched), WriterEvent::Durable(2)]
         {

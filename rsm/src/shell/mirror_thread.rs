@@ -38,7 +38,8 @@ impl<S> Waiting<S> {
         (fetcher, finish): (Fetcher, Finish<S>),
         application: AnyApplication,
     ) -> Self {
-        let (control, timing) = (stored.control.clone(), makes.settings.timing);
+        let control = stored.control.clone();
+        let timing = makes.settings.timing;
         let waited = Micros::try_from(fetcher.began.elapsed().as_micros()).unwrap_or(Micros::MAX);
         let (mut wait, search) =
             MirrorWait::begin(stored.identity, control, &makes.configured(), timing, makes.clock.now());
@@ -73,7 +74,8 @@ impl<S: RecordStore> Waiting<S> {
         let mut task = JoinSet::new();
         task.spawn_on(keep_asking(fetcher, sender), runtime);
         let Parts { clock, tick, requests, inbox, links, status, .. } = &mut parts;
-        let (clock, tick) = (*clock, *tick);
+        let clock = *clock;
+        let tick = *tick;
         let mut thread =
             RepairThread { clock, tick, requests, inbox, links, context, status, application: &mut application };
         let copied = thread.until(&mut search, |search| {

@@ -73,7 +73,8 @@ impl<S: RecordStore> ReplicaThread<S> {
     /// new bound.
     pub(super) fn tend_ring(&mut self) -> bool {
         let Some(RingPart { ring, .. }) = &mut self.ring else { return false };
-        let (now, mut out) = (self.clock.now(), RingOutput::default());
+        let now = self.clock.now();
+        let mut out = RingOutput::default();
         if let Some(view) = self.replica.view() {
             ring.enter(now, view, &mut out);
         }

@@ -259,7 +259,8 @@ impl Node {
                     store.finish(copied, view).map(|(store, stored)| (store.pair(), store, stored))
                 };
                 let lost = fetcher.map(|fetcher| (fetcher, finish));
-                let (log_bytes, pair) = (store.log_bytes(), lost.is_none().then(|| store.pair()));
+                let log_bytes = store.log_bytes();
+                let pair = lost.is_none().then(|| store.pair());
                 let skipped = store.take_skipped();
                 let opened =
                     Opened { skipped, pair, lost, ..Opened::whole("shared memory".into(), log_bytes, store, stored) };
@@ -281,7 +282,8 @@ impl Node {
         // `inline` says that the store needs no log writer thread. `begin_anew` replaces a store that cannot be
         // repaired. In the mode `ring`, `pair` names the log's memory and its mirror. `name` describes the back end.
         let Opened { store, name, inline, log_bytes, contents, skipped, begin_anew, pair, lost } = opened;
-        let (tick, is_volatile) = (settings.timing.tick, settings.durability.is_volatile());
+        let tick = settings.timing.tick;
+        let is_volatile = settings.durability.is_volatile();
         // The store's identity, cluster, last view and end of the log are noted before the core consumes `contents`.
         let found = Found::of(contents.stored_state());
         // This channel shows the handles which member is the mirror.

@@ -154,7 +154,8 @@ mod tests {
 
     #[test]
     fn a_snapshot_counts_from_its_first_part_until_its_last_record_is_durable() {
-        let (mut timer, counts) = (SnapshotTimer::default(), Counts::default());
+        let mut timer = SnapshotTimer::default();
+        let counts = Counts::default();
         let part = |offset| Record::SnapshotPart { viewstamp: Viewstamp::default(), offset, bytes: Arc::default() };
         timer.on_record(&part(0), 1, 100);
         timer.on_durable(1, 110, &counts);
@@ -172,7 +173,8 @@ mod tests {
 
     #[test]
     fn marks_and_replaced_snapshots_do_not_count() {
-        let (mut timer, counts) = (SnapshotTimer::default(), Counts::default());
+        let mut timer = SnapshotTimer::default();
+        let counts = Counts::default();
         timer.on_record(&last(b""), 1, 100);
         timer.on_durable(1, 110, &counts);
         timer.on_record(&last(b"state"), 2, 120);

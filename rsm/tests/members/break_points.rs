@@ -127,7 +127,8 @@ fn a_promotion_that_may_still_happen_is_not_refused() {
             cluster.remember("one").await;
             cluster.agree(1).await;
             let primary = cluster.primary().await;
-            let (handle, next) = (cluster.handle(primary), MemberId(primary % 3 + 1));
+            let handle = cluster.handle(primary);
+            let next = MemberId(primary % 3 + 1);
             set_partition(true);
             let mut promotion = std::pin::pin!(handle.promote(next));
             let at_once = tokio::time::timeout(Duration::from_secs(1), &mut promotion).await;

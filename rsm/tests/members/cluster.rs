@@ -116,7 +116,8 @@ impl Cluster {
 
     /// A cluster whose members are not started.
     pub(crate) fn stopped(dir: &Path, endpoints: Vec<Endpoint>) -> Cluster {
-        let (dir, members) = (dir.to_owned(), BTreeMap::new());
+        let dir = dir.to_owned();
+        let members = BTreeMap::new();
         let kinds = vec![Kind::Replica; endpoints.len()];
         Cluster {
             dir,
@@ -152,7 +153,8 @@ impl Cluster {
     }
 
     async fn start_on(&mut self, id: u64, listener: Listener) {
-        let (runtime, settings) = (tokio::runtime::Handle::current(), self.settings(id));
+        let runtime = tokio::runtime::Handle::current();
+        let settings = self.settings(id);
         // On its own thread, because a member may wait for another one of this process when it
         // starts.
         let start = move || {
@@ -202,7 +204,8 @@ impl Cluster {
     pub(crate) async fn primary(&self) -> u64 {
         let mut waits = JoinSet::new();
         for (id, member) in &self.members {
-            let (id, handle) = (*id, member.handle.clone());
+            let id = *id;
+            let handle = member.handle.clone();
             waits.spawn(async move {
                 status(&handle, |status| status.is_primary && status.serving).await;
                 id

@@ -33,8 +33,10 @@ struct Load {
 
 impl Load {
     fn start(handles: Vec<Handle>, first: usize) -> Load {
-        let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(first)));
-        let (stopped, count) = (Arc::clone(&stop), Arc::clone(&done));
+        let stop = Arc::new(AtomicBool::new(false));
+        let done = Arc::new(AtomicUsize::new(first));
+        let stopped = Arc::clone(&stop);
+        let count = Arc::clone(&done);
         let handles = Arc::new(Mutex::new(handles));
         let all = Arc::clone(&handles);
         let task = tokio::spawn(async move {
@@ -313,7 +315,8 @@ fn a_damaged_store_is_not_given_up_while_its_member_is_needed() {
 
 /// Flips a bit in the last frame, and destroys the flush marks of both versions of the format.
 fn spoil_tail_and_marks(store: &File) {
-    let (at, mut block) = (ring_end(store) - BLOCK, [0; BLOCK as usize]);
+    let at = ring_end(store) - BLOCK;
+    let mut block = [0; BLOCK as usize];
     store.read_exact_at(&mut block, at).expect("within the store");
     *block.iter_mut().rfind(|byte| **byte != 0).expect("a frame") ^= 1;
     store.write_all_at(&block, at).expect("within the store");
@@ -334,7 +337,8 @@ fn s10_a_damaged_tail_whose_flush_is_noted_forms_no_majority_with_a_lagging_memb
     run(async {
         let mut stage = Stage::with_words(3).await;
         let primary = stage.cluster.primary().await;
-        let (damaged, lagging) = (primary % 3 + 1, (primary + 1) % 3 + 1);
+        let damaged = primary % 3 + 1;
+        let lagging = (primary + 1) % 3 + 1;
         let before = stage.cluster.handle(damaged).identity();
         stage.cluster.kill(lagging).await;
         stage.add(4, 4).await;

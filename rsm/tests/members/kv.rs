@@ -52,7 +52,8 @@ impl Cluster {
     async fn primary(&self) -> u64 {
         let mut waits = JoinSet::new();
         for (id, (_, handle, _)) in &self.members {
-            let (id, mut changes) = (*id, handle.status_changes());
+            let id = *id;
+            let mut changes = handle.status_changes();
             waits.spawn(async move {
                 changes.wait_for(|status| status.is_primary && status.serving).await.expect("it runs");
                 id
@@ -121,7 +122,8 @@ fn one_of_many_compare_and_sets_succeeds() {
             assert_eq!(cluster.ask(&format!("put {key} old")).await, "ok");
             let mut contenders = JoinSet::new();
             for number in 0..CONTENDERS {
-                let (endpoints, line) = (cluster.endpoints(), format!("cas {key} old new-{number}"));
+                let endpoints = cluster.endpoints();
+                let line = format!("cas {key} old new-{number}");
                 contenders.spawn(async move { (number, request(&endpoints, &line).await) });
             }
             let answers = contenders.join_all().await;

@@ -269,7 +269,8 @@ fn a_member_with_less_room_than_its_mirror_starts_as_a_new_incarnation() {
 fn s14_an_outdated_memory_is_refused_unless_the_mirror_replaces_it() {
     run(async {
         let Some(mut stage) = Stage::bootstrapped(3).await else { return };
-        let (before, first) = (stage.in_sync().await, stage.cluster.memory_dir.clone());
+        let before = stage.in_sync().await;
+        let first = stage.cluster.memory_dir.clone();
         stage.move_memories_to(&first.join("second")).await;
         for id in 1..=3 {
             stage.cluster.kill(id).await;

@@ -112,7 +112,8 @@ impl Cluster {
                 }
             }
             Step::Replace { member, keeps_address } => {
-                let (old, new) = (self.host_of(member), self.hosts.len());
+                let old = self.host_of(member);
+                let new = self.hosts.len();
                 self.add_host(member, if keeps_address { self.hosts[old].address } else { new });
                 self.view.hosts[member as usize - 1] = new;
                 self.view.number += 1;

@@ -55,7 +55,8 @@ impl Naive {
     }
 
     pub(crate) fn act(&mut self, network: &mut Network<'_>) {
-        let (now, lease) = (network.now, network.scenario.lease);
+        let now = network.now;
+        let lease = network.scenario.lease;
         if self.deadline.is_some_and(|deadline| now >= deadline) {
             return if self.connection.is_some() { self.leave(network, None) } else { self.dial(network) };
         }

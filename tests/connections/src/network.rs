@@ -355,7 +355,8 @@ impl<'a> Network<'a> {
     }
 
     fn answer_calls(&mut self, id: LineId, line: &mut Line) {
-        let (member, now) = (self.member_of(line).expect("an open connection has a path"), self.now);
+        let member = self.member_of(line).expect("an open connection has a path");
+        let now = self.now;
         let is_due = |(_, request, sent): &mut (_, Request, Duration)| {
             member.due(request, *sent + ROUND_TRIP, now).is_some_and(|due| now >= due)
         };

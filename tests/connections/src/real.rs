@@ -60,7 +60,8 @@ impl Real {
 
         let name = LockName::new("cached").expect("a name");
         let acquire = network.scenario.caches.then(|| client.acquire(&name, Mode::Exclusive));
-        let (spares, dials) = (BTreeMap::new(), BTreeMap::new());
+        let spares = BTreeMap::new();
+        let dials = BTreeMap::new();
         Real { id, client, current: Some(connection.line), spares, dials, batch: None, acquire, is_fetching: false }
     }
 

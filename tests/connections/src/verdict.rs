@@ -51,7 +51,8 @@ fn compare(scenario: &Scenario, naive: &[Record], real: &[Record]) -> Result<(),
         return Ok(());
     }
     for holder in holders.clone() {
-        let (own, other) = (real[holder].longest_age, naive[holder].longest_age);
+        let own = real[holder].longest_age;
+        let other = naive[holder].longest_age;
         if real[holder].opened.is_none() {
             return Err(format!("holder {holder} has not got in"));
         }
@@ -78,7 +79,8 @@ fn check_dials(scenario: &Scenario, naive: &[Record], real: &[Record]) -> Result
     let sum = |records: &[Record], count: fn(&Record) -> u32| records.iter().map(count).sum::<u32>();
     let rounds = (scenario.holders * scenario.members as usize * (1 + scenario.steps.len())) as u32;
 
-    let (own, other) = (sum(real, |it| it.dials), sum(naive, |it| it.dials));
+    let own = sum(real, |it| it.dials);
+    let other = sum(naive, |it| it.dials);
     if own > 3 * other + rounds {
         return Err(format!("the holders dialled {own} times, and naive ones {other}"));
     }

@@ -68,9 +68,13 @@ impl<'a> Arguments<'a> {
         let mut words = words.peekable();
         let mut changed_paths = Vec::new();
         let mut action = Action::Run;
-        let (mut tiers, mut names) = (Vec::new(), Vec::new());
-        let (mut suite_arguments, mut cargo_selections) = (Vec::new(), Vec::new());
-        let (mut only, mut seed, mut is_verbose) = (None, None, false);
+        let mut tiers = Vec::new();
+        let mut names = Vec::new();
+        let mut suite_arguments = Vec::new();
+        let mut cargo_selections = Vec::new();
+        let mut only = None;
+        let mut seed = None;
+        let mut is_verbose = false;
 
         while let Some(word) = words.next() {
             let mut value = || words.next().with_context(|| format!("{word} needs a value"));

@@ -24,7 +24,8 @@ fn main() -> ExitCode {
 }
 
 fn run(part: Part) -> Result<(), String> {
-    let (server, runtime) = (program::server(None)?, program::runtime()?);
+    let server = program::server(None)?;
+    let runtime = program::runtime()?;
     let outcome = runtime.block_on(program::interruptible(async {
         match part {
             Part::Caching => demo::caching(&server).await,

@@ -227,8 +227,11 @@ fn print_trace(seed: u64, options: &Options) -> ExitCode {
 
 #[expect(clippy::disallowed_methods, reason = "the speed of the simulator itself is measured")]
 fn run_all(arguments: &Arguments, options: &Options) -> ExitCode {
-    let (started, mut counters, mut events, mut simulated_us, mut failures) =
-        (Instant::now(), Counters::default(), 0, 0, 0);
+    let started = Instant::now();
+    let mut counters = Counters::default();
+    let mut events = 0;
+    let mut simulated_us = 0;
+    let mut failures = 0;
     let mut runs = 0;
     for seed in arguments.first..arguments.first.saturating_add(arguments.seeds) {
         let outcome = run(seed, options);

@@ -15,7 +15,8 @@ const DIAL_DELAY: Duration = Duration::from_millis(150);
 /// Returns an address that leads to each of these ports in turn.
 pub(super) async fn start(ports: &[String]) -> std::io::Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
-    let (address, ports) = (listener.local_addr()?.to_string(), Arc::<[String]>::from(ports));
+    let address = listener.local_addr()?.to_string();
+    let ports = Arc::<[String]>::from(ports);
     tokio::spawn(async move {
         for turn in 0..=usize::MAX {
             let Ok((client, _)) = listener.accept().await else { continue };

@@ -119,7 +119,8 @@ impl Calls {
     /// Returns the complete history. All clients must have ended, so that every open call belongs
     /// to a killed client.
     pub(crate) fn end(&mut self) -> History {
-        let (mut promised, mut asked) = (BTreeMap::new(), BTreeMap::new());
+        let mut promised = BTreeMap::new();
+        let mut asked = BTreeMap::new();
         for (_, under_way) in std::mem::take(&mut self.under_way) {
             match under_way {
                 UnderWay::Called { session, at, call } => {

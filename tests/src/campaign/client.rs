@@ -235,7 +235,8 @@ impl Client {
     async fn use_lock<L: Library>(&self, library: &L, op: u64, lock: u64, dice: &mut Dice) -> Result<(), Refused> {
         let timeout_ms = draw_timeout_ms(dice);
         let options = AcquireOptions { exclusive: dice.chance(MILLION / 4 * 3), timeout_ms };
-        let (name, mode) = (format!("campaign/{lock}"), if options.exclusive { Mode::Exclusive } else { Mode::Shared });
+        let name = format!("campaign/{lock}");
+        let mode = if options.exclusive { Mode::Exclusive } else { Mode::Shared };
         say(&Said::Called { op, session: library.session(), at: now(), lock, options });
         let granted = library.acquire(op, &name, mode, self.limits(timeout_ms, dice)).await;
         let at = now();
@@ -299,11 +300,14 @@ impl Client {
     }
 
     async fn use_permit(&self, library: &impl Library, op: u64, dice: &mut Dice) -> Result<(), Refused> {
-        let ((limit, weight), limits) = (*dice.pick(&SIZES), self.limits(draw_timeout_ms(dice), dice));
+        let (limit, weight) = *dice.pick(&SIZES);
+        let limits = self.limits(draw_timeout_ms(dice), dice);
         let called = now();
         let Granted { hold, token, slot } = library.permit(op, SEMAPHORE, (limit, weight), limits).await?;
-        let (returned, held) = (now(), Held { library, hold, op });
-        let (session, until) = (library.session(), held.valid_until().await?);
+        let returned = now();
+        let held = Held { library, hold, op };
+        let session = library.session();
+        let until = held.valid_until().await?;
         say(&Said::Permit { op, permit: HeldPermit { session, limit, weight, token, slot, called, returned, until } });
         // Long enough that the semaphore is often full.
         for _ in 0..4 {

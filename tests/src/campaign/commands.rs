@@ -56,14 +56,17 @@ struct Host {
 
 impl Commands {
     pub(super) fn start(lockctl: &Path, scene: &mut Scene<'_>) -> Checked<Commands> {
-        let (mut loops, files) = (JoinSet::new(), TempDir::new()?);
-        let (finishing, lease) = (watch::Sender::new(false), scene.crew.lease.max(LEASE_MIN));
+        let mut loops = JoinSet::new();
+        let files = TempDir::new()?;
+        let finishing = watch::Sender::new(false);
+        let lease = scene.crew.lease.max(LEASE_MIN);
         for slot in 0..scene.clients.len() {
             let mut words = scene.client_entrance(slot)?;
             words.extend([lockctl.display().to_string(), "run".into(), "--config=/dev/null".into()]);
             words.push(format!("--endpoints={}", scene.crew.endpoints.join(",")));
             words.push(format!("--lease={}ms", lease.as_millis()));
-            let (files, dice) = (files.path().to_owned(), Dice::new(scene.dice.number()));
+            let files = files.path().to_owned();
+            let dice = Dice::new(scene.dice.number());
             let host = Host { words, files, lease, dice, finishing: finishing.subscribe(), runs: Runs::default() };
             loops.spawn(host.run_all());
         }
@@ -102,14 +105,16 @@ impl Host {
     }
 
     async fn run(&mut self) -> Checked<()> {
-        let (lock, grace) = (format!("command-{}", self.dice.below(LOCKS)), draw_grace(self.lease, &mut self.dice));
+        let lock = format!("command-{}", self.dice.below(LOCKS));
+        let grace = draw_grace(self.lease, &mut self.dice);
         let mut command = Command::new(&self.words[0]);
         command.args(&self.words[1..]).arg(format!("--outage-grace={}ms", grace.as_millis()));
         command.args([&lock, "--", "bash", "-c", SCRIPT]).arg(self.files.join(&lock));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.process_group(0).kill_on_drop(true).spawn()?;
         let stdout = child.stdout.take().ok_or_else(|| Failure::Wrong("lockctl without a pipe".into()))?;
-        let (mut stdout, mut said) = (BufReader::new(stdout), String::new());
+        let mut stdout = BufReader::new(stdout);
+        let mut said = String::new();
         if stdout.read_line(&mut said).await? > 0 {
             self.runs.started += 1;
             tokio::select! {

@@ -50,7 +50,8 @@ impl Driver {
             session: 1 << 52 | settings.seed >> 12,
             grace: Cell::default(),
         });
-        let (listener, program) = (Rc::clone(&driver), program.to_owned());
+        let listener = Rc::clone(&driver);
+        let program = program.to_owned();
         tokio::task::spawn_local(async move {
             let last = listener.listen(stdout).await;
             if listener.stdin.borrow().is_some() {

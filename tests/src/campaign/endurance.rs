@@ -46,7 +46,8 @@ impl Scene<'_> {
     /// a lock while the faults go on. Returns false if the members were not in sync before.
     pub(super) async fn endure(&mut self, lasting: &[Fault], among: &[Fault]) -> Checked<bool> {
         let (true, Some(primary)) = (self.await_sync().await, self.primary().await) else { return Ok(false) };
-        let (members, mode) = (self.cluster.listed().len(), self.cluster.durability());
+        let members = self.cluster.listed().len();
+        let mode = self.cluster.durability();
         let mut blows: Vec<Fault> = [Fault::KillPrimary, Fault::StopPrimary].into();
         blows.retain(|blow| members >= 3 && among.contains(blow));
         let blow = (!blows.is_empty() && self.dice.chance(MILLION / 3 * 2)).then(|| *self.dice.pick(&blows));
@@ -73,7 +74,8 @@ impl Scene<'_> {
     async fn is_served(&mut self) -> Checked<()> {
         let Delays { flush, round_trip } = self.delays;
         let limit = DEADLINE + FLUSHES_MAX * flush + ROUND_TRIPS_MAX * round_trip;
-        let (began, name) = (Instant::now(), format!("endured/{}", self.endured));
+        let began = Instant::now();
+        let name = format!("endured/{}", self.endured);
         let mut last = "no answer".to_owned();
         let attempts = async {
             while let Err(error) = acquire(self.cluster.client(), &name, limit).await {

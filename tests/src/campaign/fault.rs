@@ -230,7 +230,8 @@ pub(crate) fn shape(fault: Fault, nodes: Nodes<'_>, victim: u8, dice: &mut Dice)
             nodes.with(cut, |from, to| here.contains(&from) != here.contains(&to))
         }
         Fault::OneWay => {
-            let (mute, clients_too) = (dice.chance(MILLION / 2), dice.chance(MILLION / 2));
+            let mute = dice.chance(MILLION / 2);
+            let clients_too = dice.chance(MILLION / 2);
             let counts = |node: u8| clients_too || nodes.members.contains(&node);
             nodes.with(cut, |from, to| counts(from) && counts(to) && victim == if mute { from } else { to })
         }

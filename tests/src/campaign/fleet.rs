@@ -224,7 +224,8 @@ impl Client {
 
 /// Waits until each of these clients is granted a lock.
 pub(crate) async fn all_are_granted(books: &Books, clients: &[u64]) -> Checked<()> {
-    let (since, deadline) = (monotonic().as_nanos() as u64, Instant::now() + DEADLINE);
+    let since = monotonic().as_nanos() as u64;
+    let deadline = Instant::now() + DEADLINE;
     loop {
         let is_waiting = |client: &u64| !books.open().calls.was_granted(*client, since);
         let waiting: Vec<u64> = clients.iter().copied().filter(is_waiting).collect();

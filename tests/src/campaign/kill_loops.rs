@@ -37,7 +37,8 @@ pub struct KillLoops {
 impl Scene<'_> {
     /// Runs both loops. Returns the reports of the members about their starts.
     pub(super) async fn kill_loops(&mut self, loops: KillLoops) -> Checked<Vec<Return>> {
-        let (all, mode) = (self.cluster.live(), self.cluster.durability());
+        let all = self.cluster.live();
+        let mode = self.cluster.durability();
         let at_once = if outlives_process(mode) { loops.at_once } else { 0 };
         let mut ledger = Ledger::start(&self.crew.endpoints).await?;
         let mut returns = Vec::new();
@@ -67,7 +68,9 @@ impl Scene<'_> {
             self.progress().await?;
         }
         let log_bytes = victims.iter().map(|id| self.cluster.log_bytes(*id)).collect::<Checked<Vec<u64>>>()?;
-        let (began, mode, mut returns) = (Instant::now(), self.cluster.durability(), Vec::new());
+        let began = Instant::now();
+        let mode = self.cluster.durability();
+        let mut returns = Vec::new();
         victims.iter().try_for_each(|id| self.launch(*id))?;
         for (id, log_bytes) in victims.iter().zip(log_bytes) {
             let back = loop {
@@ -91,7 +94,8 @@ impl Scene<'_> {
     /// Waits for [`GRANTS`] further grants.
     async fn progress(&self) -> Checked<()> {
         let grants = || self.crew.books.open().calls.grants;
-        let (enough, began) = (grants() + GRANTS, Instant::now());
+        let enough = grants() + GRANTS;
+        let began = Instant::now();
         while grants() < enough {
             if began.elapsed() > DEADLINE {
                 return wrong(format!("the clients are not granted {GRANTS} locks within {DEADLINE:?}"));

@@ -56,7 +56,8 @@ impl Ledger {
                 holders.len() == 1 && (holders[0].session, holders[0].token) == (session, guard.token())
             };
             if !is_right(&entry.holders) {
-                let (name, token) = (guard.name(), guard.token());
+                let name = guard.name();
+                let token = guard.token();
                 return Err(Failure::Wrong(format!(
                     "{name} was granted to session {session} with token {token}, but the service does not know this grant: {entry:?}"
                 )));

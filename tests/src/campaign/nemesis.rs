@@ -129,7 +129,8 @@ impl<'a> Scene<'a> {
 
     /// Starts a client in this place.
     pub(crate) fn start_client(&mut self, slot: usize) -> Checked<Client> {
-        let (number, seed) = (self.next_client, self.dice.number());
+        let number = self.next_client;
+        let seed = self.dice.number();
         self.next_client += 1;
         let through = self.client_entrance(slot)?;
         self.crew.start(number, slot, seed, &through)
@@ -145,7 +146,8 @@ impl<'a> Scene<'a> {
 
     /// Injects one or two of these faults, waits, and ends them.
     pub(crate) async fn step(&mut self, among: &[Fault]) -> Checked<()> {
-        let (members, mode) = (self.cluster.listed().len(), self.cluster.durability());
+        let members = self.cluster.listed().len();
+        let mode = self.cluster.durability();
         let among: Vec<Fault> = among.iter().copied().filter(|fault| fault.suits(members, mode)).collect();
         if among.is_empty() {
             return Ok(());
@@ -462,7 +464,8 @@ impl<'a> Scene<'a> {
 
     /// Whether exactly the listed members are in sync in one view, and no change is under way.
     pub(super) async fn all_in_sync(&self) -> bool {
-        let (listed, statuses) = (self.cluster.listed(), self.cluster.statuses().await);
+        let listed = self.cluster.listed();
+        let statuses = self.cluster.statuses().await;
         let views: BTreeSet<u64> = statuses.values().filter_map(|status| Some(status.view.as_ref()?.id)).collect();
         let is_in_sync = |status: &MemberStatus| {
             status.serving && status.view.as_ref().is_some_and(|view| view.in_sync.iter().eq(listed))

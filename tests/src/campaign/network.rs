@@ -104,7 +104,8 @@ impl Network {
         };
         let network = Network(Arc::new(inner));
         let (ready, is_ready) = std::sync::mpsc::channel();
-        let (switch, nodes) = (network.clone(), nodes.to_vec());
+        let switch = network.clone();
+        let nodes = nodes.to_vec();
         std::thread::Builder::new().name("switch".into()).spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let Ok(runtime) = runtime else { return };
@@ -160,7 +161,8 @@ impl Network {
         let readers = by_node.iter().zip(0..=u8::MAX).filter_map(|(tun, node)| Some((Arc::clone(tun.as_ref()?), node)));
         let tasks: Vec<_> = readers
             .map(|(tun, from)| {
-                let (network, ports) = (self.clone(), Arc::clone(&by_node));
+                let network = self.clone();
+                let ports = Arc::clone(&by_node);
                 tokio::spawn(async move { network.read(from, &tun, &ports, Dice::new(seed ^ u64::from(from))).await })
             })
             .collect();
@@ -183,7 +185,9 @@ impl Network {
                     self.pass(from, to, &port, packet);
                     continue;
                 }
-                let (network, port, packet) = (self.clone(), Arc::clone(&port), packet.to_vec());
+                let network = self.clone();
+                let port = Arc::clone(&port);
+                let packet = packet.to_vec();
                 tokio::spawn(async move {
                     sleep_until(due).await;
                     network.pass(from, to, &port, &packet);
@@ -195,7 +199,8 @@ impl Network {
     /// Arrival times of a packet and of its duplicate. `None` if the packet is lost or not
     /// duplicated.
     fn due(&self, from: u8, to: u8, len: usize, dice: &mut Dice) -> (Option<Instant>, Option<Instant>) {
-        let (now, mut wires) = (Instant::now(), self.wires());
+        let now = Instant::now();
+        let mut wires = self.wires();
         let wire = &mut wires[at(from, to)];
         let link = wire.link;
         if link.cut || dice.chance(link.loss.min(MILLION)) || wire.under_way >= QUEUE_MAX {
@@ -205,7 +210,8 @@ impl Network {
         wire.free_at = wire.free_at.max(now) + sending;
         let mut due = wire.free_at + Duration::from_millis(dice.between(link.delay_ms));
         let mut held_back = |share| dice.chance(share).then(|| Duration::from_millis(dice.between(HELD_BACK_MS)));
-        let (reordered, duplicate) = (held_back(link.reordered), held_back(link.duplicated));
+        let reordered = held_back(link.reordered);
+        let duplicate = held_back(link.duplicated);
         due += reordered.unwrap_or_default();
         wire.under_way += 1 + u32::from(duplicate.is_some());
         self.0.reordered.fetch_add(u64::from(reordered.is_some()), Ordering::Relaxed);
@@ -230,7 +236,8 @@ fn at(from: u8, to: u8) -> usize {
 
 /// Destination node of an IPv4 packet. Other packets have none.
 fn destination(packet: &[u8]) -> Option<u8> {
-    let (first, address) = (packet.first()?, packet.get(16..20)?);
+    let first = packet.first()?;
+    let address = packet.get(16..20)?;
     (first >> 4 == 4 && address[..3] == [10, 77, 0]).then_some(address[3])
 }
 

@@ -156,7 +156,9 @@ impl Scene<'_> {
 
     /// Members that can be added. Fewer than half may be witnesses.
     fn spares(&self) -> Vec<u64> {
-        let (listed, places, live) = (self.cluster.listed(), self.cluster.places(), self.cluster.live());
+        let listed = self.cluster.listed();
+        let places = self.cluster.places();
+        let live = self.cluster.live();
         let witnesses = listed.iter().filter(|id| places[id].witness).count();
         let fits = |id: &u64| !places[id].witness || 2 * (witnesses + 1) < listed.len() + 1;
         places.keys().copied().filter(|id| !listed.contains(id) && !live.contains(id) && fits(id)).collect()
@@ -211,7 +213,8 @@ impl Scene<'_> {
             }
             if Instant::now() > until {
                 let is_served = self.served_list().await.is_some();
-                let (live, listed) = (self.cluster.live(), self.cluster.listed());
+                let live = self.cluster.live();
+                let listed = self.cluster.listed();
                 let wrong = match is_served {
                     true => format!("{live:?} run, but the members are {listed:?}"),
                     false => format!("none of {live:?} serves in the latest view, or a member does not answer"),

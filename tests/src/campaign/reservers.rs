@@ -149,7 +149,8 @@ impl Shared {
     }
 
     async fn use_lock(&self, operator: &Operator, dice: &mut Dice) -> Result<(), Interrupted> {
-        let (name, holder) = (LockName::new(*dice.pick(&NAMES))?, format!("{:x}", dice.number()));
+        let name = LockName::new(*dice.pick(&NAMES))?;
+        let holder = format!("{:x}", dice.number());
         let mut take = Take::new(vec![name], holder, Term::Ms(dice.between(TERM_MS)));
         take.wants_promise = true;
         take.take_over = if dice.chance(250_000) { TakeOver::AfterPromise } else { TakeOver::Never };
@@ -236,7 +237,9 @@ impl Shared {
         token: FencingToken,
         Range { start: sent, end: until }: Range<Instant>,
     ) {
-        let (name, holder, mut state) = (take.names[0].clone(), take.holder.clone(), self.state());
+        let name = take.names[0].clone();
+        let holder = take.holder.clone();
+        let mut state = self.state();
         state.promises.push(Promise { name, holder, source, token, sent, answered: Instant::now(), until });
     }
 

@@ -74,7 +74,8 @@ impl Scene<'_> {
         self.note(&format!("members {others:?} start without their data"));
         for member in others {
             if fault == Fault::RestoreAlone {
-                let (address, witness) = (self.cluster.endpoint(member), self.cluster.places()[&member].witness);
+                let address = self.cluster.endpoint(member);
+                let witness = self.cluster.places()[&member].witness;
                 self.make(MemberChange::Add { member, address, witness }).await?;
             }
             self.empty(member)?;
@@ -92,7 +93,8 @@ impl Scene<'_> {
             let members: Vec<u8> = self.cluster.listed().iter().copied().map(member_node).collect();
             let clients: Vec<u8> = (0..self.clients.len()).map(client_node).collect();
             let is_here = |node| node == member_node(member) || clients[..CLIENTS_BESIDE].contains(&node);
-            let (nodes, cut) = (Nodes { members: &members, clients: &clients }, Link { cut: true, ..Link::default() });
+            let nodes = Nodes { members: &members, clients: &clients };
+            let cut = Link { cut: true, ..Link::default() };
             network.shape(&nodes.with(cut, |from, to| is_here(from) != is_here(to)));
         }
     }

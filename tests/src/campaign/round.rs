@@ -119,7 +119,8 @@ pub async fn run_round(settings: &RoundSettings, ground: &Ground) -> Result<Repo
     });
     outcome.map_err(|failure| {
         let evidence = settings.evidence.join(format!("seed-{}", settings.seed));
-        let (mode, disks) = (scene.cluster.durability(), scene.disks.kind);
+        let mode = scene.cluster.durability();
+        let disks = scene.disks.kind;
         let network = format!("TLS {has_tls}, {threads} network threads");
         let what = format!("{failure} (seed {}, {size} members, {mode} on {disks}, {network})", settings.seed);
         if let Err(error) = keep(&evidence, &what, &scene) {
@@ -152,7 +153,8 @@ async fn found<'a>(settings: &RoundSettings, ground: &'a Ground, setup: Setup, d
         books: Books::default(),
     };
     let mut scene = Scene::new(ground, disks, cluster, Hosts::new()?, crew, Dice::new(dice.number()));
-    (scene.verbose, scene.time) = (settings.verbose, settings.time);
+    scene.verbose = settings.verbose;
+    scene.time = settings.time;
     (1..=size).try_for_each(|id| scene.launch(id))?;
     if let Err(failure) = scene.cluster.agree_on_any_view().await {
         drop(scene);

@@ -81,7 +81,8 @@ impl Stores {
     pub(crate) fn lost_element(&self) -> Option<String> {
         self.sets.iter().find_map(|(lock, set)| {
             let lost = set.added.iter().find(|element| !set.elements.contains(element))?;
-            let (client, op) = (lost >> 32, lost & u64::from(u32::MAX));
+            let client = lost >> 32;
+            let op = lost & u64::from(u32::MAX);
             Some(format!("an element that client {client} op {op} added to a set is lost: lock campaign/{lock} did not protect it"))
         })
     }

@@ -162,7 +162,8 @@ impl Cluster {
         }
         let is_last = first.id == *expected.view.end();
         let in_sync: Vec<u64> = self.listed().iter().copied().filter(|id| unreachable().all(|it| it != *id)).collect();
-        let (primary_fits, all_in_sync) = (expected.primary.contains(&first.primary), first.in_sync == in_sync);
+        let primary_fits = expected.primary.contains(&first.primary);
+        let all_in_sync = first.in_sync == in_sync;
         if is_last && !(primary_fits && all_in_sync) {
             // An additional view change also leads here, because the expected number then belongs
             // to another view.

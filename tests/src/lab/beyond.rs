@@ -172,7 +172,9 @@ pub(super) async fn client_dies(programs: Programs, way: Way) -> Checked<()> {
         holder.kill()
     };
     let (granted, valid_until) = tokio::join!(waits, death);
-    let (granted, granted_at, valid_until) = (granted?, monotonic(), valid_until?);
+    let granted = granted?;
+    let granted_at = monotonic();
+    let valid_until = valid_until?;
     if granted_at < valid_until {
         return wrong(format!(
             "the lock was granted {:?} before its dead holder's lease ended",
@@ -246,7 +248,8 @@ fn number_after(line: &str, word: &str) -> Checked<u64> {
 /// A clock that all processes of this host share.
 pub fn monotonic() -> Duration {
     let time = clock_gettime(ClockId::Monotonic);
-    let (seconds, nanoseconds) = (u64::try_from(time.tv_sec), u32::try_from(time.tv_nsec));
+    let seconds = u64::try_from(time.tv_sec);
+    let nanoseconds = u32::try_from(time.tv_nsec);
     Duration::new(seconds.unwrap_or(0), nanoseconds.unwrap_or(0))
 }
 

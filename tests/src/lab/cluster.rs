@@ -149,7 +149,8 @@ impl Cluster {
         let witnesses = places.iter().filter(|(_, place)| place.witness).map(|(id, _)| *id as usize).collect();
         let listed = places.keys().copied().collect();
         let mut launcher = Launcher::new(Placed { server: server.into(), files: above.into(), places }, endpoints)?;
-        (launcher.witnesses, launcher.log_mib) = (witnesses, LOG_MIB);
+        launcher.witnesses = witnesses;
+        launcher.log_mib = LOG_MIB;
         Ok(Cluster {
             launcher,
             listed,

@@ -80,7 +80,8 @@ impl Keeper {
 
     async fn refuses(&self, fresh: &LockClient) -> Checked<()> {
         let entry = fresh.inspect(HELD).await?;
-        let (session, token) = (self.client.session(), self.held.token());
+        let session = self.client.session();
+        let token = self.held.token();
         if !self.held.is_valid() {
             return disturbed("the lease of the client that holds the locks ended");
         }

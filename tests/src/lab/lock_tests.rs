@@ -98,7 +98,10 @@ async fn users(
 ) -> Checked<()> {
     let mut tasks: JoinSet<Checked<()>> = JoinSet::new();
     for index in users {
-        let (oracle, client, name, index) = (oracle.clone(), clients[*index].clone(), name.to_owned(), *index as u64);
+        let oracle = oracle.clone();
+        let client = clients[*index].clone();
+        let name = name.to_owned();
+        let index = *index as u64;
         tasks.spawn(async move {
             for _ in 0..rounds {
                 let held = take(&oracle, index, &client, &name).await?;

@@ -61,7 +61,9 @@ impl Oracle {
     /// # Errors
     /// Another client holds the lock in a conflicting mode, or the token is too small.
     pub fn enter(&self, client: u64, guard: LockGuard) -> Checked<Held> {
-        let (name, token, exclusive) = (guard.name().to_string(), guard.token().0, guard.mode() == Mode::Exclusive);
+        let name = guard.name().to_string();
+        let token = guard.token().0;
+        let exclusive = guard.mode() == Mode::Exclusive;
         let mut locks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let lock = locks.entry(name.clone()).or_default();
         let guard = Arc::new(guard);

@@ -93,7 +93,8 @@ impl Storm {
         for (number, client) in (0..).zip(&clients) {
             for lock in 0..settings.locks {
                 let name = format!("{}{lock}", settings.prefix);
-                let (client, shared) = (client.clone(), Arc::clone(&shared));
+                let client = client.clone();
+                let shared = Arc::clone(&shared);
                 tasks.spawn(async move {
                     if let Err(failure) = shared.fight(number, &client, &name).await {
                         shared.failure.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(failure);
@@ -127,10 +128,12 @@ impl Storm {
     /// The grants do not come in time, or a client found an error.
     pub async fn progress(&self, more: u64) -> Checked<()> {
         let target = self.grants() + more;
-        let (mut seen, mut deadline) = (0, now() + DEADLINE);
+        let mut seen = 0;
+        let mut deadline = now() + DEADLINE;
         while self.grants() < target {
             if self.grants() > seen {
-                (seen, deadline) = (self.grants(), now() + DEADLINE);
+                seen = self.grants();
+                deadline = now() + DEADLINE;
             }
             if let Some(failure) = self.shared.failure.lock().unwrap_or_else(PoisonError::into_inner).clone() {
                 return Err(failure);

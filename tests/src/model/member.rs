@@ -214,7 +214,8 @@ impl Member {
         if let Some(line) = out.fault {
             return self.stop(&line, heard);
         }
-        let (after, status) = (replica.commit(), replica.status());
+        let after = replica.commit();
+        let status = replica.status();
         let view = status.view.as_ref().map_or(0, |view| view.number);
         if after > commit {
             let mut log = self.history();
@@ -294,7 +295,8 @@ impl Member {
     }
 
     fn set_control(&mut self, control: &Control, heard: &mut Heard) {
-        let (old, new) = (self.image.control.config.as_ref(), control.config.as_ref());
+        let old = self.image.control.config.as_ref();
+        let new = control.config.as_ref();
         if let (Some(old), Some(new)) = (old, new)
             && let Some(problem) = goes_back(old, new)
         {
@@ -417,7 +419,9 @@ impl Member {
             .replica
             .as_ref()
             .map_or_else(Default::default, |replica| (stamps(replica.log_viewstamps()), replica.commit().to_string()));
-        let (rank, view, waiting) = (self.rank, self.view, self.waiting.len());
+        let rank = self.rank;
+        let view = self.view;
+        let waiting = self.waiting.len();
         format!("{rank:?} in view {view}, log {log}, committed {commit}, {waiting} records wait")
     }
 }

@@ -204,7 +204,9 @@ impl PaxosModel {
         let last = host.node.last();
         // After its attempt in round 0, a node wants another value.
         let has_tried = host.node.durable().proposal.as_ref().is_some_and(|own| own.ballot.round == 0);
-        let (number, parent, tag) = (last.number + 1, last.hash(), host.who.node + 10 * u64::from(has_tried));
+        let number = last.number + 1;
+        let parent = last.hash();
+        let tag = host.who.node + 10 * u64::from(has_tried);
         let acceptors = last.acceptors.iter().map(|&(node, listed)| match relists {
             Some(lost) if lost == node => (node, incarnation(node, 1)),
             _ => (node, listed),

@@ -127,7 +127,8 @@ fn followers(row: &Row, most: usize, without: Without) -> Vec<Row> {
     let mut offer = |slots: Vec<Slot>, holds: &dyn Fn(&Slot) -> bool| {
         for primary in slots.iter().filter(|slot| slot.state == SlotState::InSync).map(|slot| slot.member) {
             let before = View { primary, ..previous.clone() };
-            let (number, parent) = (before.number + 1, before.hash());
+            let number = before.number + 1;
+            let parent = before.hash();
             let next = View { number, parent, primary, cluster: before.cluster, slots: slots.clone() };
             let counted = |view: &View| view.voters().map(|slot| slot.member).collect::<Vec<_>>();
             let changes_n = counted(&before) != counted(&next);
@@ -195,7 +196,8 @@ fn view_of(holders: &[Holder]) -> View {
 
 fn slot(at: usize, state: SlotState) -> Slot {
     let id = at as u64 + 1;
-    let (member, incarnation) = (MemberId(id), Incarnation(id.into()));
+    let member = MemberId(id);
+    let incarnation = Incarnation(id.into());
     Slot { member, incarnation, address: format!("m{id}"), kind: Kind::Replica, state }
 }
 

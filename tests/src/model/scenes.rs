@@ -106,7 +106,8 @@ impl Table {
     }
 
     fn grow(&mut self, settings: &Settings, rules: Rules) {
-        let (member, kind) = (MemberId(4), Kind::Replica);
+        let member = MemberId(4);
+        let kind = Kind::Replica;
         let change = Change::Add { member, address: "m4".into(), kind };
         self.members[0].feed(self.now, Input::Change { tag: 100, change }, &mut self.heard);
         self.members[0].write_all(&mut self.heard);

@@ -131,7 +131,10 @@ pub fn explore<P: Protocol>(protocol: &P, bounds: Bounds) -> Report {
     };
     let first = search.first_state();
     let mut frontier = VecDeque::from([first]);
-    let (mut depth, mut last_of_depth, mut violation, mut is_exhaustive) = (0, 0, None, true);
+    let mut depth = 0;
+    let mut last_of_depth = 0;
+    let mut violation = None;
+    let mut is_exhaustive = true;
     while let Some(state) = frontier.pop_front() {
         if state.number > last_of_depth {
             depth += 1;
@@ -210,7 +213,8 @@ impl<P: Protocol> Search<'_, P> {
     }
 
     fn actions(&self, state: &State) -> Vec<Action<P::Stimulus>> {
-        let (mut actions, mut choices) = (Vec::new(), Vec::new());
+        let mut actions = Vec::new();
+        let mut choices = Vec::new();
         for (actor, number) in state.locals.iter().enumerate() {
             let local = &self.locals.things[*number as usize];
             let holds = self.protocol.may_hold(actor, local);

@@ -357,7 +357,8 @@ impl Protocol for ViewModel {
     }
 
     fn stimuli(&self, index: usize, member: &Member, spent: &Spent, out: &mut Vec<Choice<Act>>) {
-        let (bounds, count) = (&self.bounds, self.first.0.len());
+        let bounds = &self.bounds;
+        let count = self.first.0.len();
         let quorum = member.majority;
         let mut offer = |stimulus, helpers| out.push(Choice { stimulus, helpers });
         if member.rank == Rank::Gone {
@@ -416,8 +417,10 @@ impl Protocol for ViewModel {
     }
 
     fn run(&self, members: &mut [Member], what: Event<'_, Said, Act>, held: bool) -> Brought {
-        let (mut out, mut heard) = (Brought::default(), Heard::default());
-        let (before, was_waiting) = (members[0].view, !members[0].waiting.is_empty());
+        let mut out = Brought::default();
+        let mut heard = Heard::default();
+        let before = members[0].view;
+        let was_waiting = !members[0].waiting.is_empty();
         let act = match &what {
             Event::Own(act) => Some(*act),
             Event::Message(_) => None,

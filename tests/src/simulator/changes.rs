@@ -81,7 +81,8 @@ impl World {
             member.store.identity.incarnation == slot.incarnation || self.now < member.lost_at + on_its_way_us
         };
         let stays = |slot: &&Slot| slot.member.0 != victim as u64 + 1;
-        let (voters, left) = (view.voters().count(), view.voters().filter(stays).count());
+        let voters = view.voters().count();
+        let left = view.voters().filter(stays).count();
         let counted = if fault == Fault::Remove { left } else { voters };
         let is_awake = |process: &Process| process.paused_until <= self.now && process.inbox.is_empty();
         left < voters
@@ -105,7 +106,8 @@ impl World {
             Err(error) => *error != ChangeError::Unknown,
         };
         if is_known && self.changes.under_way.is_some_and(|(asked, _)| asked == tag) {
-            (self.changes.under_way, self.changes.unknown_in) = (None, None);
+            self.changes.under_way = None;
+            self.changes.unknown_in = None;
         }
         self.start_listed();
     }
@@ -116,7 +118,8 @@ impl World {
         if self.changes.under_way.is_some_and(|(_, until)| self.now >= until)
             && number > *self.changes.unknown_in.get_or_insert(number)
         {
-            (self.changes.under_way, self.changes.unknown_in) = (None, None);
+            self.changes.under_way = None;
+            self.changes.unknown_in = None;
         }
         if self.plan.spares > 0 && std::mem::replace(&mut self.changes.looked_at, number) != number {
             self.start_listed();

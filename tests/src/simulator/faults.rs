@@ -100,7 +100,8 @@ impl World {
     }
 
     fn pause(&mut self, index: usize) {
-        let (now, until) = (self.now, self.now + self.dice.spread(self.plan.down_us));
+        let now = self.now;
+        let until = self.now + self.dice.spread(self.plan.down_us);
         if let Some(process) = self.members[index].process.as_mut().filter(|process| !process.is_asleep(now)) {
             process.paused_until = until;
             self.invariants.counters.hit("pauses");

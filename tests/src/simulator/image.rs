@@ -65,7 +65,9 @@ impl Image {
 
     fn append(&mut self, entry: &Arc<Entry>) -> Result<(), String> {
         if !entry.is_sound() || entry.previous != self.last() {
-            let (last, now, previous) = (self.last(), entry.viewstamp, entry.previous);
+            let last = self.last();
+            let now = entry.viewstamp;
+            let previous = entry.previous;
             return Err(format!("append of {now} after {previous}, but the log ends at {last}"));
         }
         self.entries.push_back(Arc::clone(entry));
@@ -153,7 +155,8 @@ impl Image {
     /// Number of released entries that were found, and number of entries that are missing at the
     /// start. One of the two is zero.
     fn difference(&self, found: &StoredState) -> (usize, usize) {
-        let (found, own) = (found.entries.len(), self.entries.len());
+        let found = found.entries.len();
+        let own = self.entries.len();
         (found.saturating_sub(own), own.saturating_sub(found))
     }
 

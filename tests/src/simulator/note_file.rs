@@ -17,7 +17,8 @@ pub(crate) struct NoteFile {
 impl NoteFile {
     pub(crate) fn follow(&mut self, now: u64, replica: &Core) {
         if now >= self.due_at {
-            (self.content, self.due_at) = (FlushNote::of(replica).or(self.content), now + FlushNote::INTERVAL);
+            self.content = FlushNote::of(replica).or(self.content);
+            self.due_at = now + FlushNote::INTERVAL;
         }
     }
 

@@ -218,7 +218,8 @@ impl Plan {
     /// Draws the plan of a seed. Options override it. Choices that were added later use their own
     /// random source, so that old seeds keep their meaning.
     pub(crate) fn draw(dice: &mut Dice, seed: u64, options: &Options) -> Plan {
-        let (mut later, mut media) = (Dice::new(!seed), MediumPlan::dice(seed));
+        let mut later = Dice::new(!seed);
+        let mut media = MediumPlan::dice(seed);
         let workload = *later.pick(&[Workload::Register, Workload::Kv, Workload::Locks, Workload::Locks]);
         let workload = options.workload.unwrap_or(workload);
         let locks = LockPlan::draw(&mut later, seed);

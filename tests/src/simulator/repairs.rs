@@ -33,7 +33,8 @@ impl World {
     pub(crate) fn begin_repair(&mut self, index: usize, run: Run) {
         let members: Vec<_> = self.configuration(index).members.iter().map(|(member, ..)| *member).collect();
         let member = &mut self.members[index];
-        let (store, timing) = (&member.store, self.plan.timing);
+        let store = &member.store;
+        let timing = self.plan.timing;
         let (wait, repair) = match store.damaged() {
             Some(damaged) => (None, Repair::new(damaged.clone(), &members, timing)),
             None => {

@@ -101,7 +101,8 @@ impl World {
     /// Opens the store for the next process.
     pub(crate) fn recover(&mut self, index: usize) -> Check {
         let member = &mut self.members[index];
-        let (name, is_rotten) = (member.store.identity.member, member.store.is_rotten());
+        let name = member.store.identity.member;
+        let is_rotten = member.store.is_rotten();
         match member.store.reopen(self.plan.medium.interrupt, &mut self.media_dice) {
             Ok(reopened) => self.reopened(index, reopened),
             Err(unusable) if is_rotten => self.open_damaged(index, unusable),
@@ -137,7 +138,8 @@ impl World {
             _ => {}
         }
         let store = &self.members[index].store;
-        let (holder, last) = (store.identity.incarnation, store.durable.last());
+        let holder = store.identity.incarnation;
+        let last = store.durable.last();
         self.trace.note(self.now, [6, index as u64, lost as u64 ^ last.op << 20], || {
             format!("member {} is down; its log ends at {last}, {lost} records are lost; {outcome:?}", index + 1)
         });

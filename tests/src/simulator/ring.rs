@@ -140,7 +140,9 @@ impl World {
         let control = member.store.control_after(begun);
         let memory = MemoryId(self.media_dice.number());
         if let Some(pair) = &mut member.pair {
-            (pair.memory, pair.is_lost, pair.lost_at) = (memory, true, Some(self.now));
+            pair.memory = memory;
+            pair.is_lost = true;
+            pair.lost_at = Some(self.now);
         }
         self.fill_store(index, control, None, Vec::new())?;
         self.count_and_tell(index);

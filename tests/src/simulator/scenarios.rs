@@ -31,9 +31,11 @@ pub enum Scenario {
 impl Scenario {
     pub(crate) fn plan(self, dice: &mut Dice, seed: u64) -> Plan {
         let mut plan = Plan::with_hung_primary(dice, seed, CLIENTS, false);
-        (plan.faults, plan.unsafe_us) = (Vec::new(), 0);
+        plan.faults = Vec::new();
+        plan.unsafe_us = 0;
         if self == Scenario::LateMirror {
-            (plan.medium.durability, plan.medium.unit_bytes) = (Durability::Ring, 8);
+            plan.medium.durability = Durability::Ring;
+            plan.medium.unit_bytes = 8;
         }
         if self == Scenario::ShortPauses {
             plan.prepare_pause_scenario(seed);

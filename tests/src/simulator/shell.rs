@@ -33,7 +33,8 @@ impl World {
         if !process.inbox.is_empty() {
             process.wakes = true;
         }
-        let (more, count) = (process.wakes, inputs.len());
+        let more = process.wakes;
+        let count = inputs.len();
         let has_repair_request =
             inputs.iter().any(|input| matches!(input, Input::Message { message: Message::FetchLost { .. }, .. }));
         let clock = process.read_clock(self.now);
@@ -134,7 +135,8 @@ impl World {
         if !serving {
             return Ok(());
         }
-        let (run, executed) = (process.run, process.replica.status().executed_op);
+        let run = process.run;
+        let executed = process.replica.status().executed_op;
         let member = &self.members[index];
         let asked = &member.store.asked;
         self.invariants.serves(member.store.identity, run, member.entered(), asked, executed)
@@ -221,7 +223,8 @@ impl World {
 
     pub(crate) fn transmit(&mut self, index: usize, send: rsm::Send) -> Check {
         let member = &self.members[index];
-        let (identity, cluster) = (member.store.identity, member.cluster());
+        let identity = member.store.identity;
+        let cluster = member.cluster();
         assert!(member.store.is_durable(send.after), "no message leaves before its record is durable");
         let to = (send.to.0 as usize).wrapping_sub(1);
         if to >= self.members.len() || to == index {

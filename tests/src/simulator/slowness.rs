@@ -60,7 +60,8 @@ impl Plan {
         self.unsafe_us += UNSAFE_STEPS * slowness.step_us();
         self.fault_every_us.1 += slowness.step_us();
         // Each part of a snapshot needs a flush.
-        (self.ballast_bytes, self.part_bytes) = (0, 64 << 10);
+        self.ballast_bytes = 0;
+        self.part_bytes = 64 << 10;
         self.slowness = Some(slowness);
     }
 }

@@ -288,7 +288,8 @@ impl Store {
     fn write(&mut self, from: usize, until: usize) -> (Result<(), nvm_log::Error>, Vec<Viewstamp>) {
         let records: Vec<Record> = self.pending.range(from..until).map(|(_, record)| record.clone()).collect();
         let mut no_room = Vec::new();
-        let (reported_token, refused) = (&mut self.reported_token, &mut self.refused);
+        let reported_token = &mut self.reported_token;
+        let refused = &mut self.refused;
         let writer = self.writer.as_mut().expect("a process has its store open");
         let written = writer.carry_out(&records, |event| match event {
             WriterEvent::Durable(token) => *reported_token = token,
@@ -315,7 +316,8 @@ impl Store {
                 }
                 Record::Snapshot { image, .. } => {
                     let was_given_up = self.given_up.take() == Some(image.viewstamp);
-                    (self.is_in_snapshot, self.is_part_rotten) = (false, false);
+                    self.is_in_snapshot = false;
+                    self.is_part_rotten = false;
                     !was_given_up && !is_refused
                 }
                 _ => true,
@@ -380,8 +382,11 @@ impl Store {
 
     /// Restores the medium from before the damage. The store must be opened again afterwards.
     pub(crate) fn undo_damage(&mut self, before: SimDisk, was_damaged: bool) {
-        (self.writer, self.found, self.broken) = (None, None, None);
-        (self.disk, self.is_damaged) = (before, was_damaged);
+        self.writer = None;
+        self.found = None;
+        self.broken = None;
+        self.disk = before;
+        self.is_damaged = was_damaged;
     }
 
     /// Whether the medium was ever damaged.
@@ -429,7 +434,8 @@ impl Store {
     /// Damages the medium under the running process.
     pub(crate) fn rot(&mut self, change: impl FnOnce(&SimDisk) -> Places) -> Places {
         let places = change(&self.disk);
-        (self.is_damaged, self.is_rotten) = (true, true);
+        self.is_damaged = true;
+        self.is_rotten = true;
         self.is_flush_mark_lost |= places.is_flush_mark_lost();
         self.is_part_rotten |= self.is_in_snapshot;
         places
@@ -612,9 +618,14 @@ impl Store {
         self.is_in_snapshot = false;
         self.asked = durable.clone();
         self.durable = durable;
-        (self.last_token, self.durable_token, self.reported_token) = (0, 0, 0);
+        self.last_token = 0;
+        self.durable_token = 0;
+        self.reported_token = 0;
         self.given_up = None;
-        (self.lost_power, self.is_rotten, self.is_flush_mark_lost, self.is_part_rotten) = (false, false, false, false);
+        self.lost_power = false;
+        self.is_rotten = false;
+        self.is_flush_mark_lost = false;
+        self.is_part_rotten = false;
     }
 
     /// Compares the core's view of its store with what it asked the store to hold.
@@ -631,7 +642,8 @@ impl Store {
         // The core drops a released prefix only when the snapshot that covers it is durable.
         let ends_agree = log.last().is_none_or(|last| *last == self.asked.last());
         if !tails_agree || !ends_agree {
-            let (first, last) = (self.asked.start(), self.asked.last());
+            let first = self.asked.start();
+            let last = self.asked.last();
             return Err(format!("log in memory {:?}.., in the store {first} to {last}", log.last()));
         }
         Ok(())
@@ -697,7 +709,8 @@ mod tests {
     fn a_crash_keeps_what_was_flushed_and_any_prefix_of_the_rest() {
         let mut lengths = std::collections::BTreeSet::new();
         for seed in 0..200 {
-            let (mut store, mut dice) = (store(8), Dice::new(seed));
+            let mut store = store(8);
+            let mut dice = Dice::new(seed);
             assert_eq!(store.flush(2).expect("written").records.len(), 2);
             store.end(End::Machine, 0, &mut dice);
             let reopened = store.reopen(300_000, &mut dice).expect("a crash is no damage");
@@ -709,7 +722,8 @@ mod tests {
 
     #[test]
     fn a_clean_stop_loses_nothing() {
-        let (mut store, mut dice) = (store(512), Dice::new(1));
+        let mut store = store(512);
+        let mut dice = Dice::new(1);
         store.end(End::Clean, 0, &mut dice);
         let reopened = store.reopen(0, &mut dice).expect("it is whole");
         assert_eq!((reopened.records.len(), reopened.outcome), (4, Outcome::Clean));
@@ -717,7 +731,8 @@ mod tests {
 
     #[test]
     fn a_failed_flush_reports_nothing_and_the_store_opens_again() {
-        let (mut store, mut dice) = (store(512), Dice::new(1));
+        let mut store = store(512);
+        let mut dice = Dice::new(1);
         store.flush(1).expect("written");
         store.disk().fail_after(1, ErrorKind::StorageFull, 0);
         assert!(store.flush(4).is_err() && !store.is_durable(2));
@@ -727,9 +742,11 @@ mod tests {
 
     #[test]
     fn damage_to_durable_data_is_mostly_refused_or_harmless() {
-        let (mut refused, mut harmless) = (0, 0);
+        let mut refused = 0;
+        let mut harmless = 0;
         for offset in (0..0x1_8000 + 2048).step_by(128) {
-            let (mut store, mut dice) = (store(512), Dice::new(offset as u64));
+            let mut store = store(512);
+            let mut dice = Dice::new(offset as u64);
             store.flush(4).expect("written");
             store.end(End::Process, 0, &mut dice);
             store.reopen(0, &mut dice).expect("a crash is no damage");
@@ -745,7 +762,8 @@ mod tests {
 
     #[test]
     fn a_start_that_finds_less_than_was_durable_is_reported() {
-        let (mut store, mut dice) = (store(512), Dice::new(1));
+        let mut store = store(512);
+        let mut dice = Dice::new(1);
         store.flush(4).expect("written");
         let newer = store.durable.clone();
         let image = store.disk.visible();
@@ -771,7 +789,8 @@ mod tests {
 
     #[test]
     fn a_snapshot_releases_what_it_covers_and_no_more() {
-        let (mut store, mut dice) = (store(512), Dice::new(1));
+        let mut store = store(512);
+        let mut dice = Dice::new(1);
         let image = Arc::new(SnapshotImage::new(Viewstamp { view: 1, op: 3 }));
         store.ask(Record::Snapshot { image, release: 2 }).expect("it fits");
         store.flush(5).expect("written");

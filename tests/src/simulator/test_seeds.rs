@@ -9,7 +9,8 @@ use super::{Counters, InjectedBug, Options, Outcome, mutants, run};
 /// only as many as it needs.
 pub fn branch_seeds(seeds: impl Iterator<Item = u64>) -> Vec<u64> {
     let mut missing: BTreeSet<&str> = Counters::default().missed().into_iter().collect();
-    let (mut runs, mut all) = (Vec::new(), Counters::default());
+    let mut runs = Vec::new();
+    let mut all = Counters::default();
     for seed in seeds {
         let counters = run(seed, &Options::default()).counters;
         runs.push((seed, counters.iter().map(|(name, _)| name).collect::<BTreeSet<_>>()));

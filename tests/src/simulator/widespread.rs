@@ -40,7 +40,8 @@ impl World {
     /// Damages the medium of a stopped member, unless that exceeds what the cluster tolerates.
     fn damage_if_borne(&mut self, index: usize) -> Check {
         let store = &mut self.members[index].store;
-        let (before, was_damaged) = (store.disk().duplicate(), store.is_damaged());
+        let before = store.disk().duplicate();
+        let was_damaged = store.is_damaged();
         let mut place = damage::Places::default();
         store.damage(|disk| place = damage::damage(disk, &mut self.media_dice));
         match store.reopen(0, &mut self.media_dice) {
@@ -69,7 +70,8 @@ impl World {
     fn is_borne(&self) -> bool {
         let Some(view) = self.invariants.last_view() else { return false };
         let stores = || self.members.iter().map(|member| &member.store);
-        let (mut given_up, mut is_all_somewhere) = (0, true);
+        let mut given_up = 0;
+        let mut is_all_somewhere = true;
         for store in stores() {
             match store.lost_entries() {
                 Some(lost) => {

@@ -296,7 +296,8 @@ impl World {
         process.inbox.push_back(input);
         if !process.wakes {
             process.wakes = true;
-            let (run, pause) = (process.run, process.paused_until.saturating_sub(self.now));
+            let run = process.run;
+            let pause = process.paused_until.saturating_sub(self.now);
             let delay = pause + self.dice.between(self.plan.group_us);
             self.schedule(delay, Event::Wake(index, run));
         }

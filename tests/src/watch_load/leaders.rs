@@ -61,7 +61,8 @@ pub async fn leaders(endpoints: &[String], followers: usize, rounds: usize, end:
     let mut times = Vec::new();
     for round in 1..=rounds {
         let next = connect(endpoints, "leader").await?;
-        let (candidate, value) = (next.clone(), round.to_string());
+        let candidate = next.clone();
+        let value = round.to_string();
         let elected = tokio::spawn(async move {
             let guard = candidate.acquire(LOCK, Mode::Exclusive).await.map_err(|error| error.to_string())?;
             guard.publish(round.to_string()).await.map_err(|error| error.to_string())?;

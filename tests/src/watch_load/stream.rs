@@ -40,7 +40,8 @@ pub async fn stream(cluster: &mut Cluster, changes: u64, kills: u64) -> Checked<
     for number in 0..CLIENTS {
         let client = LockClient::builder(&endpoints).name("stream").lease(LEASE).connect().await?;
         for task in 0..AT_ONCE {
-            let (client, stop) = (client.clone(), Arc::clone(&stop));
+            let client = client.clone();
+            let stop = Arc::clone(&stop);
             causing.push(tokio::spawn(cause_changes(client, format!("{PREFIX}{number}/{task}"), stop)));
         }
     }

@@ -45,7 +45,8 @@ struct Cluster {
 
 impl Cluster {
     async fn start(dir: &Path) -> Cluster {
-        let (dir, members) = (dir.to_owned(), BTreeMap::new());
+        let dir = dir.to_owned();
+        let members = BTreeMap::new();
         let mut cluster = Cluster { dir, peers: BTreeMap::new(), members, handles: watch::Sender::default() };
         let mut listeners = Vec::new();
         for id in 1..=3 {
@@ -89,7 +90,8 @@ impl Cluster {
     async fn primary(&self) -> u64 {
         let mut waits = JoinSet::new();
         for (id, handle) in self.handles.borrow().iter() {
-            let (id, mut changes) = (*id, handle.status_changes());
+            let id = *id;
+            let mut changes = handle.status_changes();
             waits.spawn(async move {
                 changes.wait_for(|status| status.is_primary && status.serving).await.expect("it runs");
                 id
@@ -191,8 +193,10 @@ async fn crashes(dir: &Path) -> History<u64, String> {
     let clock = Arc::new(AtomicU64::new(0));
     let mut clients = JoinSet::new();
     for number in 0..CLIENTS {
-        let (handles, clock, answered, stops) =
-            (cluster.handles.subscribe(), Arc::clone(&clock), answered.clone(), stops.clone());
+        let handles = cluster.handles.subscribe();
+        let clock = Arc::clone(&clock);
+        let answered = answered.clone();
+        let stops = stops.clone();
         clients.spawn(Client { number, handles, clock, answered, stops }.run());
     }
     for crash in 0..=CRASHES {

@@ -132,7 +132,8 @@ impl Course {
 
     #[expect(clippy::disallowed_methods, reason = "these are real threads")]
     fn spawn(&self, endpoints: &[String], number: u64, act: fn(User)) -> JoinHandle<()> {
-        let (course, endpoints) = (self.clone(), endpoints.to_vec());
+        let course = self.clone();
+        let endpoints = endpoints.to_vec();
         std::thread::spawn(move || act(course.user(&endpoints, number)))
     }
 
@@ -174,7 +175,8 @@ fn history() -> History {
     let runtime = plumeria_tests::program::runtime().expect("a runtime");
     runtime.block_on(run(server, &course)).unwrap_or_else(|failure| panic!("{failure}"));
     let history = course.recorder.history();
-    let (grants, forced) = (course.grants.load(Ordering::Relaxed), course.forced.load(Ordering::Relaxed));
+    let grants = course.grants.load(Ordering::Relaxed);
+    let forced = course.forced.load(Ordering::Relaxed);
     println!("{} operations, {grants} grants, {forced} forced releases", history.len());
     assert!(grants >= 3 * GRANTS && forced > 0);
     history

@@ -229,7 +229,8 @@ impl Truth {
     fn client_dies(&mut self) {
         let user = self.below(self.users.len() as u64) as usize;
         let session = self.users[user].0;
-        let (new, now) = (self.next_session, self.now);
+        let new = self.next_session;
+        let now = self.now;
         self.next_session += 1;
         for at in 0..self.users.len() {
             if self.users[at].0 == session {

@@ -16,7 +16,8 @@ fn history(text: &str) -> History {
     for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let words: Vec<&str> = line.split_whitespace().collect();
         let (from, to) = words[0].split_once("..").expect("a span");
-        let (called, session) = (from.parse().expect("a time"), words[1].parse().expect("a session"));
+        let called = from.parse().expect("a time");
+        let session = words[1].parse().expect("a session");
         let number = |at: usize| words[at].parse().expect("a token");
         let action = match words[2] {
             "exclusive" => Action::Acquire { mode: Mode::Exclusive },

@@ -48,7 +48,8 @@ fn a_promise_ends_when_its_guard_is_dropped_or_its_grant_is_taken_by_force() {
 
 #[test]
 fn promises_survive_a_file_and_files_without_them_are_read() {
-    let (history, mut file) = (history([Mode::Exclusive; 2], None, 89), Vec::new());
+    let history = history([Mode::Exclusive; 2], None, 89);
+    let mut file = Vec::new();
     history.write(&mut file).expect("written");
     assert_eq!(History::read(&file[..]).expect("read"), history);
     let old = r#"{"lock":"a","session":1,"action":{"acquire":{"mode":"exclusive"}},"called":0,"returned":[1,{"granted":{"token":5}}]}
@@ -67,7 +68,8 @@ fn the_check_agrees_with_a_comparison_of_all_pairs() {
             let mode = if chance.next_u64() % 2 == 0 { Mode::Shared } else { Mode::Exclusive };
             (mode, chance.next_u64() % 8, chance.next_u64() % 20)
         };
-        let ((mode, token, until), grants) = (draw(), [(); 5].map(|()| draw()));
+        let (mode, token, until) = draw();
+        let grants = [(); 5].map(|()| draw());
         let mut history = History::default();
         history.add_promise("a", Promise { session: 1, token, mode, until, dropped: None });
         for (mode, token, at) in grants {

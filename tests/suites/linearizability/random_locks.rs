@@ -202,7 +202,8 @@ fn disturb(operations: &mut [Operation], chance: &mut Pcg64Mcg) {
 #[test]
 fn small_histories_are_judged_as_by_brute_force() {
     for view in [View::Service, View::Users] {
-        let (mut right, mut judged) = (0, 0);
+        let mut right = 0;
+        let mut judged = 0;
         for seed in 0..SMALL_HISTORIES {
             let chance = &mut Pcg64Mcg::seed_from_u64(seed);
             let mut operations = flat(&Truth::run(seed, view, 16 + below(chance, 26), 1));

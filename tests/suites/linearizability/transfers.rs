@@ -60,7 +60,8 @@ impl Table {
     fn take(&mut self, ticket: Option<u64>) -> Option<(SessionId, FencingToken)> {
         let open = Open { nonce: self.machine.applied().into(), lease_ms: 60_000, identity: ClientIdentity::default() };
         self.apply(Op::Open(open));
-        let (session, floor) = (SessionId(self.machine.applied()), RequestNumber(1));
+        let session = SessionId(self.machine.applied());
+        let floor = RequestNumber(1);
         let request = Request { number: floor, command: Command::Acquire { name: name(), mode: Mode::Exclusive } };
         let reply = self.apply(match ticket {
             Some(from) => Op::Claim { session, floor, request, digest: from.into(), quota: None },
@@ -77,7 +78,8 @@ impl Table {
 
     /// Returns the ticket.
     fn transfer(&mut self, (session, token): (SessionId, FencingToken)) -> u64 {
-        let (floor, digest) = (RequestNumber(2), token.0.into());
+        let floor = RequestNumber(2);
+        let digest = token.0.into();
         let request = Request { number: floor, command: Command::Release { name: name(), token, requeue: None } };
         self.apply(Op::Transfer { session, floor, request, digest, within_ms: 1000, quota: None });
         self.parked_with = digest;

@@ -41,7 +41,9 @@ fn run(arguments: &[&str]) -> Output {
 /// Runs `restore` for this member of the cluster.
 fn restore(cluster: &Cluster, id: u64, file: &Path, others: &[&str]) -> Output {
     let list: Vec<String> = cluster.places().keys().map(|id| format!("{id}={}", cluster.endpoint(*id))).collect();
-    let (file, id, list) = (file.display().to_string(), id.to_string(), list.join(","));
+    let file = file.display().to_string();
+    let id = id.to_string();
+    let list = list.join(",");
     let data_dir = cluster.disk(id.parse().expect("a number")).join("data").display().to_string();
     let plain = ["restore", &file, "--id", &id, "--cluster", &list, "--data-dir", &data_dir, "--allow-volatile"];
     run(&[&plain[..], &["--no-add-members"], others].concat())

@@ -29,7 +29,8 @@ async fn connect(endpoints: &[String], name: &str) -> LockClient {
 #[test]
 fn a_fenced_store_refuses_the_late_write_of_a_grant_that_was_ended() {
     on_a_cluster(|endpoints| async move {
-        let (slow, quick) = (connect(&endpoints, "slow").await, connect(&endpoints, "quick").await);
+        let slow = connect(&endpoints, "slow").await;
+        let quick = connect(&endpoints, "quick").await;
         let balance = FencedStore::new(100);
         let guard = slow.acquire("accounts/7", Mode::Exclusive).await.expect("free");
         let seen = balance.write(guard.token(), |balance| *balance).expect("the first");
@@ -46,9 +47,11 @@ fn a_fenced_store_refuses_the_late_write_of_a_grant_that_was_ended() {
 #[test]
 fn an_upgrade_is_refused_beside_another_reader_and_otherwise_has_a_new_token() {
     on_a_cluster(|endpoints| async move {
-        let (first, second) = (connect(&endpoints, "first").await, connect(&endpoints, "second").await);
+        let first = connect(&endpoints, "first").await;
+        let second = connect(&endpoints, "second").await;
         let [one, other] = [&first, &second].map(|client| client.acquire("accounts/8", Mode::Shared));
-        let (one, other) = (one.await.expect("shared"), other.await.expect("shared"));
+        let one = one.await.expect("shared");
+        let other = other.await.expect("shared");
         let (shared, Err(UpgradeError::NotAlone(one))) = (one.token(), one.upgrade().await) else {
             panic!("another reads")
         };
@@ -66,7 +69,8 @@ fn an_upgrade_is_refused_beside_another_reader_and_otherwise_has_a_new_token() {
 #[test]
 fn after_a_downgrade_another_client_reads_beside_the_one_that_wrote() {
     on_a_cluster(|endpoints| async move {
-        let (writer, reader) = (connect(&endpoints, "writer").await, connect(&endpoints, "reader").await);
+        let writer = connect(&endpoints, "writer").await;
+        let reader = connect(&endpoints, "reader").await;
         let mut guard = writer.acquire("accounts/9", Mode::Exclusive).await.expect("free");
         let waiting = reader.try_acquire("accounts/9", Mode::Shared).await.expect("an answer");
         assert!(waiting.is_none(), "it is exclusive");
@@ -125,7 +129,8 @@ fn transfers_that_lock_their_accounts_in_any_order_all_finish_and_lose_no_money(
 #[test]
 fn a_waiting_set_holds_nothing_and_leaves_every_queue_when_it_is_dropped() {
     on_a_cluster(|endpoints| async move {
-        let (first, second) = (connect(&endpoints, "first").await, connect(&endpoints, "second").await);
+        let first = connect(&endpoints, "first").await;
+        let second = connect(&endpoints, "second").await;
         let held = first.acquire("a", Mode::Exclusive).await.expect("free");
         let set = [("a", Mode::Exclusive), ("b", Mode::Exclusive)];
         let waited = second.acquire_with(&set, Wait::AtMost(Duration::from_millis(500))).await;

@@ -53,7 +53,8 @@ async fn replace_slow_primary(signal: Signal, how: &str) -> Checked<()> {
     let flush = Duration::from_millis(test_size::short_or_long(400, 1000));
     assert!(include_str!("../../../docs/operate/deploy.md").contains("lease ≥ 1 s + 30 × flush time"));
     let lease = Duration::from_secs(1) + 30 * flush;
-    let (mut holders, mut guards) = (Vec::new(), Vec::new());
+    let mut holders = Vec::new();
+    let mut guards = Vec::new();
     for number in 0..HOLDERS {
         let holder = LockClient::builder(cluster.endpoints()).lease(lease).connect().await?;
         guards.push(holder.acquire(format!("held/{number}").as_str(), Mode::Exclusive).await?);
@@ -155,7 +156,8 @@ async fn slow_link(listener: tokio::net::TcpListener, to: String) {
             // The handshake of TCP.
             sleep(ROUND_TRIP).await;
             let Ok(far) = tokio::net::TcpStream::connect(to).await else { return };
-            let (near, far) = (near.into_split(), far.into_split());
+            let near = near.into_split();
+            let far = far.into_split();
             tokio::join!(delay(near.0, far.1), delay(far.0, near.1));
         });
     }
@@ -187,7 +189,8 @@ fn a_step_of_the_time_of_day_does_not_end_a_promise() {
         hold(endpoint);
     }
     run_test(async {
-        let (hosts, cluster) = (Hosts::new()?, Cluster::start(server(), 1)?);
+        let hosts = Hosts::new()?;
+        let cluster = Cluster::start(server(), 1)?;
         cluster.agree_on_any_view().await?;
         let entrance = hosts.entrance(1)?;
         let mut holder = tokio::process::Command::new(&entrance[0]);
@@ -242,7 +245,8 @@ fn hold(endpoint: String) -> ! {
     let guard = block_on(client.acquire("a", Mode::Exclusive)).expect("granted");
     let began = SystemTime::now();
     loop {
-        let (now, left) = (Recorder::now(), guard.valid_for());
+        let now = Recorder::now();
+        let left = guard.valid_for();
         let until = if left.is_zero() { 0 } else { now + left.as_nanos() as u64 };
         let ahead_s = SystemTime::now().duration_since(began).unwrap_or_default().as_secs();
         report(&format!("{:?}", [client.session().0, guard.token().0, until, ahead_s]));

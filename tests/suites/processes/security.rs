@@ -63,7 +63,8 @@ fn write_pair(dir: &Path, stem: &str, issued: &Issued, cluster: &str) -> TlsFile
 
 impl Secured {
     fn start(more: &[(&str, &str)]) -> Secured {
-        let (authority, dir) = (authority(), tempfile::tempdir().expect("a directory"));
+        let authority = authority();
+        let dir = tempfile::tempdir().expect("a directory");
         write(&dir.path().join("ca.crt"), &authority.issued().certificate);
         let server = Path::new(env!("CARGO_BIN_EXE_lock-server-under-test"));
         let places = Cluster::loopback(3).expect("an address");
@@ -168,7 +169,8 @@ fn members_with_tls_serve_their_clients_and_refuse_others_with_the_reason() {
 fn sessions_with_tls_share_a_connection_and_keep_their_locks_when_the_primary_hangs() {
     run(async {
         let secured = Secured::start(&[]);
-        let (cluster, holder) = (&secured.cluster, secured.connect("indexer-7").await);
+        let cluster = &secured.cluster;
+        let holder = secured.connect("indexer-7").await;
         let guard = holder.acquire("a", Mode::Exclusive).await.expect("it is free");
         let shows = |id, metric| cluster.metrics(id).is_ok_and(|page| page.lines().any(|line| line == metric));
         let second = LockClient::builder([""; 0]).share_connection(&holder).connect().await.expect("a session");
@@ -209,11 +211,14 @@ fn only_its_own_certificate_speaks_for_a_member() {
 fn the_ca_is_changed_while_the_cluster_serves_and_a_damaged_file_changes_nothing() {
     run(async {
         let secured = Secured::start(&[]);
-        let (endpoints, dir) = (secured.cluster.endpoints(), secured.dir.path());
+        let endpoints = secured.cluster.endpoints();
+        let dir = secured.dir.path();
         let ours = secured.connect("indexer-7").await;
         takes(&ours, "a").await;
-        let (new, new_dir) = (authority(), tempfile::tempdir().expect("a directory"));
-        let (old_pem, new_pem) = (&secured.authority.issued().certificate, &new.issued().certificate);
+        let new = authority();
+        let new_dir = tempfile::tempdir().expect("a directory");
+        let old_pem = &secured.authority.issued().certificate;
+        let new_pem = &new.issued().certificate;
         write(&new_dir.path().join("ca.crt"), &format!("{old_pem}{new_pem}"));
         let issued = new.issue(&client("indexer-8"), SystemTime::now() + DAY).expect("issued");
         let newcomer = Tls::client(write_pair(new_dir.path(), "client", &issued, CLUSTER)).expect("right");
@@ -272,7 +277,8 @@ fn access_rules_apply_to_semaphores_and_marks_as_to_locks() {
         let path = rules.path().join("access.toml");
         write(&path, RULES);
         let secured = Secured::start(&[("LOCK_SERVER_ACCESS_RULES", &path.display().to_string())]);
-        let (indexer, operator) = (secured.connect("indexer-7").await, secured.connect("operator").await);
+        let indexer = secured.connect("indexer-7").await;
+        let operator = secured.connect("operator").await;
         let acquire = async |name| indexer.semaphore(name, 9).expect("a semaphore").acquire().await;
         let reason = "no access rule allows the client 'indexer-7' to acquire 'billing/a'";
         let denied = PermitError::Acquire(AcquireError::Denied(reason.into()));
@@ -288,7 +294,8 @@ fn access_rules_apply_to_semaphores_and_marks_as_to_locks() {
         assert_eq!(operator.marks("billing/").await, Ok(Vec::new()));
 
         assert_eq!(indexer.semaphores("index/").await.expect("allowed").len(), 1);
-        let (own, all) = (indexer.sessions().await.expect("allowed"), operator.sessions().await.expect("allowed"));
+        let own = indexer.sessions().await.expect("allowed");
+        let all = operator.sessions().await.expect("allowed");
         assert!(own.len() == 1 && all.len() > 1, "a team sees only its own sessions: {own:?} of {all:?}");
         let force = ForceRelease { name: permit.name().clone(), token: permit.token(), now: true };
         let refusals = [
@@ -313,7 +320,8 @@ fn a_request_that_no_access_rule_allows_is_refused_with_the_reason() {
         let path = rules.path().join("access.toml");
         write(&path, RULES);
         let secured = Secured::start(&[("LOCK_SERVER_ACCESS_RULES", &path.display().to_string())]);
-        let (indexer, operator) = (secured.connect("indexer-7").await, secured.connect("operator").await);
+        let indexer = secured.connect("indexer-7").await;
+        let operator = secured.connect("operator").await;
         let denied = async |client: &LockClient, name: &str| match client.acquire(name, Mode::Exclusive).await {
             Err(AcquireError::Denied(reason)) => reason,
             other => panic!("not denied: {other:?}"),

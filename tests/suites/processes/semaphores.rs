@@ -61,9 +61,11 @@ fn hour_at(time: SystemTime) -> Period {
 #[test]
 fn l33_permits_are_granted_in_order_with_the_lowest_free_slot_also_after_a_fail_over() {
     on_a_cluster(async |cluster| {
-        let (one, other) = (connect(cluster, "one").await, connect(cluster, "other").await);
+        let one = connect(cluster, "one").await;
+        let other = connect(cluster, "other").await;
         let encode = one.semaphore("encode", 3).expect("a semaphore");
-        let (first, second) = (encode.acquire().await.expect("free"), encode.acquire().await.expect("free"));
+        let first = encode.acquire().await.expect("free");
+        let second = encode.acquire().await.expect("free");
         assert!((first.slot(), second.slot()) == (0, 1) && first.token() < second.token());
         let _lock = other.acquire("encode", Mode::Exclusive).await.expect("locks have other names");
 
@@ -92,7 +94,8 @@ fn l33_permits_are_granted_in_order_with_the_lowest_free_slot_also_after_a_fail_
 #[test]
 fn l23_a_forced_permit_counts_until_its_holder_drops_it_and_a_watch_reports_each_step() {
     on_a_cluster(async |cluster| {
-        let (holder, operator) = (connect(cluster, "holder").await, connect(cluster, "operator").await);
+        let holder = connect(cluster, "holder").await;
+        let operator = connect(cluster, "operator").await;
         let mut watch = operator.watch_semaphores("enc");
         assert_matches!(watch.next().await, Ok(SemaphoreEvent::State { semaphores, .. }) if semaphores.is_empty());
         let permit = holder.semaphore("encode", 1).expect("a semaphore").acquire().await.expect("free");
@@ -119,7 +122,8 @@ fn l23_a_forced_permit_counts_until_its_holder_drops_it_and_a_watch_reports_each
 #[test]
 fn l28_a_close_waits_for_a_permit_that_has_reported_its_validity_and_ends_its_waiters() {
     on_a_cluster(async |cluster| {
-        let (client, other) = (connect(cluster, "client").await, connect(cluster, "other").await);
+        let client = connect(cluster, "client").await;
+        let other = connect(cluster, "other").await;
         let encode = client.semaphore("encode", 1).expect("a semaphore");
         let permit = encode.acquire().await.expect("free");
         assert!(!permit.valid_for().is_zero());
@@ -159,8 +163,10 @@ fn the_permits_of_a_large_semaphore_are_listed_in_pages_and_end_with_an_expired_
 #[test]
 fn l35_a_period_has_one_run_also_after_a_restart_of_all_members_without_sessions() {
     on_a_cluster(async |cluster| {
-        let (now, one) = (SystemTime::now(), connect(cluster, "one").await);
-        let (hour, before) = (hour_at(now), hour_at(now - HOUR));
+        let now = SystemTime::now();
+        let one = connect(cluster, "one").await;
+        let hour = hour_at(now);
+        let before = hour_at(now - HOUR);
         let calls = join_all(
             (0..4).map(|_| async { matches!(one.run_once("report", before, Retry::Never).await, Ok(Once::Run(_))) }),
         );
@@ -195,7 +201,8 @@ fn l35_a_period_has_one_run_also_after_a_restart_of_all_members_without_sessions
 #[test]
 fn l39_the_metrics_of_the_primary_count_a_hung_an_overdue_and_a_failed_job() {
     on_a_cluster(async |cluster| {
-        let (client, past) = (connect(cluster, "cron").await, hour_at(SystemTime::now() - 2 * HOUR));
+        let client = connect(cluster, "cron").await;
+        let past = hour_at(SystemTime::now() - 2 * HOUR);
         let next_start_ms = past.until_ms();
         let schedule = Schedule { expression: "@hourly".into(), time_zone: "UTC".into(), next_start_ms };
         let request = RunRequest::new(past, Retry::Never).with_schedule(schedule);
@@ -238,7 +245,8 @@ fn a_client_takes_permits_and_runs_a_job_again_until_it_has_succeeded() {
 #[test]
 fn the_wait_graph_shows_a_deadlock_through_a_lock_and_a_semaphore() {
     on_a_cluster(async |cluster| {
-        let (one, other) = (connect(cluster, "one").await, connect(cluster, "other").await);
+        let one = connect(cluster, "one").await;
+        let other = connect(cluster, "other").await;
         let _guard = one.acquire("index", Mode::Exclusive).await.expect("free");
         let _permit = other.semaphore("encode", 1).expect("a semaphore").acquire().await.expect("free");
         let waiter = queued(&one, 1, 1, 1).await;

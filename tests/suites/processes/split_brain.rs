@@ -13,8 +13,11 @@ const OTHER_CLUSTER: u128 = 7;
 async fn welcome_as_outdated(mut caller: TcpStream) -> std::io::Result<()> {
     let mut hello = [0; 51];
     caller.read_exact(&mut hello).await?;
-    let (magic_and_version, accepted, member) = (&hello[..10], [0], 2_u64.to_le_bytes());
-    let (length, revision) = (4_u16.to_le_bytes(), (wire::REVISION_MIN - 1).to_le_bytes());
+    let magic_and_version = &hello[..10];
+    let accepted = [0];
+    let member = 2_u64.to_le_bytes();
+    let length = 4_u16.to_le_bytes();
+    let revision = (wire::REVISION_MIN - 1).to_le_bytes();
     let welcome = [magic_and_version, &accepted, &OTHER_CLUSTER.to_le_bytes(), &member, &length, &revision].concat();
     caller.write_all(&welcome).await
 }

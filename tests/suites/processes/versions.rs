@@ -32,7 +32,8 @@ impl Versions {
         for id in 1..=4 {
             let real = format!("{}:{}", cluster.places()[&id].host, 7000 + id);
             cluster.set_through(id, vec!["env".into(), format!("LOCK_SERVER_LISTEN={real}")]);
-            let (listener, shown) = (TcpListener::bind(cluster.endpoint(id)).await?, Arc::new(AtomicU32::new(NEW)));
+            let listener = TcpListener::bind(cluster.endpoint(id)).await?;
+            let shown = Arc::new(AtomicU32::new(NEW));
             revisions.push(Arc::clone(&shown));
             tokio::spawn(async move {
                 while let Ok((caller, _)) = listener.accept().await {
@@ -83,7 +84,8 @@ impl Versions {
 async fn relay(mut caller: TcpStream, real: String, revision: u32) -> std::io::Result<()> {
     let mut member = TcpStream::connect(real).await?;
     caller.set_nodelay(true).and(member.set_nodelay(true))?;
-    let (mut hello, mut welcome) = ([0; 51], [0; 41]);
+    let mut hello = [0; 51];
+    let mut welcome = [0; 41];
     caller.read_exact(&mut hello).await?;
     member.write_all(&hello).await?;
     member.read_exact(&mut welcome).await?;

@@ -51,7 +51,8 @@ async fn idle_waiters(clients: u64, count: u64) -> Checked<()> {
     let permit = slots(&holder).acquire().await.expect("it is free");
     let locks = (0..count / 2).map(|lock| holder.acquire(lock.to_string(), Mode::Exclusive));
     let guards: Vec<_> = locks.collect::<FuturesUnordered<_>>().collect().await;
-    let (mut waiters, mut all) = (JoinSet::new(), Vec::new());
+    let mut waiters = JoinSet::new();
+    let mut all = Vec::new();
     for first in 0..clients {
         let client = LockClient::builder(cluster.endpoints()).connect().await?;
         for lock in (first..count / 2).step_by(clients as usize) {
@@ -74,10 +75,12 @@ async fn idle_waiters(clients: u64, count: u64) -> Checked<()> {
     // On a busy machine, the view can change at any time. So each member may have been the primary, or may become it.
     let old = cluster.agree_on_any_view().await?;
     let others: Vec<u64> = (1..=3).filter(|member| *member != old.primary).collect();
-    let (old_acquires, old_lists) = (requests(&cluster, &others, "acquire")?, requests(&cluster, &others, "query")?);
+    let old_acquires = requests(&cluster, &others, "acquire")?;
+    let old_lists = requests(&cluster, &others, "query")?;
     cluster.stop(old.primary, Blow::Kill).await?;
     until_requests(&cluster, &others, "query", old_lists + clients).await?;
-    let (began, before) = (Instant::now(), requests(&cluster, &others, "")?);
+    let began = Instant::now();
+    let before = requests(&cluster, &others, "")?;
     let renewals = requests(&cluster, &others, "keep_alive")?;
     until_requests(&cluster, &others, "keep_alive", renewals + (clients + 1) * short_or_long(2, 8)).await?;
     let idle = requests(&cluster, &others, "")? - before;
@@ -105,7 +108,8 @@ async fn idle_waiters(clients: u64, count: u64) -> Checked<()> {
 #[test]
 fn with_flushes_of_200_ms_a_release_overtakes_20_000_acquires_of_its_client() {
     run_test(async {
-        let (hosts, mut cluster) = (Hosts::new()?, Cluster::new(server(), Cluster::loopback(1)?)?);
+        let hosts = Hosts::new()?;
+        let mut cluster = Cluster::new(server(), Cluster::loopback(1)?)?;
         cluster.set_through(1, hosts.entrance(1)?);
         cluster.launch(1)?;
         cluster.agree_on_any_view().await?;

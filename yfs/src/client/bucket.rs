@@ -93,7 +93,8 @@ impl Bucket {
             format!("no credentials for the bucket {address}; pass --bucket-credentials or set YFS_BUCKET_CREDENTIALS")
         })?;
         let is_plain = address.endpoint.starts_with("http://");
-        let (options, uplink) = (ClientOptions::new().with_allow_http(is_plain), Arc::default());
+        let options = ClientOptions::new().with_allow_http(is_plain);
+        let uplink = Arc::default();
         let needs_certificates = !is_plain || matches!(credentials, Credentials::Cloud);
         let connector = Connector { needs_certificates, uplink: Arc::clone(&uplink) };
         let shared = Shared(connector.connect(&options).map_err(|error| describe(address, &error))?);
@@ -107,7 +108,8 @@ impl Bucket {
         let objects = credentials.add_to(builder.clone()).with_retry(retry(0)).with_disable_bulk_delete(true).build();
         let objects = objects.map_err(|error| describe(address, &error))?;
         let builder = builder.with_credentials(Arc::clone(objects.credentials())).with_http_connector(shared);
-        let (batches, uploads) = (builder.clone().with_retry(retry(2)).build(), builder.with_retry(retry(0)));
+        let batches = builder.clone().with_retry(retry(2)).build();
+        let uploads = builder.with_retry(retry(0));
         let batches = batches.map_err(|error| describe(address, &error))?;
         let root = Path::parse(format!("{}/{id:032x}", address.prefix)).map_err(|error| describe(address, &error))?;
         Ok(Bucket { address: address.clone(), objects, batches, uploads, uplink, root, warned_at: Mutex::default() })
@@ -115,7 +117,8 @@ impl Bucket {
 
     /// Marks the bucket as that of the file system, and tries each kind of request.
     pub(crate) async fn prepare(&self) -> Result<(), String> {
-        let (probe, failed) = (self.path("probe"), |error| self.describe(&error));
+        let probe = self.path("probe");
+        let failed = |error| self.describe(&error);
         self.write_note("probe", "yfs\n".into()).await?;
         self.batches.list(Some(&self.root)).next().await.transpose().map_err(failed)?;
         self.delete_one(&probe).await?;
@@ -149,7 +152,8 @@ impl Bucket {
 
     /// Creates or replaces a small object beside the extents.
     pub(crate) async fn write_note(&self, name: &str, text: String) -> Result<(), String> {
-        let (path, data) = (self.path(name), text.into());
+        let path = self.path(name);
+        let data = text.into();
         repeat(|| self.upload(&path, &data)).await.map_err(|error| self.describe(&error))
     }
 
@@ -183,7 +187,8 @@ impl Bucket {
             stored.extend_from_slice(block);
             stored.extend(checksum(extent, number, block));
         }
-        let (path, stored) = (self.path_of(extent), Bytes::from(stored));
+        let path = self.path_of(extent);
+        let stored = Bytes::from(stored);
         let attempt = || async {
             let upload = self.uplink.admit(stored.len() as u64).await;
             if !is_needed() && self.uplink.works() {
@@ -213,7 +218,8 @@ impl Bucket {
     async fn get_once(&self, extent: ExtentId, first: u32, count: u32) -> Result<Bytes, ReadError> {
         // Callers pass `u32::MAX` to read up to the end, so the range is limited to the largest extent.
         let offset = |block: u32| u64::from(block.min(EXTENT_MAX_BLOCKS)) * STORED_BYTES as u64;
-        let (path, range) = (self.path_of(extent), offset(first)..offset(first.saturating_add(count)));
+        let path = self.path_of(extent);
+        let range = offset(first)..offset(first.saturating_add(count));
         let stored = repeat(|| self.objects.get_range(&path, range.clone())).await.map_err(|error| match error {
             object_store::Error::NotFound { .. } => ReadError::Lost(extent),
             error => ReadError::Failed(self.describe(&error)),
@@ -299,7 +305,9 @@ async fn repeat_within<T, F: Future<Output = object_store::Result<T>>>(
     limit: Duration,
     request: impl Fn() -> F,
 ) -> object_store::Result<T> {
-    let (mut attempt, mut silence, first) = (0, SILENCE_FIRST, Instant::now());
+    let mut attempt = 0;
+    let mut silence = SILENCE_FIRST;
+    let first = Instant::now();
     loop {
         let began = Instant::now();
         match SILENCE_MAX.scope(silence, request()).await {
@@ -329,7 +337,8 @@ fn checksum(extent: ExtentId, number: u32, block: &[u8]) -> [u8; 4] {
 
 /// One line with the error and its first cause, such as "Connection refused".
 fn describe(address: &BucketAddress, error: &(dyn Error + 'static)) -> String {
-    let (text, cause) = (error.to_string(), std::iter::successors(Some(error), |error| (*error).source()).last());
+    let text = error.to_string();
+    let cause = std::iter::successors(Some(error), |error| (*error).source()).last();
     let cause = cause.map(ToString::to_string).filter(|cause| !text.contains(cause)).map(|cause| format!(": {cause}"));
     let line = format!("cannot use the bucket {address}: {text}{}", cause.unwrap_or_default());
     // After its code and message, the answer of a server can repeat the request with its session token.

@@ -251,9 +251,11 @@ impl Copies {
     /// which the store checks the majority.
     pub(crate) async fn put(&self, extent: ExtentId, data: &Bytes) -> Vec<CopyId> {
         let mut attempt_timeout = ANSWER_TIMEOUT;
-        let (mut copies, mut confirmed_at) = (Vec::new(), Vec::new());
+        let mut copies = Vec::new();
+        let mut confirmed_at = Vec::new();
         loop {
-            let (slots, majority) = (self.slots(), self.majority());
+            let slots = self.slots();
+            let majority = self.majority();
             // Uploading again to an address that has the extent would waste bandwidth. It could also hide an outage:
             // file operations extend their timeout while a slow upload makes progress.
             let unconfirmed = slots.iter().filter(|slot| !confirmed_at.contains(&slot.endpoint));

@@ -57,7 +57,9 @@ impl Member {
         let (connection, cluster, _) = wire::dial(tls, endpoint, &hello, timeout).await?;
         let traffic = SlowTraffic::default();
         let refuses = Arc::<AtomicBool>::default();
-        let (own, shared, is_useless) = (traffic.clone(), link.clone(), Arc::clone(&refuses));
+        let own = traffic.clone();
+        let shared = link.clone();
+        let is_useless = Arc::clone(&refuses);
         let transport = receipts::receiving(connection, move || {
             own.on_progress();
             if !is_useless.load(Ordering::Relaxed) {
@@ -80,7 +82,9 @@ impl Member {
     /// Waits for the answer to a request. Returns `None` when the link has made no progress for `limit`. Other
     /// connections can crowd this one out, so their progress counts too, for at most [`OPERATION_TIMEOUT`].
     pub(super) async fn answer<T>(&self, limit: Duration, request: impl Future<Output = T>) -> Option<T> {
-        let (mut request, mut left, began) = (std::pin::pin!(request), limit, Instant::now());
+        let mut request = std::pin::pin!(request);
+        let mut left = limit;
+        let began = Instant::now();
         loop {
             if let Ok(answer) = tokio::time::timeout(left, &mut request).await {
                 return Some(answer);

@@ -270,7 +270,8 @@ impl StoreClient {
             if members != search.members
                 && let Some(route) = Route::new(members.clone())
             {
-                (search.route, search.members) = (route, members);
+                search.route = route;
+                search.members = members;
             }
             let (endpoint, pause) = search.route.next_server();
             tokio::time::sleep(pause).await;

@@ -40,7 +40,8 @@ impl Reader {
     /// Writes the next pages to a database, until it has the member's state after one op. `on_page` gets the size of
     /// each page in bytes.
     pub(crate) async fn copy_to(&self, database: &Database, mut on_page: impl FnMut(u64)) -> Result<(), String> {
-        let (mut rows, mut bytes) = (Vec::new(), 0);
+        let mut rows = Vec::new();
+        let mut bytes = 0;
         loop {
             let page = self.next_page().await?;
             let size = page.rows.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, |value| value.len()));

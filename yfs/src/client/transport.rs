@@ -68,7 +68,8 @@ impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let limit = SILENCE_MAX.try_with(|limit| *limit).unwrap_or(OPERATION_TIMEOUT);
         let progress = Arc::new(Notify::new());
-        let (is_upload, mut progressed) = (request.method() == reqwest::Method::PUT, Instant::now());
+        let is_upload = request.method() == reqwest::Method::PUT;
+        let mut progressed = Instant::now();
         let mut exchange = Box::pin(self.exchange(request, &progress));
         loop {
             tokio::select! {
@@ -92,7 +93,8 @@ impl Transport {
     async fn exchange(&self, request: HttpRequest, progress: &Arc<Notify>) -> Result<HttpResponse, HttpError> {
         let failed = |error: reqwest::Error| HttpError::new(HttpErrorKind::Request, error.without_url());
         let (head, body) = request.into_parts();
-        let (body, sent) = (body.collect().await?.to_bytes(), Arc::clone(progress));
+        let body = body.collect().await?.to_bytes();
+        let sent = Arc::clone(progress);
         let mut request = self.client.request(head.method, head.uri.to_string()).headers(head.headers);
         request = if body.len() <= STEP_BYTES {
             request.body(body)
@@ -107,7 +109,8 @@ impl Transport {
                 },
             ))))
         };
-        let (mut response, mut pieces) = (request.send().await.map_err(failed)?, Vec::new());
+        let mut response = request.send().await.map_err(failed)?;
+        let mut pieces = Vec::new();
         progress.notify_one();
         while let Some(piece) = response.chunk().await.map_err(failed)? {
             progress.notify_one();

@@ -17,7 +17,8 @@ pub(crate) fn start_of(block: u32) -> u64 {
 /// A block that starts at `start`, with zeros from `from` up to `to`. `None` if nothing is left.
 pub(crate) fn cleared(bytes: &Bytes, start: u64, from: u64, to: u64) -> Option<Bytes> {
     let place = |offset: u64| usize::try_from(offset.saturating_sub(start)).unwrap_or(usize::MAX).min(bytes.len());
-    let (from, to) = (place(from), place(to));
+    let from = place(from);
+    let to = place(to);
     match (from, to) {
         (0, to) if to == bytes.len() => None,
         (from, to) if to == bytes.len() => Some(bytes.slice(..from)),

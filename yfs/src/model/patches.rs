@@ -71,7 +71,8 @@ mod tests {
         #[test]
         fn patches_give_the_same_block_as_the_writes(writes in prop::collection::vec((0..16_usize, 1..6_usize), 1..20)) {
             const STEP: usize = BLOCK_BYTES / 16;
-            let (mut patches, mut expected) = (Patches::default(), vec![255; BLOCK_BYTES]);
+            let mut patches = Patches::default();
+            let mut expected = vec![255; BLOCK_BYTES];
             for (fill, (start, length)) in (0..).zip(writes) {
                 let range = start * STEP..(start + length).min(16) * STEP;
                 expected[range.clone()].fill(fill);

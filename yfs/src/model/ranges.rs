@@ -191,7 +191,8 @@ impl Ranges {
             let is_same = lock.owner == new.owner && lock.is_write == new.is_write;
             let touches = lock.end.checked_add(1) == Some(new.start) || new.end.checked_add(1) == Some(lock.start);
             if is_same && touches {
-                (new.start, new.end) = (new.start.min(lock.start), new.end.max(lock.end));
+                new.start = new.start.min(lock.start);
+                new.end = new.end.max(lock.end);
             }
             !(is_same && touches)
         });
@@ -227,7 +228,9 @@ mod tests {
     #[test]
     fn a_request_yields_only_to_a_waiter_whose_lock_is_free() {
         let lock = |number, is_write| RangeLock { owner: owner(number), pid: 1, is_write, start: 0, end: 9 };
-        let (holder, writer, reader) = (lock(1, false), lock(2, true), lock(3, false));
+        let holder = lock(1, false);
+        let writer = lock(2, true);
+        let reader = lock(3, false);
         let mut ranges = Ranges(vec![holder, writer.to_wait()]);
         assert_eq!(ranges.obstacle(&reader, None), None);
         assert_eq!(ranges.obstacle(&writer, Some(writer.to_wait())), Some(holder));
@@ -260,7 +263,8 @@ mod tests {
             let mut ranges = Ranges::default();
             let mut table = [[0_u8; BYTES as usize]; 3];
             for (number, one, other, kind) in steps {
-                let (start, end) = (one.min(other), one.max(other));
+                let start = one.min(other);
+                let end = one.max(other);
                 let bytes = start as usize..=end as usize;
                 let new = RangeLock { owner: owner(number), pid: 1, is_write: kind == 2, start, end };
                 let blocks = |(other, row): (usize, &[u8; BYTES as usize])| {

@@ -89,7 +89,8 @@ impl Session {
     pub(crate) async fn lend(&self, ino: Ino, reference: Reference) -> Result<Attributes, Errno> {
         self.pages.dropped(ino).await;
         let held = self.hold(ino, Mode::Shared).await?;
-        let (inode, filled_bytes) = (held.inode(), self.filled_bytes(&held).await?);
+        let inode = held.inode();
+        let filled_bytes = self.filled_bytes(&held).await?;
         held.check()?;
         self.open_files.look_up(&held, reference)?;
         Ok(Attributes { ino, inode, filled_bytes, valid_for: self.kernel.lend(ino) })

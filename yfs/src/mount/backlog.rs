@@ -46,14 +46,16 @@ impl Backlog {
     pub(super) fn on_confirmed(&mut self, now: Instant, bytes: usize, idle_for: Duration) {
         let Some(sample) = &mut self.sample else { return };
         sample.confirmed_bytes += bytes;
-        let (bytes, time) = (sample.confirmed_bytes, now - sample.began);
+        let bytes = sample.confirmed_bytes;
+        let time = now - sample.began;
         if bytes < sample.log_bytes && time < DRAIN_TIME {
             return;
         }
         let carried =
             if idle_for < time { (bytes as f64 * DRAIN_TIME.div_duration_f64(time)) as usize } else { usize::MAX };
         let limit = if carried < bytes { carried } else { self.limit_bytes.max(carried.min(GROWTH * bytes)) };
-        (self.limit_bytes, self.sample) = (limit.clamp(MIN_BYTES, PENDING_MAX_BYTES), None);
+        self.limit_bytes = limit.clamp(MIN_BYTES, PENDING_MAX_BYTES);
+        self.sample = None;
     }
 }
 
@@ -63,7 +65,8 @@ mod tests {
 
     #[test]
     fn the_limit_follows_the_link_and_ignores_a_slow_store() {
-        let (mut backlog, now) = (Backlog::new(), Instant::now());
+        let mut backlog = Backlog::new();
+        let now = Instant::now();
         let mut settle = |bytes_per_second: f64, idle_for| {
             for _ in 0..5 {
                 let bytes = backlog.limit_bytes;

@@ -110,7 +110,9 @@ impl Cache {
     /// The state of an inode that this mount has just created.
     pub(crate) fn created(token: Token, inode: Inode) -> Self {
         let entries = Entries { is_complete: true, ..Entries::default() };
-        let (attributes, ranges, blocks) = (BTreeMap::new(), Ranges::default(), Blocks::default());
+        let attributes = BTreeMap::new();
+        let ranges = Ranges::default();
+        let blocks = Blocks::default();
         Cache { token, inode, attributes, ranges, entries, blocks, filled: Filled::All }
     }
 
@@ -269,7 +271,8 @@ impl Blocks {
         let end = first.saturating_add(count);
         for (block, patches) in self.patches.extract_if(first..end, |_, _| true) {
             let known = self.known.entry(block).or_default();
-            (known.bytes, known.writes) = (patches.over(&known.bytes), patches.count());
+            known.bytes = patches.over(&known.bytes);
+            known.writes = patches.count();
         }
         self.add_zeros(first, end);
     }
@@ -321,7 +324,8 @@ impl Blocks {
     /// The cached data directly before an offset that the store has in its database, and that a new extent can take
     /// along: the beginning of the offset's block, and at most `count` full blocks before it.
     pub(super) fn before(&self, offset: u64, count: u32) -> Vec<u8> {
-        let (block, length) = (block_of(offset), offset as usize % BLOCK_BYTES);
+        let block = block_of(offset);
+        let length = offset as usize % BLOCK_BYTES;
         let Some(head) = self.get(block).or((length == 0).then(Bytes::new)) else { return Vec::new() };
         let is_movable = |known: &&Known| !known.is_in_extent && known.bytes.len() == BLOCK_BYTES;
         let earlier = (block.saturating_sub(count)..block).rev().map_while(|at| self.known.get(&at).filter(is_movable));
@@ -390,7 +394,8 @@ impl Blocks {
             && stop >= first
         {
             self.zeros.remove(&start);
-            (first, end) = (first.min(start), end.max(stop));
+            first = first.min(start);
+            end = end.max(stop);
         }
         self.zeros.insert(first, end);
     }
@@ -404,7 +409,8 @@ mod tests {
     fn a_block_with_many_patches_is_replaced_once() {
         for is_cached in [false, true] {
             let mut blocks = Blocks { unknown_below: u64::MAX, ..Blocks::default() };
-            let (mut expected, mut replaced) = (vec![7; BLOCK_BYTES], Vec::new());
+            let mut expected = vec![7; BLOCK_BYTES];
+            let mut replaced = Vec::new();
             for number in 0..3 * PATCHES_MAX {
                 if is_cached || blocks.must_load(0, true) {
                     blocks.add(0, 1, vec![(0, vec![7; BLOCK_BYTES].into(), true)]);

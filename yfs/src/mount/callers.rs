@@ -64,7 +64,8 @@ pub(super) fn is_thread_of(thread: u32, process: u32) -> bool {
 
 /// The name of a thread's program, and whether the thread exits or has a fatal signal pending.
 fn look_at(thread: u32) -> Option<(String, bool)> {
-    let (stat, status) = (Stat::read(thread)?, Status::read(thread).ok()?);
+    let stat = Stat::read(thread)?;
+    let status = Status::read(thread).ok()?;
     let handled = status.mask("SigBlk")? | status.mask("SigIgn")? | status.mask("SigCgt")?;
     let harmless = HARMLESS.iter().fold(handled, |all, it| all | 1 << (it - 1));
     let pending = status.mask("SigPnd")? | status.mask("ShdPnd")?;

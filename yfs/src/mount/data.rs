@@ -67,7 +67,8 @@ impl Session {
             held.check()?;
             return Ok(Vec::new());
         }
-        let (first, last) = (block_of(offset), block_of(end - 1));
+        let first = block_of(offset);
+        let last = block_of(end - 1);
         let data = loop {
             self.load_blocks(held, first, last, read_ahead).await?;
             // Another operation may have dropped the blocks from the cache again.
@@ -315,8 +316,10 @@ fn copy_blocks(held: &Held, offset: u64, end: u64) -> Option<Vec<u8>> {
     let mut data = Vec::with_capacity((end - offset) as usize);
     let cache = held.cache();
     for block in block_of(offset)..=block_of(end - 1) {
-        let (bytes, start) = (cache.blocks.get(block)?, start_of(block));
-        let (from, to) = (offset.max(start) - start, (end - start).min(BLOCK_BYTES as u64));
+        let bytes = cache.blocks.get(block)?;
+        let start = start_of(block);
+        let from = offset.max(start) - start;
+        let to = (end - start).min(BLOCK_BYTES as u64);
         data.extend(bytes.get(from as usize..bytes.len().min(to as usize)).unwrap_or_default());
         // If a block is short, its rest is zeros.
         data.resize((start + to - offset) as usize, 0);

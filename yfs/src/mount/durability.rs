@@ -36,7 +36,8 @@ impl Mount {
         (dir, name, new): (Ino, Name, New),
         flags: i32,
     ) -> Result<(Ino, Inode, HandleId), Errno> {
-        let (name, new) = (&name, &new);
+        let name = &name;
+        let new = &new;
         let create = |session: Arc<Session>| async move {
             let needs_claim = can_write(flags) && session.is_coordination_file(dir, name).await?;
             let held = session.create_or_find(dir, name, new.clone(), flags, needs_claim).await?;
@@ -62,7 +63,8 @@ impl Mount {
         F: Future<Output = Result<T, Errno>>,
     {
         let counted = |session| {
-            let (losses, changed) = (self.losses.count(), operation(session));
+            let losses = self.losses.count();
+            let changed = operation(session);
             async move { Ok((losses, changed.await?)) }
         };
         let (losses, result) = self.run_for(thread, counted).await?;

@@ -51,7 +51,8 @@ impl<'a> Edit<'a> {
     /// Adds an entry to a directory, at the place of a removed entry or else at the end. A subdirectory
     /// also adds a link to the directory.
     pub(crate) fn add_entry(&mut self, dir: &Held, name: &Name, child: &Held, free_place: Option<u64>) {
-        let (ino, kind) = (child.ino(), child.cache().inode.kind().as_raw_mode());
+        let ino = child.ino();
+        let kind = child.cache().inode.kind().as_raw_mode();
         let is_directory = child.cache().inode.is_directory();
         let mut place = 0;
         self.update_directory(dir, |inode| {

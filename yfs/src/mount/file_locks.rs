@@ -164,7 +164,8 @@ struct Waiter<'a> {
 impl Waiter<'_> {
     /// Adds the wait to the list of the held file, unless it is there or the list is full.
     fn enter(&mut self, held: &Held, wanted: RangeLock) -> Result<(), Errno> {
-        let (wait, mut ranges) = (*self.wait.get_or_insert(wanted.to_wait()), held.cache().ranges.clone());
+        let wait = *self.wait.get_or_insert(wanted.to_wait());
+        let mut ranges = held.cache().ranges.clone();
         if ranges.0.contains(&wait) || ranges.wait_count() >= WAITS_MAX {
             return Ok(());
         }
@@ -176,7 +177,8 @@ impl Waiter<'_> {
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         let (Some(wait), Ok(runtime)) = (self.wait, tokio::runtime::Handle::try_current()) else { return };
-        let (session, ino) = (Arc::clone(self.session), self.ino);
+        let session = Arc::clone(self.session);
+        let ino = self.ino;
         drop(runtime.spawn(async move {
             // Another thread of the same owner enters its wait again. All waits end with the session.
             while !session.log.is_ended() && session.remove_wait(ino, wait).await.is_err_and(|it| it != Errno::STALE) {
@@ -196,7 +198,8 @@ impl Session {
         is_write: bool,
         waits: bool,
     ) -> Result<(), Errno> {
-        let (mut pause, mut last_ahead) = (RETRY_MIN, 0);
+        let mut pause = RETRY_MIN;
+        let mut last_ahead = 0;
         let mut waiter = Waiter { session: self, ino, wait: None };
         // A read lock can replace a write lock of the same owner, which counts as an unlock.
         if !is_write {
@@ -417,7 +420,8 @@ impl Session {
         if owners.has_claim(held.ino(), handle) {
             return Ok(());
         }
-        let (claim, mut ranges) = (RangeLock::claim(self.mount, handle.0), held.cache().ranges.clone());
+        let claim = RangeLock::claim(self.mount, handle.0);
+        let mut ranges = held.cache().ranges.clone();
         ranges.lock(claim);
         self.set_ranges(held, ranges)?;
         let local = LocalOwner {

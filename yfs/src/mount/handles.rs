@@ -120,7 +120,8 @@ impl Handles {
         let mut table = self.0.lock();
         table.last += 1;
         let has_loss = table.unreported.contains(&ino) || ino == Ino::ROOT && table.is_new_to_root;
-        let (id, loss) = (HandleId(table.last), has_loss.then_some(Loss::BeforeOpen));
+        let id = HandleId(table.last);
+        let loss = has_loss.then_some(Loss::BeforeOpen);
         table
             .open
             .insert(id, Opened { ino, can_write, loss, is_refused: false, has_ended_lock: false, listing_end: None });

@@ -69,7 +69,8 @@ pub(super) struct Grant {
 
 impl Node {
     pub(super) fn new(ino: Ino, lock: Lock) -> Self {
-        let (cache, loading) = (Mutex::default(), tokio::sync::Mutex::default());
+        let cache = Mutex::default();
+        let loading = tokio::sync::Mutex::default();
         Node {
             ino,
             lock,

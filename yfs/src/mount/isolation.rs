@@ -35,11 +35,13 @@ const EVIDENCE_FOR: Duration = Duration::from_secs(6);
 /// Resolves when this mount has blocked other mounts for too long.
 pub(super) async fn blocks_others(session: &Session, settings: &MountSettings) {
     let stuck_for = || session.store.silent_for().max(session.log.stalled_for()).min(session.store.link.idle_for());
-    let (mut client, mut blocks_since) = (None, None);
+    let mut client = None;
+    let mut blocks_since = None;
     loop {
         sleep(INTERVAL).await;
         if stuck_for() < STUCK_AFTER {
-            (client, blocks_since) = (None, None);
+            client = None;
+            blocks_since = None;
             continue;
         }
         let tried = match connected(&mut client, settings).await {
@@ -60,7 +62,8 @@ pub(super) async fn blocks_others(session: &Session, settings: &MountSettings) {
 /// Shows other mounts that this one waits for them although it reaches the store. Also finds out when
 /// a silent store is back, and whether another mount makes progress on a slow link.
 pub(super) async fn show_waits(session: &Session, settings: &MountSettings, other_links: &SlowTraffic) -> ! {
-    let (mut client, mut guard) = (None, None::<LockGuard>);
+    let mut client = None;
+    let mut guard = None::<LockGuard>;
     loop {
         sleep(INTERVAL).await;
         let is_blocked = is_blocked_only_by_mounts(session).await;

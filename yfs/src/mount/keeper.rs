@@ -157,7 +157,8 @@ impl Mount {
         if members > copies.members().len() as u64 {
             return Err(OpenError::FewMembers(members));
         }
-        let (kernel, handles) = (Arc::<KernelCache>::default(), Arc::<Handles>::default());
+        let kernel = Arc::<KernelCache>::default();
+        let handles = Arc::<Handles>::default();
         let losses = Losses::new(Arc::clone(&handles), settings.on_loss, settings.place.directory.clone());
         let mount = Arc::new(Mount {
             settings,
@@ -341,7 +342,8 @@ impl Mount {
 
     /// Updates the free and the used space regularly, and keeps the lock of [`Opened::sign`] in use.
     async fn refresh(&self, session: &Session, sign: LockGuard) -> ! {
-        let (name, mut sign) = (sign.name().clone(), Some(sign));
+        let name = sign.name().clone();
+        let mut sign = Some(sign);
         loop {
             sleep(REFRESH_INTERVAL).await;
             sign = sign.filter(LockGuard::is_valid);

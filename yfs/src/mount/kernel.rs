@@ -318,7 +318,8 @@ impl Filesystem for FileSystem {
         owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let (file, handle) = (ino(number), HandleId(handle.0));
+        let file = ino(number);
+        let handle = HandleId(handle.0);
         let owner = owner.map(|owner| owner.0);
         let writer = writer_of(request, how);
         let is_write_back = writer == Writer::Mapping;
@@ -336,7 +337,8 @@ impl Filesystem for FileSystem {
         self.answer(thread, reply, async move |mount| {
             // This moves the registration into the task. `data` is borrowed, because `write` runs again in the next
             // session if the present one ends.
-            let (data, _page_request) = (&data, page_request);
+            let data = &data;
+            let _page_request = page_request;
             let write = |session: Arc<Session>| async move {
                 // These checks refuse data that relies on a file lock or on pages that were lost with a session.
                 if is_write_back {
@@ -448,7 +450,8 @@ impl Filesystem for FileSystem {
             _ => Exists::Any,
         };
         let value = Bytes::copy_from_slice(value);
-        let (attribute, caller) = ((ino(number), text(name), value), caller(request));
+        let attribute = (ino(number), text(name), value);
+        let caller = caller(request);
         self.change(request, Changes::All, reply, attribute, move |session, (ino, name, value)| async move {
             session.handles.check_process(ino, caller)?;
             session.set_attribute(ino, &name, Some(value), exists).await

@@ -186,7 +186,8 @@ mod tests {
     #[test]
     fn attributes_in_an_answer_under_way_are_reclaimed_when_the_kernel_has_processed_it() {
         let cache = KernelCache::default();
-        let (is_processed, asked) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+        let is_processed = Arc::new(AtomicBool::new(false));
+        let asked = Arc::new(AtomicU64::new(0));
         let kernel = (Arc::clone(&is_processed), Arc::clone(&asked));
         let notify = move |_| {
             kernel.1.fetch_add(1, Ordering::Relaxed);

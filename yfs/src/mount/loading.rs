@@ -64,7 +64,8 @@ impl Session {
         last: u32,
         read_ahead: ReadAhead,
     ) -> Result<(), Errno> {
-        let (grant, mut reads_ahead) = (held.grant(), read_ahead == ReadAhead::On);
+        let grant = held.grant();
+        let mut reads_ahead = read_ahead == ReadAhead::On;
         // Another operation can drop the cached blocks during a load, so this repeats until none is missing.
         while let Some(LoadPlan { start, end, ahead }) = plan_load(held, first, last, reads_ahead) {
             let has_extra_blocks = end > last + 1;
@@ -102,7 +103,8 @@ impl Session {
     ///
     /// The store answers for each block with its bytes, or with its position in an extent and any patches on top of it.
     pub(super) async fn load_part(&self, grant: &Grant, first: u32, end: u32, urgency: Urgency) -> Result<(), Errno> {
-        let (count, forgotten) = (end - first, grant.cache.lock().blocks.forgotten);
+        let count = end - first;
+        let forgotten = grant.cache.lock().blocks.forgotten;
         let ino = grant.ino;
         let ask = if self.copies.has_patches() {
             Ask::PatchedBlocks { ino, first, count }

@@ -141,7 +141,8 @@ impl Log {
     /// Adds a record and returns its number.
     pub(crate) fn append(&self, record: Record, extents: NewExtents) -> RecordNumber {
         let is_note = |change: &Change| matches!(change, Change::Open(_) | Change::Close(_) | Change::Ranges(..));
-        let (is_change, has_extents) = (!record.changes.iter().all(is_note), !extents.data.is_empty());
+        let is_change = !record.changes.iter().all(is_note);
+        let has_extents = !extents.data.is_empty();
         let mut state = self.state.lock();
         let was_empty = state.pending.is_empty();
         let number = state.pending.append(record, extents);

@@ -144,7 +144,9 @@ mod tests {
 
     #[test]
     fn a_repeated_lookup_is_compared_with_the_name_before_it() {
-        let (lookups, old, new) = (Lookups::default(), Name::from("old"), Name::from("new"));
+        let lookups = Lookups::default();
+        let old = Name::from("old");
+        let new = Name::from("new");
         let is_suspect = |thread, name, found| lookups.record(thread, (DIR, name), found).is_some();
         assert!(!is_suspect(1, &old, FILE) && !is_suspect(1, &old, FILE));
         assert!(!is_suspect(2, &new, FILE));
@@ -156,7 +158,8 @@ mod tests {
 
     #[test]
     fn threads_that_have_ended_are_removed() {
-        let (lookups, name) = (Lookups::default(), Name::from("name"));
+        let lookups = Lookups::default();
+        let name = Name::from("name");
         // Linux gives no thread an id above 2^22.
         for thread in [std::process::id()].into_iter().chain((1 << 23..).take(5 * THREADS_MIN)) {
             lookups.record(thread, (DIR, &name), FILE);

@@ -127,7 +127,8 @@ impl Losses {
         state.list.extend(paths.iter().flat_map(|path| [path, "\n"]));
         let is_reachable = state.count_at_stop.is_none();
         drop(state);
-        let (files, directory) = (counted(paths.len(), "file"), &self.directory);
+        let files = counted(paths.len(), "file");
+        let directory = &self.directory;
         let advice = if is_reachable { format!("; run 'yfs losses {directory}' for a list") } else { String::new() };
         tracing::error!("changes to {files} were lost ({reason}){advice}");
         if is_reachable && self.on_loss == OnLoss::Refuse {
@@ -138,7 +139,8 @@ impl Losses {
 
     /// The names that the records add or remove, and the paths of the files that the other records change.
     fn paths_of<'a>(&self, records: impl Iterator<Item = &'a Record>) -> BTreeSet<String> {
-        let (mut known, mut paths) = (self.paths.lock().clone(), BTreeSet::new());
+        let mut known = self.paths.lock().clone();
+        let mut paths = BTreeSet::new();
         for record in records {
             let mut has_names = false;
             for change in &record.changes {

@@ -202,7 +202,8 @@ impl Session {
         self.log.room().await?;
         self.check_space()?;
         let held = self.hold_all(&[ino, dir]).await?;
-        let (child, dir) = (find(&held, ino), find(&held, dir));
+        let child = find(&held, ino);
+        let dir = find(&held, dir);
         let inode = child.inode();
         if inode.is_directory() {
             return Err(Errno::PERM);
@@ -240,7 +241,8 @@ impl Session {
                 Err(Errno::STALE) if gone.replace(ino) != Some(ino) => continue,
                 held => held?,
             };
-            let (dir, child) = (find(&held, dir), find(&held, ino));
+            let dir = find(&held, dir);
+            let child = find(&held, ino);
             if self.entry(dir, name).await?.map(|entry| entry.ino) != Some(ino) {
                 continue;
             }
@@ -286,7 +288,8 @@ fn first_state(new: New, dir: &Held, parent: &Inode) -> Inode {
 
     // If the set-group-id bit is set, new files get the group of the directory. New directories also
     // get the bit.
-    let (mut mode, mut gid) = (new.mode, new.gid);
+    let mut mode = new.mode;
+    let mut gid = new.gid;
     if parent.mode & libc::S_ISGID != 0 {
         gid = parent.gid;
         if is_directory {

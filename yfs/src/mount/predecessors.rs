@@ -120,7 +120,9 @@ impl Mount {
         let mut inherited = Vec::new();
         for lock in locks {
             let Some(holder) = predecessor.find_holder(lock) else { continue };
-            let (handle, pid, path) = (self.handles.open(NO_FILE, false), holder.pid, holder.path());
+            let handle = self.handles.open(NO_FILE, false);
+            let pid = holder.pid;
+            let path = holder.path();
             if lock.kind == Kind::File {
                 self.losses.add_inherited_flock(handle, &path, pid);
             } else {

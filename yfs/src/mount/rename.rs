@@ -56,7 +56,8 @@ impl Session {
                 held => held?,
             };
 
-            let (old, new) = (find(&held, old_dir), find(&held, new_dir));
+            let old = find(&held, old_dir);
+            let new = find(&held, new_dir);
             let current_source = self.entry(old, old_name).await?.map(|entry| entry.ino);
             let current_target = self.entry(new, new_name).await?.map(|entry| entry.ino);
             if current_source == Some(source.ino) && current_target == target_ino {

@@ -114,9 +114,11 @@ reply! {
 fn add_space(reply: ReplyStatfs, Space { used, free_disk, free_data, details }: Space) {
     /// An inode with its entry takes about half a KiB.
     const INODE_BYTES: u64 = 512;
-    let (block, totals) = (BLOCK_BYTES as u64, details.totals);
+    let block = BLOCK_BYTES as u64;
+    let totals = details.totals;
     let unused = totals.extent_bytes.saturating_sub(totals.used_bytes);
-    let (all, free) = ((used.disk + unused).saturating_add(free_data) / block, free_data / block);
+    let all = (used.disk + unused).saturating_add(free_data) / block;
+    let free = free_data / block;
     let (inodes, free_inodes) = match details.id {
         Some(_) => (totals.inodes + free_disk / INODE_BYTES, free_disk / INODE_BYTES),
         None => (SPACE_BYTES / INODE_BYTES, SPACE_BYTES.saturating_sub(used.memory) / INODE_BYTES),

@@ -59,7 +59,8 @@ impl FileSystem {
     where
         F: Future<Output = Result<T, Errno>> + Send + 'static,
     {
-        let (task, mount) = (task(Arc::clone(&self.mount)), Arc::clone(&self.mount));
+        let task = task(Arc::clone(&self.mount));
+        let mount = Arc::clone(&self.mount);
         self.start(async move {
             reply.send(tokio::select! {
                 biased;
@@ -74,7 +75,8 @@ impl FileSystem {
     where
         F: Future<Output = Result<(), Errno>> + Send + 'static,
     {
-        let (mut task, mount) = (task(Arc::clone(&self.mount)).boxed(), Arc::clone(&self.mount));
+        let mut task = task(Arc::clone(&self.mount)).boxed();
+        let mount = Arc::clone(&self.mount);
         self.start(async move {
             tokio::select! {
                 biased;
@@ -192,7 +194,9 @@ impl FileSystem {
         waits: bool,
         reply: ReplyEmpty,
     ) {
-        let (file, id, thread) = (ino(number), request.request_id(), request.pid());
+        let file = ino(number);
+        let id = request.request_id();
+        let thread = request.pid();
         let is_write = match kind {
             LockType::Unlock => {
                 return self.unlock(thread, reply, async move |mount| {
@@ -255,7 +259,8 @@ pub(super) fn ino(number: INodeNo) -> Ino {
 }
 
 pub(super) fn caller(request: &Request) -> Caller {
-    let (uid, gid) = (request.uid().unwrap_or_default(), request.gid().unwrap_or_default());
+    let uid = request.uid().unwrap_or_default();
+    let gid = request.gid().unwrap_or_default();
     Caller { uid, gid, pid: request.pid() }
 }
 

@@ -82,7 +82,8 @@ pub(crate) struct Session {
 
 impl Session {
     pub(crate) fn new(owner: &Mount, locks: LockClient, mount: MountId, prefix: String, lock_cluster: u128) -> Self {
-        let (has_bucket, untidy) = (owner.copies.bucket().is_some(), Arc::<Untidy>::default());
+        let has_bucket = owner.copies.bucket().is_some();
+        let untidy = Arc::<Untidy>::default();
         Session {
             store: Arc::clone(&owner.store),
             copies: Arc::clone(&owner.copies),
@@ -273,7 +274,8 @@ impl Session {
             return Ok(Arc::clone(node));
         }
         if nodes.len() >= NODES_MAX {
-            let (written, writable) = (self.log.written(), self.handles.writable_files());
+            let written = self.log.written();
+            let writable = self.handles.writable_files();
             // The next session needs the last change of each file that may have changed pages (K5).
             nodes
                 .retain(|ino, node| Arc::strong_count(node) > 1 || !node.is_written(written) || writable.contains(ino));

@@ -108,7 +108,8 @@ impl Mount {
 
         // Steps 2 and 3. A refused file is included, because its listed locks must still exclude others.
         let has_lost_changes = self.losses.count() > losses;
-        let (mut conflicts, mut last) = (Vec::new(), 0);
+        let mut conflicts = Vec::new();
+        let mut last = 0;
         for (ino, (last_change, was_cached)) in files {
             let is_intact = self.take_back_file(session, ino, last_change, was_cached, has_lost_changes).await?;
             if !is_intact || refused.contains(&ino) {

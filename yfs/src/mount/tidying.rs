@@ -80,7 +80,8 @@ impl Untidy {
 
     /// Adds a window with the size of a change in bytes. Without a change, the file stays quiet.
     fn add(&self, ino: Ino, window: u32, written_bytes: Option<usize>) {
-        let (mut files, now) = (self.0.lock(), Instant::now());
+        let mut files = self.0.lock();
+        let now = Instant::now();
         let noted = files.entry(ino).or_insert(Noted { windows: BTreeMap::new(), tidied: 0, last_change: now });
         let window = noted.windows.entry(window).or_insert(Window { first_change: now, written_bytes: 0 });
         if let Some(bytes) = written_bytes {
@@ -92,7 +93,8 @@ impl Untidy {
     /// Removes and returns at most `count` windows that are due. With `is_urgent`, all are due. It begins with the
     /// first file after `after` and wraps around, so that each file gets its turn.
     fn take(&self, after: Ino, is_urgent: bool, count: usize) -> Vec<(Ino, u32)> {
-        let (mut files, now) = (self.0.lock(), Instant::now());
+        let mut files = self.0.lock();
+        let now = Instant::now();
         let all = files.range((Bound::Excluded(after), Bound::Unbounded)).chain(files.range(..=after));
         let due = all.flat_map(|(&ino, noted)| noted.due_windows(now, is_urgent).map(move |window| (ino, window)));
         let due: Vec<(Ino, u32)> = due.take(count).collect();

@@ -93,7 +93,9 @@ pub(super) fn lock_to_read(dir: &Path) -> Result<File, &'static str> {
 
 async fn back_up(flags: &BackupFlags) -> Result<Outcome, String> {
     directories::exists("the backup", &flags.directory)?;
-    let ((endpoints, tls), store, dir) = (flags.access.store()?, flags.access.client()?, &flags.directory);
+    let (endpoints, tls) = flags.access.store()?;
+    let store = flags.access.client()?;
+    let dir = &flags.directory;
     let copies = Copies::new(&endpoints, tls);
     let id =
         copies.wait_for_details(&store).await?.id.ok_or("the store uses an older format; run 'yfs upgrade' first")?;
@@ -191,7 +193,8 @@ async fn save(
     }
 
     let problems = [contents.name_files(&lost).map_err(in_dir)?, contents.problems.clone()].concat();
-    let (files, all) = (counted(saved.totals.inodes, "file"), counted(contents.extents.len(), "extent"));
+    let files = counted(saved.totals.inodes, "file");
+    let all = counted(contents.extents.len(), "extent");
     let mut summary = format!("saved {files} to {}; copied {copied} of {all}", dir.display());
     if !problems.is_empty() {
         summary += "; some data is damaged (see above)";
@@ -259,7 +262,8 @@ async fn copy_extents(
     let copy = |extent| copy_extent(contents, dir, copies, extent);
     let mut progress = Progress::new("extents saved", Some(contents.extents.len() as u64));
     let mut results = futures::stream::iter(contents.extents.keys().copied()).map(copy).buffer_unordered(AT_ONCE);
-    let (mut copied, mut lost) = (0, Vec::new());
+    let mut copied = 0;
+    let mut lost = Vec::new();
     while let Some((is_new, missing)) = results.try_next().await? {
         copied += usize::from(is_new);
         lost.extend(missing);
@@ -277,7 +281,8 @@ async fn copy_extent(
     extent: ExtentId,
 ) -> Result<(bool, Option<ExtentId>), String> {
     // An earlier backup may have left the extent in the directory. `blocks` begins with its intact blocks.
-    let (own, dir) = (Arc::clone(contents), Arc::clone(dir));
+    let own = Arc::clone(contents);
+    let dir = Arc::clone(dir);
     let mut blocks = spawn_blocking(move || own.blocks(extent)).await.map_err(|bug| bug.to_string())?;
     let wanted = contents.lacking(extent, &blocks);
     if wanted.is_empty() {
@@ -343,7 +348,8 @@ async fn read(copies: &Copies, extent: ExtentId) -> Result<Option<Bytes>, String
 /// Makes `kept` a backup with the present files of `dir`, with hard links if possible.
 fn keep(dir: &Path, kept: &Path, extents: &[ExtentId]) -> io::Result<()> {
     let link = |name: &Path| {
-        let (from, to) = (dir.join(name), kept.join(name));
+        let from = dir.join(name);
+        let to = kept.join(name);
         fs::hard_link(&from, &to).or_else(|_| fs::copy(&from, &to).and_then(|_| File::open(&to)?.sync_all()))
     };
     let extents_dir = Path::new(extents::DIRECTORY);

@@ -35,7 +35,8 @@ pub(super) async fn start(
     // At boot, programs may start before the mount, which would then hide their local files. The protection needs
     // `--at-boot`, and can outlast this process: see `protect`.
     let _cover = if flags.at_boot { protect(directory, flags)? } else { None };
-    let (began, mut reported) = (Instant::now(), HashSet::new());
+    let began = Instant::now();
+    let mut reported = HashSet::new();
     // Each reason is reported once, so that a long wait does not fill the log.
     let mut report = |reason: String| {
         if reported.len() < REASONS_MAX && !reported.contains(&reason) {

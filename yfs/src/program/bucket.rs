@@ -19,8 +19,8 @@ const TEXT_MAX_BYTES: usize = 900;
 
 pub(super) async fn run(flags: BucketFlags) -> ExitCode {
     let run = async {
-        let (address, (endpoints, tls)) =
-            (address(&flags.bucket, &flags.endpoint, &flags.region)?, flags.access.store()?);
+        let address = address(&flags.bucket, &flags.endpoint, &flags.region)?;
+        let (endpoints, tls) = flags.access.store()?;
         set(&address, flags.credentials.read()?, endpoints, tls).await.map(|()| address)
     };
     match run.await {

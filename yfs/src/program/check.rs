@@ -81,7 +81,9 @@ async fn check_data(
     skipped: &mut BTreeSet<String>,
 ) -> Result<Vec<String>, String> {
     let mut progress = Progress::new("extents checked", Some(extents.len() as u64));
-    let (mut problems, mut silent, mut bad_copies) = (Vec::new(), BTreeSet::new(), 0);
+    let mut problems = Vec::new();
+    let mut silent = BTreeSet::new();
+    let mut bad_copies = 0;
     for batch in extents.chunks(VERIFIED_MAX) {
         let ids: Vec<ExtentId> = batch.iter().map(|(extent, _)| *extent).collect();
         // Each member answers with one flag for each extent: whether its copy is good.
@@ -143,7 +145,8 @@ async fn check_objects(
     if bucket.read_note(SHARED).await?.is_some() {
         PROGRAM.warn(&shared_line(bucket));
     }
-    let (mut problems, mut progress) = (Vec::new(), Progress::new("objects checked", Some(extents.len() as u64)));
+    let mut problems = Vec::new();
+    let mut progress = Progress::new("objects checked", Some(extents.len() as u64));
     let reads = extents.iter().map(async |(extent, ino)| (ino, bucket.get(*extent, 0, u32::MAX).await.err()));
     let mut reads = futures::stream::iter(reads).buffered(VERIFIED_MAX);
     while let Some((ino, error)) = reads.next().await.filter(|_| problems.len() < PROBLEMS_MAX) {

@@ -43,7 +43,8 @@ impl Contents {
     /// be read, or if an intact head cannot be decoded, for example because a newer version has written it.
     pub(super) fn read(path: &Path) -> io::Result<Self> {
         let mut contents = Contents { path: path.to_owned(), ..Contents::default() };
-        let (mut checker, mut progress) = (Checker::default(), Progress::new("rows checked", None));
+        let mut checker = Checker::default();
+        let mut progress = Progress::new("rows checked", None);
         contents.damage = database::scan(path, |row| {
             // The scan passes `None` in place of rows that it cannot read.
             let Some((key, value)) = row else {

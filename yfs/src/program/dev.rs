@@ -216,7 +216,8 @@ fn addresses(dir: &Path, count: u16) -> Result<Vec<String>, String> {
         let text = text.map_err(|problem| format!("cannot read {}: {problem}", file.display()))?;
         let addresses: Vec<String> = text.lines().map(str::to_owned).collect();
         if addresses.len() != usize::from(count) {
-            let (dir, before) = (dir.display(), addresses.len() / 2);
+            let dir = dir.display();
+            let before = addresses.len() / 2;
             return Err(format!("{dir} was created with --replicas {before}; use that value, or a new --dir"));
         }
         return Ok(addresses);

@@ -27,7 +27,8 @@ pub(super) async fn run(flags: AccessFlags) -> ExitCode {
 
 async fn init(flags: &AccessFlags) -> Result<&'static str, String> {
     let (endpoints, tls) = flags.store()?;
-    let (began, mut has_asked) = (Instant::now(), false);
+    let began = Instant::now();
+    let mut has_asked = false;
     loop {
         let (members, problems) = dial_all(&endpoints, tls.as_ref()).await;
         if members.iter().any(|(_, member)| member.cluster != 0) {
@@ -60,7 +61,8 @@ async fn init(flags: &AccessFlags) -> Result<&'static str, String> {
 /// Returns the members that answer, and a clause about each of the others.
 async fn dial_all<'a>(endpoints: &'a [Endpoint], tls: Option<&Tls>) -> (Vec<(&'a Endpoint, Arc<Member>)>, Vec<String>) {
     let dialled = join_all(endpoints.iter().map(|endpoint| Member::dial(endpoint, tls, DIAL_TIMEOUT))).await;
-    let (mut members, mut problems) = (Vec::new(), Vec::new());
+    let mut members = Vec::new();
+    let mut problems = Vec::new();
     for (endpoint, result) in endpoints.iter().zip(dialled) {
         match result {
             Ok(member) => members.push((endpoint, member)),

@@ -30,7 +30,8 @@ pub(super) fn run(flags: &LossesFlags) -> ExitCode {
 /// failure if losses remain unacknowledged.
 fn list(flags: &LossesFlags) -> Result<ExitCode, Errno> {
     // The mount serves the list in pages, as numbered extended attributes of its root directory. An empty page ends it.
-    let (mut paths, mut page) = (Vec::new(), vec![0; PAGE_BYTES]);
+    let mut paths = Vec::new();
+    let mut page = vec![0; PAGE_BYTES];
     for number in 0_usize.. {
         match rustix::fs::getxattr(&flags.directory, format!("{ATTRIBUTE}{number}"), &mut page[..])? {
             0 => break,

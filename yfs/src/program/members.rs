@@ -48,7 +48,8 @@ pub(super) async fn run(command: MembersCommand) -> ExitCode {
 /// Changes the members, and returns a line for the operator. Unless `accepts_loss` is set, it first checks that no
 /// extent loses its last copy.
 async fn make(access: &AccessFlags, change: &MemberChange, accepts_loss: bool) -> Result<String, String> {
-    let ((endpoints, tls), store) = (access.store()?, access.client()?);
+    let (endpoints, tls) = access.store()?;
+    let store = access.client()?;
     let copies = Copies::new(&endpoints, tls);
     let mut is_repeated = false;
     match *change {
@@ -167,7 +168,8 @@ async fn remove_verified(member: &Member, unproven: &mut BTreeMap<ExtentId, Ino>
 /// Waits until the other members have all extents that exist now. A later extent is on a majority of the
 /// members, so at least one of them has it.
 async fn wait_for_others(copies: &Copies, store: &StoreClient, removed: u64) -> Result<(), String> {
-    let (primary, mut said_at) = (copies.wait_for_details(store).await?, Instant::now());
+    let primary = copies.wait_for_details(store).await?;
+    let mut said_at = Instant::now();
     for (id, _) in primary.members.iter().filter(|(id, _)| *id != removed) {
         loop {
             let reports = copies.refresh().await?;

@@ -67,7 +67,8 @@ async fn serve(flags: MountFlags) -> Result<(), String> {
     };
     let lease = Duration::from_secs(flags.lease);
     let credentials = flags.credentials.read()?;
-    let (outage_grace, on_loss) = (flags.outage_grace, flags.errors);
+    let outage_grace = flags.outage_grace;
+    let on_loss = flags.errors;
     let settings =
         MountSettings { locks, store, locks_tls, store_tls, credentials, lease, outage_grace, on_loss, place };
     let mut signals = StopSignals::new()?;
@@ -122,7 +123,8 @@ async fn serve_kernel(
     let config = fuse_config(&source, flags);
     let problem = |error: std::io::Error| format!("cannot mount {}: {error}", directory.display());
     let file_system = FileSystem::new(Arc::clone(&mount), Handle::current(), synchronous_changes(flags));
-    let (path, successor) = (directory.to_owned(), Arc::clone(&mount));
+    let path = directory.to_owned();
+    let successor = Arc::clone(&mount);
     let new = tokio::task::spawn_blocking(move || {
         successor.inherit_locks(&path);
         fuser::Session::new(file_system, &path, &config).inspect(|_| successor.start_lock_list(&path))

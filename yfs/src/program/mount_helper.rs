@@ -128,7 +128,8 @@ fn mount(arguments: &[String]) -> Result<(), String> {
 }
 
 fn read_tail(log: &Path) -> io::Result<String> {
-    let (mut file, mut tail) = (std::fs::File::open(log)?, Vec::new());
+    let mut file = std::fs::File::open(log)?;
+    let mut tail = Vec::new();
     file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(TAIL_BYTES)))?;
     file.take(TAIL_BYTES).read_to_end(&mut tail)?;
     Ok(String::from_utf8_lossy(&tail).into_owned())
@@ -220,7 +221,8 @@ fn translate_options(options: &[&str], ignores_unknown: bool) -> Result<(Vec<Str
             _ => {
                 let is_accepted = needs_no_action(option) || ignores_unknown;
                 if !is_accepted {
-                    let (plain, own) = (MOUNT_OPTIONS.join(", "), OWN_OPTIONS.join("=, "));
+                    let plain = MOUNT_OPTIONS.join(", ");
+                    let own = OWN_OPTIONS.join("=, ");
                     return Err(format!(
                         "unknown option '{option}'; the supported options are {plain}, at-boot, log=, {own}="
                     ));

@@ -35,7 +35,8 @@ impl Progress {
         let total = self.total.map(|total| format!(" of {total}")).unwrap_or_default();
         let line = format!("{}{total} {}", self.done, self.what);
         daemon::output::stderr(if self.is_terminal { format!("\r{line}") } else { line + "\n" });
-        (self.shown_at, self.has_line) = (Instant::now(), self.is_terminal);
+        self.shown_at = Instant::now();
+        self.has_line = self.is_terminal;
     }
 }
 

@@ -81,7 +81,8 @@ fn restore(backup: &Path, settings: &NodeSettings) -> Result<Outcome, Box<dyn Er
 /// Creates the data directory `member` in `work`, with the database and the extents of the backup. The outcome names
 /// the files that are lost or damaged. Returns an error if no file can be read.
 fn make(backup: &Path, work: &Path, settings: &NodeSettings) -> Result<Outcome, Box<dyn Error>> {
-    let (from, to) = (backup.join(FILE), work.join(FILE));
+    let from = backup.join(FILE);
+    let to = work.join(FILE);
     let contents = Contents::read(&from)?;
     let (mut database, mut head, mut image, mut problems) = copy_or_salvage(&contents, &from, &to)?;
     if let Some(damage) = &contents.damage {
@@ -107,7 +108,8 @@ fn make(backup: &Path, work: &Path, settings: &NodeSettings) -> Result<Outcome, 
     database.rename(FILE)?;
 
     // The replica starts from a snapshot that only names the state of the database.
-    let (member, data_dir) = (work.join("member"), &settings.data_dir);
+    let member = work.join("member");
+    let data_dir = &settings.data_dir;
     let settings = NodeSettings { data_dir: member.clone(), ..settings.clone() };
     rsm::make_restored_store(&settings, saved.op, &saved.marker().to_snapshot(), false, &[])?;
     let dir = ExtentDir::open(&member.join(extents::DIRECTORY))?;
@@ -175,7 +177,8 @@ fn copy(from: &Path, to: &Path, saved: &Saved) -> io::Result<(Database, Image)> 
 
 /// Writes the readable rows of a damaged database to a new one. Also returns one line for each loss.
 fn salvage(from: &Path, to: &Path) -> io::Result<(Database, Head, Image, Vec<String>)> {
-    let (database, mut salvage) = (Database::create(to)?, Salvage::default());
+    let database = Database::create(to)?;
+    let mut salvage = Salvage::default();
     let mut progress = Progress::new("rows salvaged", None);
     database::scan(from, |row| {
         salvage.add(row);

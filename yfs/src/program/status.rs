@@ -22,7 +22,8 @@ pub(super) async fn run(flags: StatusFlags) -> ExitCode {
     // The store may have members that were not named.
     let copies = Copies::new(&endpoints, tls);
     let answers = copies.reports().await;
-    let (mut members, mut silent) = (Vec::new(), Vec::new());
+    let mut members = Vec::new();
+    let mut silent = Vec::new();
     for (endpoint, answer) in answers {
         match answer {
             Ok(status) => members.push((endpoint.to_string(), status)),
@@ -161,7 +162,8 @@ fn space_with_database(details: &Details) -> String {
 }
 
 fn space_without_database(status: &StoreStatus) -> String {
-    let (memory, disk) = (status.used.memory >> 20, status.used.disk >> 20);
+    let memory = status.used.memory >> 20;
+    let disk = status.used.disk >> 20;
     format!(
         "metadata and small files: {memory} of {} MiB in memory; large files: {disk} MiB on disk\n",
         SPACE_BYTES >> 20

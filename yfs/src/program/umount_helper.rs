@@ -131,7 +131,8 @@ fn unmount(arguments: &[OsString]) -> Result<ExitCode, String> {
 
 /// Returns the directory, and the flags to pass on to umount(8).
 fn parse_arguments(arguments: &[OsString]) -> Result<(&Path, Vec<&str>), String> {
-    let (mut dir, mut flags) = (None, Vec::new());
+    let mut dir = None;
+    let mut flags = Vec::new();
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
         match argument.to_str() {
@@ -157,7 +158,8 @@ fn has_flag(flags: &[&str], long: &str, short: char) -> bool {
 ///
 /// The wait has its own timeout, so that a mount that waits for an outage does not delay a shutdown.
 fn sync(start: impl AsFd + Send + 'static, root: &Path) -> Result<(), Errno> {
-    let (root, (sender, result)) = (root.to_owned(), mpsc::channel());
+    let root = root.to_owned();
+    let (sender, result) = mpsc::channel();
     drop(std::thread::spawn(move || {
         let opened = rustix::fs::openat(start, root, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty());
         sender.send(opened.and_then(rustix::fs::fsync))

@@ -43,7 +43,8 @@ impl CatchUp {
     pub(super) fn new(files: Arc<Files>, settings: &NodeSettings) -> Self {
         let others = settings.members.iter().filter(|(member, ..)| *member != settings.member);
         let configured = others.map(|(_, endpoint, _)| endpoint.clone()).collect();
-        let (own, tls) = (settings.member, settings.tls.clone());
+        let own = settings.member;
+        let tls = settings.tls.clone();
         CatchUp { files, own, configured, tls, handle: OnceLock::new(), copied_bytes: Mutex::default() }
     }
 
@@ -106,7 +107,8 @@ impl CatchUp {
         let problem = |error| format!("cannot write {}: {error}", path.display());
         let database = Database::create(&path).map_err(problem)?;
         let mut last_long_round = Duration::MAX;
-        let (mut last_op, mut advanced_at) = (0, Instant::now());
+        let mut last_op = 0;
+        let mut advanced_at = Instant::now();
         loop {
             let began = Instant::now();
             reader.copy_to(&database, |bytes| *self.copied_bytes.lock() += bytes).await?;

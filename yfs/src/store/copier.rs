@@ -191,7 +191,8 @@ impl Copier {
 
             // If this member lags behind, its files may refer to extents that the others have already removed.
             let Some(data) = self.all.get(*extent, 0, u32::MAX).await else { continue };
-            let (dir, extent) = (Arc::clone(&self.dir), *extent);
+            let dir = Arc::clone(&self.dir);
+            let extent = *extent;
             match tokio::task::spawn_blocking(move || dir.put(extent, &data)).await {
                 Ok(Ok(())) => self.on_copied(),
                 Ok(Err(error)) => {

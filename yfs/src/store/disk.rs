@@ -273,7 +273,8 @@ pub(super) struct MemberDisk {
 
 impl MemberDisk {
     pub(super) fn start(files: Arc<Files>, has_others: bool) -> io::Result<Self> {
-        let ((jobs, waiting), (finished, done)) = (channel(), channel());
+        let (jobs, waiting) = channel();
+        let (finished, done) = channel();
         let writer = Arc::clone(&files);
         std::thread::Builder::new().name("checkpoints".into()).spawn(move || {
             let write = std::panic::AssertUnwindSafe(|| writer.write_all(&waiting, &finished));

@@ -174,7 +174,8 @@ impl ExtentDir {
 
 /// Reads and verifies blocks of an extent in a directory, at most up to its end.
 pub(crate) fn read(dir: &Path, extent: ExtentId, first: u32, count: u32) -> io::Result<Bytes> {
-    let (file, first) = (File::open(dir.join(name(extent)))?, first as usize);
+    let file = File::open(dir.join(name(extent)))?;
+    let first = first as usize;
     let size = usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?;
     let blocks = size / (BLOCK_BYTES + CHECKSUM_BYTES);
     if blocks > EXTENT_MAX_BLOCKS as usize {
@@ -189,7 +190,8 @@ pub(crate) fn read(dir: &Path, extent: ExtentId, first: u32, count: u32) -> io::
         }
     }
     let count = (count as usize).min(blocks.saturating_sub(first));
-    let (mut data, mut checksums) = (vec![0; count * BLOCK_BYTES], vec![0; count * CHECKSUM_BYTES]);
+    let mut data = vec![0; count * BLOCK_BYTES];
+    let mut checksums = vec![0; count * CHECKSUM_BYTES];
     file.read_exact_at(&mut data, (first * BLOCK_BYTES) as u64)?;
     file.read_exact_at(&mut checksums, (blocks * BLOCK_BYTES + first * CHECKSUM_BYTES) as u64)?;
     let is_whole = |(block, checksum): (&[u8], &[u8])| crc32c::crc32c(block).to_le_bytes() == checksum;
@@ -297,9 +299,11 @@ mod tests {
 
     #[test]
     fn the_label_only_follows_the_format_of_older_versions_and_may_be_absent() {
-        let (dir, data) = (tempfile::tempdir().expect("a directory"), [1; BLOCK_BYTES]);
+        let dir = tempfile::tempdir().expect("a directory");
+        let data = [1; BLOCK_BYTES];
         ExtentDir::open(dir.path()).and_then(|extents| extents.put(EXTENT, &data)).expect("stored");
-        let (path, older) = (dir.path().join(name(EXTENT)), [&data[..], &crc32c::crc32c(&data).to_le_bytes()].concat());
+        let path = dir.path().join(name(EXTENT));
+        let older = [&data[..], &crc32c::crc32c(&data).to_le_bytes()].concat();
         assert!(fs::read(&path).expect("read") == [older.clone(), label(EXTENT)].concat());
         fs::write(&path, older).expect("written");
         assert!(read(dir.path(), EXTENT, 0, 1).expect("read") == data[..]);

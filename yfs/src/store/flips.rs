@@ -60,7 +60,8 @@ impl Sample {
     }
 
     fn of(path: &Path, rows: BTreeMap<Bytes, Bytes>) -> Self {
-        let (mut leaves, mut inner) = (Vec::new(), Vec::new());
+        let mut leaves = Vec::new();
+        let mut inner = Vec::new();
         let mut note = |found: Found<'_>| {
             if let Found::Page(offset, page) = found {
                 let used = page.iter().rposition(|byte| ![0, 0xff].contains(byte)).unwrap_or(0) + 1;
@@ -121,7 +122,8 @@ fn use_database(path: &Path, mut rows: BTreeMap<Bytes, Bytes>, seed: u64) -> Opt
 #[test]
 fn y10_a_database_with_a_flipped_bit_gives_the_right_rows_or_an_error() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (samples, path) = ([true, false].map(|is_closed| Sample::new(dir.path(), is_closed)), dir.path().join("used"));
+    let samples = [true, false].map(|is_closed| Sample::new(dir.path(), is_closed));
+    let path = dir.path().join("used");
     let mut errors = 0;
     for (index, sample) in (0..).zip(&samples) {
         assert!(sample.inner.len() > 1, "the tree has three levels");
@@ -139,7 +141,8 @@ fn y10_a_database_with_a_flipped_bit_gives_the_right_rows_or_an_error() {
 #[test]
 fn damage_behind_the_cache_is_found_in_the_range_that_has_it() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (sample, path) = (Sample::new(dir.path(), true), dir.path().join(FILE));
+    let sample = Sample::new(dir.path(), true);
+    let path = dir.path().join(FILE);
     let checkpoint = Database::open(&path).and_then(|database| database.read()).expect("opened");
     assert_eq!(checkpoint.range(&keys::HEAD, &keys::END, Order::Ascending).count(), sample.rows.len());
     checkpoint.verify(&keys::HEAD, &keys::END);
@@ -154,7 +157,8 @@ fn damage_behind_the_cache_is_found_in_the_range_that_has_it() {
 #[test]
 fn the_database_of_a_backup_loses_no_row_to_a_flipped_bit() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (sample, path) = (Sample::new(dir.path(), true), dir.path().join("used"));
+    let sample = Sample::new(dir.path(), true);
+    let path = dir.path().join("used");
     for seed in seeds() {
         sample.write_flipped(&path, sample.bit(seed));
         let mut rows = Vec::new();
@@ -181,7 +185,8 @@ fn an_extent_with_a_flipped_bit_loses_at_most_one_block() {
     let stored = fs::read(&path).expect("read");
     for seed in seeds() {
         let first = if seed % 4 == 0 { data.len() } else { 0 };
-        let (mut bytes, bit) = (stored.clone(), Pcg64::seed_from_u64(seed).random_range(8 * first..8 * stored.len()));
+        let mut bytes = stored.clone();
+        let bit = Pcg64::seed_from_u64(seed).random_range(8 * first..8 * stored.len());
         bytes[bit / 8] ^= 1 << (bit % 8);
         fs::write(&path, bytes).expect("written");
         let blocks = (0..).zip(data.chunks(BLOCK_BYTES));
@@ -196,13 +201,16 @@ fn an_extent_with_a_flipped_bit_loses_at_most_one_block() {
 fn tree() -> Image {
     let mut image = Image::default();
     for number in (1..=4).chain(10..130_u64) {
-        let (ino, mut inode) = (Ino(number), Inode::empty_directory(0o755, Time::default()));
+        let ino = Ino(number);
+        let mut inode = Inode::empty_directory(0o755, Time::default());
         let dir = Ino(if number < 10 { (number - 1).max(1) } else { 1 + number % 4 });
         if number < 10 {
             inode.links += u32::from(number < 4);
             inode.extra = Extra::Directory { parent: dir, entries: 30 + u64::from(number < 4), next_place: 200 };
         } else {
-            (inode.mode, inode.links, inode.extra) = (FileType::RegularFile.as_raw_mode(), 1, Extra::None);
+            inode.mode = FileType::RegularFile.as_raw_mode();
+            inode.links = 1;
+            inode.extra = Extra::None;
             inode.size = 3 * BLOCK_BYTES as u64;
             let extent = ExtentId { mount: MountId(1), number };
             image.set_run(ino, 2, Run { extent, first: 0, count: 1 });
@@ -218,15 +226,18 @@ fn tree() -> Image {
 #[test]
 fn a_lost_page_of_a_backup_costs_only_its_files_and_each_is_named() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (path, original) = (dir.path().join(FILE), tree());
+    let path = dir.path().join(FILE);
+    let original = tree();
     // `freeze` returns the rows that are not written yet, which here are all rows.
     Database::create(&path).and_then(|file| file.write(&original.clone().rows.freeze())).expect("written");
     // Only the bytes and pages of the sample are used, so it needs no expected rows.
-    let (sample, mut all_lines) = (Sample::of(&path, BTreeMap::new()), String::new());
+    let sample = Sample::of(&path, BTreeMap::new());
+    let mut all_lines = String::new();
     // Each round zeroes one leaf and salvages the other rows. The first leaf is skipped, because it has the database's
     // list of tables instead of rows.
     for (offset, _) in &sample.leaves[1..] {
-        let (mut bytes, mut salvage) = (sample.bytes.clone(), Salvage::default());
+        let mut bytes = sample.bytes.clone();
+        let mut salvage = Salvage::default();
         bytes[*offset..][..PAGE_BYTES].fill(0);
         fs::write(&path, bytes).expect("written");
         let add = |row| {
@@ -236,7 +247,8 @@ fn a_lost_page_of_a_backup_costs_only_its_files_and_each_is_named() {
         // The scan must report the damage.
         assert!(database::scan(&path, add).expect("read").is_some());
         // `image` is the salvaged file system, which must be consistent. `lines` has one message for each loss.
-        let ((head, image, lines), mut checker) = (salvage.finish(), Checker::default());
+        let (head, image, lines) = salvage.finish();
+        let mut checker = Checker::default();
         // `tree` writes no head, the row with the global state. So the salvage must infer this flag from the patched
         // blocks, which have a small write on top of an extent.
         assert!(head.has_patches);

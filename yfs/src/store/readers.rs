@@ -46,7 +46,8 @@ impl Readers {
     /// Adds a reader of these rows. With a follower, later rounds return the changes. Returns `None` if
     /// there are too many readers.
     pub(super) fn begin(&self, rows: Rows, follower: Option<Arc<Follower>>) -> Option<ReaderId> {
-        let (id, reader) = (rand::random(), Reader { rows, left: Left::From(keys::HEAD), follower });
+        let id = rand::random();
+        let reader = Reader { rows, left: Left::From(keys::HEAD), follower };
         let mut all = self.0.lock();
         (all.len() < READERS_MAX).then(|| all.insert(id, (Arc::new(Mutex::new(reader)), Instant::now()))).map(|_| id)
     }
@@ -83,7 +84,8 @@ impl Reader {
         if let (Left::Nothing, Some(follower)) = (&self.left, &self.follower) {
             let mut follower = follower.lock();
             let (checkpoint, changed) = follower.as_mut()?;
-            (self.rows, self.left) = (Rows::on(checkpoint.clone()), Left::Keys(std::mem::take(changed)));
+            self.rows = Rows::on(checkpoint.clone());
+            self.left = Left::Keys(std::mem::take(changed));
         }
         let page = match &mut self.left {
             Left::From(from) => {
@@ -100,14 +102,16 @@ impl Reader {
             Left::Nothing => Page { rows: Vec::new(), is_last: true },
         };
         if page.is_last {
-            (self.rows, self.left) = (Rows::default(), Left::Nothing);
+            self.rows = Rows::default();
+            self.left = Left::Nothing;
         }
         Some(page)
     }
 }
 
 fn fill(rows: impl Iterator<Item = (Bytes, Option<Bytes>)>) -> Page {
-    let (mut page, mut bytes) = (Page::default(), 0);
+    let mut page = Page::default();
+    let mut bytes = 0;
     for (key, value) in rows {
         bytes += ROW_BYTES + key.len() + value.as_ref().map_or(0, Bytes::len);
         page.rows.push((key, value));

@@ -60,13 +60,15 @@ pub(crate) async fn start(
     let files = Files::new(&data_dir);
     let disk = MemberDisk::start(Arc::clone(&files), members.len() > 1).map_err(ServeError::Thread)?;
     // The replica may need a copy of the database to start.
-    let (catch_up, mut copying) = (Arc::new(CatchUp::new(Arc::clone(&files), &settings.node)), JoinSet::new());
+    let catch_up = Arc::new(CatchUp::new(Arc::clone(&files), &settings.node));
+    let mut copying = JoinSet::new();
     copying.spawn(Arc::clone(&catch_up).run());
     let mounts = |member: &mut Member| {
         // The replica has already checked the data directory.
         let dir = data_dir.join(extents::DIRECTORY);
         let problem = |error: io::Error| StartError::Content { dir: dir.clone(), problem: error.to_string() };
-        let (extents, handle) = (Arc::new(ExtentDir::open(&dir).map_err(problem)?), member.handle().clone());
+        let extents = Arc::new(ExtentDir::open(&dir).map_err(problem)?);
+        let handle = member.handle().clone();
         let endpoints: Vec<_> = members.into_iter().map(|(_, endpoint, _)| endpoint).collect();
         let older =
             Arc::new(OlderMounts { copies: Copies::new(&endpoints, tls.clone()), credentials: credentials.clone() });

@@ -72,7 +72,8 @@ impl Listed {
 pub(super) async fn run(handle: Handle, deletions: Deletions, credentials: Option<Credentials>) {
     let mut sweeper = Sweeper { bucket: None, deletions, writer: Writer::new(), noted: None, listed: None };
     loop {
-        let (began, was_leading) = (Instant::now(), is_leading(&handle));
+        let began = Instant::now();
+        let was_leading = is_leading(&handle);
         while began.elapsed() < INTERVAL && is_leading(&handle) == was_leading {
             sleep(LOOK).await;
         }

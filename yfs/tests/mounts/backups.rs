@@ -29,10 +29,12 @@ fn verify(backup: &Path) -> (i32, String) {
 
 /// Restores a backup and mounts the result. Also returns the exit status and output of the command.
 fn restore(backup: &Path) -> (Cluster, (i32, String)) {
-    let (dir, host) = (tempfile::tempdir().expect("a directory"), format!("127.42.{}.2", rand::random::<u8>()));
+    let dir = tempfile::tempdir().expect("a directory");
+    let host = format!("127.42.{}.2", rand::random::<u8>());
     let addresses = [(); 2].map(|()| free_address(&host));
     fs::write(dir.path().join("addresses"), addresses.join("\n")).expect("written");
-    let (members, data) = (format!("--cluster=1={}", addresses[1]), dir.path().join("store-1"));
+    let members = format!("--cluster=1={}", addresses[1]);
+    let data = dir.path().join("store-1");
     let flags = ["--id=1", "--log-mib=8", "--allow-volatile=true", &members, "--data-dir", &data.to_string_lossy()];
     let result = run(&[&["restore"], &flags[..]].concat(), backup);
     assert!(result.1.contains("restored "), "{result:?}");
@@ -55,7 +57,8 @@ fn extent_of(dir: &Path, number: u64) -> PathBuf {
 
 /// Checks all blocks but one of a file of [`write`]. It reads them in order, so that the mount reads ahead.
 fn assert_has_other_blocks(dir: &Path, number: u64, damaged: usize) {
-    let (mut file, mut found) = (fs::File::open(dir.join(number.to_string())).expect("opened"), vec![0; BLOCK]);
+    let mut file = fs::File::open(dir.join(number.to_string())).expect("opened");
+    let mut found = vec![0; BLOCK];
     for (index, block) in random_bytes(number, FILE_BYTES).chunks(BLOCK).enumerate() {
         if index == damaged {
             file.seek_relative(BLOCK as i64).expect("skipped");
@@ -173,10 +176,12 @@ fn a_backup_takes_each_block_from_any_copy_and_names_a_file_only_for_a_block_tha
 fn a_missing_and_a_damaged_object_of_a_bucket_cost_only_their_blocks() {
     let Some(server) = bucket::own_server() else { return };
     let flags = ["--bucket", "s3://test", "--endpoint", &server.endpoint()];
-    let (cluster, objects) = (Cluster::without_bucket(&[&ONE[..], &flags].concat()), Objects::of(&server));
+    let cluster = Cluster::without_bucket(&[&ONE[..], &flags].concat());
+    let objects = Objects::of(&server);
     write(&cluster.mount(1), 0..3);
     let object_of = |number| {
-        let (data, mut found) = (random_bytes(number, FILE_BYTES), None);
+        let data = random_bytes(number, FILE_BYTES);
+        let mut found = None;
         wait_until("the file is in the bucket", || {
             let extents = objects.names().into_iter().filter(|name| name.ends_with(|last: char| last.is_ascii_digit()));
             let mut all = extents.map(|name| (objects.get(&name), name));
@@ -246,7 +251,8 @@ fn a_store_of_format_3_opens_with_its_patches_and_serves_as_a_backup() {
     if !can_mount() {
         return;
     }
-    let (copy, mut data) = (unpack("store-format-3"), repeated("patched", 3 * BLOCK));
+    let copy = unpack("store-format-3");
+    let mut data = repeated("patched", 3 * BLOCK);
     let member = copy.path().join("store-1");
     fs::write(member.join("file-system"), "").expect("written");
     let (restored, (status, _)) = restore(&member);
@@ -282,7 +288,8 @@ fn patches_in_an_upgraded_store_survive_a_restart_and_a_restore() {
         return;
     }
     let mut cluster = Cluster::start_in(unpack("store-6184f6a8"), &ONE);
-    let (path, mut data) = (cluster.mount(1).join("patched"), random_bytes(1, 64 << 10));
+    let path = cluster.mount(1).join("patched");
+    let mut data = random_bytes(1, 64 << 10);
     let open = || fs::File::options().write(true).open(&path).expect("opened");
     fs::write(&path, &data).expect("written");
     // No mount tidies a file of this size.

@@ -87,7 +87,8 @@ pub(crate) fn store(path: &Path, data: &[u8]) -> std::io::Result<()> {
 #[ignore = "slow, so tests/scripts/long runs it"]
 fn new_data_goes_to_the_bucket_and_only_unused_objects_are_deleted() {
     let Some(server) = own_server() else { return };
-    let (cluster, objects) = (Cluster::without_bucket(&["--replicas", "1", "--mounts", "1"]), Objects::of(&server));
+    let cluster = Cluster::without_bucket(&["--replicas", "1", "--mounts", "1"]);
+    let objects = Objects::of(&server);
     let [old, new] = [1, 2].map(|seed| random_bytes(seed, 2 * MIB));
     store(&cluster.mount(1).join("old"), &old).expect("stored");
     let set = |bucket: &str, more: &[&str]| {
@@ -110,10 +111,13 @@ fn new_data_goes_to_the_bucket_and_only_unused_objects_are_deleted() {
         .arg(cluster.mount(1));
     expect(String::from_utf8_lossy(&keyless.output().expect("it ends").stderr).into(), "pass --bucket-credentials");
 
-    let (one, other) = (Mount::start(&cluster, "one", &["--lease", "2"]), Mount::start(&cluster, "other", &[]));
+    let one = Mount::start(&cluster, "one", &["--lease", "2"]);
+    let other = Mount::start(&cluster, "other", &[]);
     wait_until("the primary has left its note", || objects.names().iter().any(|name| name.ends_with("/writer")));
     let in_extents = || cluster.status()["space"]["extent_used_bytes"].as_u64().expect("a number");
-    let (on_member, marks, before) = (cluster.extents(1), objects.names(), in_extents());
+    let on_member = cluster.extents(1);
+    let marks = objects.names();
+    let before = in_extents();
     store(&one.dir.join("new"), &new).expect("stored");
     // A block that the kernel has split between two writes reaches the bucket later.
     wait_until("the whole file is in the bucket", || in_extents() == before + 2 * MIB);

@@ -27,8 +27,10 @@ impl Disturbed {
     /// `None` if the test cannot run.
     pub(crate) fn start(mounts: &str) -> Option<Self> {
         let server = bucket::can_run().then(bucket::running_server)?;
-        let (proxy, prefix) = (Proxy::before(&server.endpoint()), format!("{:016x}", rand::random::<u64>()));
-        let (bucket, endpoint) = (format!("s3://test/{prefix}"), proxy.endpoint());
+        let proxy = Proxy::before(&server.endpoint());
+        let prefix = format!("{:016x}", rand::random::<u64>());
+        let bucket = format!("s3://test/{prefix}");
+        let endpoint = proxy.endpoint();
         let arguments = ["--replicas", "1", "--mounts", mounts, "--bucket", &bucket, "--endpoint", &endpoint];
         Some(Disturbed { cluster: Cluster::without_bucket(&arguments), proxy, server, prefix })
     }
@@ -82,7 +84,8 @@ fn an_upload_without_an_answer_loses_no_file_while_another_mount_waits() {
             silent -= u32::from(hangs);
             hangs.then_some(Fault::Hang)
         });
-        let (data, [one, other]) = (random_bytes(1, 8 * MIB + 5), [1, 2].map(|mount| test.path(mount, round)));
+        let data = random_bytes(1, 8 * MIB + 5);
+        let [one, other] = [1, 2].map(|mount| test.path(mount, round));
         fs::create_dir(&one).and_then(|()| fs::write(one.join("large"), &data)).expect("written");
         (0..100).for_each(|number| fs::write(one.join(number.to_string()), [number]).expect("written"));
         assert_eq!(fs::read_dir(&other).expect("listed").count(), 101);
@@ -234,7 +237,8 @@ fn a_server_without_delete_objects_can_be_used() {
     fs::remove_file(test.path(1, "file")).expect("removed");
     wait_until("the objects are deleted", || test.extents() == 0);
     // `yfs bucket set` also deletes an object.
-    let (bucket, endpoint) = (format!("s3://test/{}", test.prefix), test.proxy.endpoint());
+    let bucket = format!("s3://test/{}", test.prefix);
+    let endpoint = test.proxy.endpoint();
     Cluster::without_bucket(&["--replicas", "1", "--mounts", "1", "--bucket", &bucket, "--endpoint", &endpoint]);
 }
 
@@ -247,7 +251,8 @@ fn an_upload_that_the_server_has_not_stored_as_it_was_sent_is_repeated() {
     let cases = [(Fault::ChangeUpload, MIB), (Fault::ChangeUpload, 8192), (Fault::ConfirmOther, MIB)];
     for (round, (fault, write_bytes)) in (1..).zip(cases) {
         test.proxy.fail_once(fault, move |request| is_upload(request) && is_signed(request));
-        let (name, data) = (round.to_string(), random_bytes(round, MIB / 8));
+        let name = round.to_string();
+        let data = random_bytes(round, MIB / 8);
         let mut file = File::create(test.path(1, &name)).expect("created");
         for piece in data.chunks(write_bytes as usize) {
             file.write_all(piece).and_then(|()| file.sync_all()).expect("stored");
@@ -279,8 +284,11 @@ fn a_slow_uplink_carries_a_large_file_about_once() {
     test.proxy.set_rule(|request| is_upload(request).then_some(Fault::Uplink(5_000_000 / 8)));
     // `fsync` diverts a file to the members, so the uploads that are under way at that moment are sent twice.
     for (name, mib, repeated_mib) in [("plain", 28, 0), ("synced", 12, 4)] {
-        let (data, began) = (random_bytes(mib, mib * MIB), std::time::Instant::now());
-        let (stored, sent, path) = (test.extent_bytes(), test.proxy.counts().sent_bytes, test.path(1, name));
+        let data = random_bytes(mib, mib * MIB);
+        let began = std::time::Instant::now();
+        let stored = test.extent_bytes();
+        let sent = test.proxy.counts().sent_bytes;
+        let path = test.path(1, name);
         if name == "synced" { store(&path, &data) } else { fs::write(&path, &data) }.expect("written");
         for part in 1..=mib {
             wait_until("more data is in the bucket", || test.extent_bytes() >= stored + part * MIB);

@@ -42,7 +42,8 @@ fn a_mount_reaches_both_clusters_and_no_other_client_of_the_lock_servers_reaches
         return;
     }
     let temporary = tempfile::tempdir().expect("a directory");
-    let (dir, ports) = (temporary.path(), free_ports(2));
+    let dir = temporary.path();
+    let ports = free_ports(2);
     let host = own_address(&ports).expect("an address");
     let [locks, store] = [0, 1].map(|index| format!("{host}:{}", ports[index]));
 
@@ -59,7 +60,8 @@ fn a_mount_reaches_both_clusters_and_no_other_client_of_the_lock_servers_reaches
     let _locks = start(format!("lock-server {member} --cluster=1={locks} --data-dir=lock-data {of_locks}"));
     let _store = start(format!("yfs store {member} --cluster=1={store} --data-dir=store-data {of_store}"));
 
-    let (mount_point, of_host) = (dir.join("shared"), tls_flags("tls", "yfs-tls", "host-1"));
+    let mount_point = dir.join("shared");
+    let of_host = tls_flags("tls", "yfs-tls", "host-1");
     fs::create_dir(&mount_point).expect("created");
     let for_locks = tls_flags("locks-tls", "locks/yfs/tls", "yfs");
     let mut mount = start(format!("yfs mount --locks={locks} --store={store} {of_host} {for_locks} shared"));

@@ -263,7 +263,8 @@ impl Mount {
     /// Like [`Mount::start`], with another build of `yfs`.
     pub(crate) fn start_of(program: &Path, cluster: &Cluster, name: &str, arguments: &[&str]) -> Self {
         let (store, locks) = cluster.addresses();
-        let (dir, link) = (cluster.dir().join(name), Link::to(store));
+        let dir = cluster.dir().join(name);
+        let link = Link::to(store);
         std::fs::create_dir_all(&dir).expect("created");
         let log = std::fs::File::create(cluster.dir().join(format!("{name}.log"))).expect("created");
         let mut command = command_of(program);

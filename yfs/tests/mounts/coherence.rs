@@ -43,7 +43,10 @@ fn step(dir: &Path, random: &mut impl FnMut(u64) -> u64) -> Result<String, io::E
         6..9 => dir.join("d").join(format!("f{number}")),
         _ => dir.join("d"),
     };
-    let (action, one, other, value) = (random(14), path(random(10)), path(random(10)), random(100_000));
+    let action = random(14);
+    let one = path(random(10));
+    let other = path(random(10));
+    let value = random(100_000);
     let result = match action {
         0 | 1 => fs::write(&one, value.to_string()).map(|()| String::new()),
         2 => OpenOptions::new().create_new(true).write(true).open(&one).map(|_| String::new()),
@@ -217,7 +220,9 @@ fn a_counter_that_both_mounts_replace_by_rename_loses_nothing() {
     with_mounts("counter", |mounts| {
         fs::write(mounts[0].join("counter"), "0").expect("written");
         at_once(&mounts, |mount| {
-            let (lock, counter, new) = (mount.join("lock"), mount.join("counter"), mount.join("new"));
+            let lock = mount.join("lock");
+            let counter = mount.join("counter");
+            let new = mount.join("new");
             for _ in 0..rounds {
                 while let Err(error) = fs::create_dir(&lock) {
                     assert_eq!(error.kind(), io::ErrorKind::AlreadyExists);

@@ -47,7 +47,8 @@ fn bad_input_is_rejected_before_it_is_used() {
     for name in ["huge", "backup/file-system", "backup/state.redb", "dev/addresses"] {
         std::fs::File::create(dir.path().join(name)).and_then(|file| file.set_len(1 << 40)).expect("a sparse file");
     }
-    let (long, member) = ("x".repeat(100_000), "--id=1 --cluster=1=127.0.0.1:1 --allow-volatile");
+    let long = "x".repeat(100_000);
+    let member = "--id=1 --cluster=1=127.0.0.1:1 --allow-volatile";
     let mut cases = vec![
         ("backup huge".to_owned(), "the backup huge must be a directory"),
         ("backup --verify huge".into(), "the backup huge must be a directory"),
@@ -98,7 +99,8 @@ fn the_helper_finds_the_error_of_a_mount_in_a_huge_log() {
 #[test]
 fn a_member_with_no_bootstrap_creates_no_store() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (config, socket) = (dir.path().join("store.toml"), format!("unix:{}/socket", dir.path().display()));
+    let config = dir.path().join("store.toml");
+    let socket = format!("unix:{}/socket", dir.path().display());
     let keys = format!("id = 1\ncluster = '1={socket}'\nallow-volatile = true\nlog-mib = 4\nno-bootstrap = true\n");
     std::fs::write(&config, keys).expect("written");
     let mut store = yfs_command();
@@ -138,9 +140,11 @@ fn a_reload_does_not_kill_a_mount_that_is_still_reading_its_settings() {
     if !can_mount() {
         return;
     }
-    let (dir, store) = (tempfile::tempdir().expect("a directory"), TcpListener::bind("127.0.0.1:0").expect("a port"));
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = TcpListener::bind("127.0.0.1:0").expect("a port");
     store.set_nonblocking(true).expect("set");
-    let (address, keys) = (store.local_addr().expect("an address").to_string(), dir.path().join("keys"));
+    let address = store.local_addr().expect("an address").to_string();
+    let keys = dir.path().join("keys");
     nix::unistd::mkfifo(&keys, nix::sys::stat::Mode::S_IRWXU).expect("a named pipe");
     let mut yfs = yfs_command();
     yfs.args(["mount", "--locks", &address, "--store", &address, "--bucket-credentials"]).arg(&keys).arg(dir.path());

@@ -40,7 +40,8 @@ fn sendfile_returns_what_another_mount_has_written() {
         let is_over = AtomicBool::new(false);
         std::thread::scope(|scope| {
             for offset in [0, 1 << 15] {
-                let (is_over, reader) = (&is_over, &reader);
+                let is_over = &is_over;
+                let reader = &reader;
                 scope.spawn(move || {
                     while !is_over.load(Ordering::Relaxed) {
                         send(reader, offset).expect("sent");
@@ -68,7 +69,8 @@ fn as_nobody(command: &mut Command, dir: &Path) -> std::io::Result<String> {
 fn an_ordinary_user_removes_privileges_by_writing_and_sees_no_trusted_attributes() {
     let Some(cluster) = Cluster::small() else { return };
     fs::set_permissions(cluster.dir(), Permissions::from_mode(0o755)).expect("changed");
-    let (dir, file) = (cluster.mount(1), cluster.mount(1).join("file"));
+    let dir = cluster.mount(1);
+    let file = cluster.mount(1).join("file");
     // Revision 2 of the format, with CAP_NET_RAW.
     let capabilities: Vec<u8> = [0x0200_0000_u32, 1 << 13, 0, 0, 0].into_iter().flat_map(u32::to_le_bytes).collect();
     for script in ["echo >> file", "truncate -s 1 file", "fallocate -l 100 file"] {

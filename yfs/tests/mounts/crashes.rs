@@ -39,7 +39,8 @@ fn the_files_of_a_dead_mount_are_free_after_its_lease_and_have_what_was_synced()
 fn the_recovery_of_a_mount_does_not_repeat_its_removal_of_a_name() {
     // The oldest session recovers, which is that of the cluster's own mount.
     let Some(cluster) = Cluster::small() else { return };
-    let (dead, living) = (Mount::start(&cluster, "dead", &["--lease", "2"]), Mount::start(&cluster, "living", &[]));
+    let dead = Mount::start(&cluster, "dead", &["--lease", "2"]);
+    let living = Mount::start(&cluster, "living", &[]);
     fs::create_dir(dead.dir.join("d")).and_then(|()| fs::write(dead.dir.join("d/f"), "old")).expect("written");
     fs::remove_file(dead.dir.join("d/f")).expect("removed");
     fs::write(living.dir.join("d/f"), "new").expect("written");

@@ -44,7 +44,8 @@ pub(crate) fn assert_has(dir: &Path, numbers: impl IntoIterator<Item = u64>) {
 }
 
 pub(crate) fn flip(path: &Path, bit: usize) {
-    let (file, mut byte) = (File::options().read(true).write(true).open(path).expect("opened"), [0]);
+    let file = File::options().read(true).write(true).open(path).expect("opened");
+    let mut byte = [0];
     file.read_exact_at(&mut byte, bit as u64 / 8).expect("read");
     file.write_all_at(&[byte[0] ^ 1 << (bit % 8)], bit as u64 / 8).expect("written");
 }
@@ -59,7 +60,8 @@ pub(crate) fn flip_inner_keys(path: &Path, prefix: &[u8]) {
 /// For each inner page, the offset of the middle one of the keys with this prefix.
 fn inner_keys(database: &[u8], prefix: &[u8]) -> Vec<usize> {
     let key = |(number, page): (usize, &[u8])| {
-        let (count, ends) = (usize::from(page[2]), 32 + 24 * usize::from(page[2]));
+        let count = usize::from(page[2]);
+        let ends = 32 + 24 * usize::from(page[2]);
         let end = |index: usize| Some(u32::from_le_bytes(*page.get(ends + 4 * index..)?.first_chunk()?) as usize);
         let starts = [ends + 4 * count].into_iter().chain((0..count).filter_map(end)).take(count);
         let starts: Vec<_> =
@@ -303,7 +305,8 @@ fn flip_anywhere(dir: &Path, random: &mut Pcg64) -> String {
 
 /// Starts a member, and does what the manual says if it stops. Returns when all members have all data.
 fn start_and_repair(cluster: &Cluster, id: usize) -> Process {
-    let (mut member, dir) = (cluster.start_member(id), cluster.dir().join(format!("store-{id}")));
+    let mut member = cluster.start_member(id);
+    let dir = cluster.dir().join(format!("store-{id}"));
     let is_whole = || {
         let is_whole = |member: &&serde_json::Value| member["serving"] == true && member["missing_extents"] == 0;
         cluster.status()["members"].as_array().is_some_and(|members| members.iter().filter(is_whole).count() == 3)
@@ -331,8 +334,10 @@ fn random_flips_in_the_files_of_one_member_lose_nothing() {
         return;
     }
     let flips = std::env::var("YFS_FLIPS").map(|count| count.parse().expect("YFS_FLIPS is a number"));
-    let (cluster, mut members) = (Cluster::without_bucket(&[]), [None, None, None]);
-    let (writer, reader) = (cluster.mount(1), cluster.mount(2));
+    let cluster = Cluster::without_bucket(&[]);
+    let mut members = [None, None, None];
+    let writer = cluster.mount(1);
+    let reader = cluster.mount(2);
     write(&writer, 0..FILES);
     for seed in 0..flips.unwrap_or_else(|_| test_size::short_or_long(3, 30)) {
         let random = &mut Pcg64::seed_from_u64(seed);

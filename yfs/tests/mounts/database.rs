@@ -194,14 +194,16 @@ fn members_that_are_behind_or_lack_their_database_copy_it_under_load() {
         return;
     }
     let cluster = Cluster::start(&[]);
-    let (one, other) = (cluster.mount(1), cluster.mount(2));
+    let one = cluster.mount(1);
+    let other = cluster.mount(2);
     write_files(&one.join("removed"), 100);
     cluster.kill_member(3);
     fs::remove_dir_all(one.join("removed")).expect("removed");
     write_files(&one.join("missed"), 1500);
     let log = |id: u8| fs::read_to_string(cluster.dir().join(format!("store-{id}.log"))).expect("read");
     let copies = |id: u8| log(id).matches("finished copying the database").count();
-    let (is_over, mut members) = (AtomicBool::new(false), Vec::new());
+    let is_over = AtomicBool::new(false);
+    let mut members = Vec::new();
     let rounds = std::thread::scope(|scope| {
         let load = scope.spawn(|| {
             let rounds = (0..2000).take_while(|_| !is_over.load(Ordering::Relaxed));

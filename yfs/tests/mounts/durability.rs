@@ -105,7 +105,9 @@ fn with_errors_continue_a_loss_is_reported_once_to_each_open_file() {
     let Some(cluster) = Cluster::small() else { return };
     let mount = Mount::start(&cluster, "paused", &["--lease", "2", "--errors", "continue"]);
     let [path, closed, intact] = ["file", "closed", "intact"].map(|name| mount.dir.join(name));
-    let (mut writer, mut earlier, intact) = (create(&path, 0), create(&closed, 0), create(&intact, 0));
+    let mut writer = create(&path, 0);
+    let mut earlier = create(&closed, 0);
+    let intact = create(&intact, 0);
     let [reader, other] = [(); 2].map(|()| File::open(&path).expect("opened"));
     intact.sync_all().expect("synced");
     mount.link.set_cut(true);

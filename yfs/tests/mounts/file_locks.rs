@@ -38,9 +38,11 @@ fn three_workers_on_two_mounts_each_get_a_fifth_of_the_turns() {
     ];
     with_mounts("turns", |mounts| {
         for set_locked in calls {
-            let (all, start) = (AtomicU32::new(0), Barrier::new(3));
+            let all = AtomicU32::new(0);
+            let start = Barrier::new(3);
             let work = &|mount: usize| {
-                let (file, mut own) = (open(&mounts[mount].join("file")), 0);
+                let file = open(&mounts[mount].join("file"));
+                let mut own = 0;
                 start.wait();
                 while all.fetch_add(1, Ordering::SeqCst) < TURNS {
                     set_locked(&file, true);
@@ -78,7 +80,8 @@ fn a_waiting_writer_blocks_no_reader_for_ever_and_leaves_no_trace_when_it_gives_
 /// Starts a process that waits for an exclusive lock on a file, and returns when it is in that call.
 fn start_waiting_writer(path: &Path) -> Process {
     let writer = Process(Command::new("flock").arg(path).arg("true").spawn().expect("started"));
-    let (call, in_flock) = (format!("/proc/{}/syscall", writer.0.id()), format!("{} ", libc::SYS_flock));
+    let call = format!("/proc/{}/syscall", writer.0.id());
+    let in_flock = format!("{} ", libc::SYS_flock);
     wait_until("the writer waits", || fs::read_to_string(&call).expect("read").starts_with(&in_flock));
     writer
 }
@@ -164,7 +167,8 @@ fn lose_other_file(cluster: &Cluster, mount: &Mount, meanwhile: impl FnOnce(&Pat
 fn a_job_under_flock_excludes_other_jobs_after_its_mount_has_lost_another_file() {
     let Some(cluster) = Cluster::small() else { return };
     let mount = start(&cluster, &[]);
-    let (path, mut command) = (mount.dir.join("own/lockfile"), Command::new("flock"));
+    let path = mount.dir.join("own/lockfile");
+    let mut command = Command::new("flock");
     command.arg(&path).args(["sh", "-c", "echo; read line"]).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut job = Process(command.spawn().expect("started"));
     job.0.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("the job runs");
@@ -461,7 +465,8 @@ fn map(path: &Path) -> Option<Python> {
 #[test]
 fn the_pages_of_a_file_without_a_name_are_no_loss() {
     let Some(cluster) = Cluster::small() else { return };
-    let (mount, mut programs) = (start(&cluster, &[]), Vec::new());
+    let mount = start(&cluster, &[]);
+    let mut programs = Vec::new();
     let path = mount.dir.join("own/temporary");
     for lock in ["pass", "fcntl.flock(file, fcntl.LOCK_EX)"] {
         let Some(mut python) = map(&path) else { return };
@@ -481,7 +486,8 @@ fn a_waiter_whose_mount_cannot_store_changes_does_not_keep_a_free_lock() {
         return;
     };
     let mount = Mount::start(&cluster, "cut", &["--outage-grace", "5m"]);
-    let (holder, own) = (open(&cluster.mount(1).join("file")), open(&mount.dir.join("data")));
+    let holder = open(&cluster.mount(1).join("file"));
+    let own = open(&mount.dir.join("data"));
     try_lock(&holder).expect("locked");
     let mut command = std::process::Command::new("flock");
     let mut waiter = crate::cluster::Process(command.arg(mount.dir.join("file")).arg("true").spawn().expect("started"));
@@ -570,7 +576,8 @@ fn cut_off_sqlite(has_rival: bool) {
     let (Some(mut other), mut programs) = (Python::start(), Vec::new()) else { return };
     let begin = "db.execute('begin'); db.execute('insert into t values (2)')";
     for (mode, is_idle) in JOURNAL_MODES.into_iter().flat_map(|mode| [(mode, true), (mode, false)]) {
-        let (mut python, name) = (Python::start().expect("started"), format!("{mode}-{is_idle}"));
+        let mut python = Python::start().expect("started");
+        let name = format!("{mode}-{is_idle}");
         let create = format!("db.executescript('pragma journal_mode={mode}; create table t as select 1 as n')");
         let (before, after) = if is_idle { ("pass", begin) } else { (begin, "pass") };
         assert_eq!(python.run(&format!("{}; {create}; {before}", connect(&mount.dir, &name))), 0);

@@ -107,7 +107,8 @@ fn relay(mut from: TcpStream, mut to: TcpStream, is_answer: bool, state: &State)
 fn send(to: &mut TcpStream, data: &[u8], is_answer: bool, state: &State) -> std::io::Result<()> {
     let rate @ 1.. = state.kbit_per_second.load(Ordering::SeqCst) else { return to.write_all(data) };
     data.chunks(4096).try_for_each(|packet| {
-        let (now, time) = (Instant::now(), Duration::from_micros(packet.len() as u64 * 8000 / rate));
+        let now = Instant::now();
+        let time = Duration::from_micros(packet.len() as u64 * 8000 / rate);
         let arrival = {
             let until = &mut state.busy_until.lock().expect("not poisoned")[usize::from(is_answer)];
             *until.insert(until.unwrap_or(now).max(now) + time)

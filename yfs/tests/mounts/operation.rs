@@ -94,7 +94,8 @@ fn a_backup_under_load_is_restored_with_the_files_of_one_moment() {
         return;
     }
     let cluster = Cluster::start(&["--replicas", "1", "--mounts", "1"]);
-    let (root, backup) = (cluster.mount(1), cluster.dir().join("backup"));
+    let root = cluster.mount(1);
+    let backup = cluster.dir().join("backup");
     let back_up = || cluster.ask(&["backup", &backup.to_string_lossy()]);
     store(&root.join("kept"), &random_bytes(0, SIZE))
         .and_then(|()| store(&root.join("0"), &random_bytes(0, SIZE)))
@@ -175,7 +176,8 @@ fn a_store_with_a_witness_keeps_format_1_and_the_witness_deletes_unused_extents(
     let cluster = Cluster::without_bucket(&["--replicas", "1", "--mounts", "1"]);
     let [a, b, c] = [(); 3].map(|()| new_address(&cluster));
     let _members = [4, 5, 6].map(|id| cluster.start_member_of(id, &format!("4={a},5={b},6={c}/witness")));
-    let (members, dir) = (format!("{a},{b},{c}"), cluster.dir().join("other"));
+    let members = format!("{a},{b},{c}");
+    let dir = cluster.dir().join("other");
     fs::create_dir(&dir).expect("created");
     let mut yfs = yfs_command();
     yfs.args(["mount", "--locks", cluster.addresses().1, "--store", &members]).arg(&dir).stderr(Stdio::null());

@@ -109,7 +109,8 @@ fn the_holder_of_a_write_lock_of_fcntl_cannot_use_the_next_mount_until_it_closes
 #[test]
 fn processes_without_a_write_lock_on_the_crashed_mount_can_use_the_next_one() {
     let Some(cluster) = Cluster::small() else { return };
-    let (mount, mut processes) = (start(&cluster, &[]), Vec::new());
+    let mount = start(&cluster, &[]);
+    let mut processes = Vec::new();
     let lines = [
         "os.chdir(os.path.dirname(path))",
         "flock(file, LOCK_SH); lockf(file, LOCK_SH)",

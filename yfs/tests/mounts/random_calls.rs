@@ -314,10 +314,12 @@ fn describe(file: &Path, with_data: bool) -> String {
 }
 
 fn tree(root: &Path, with_data: bool) -> BTreeMap<PathBuf, String> {
-    let (mut found, mut rest) = (BTreeMap::new(), vec![PathBuf::new()]);
+    let mut found = BTreeMap::new();
+    let mut rest = vec![PathBuf::new()];
     while let Some(dir) = rest.pop() {
         for entry in fs::read_dir(root.join(&dir)).expect("opened").map(|entry| entry.expect("an entry")) {
-            let (name, kind) = (dir.join(entry.file_name()), entry.file_type().expect("a type"));
+            let name = dir.join(entry.file_name());
+            let kind = entry.file_type().expect("a type");
             let text = if kind.is_dir() {
                 rest.push(name.clone());
                 "directory".to_owned()
@@ -358,7 +360,8 @@ impl Run {
 
     fn compare(&mut self, step: Step) -> bool {
         self.faults.on_call();
-        let (expected, mut found) = (self.local.apply(&step), self.tested.apply(&step));
+        let expected = self.local.apply(&step);
+        let mut found = self.tested.apply(&step);
         // The kernel reports the last close of a file only after `close` has returned.
         if matches!(step.1, Call::Flock(_) | Call::Lock(..) | Call::TestLock(_)) && found != expected {
             wait_until(&format!("seed {}: {step:?} gives {expected:?}", self.seed), || {

@@ -34,7 +34,8 @@ impl RandomFaults {
     /// Disturbs one request in eight, and begins an outage with one in fifty. A short run has a third of these
     /// faults, because most of them cost seconds. The file `faults.log` in `dir` lists the disturbed requests.
     pub(crate) fn start(&self, proxy: &Proxy, seed: u64, dir: &Path) {
-        let (rarity, allowed) = (if self.is_long { 1 } else { 3 }, Arc::clone(&self.allowed));
+        let rarity = if self.is_long { 1 } else { 3 };
+        let allowed = Arc::clone(&self.allowed);
         let faults = [&Fault::TRANSIENT[..], &[Fault::ChangeUpload, Fault::ChangeAnswer]].concat();
         let mut single = random_rule(seed, 8 * rarity, &faults);
         let kinds = [Fault::Hang, Fault::Drop, Fault::Refuse(403, "AccessDenied"), Fault::FULL];

@@ -27,7 +27,8 @@ fn claim_all(
 ) {
     let name = std::thread::current().name().expect("the name of the test").to_owned();
     with_mounts(&name, |mounts| {
-        let (together, mut results) = (Barrier::new(2), Vec::new());
+        let together = Barrier::new(2);
+        let mut results = Vec::new();
         for batch in 0..jobs / BATCH {
             let dirs = mounts.each_ref().map(|mount| mount.join(batch.to_string()));
             fs::create_dir(&dirs[0]).expect("created");

@@ -64,7 +64,8 @@ fn a_program_continues_after_a_cut_and_a_second_cut_during_the_replay() {
     const FILES: usize = 12;
     let Some(cluster) = Cluster::small() else { return };
     let mount = start(&cluster, &[]);
-    let (own, done) = (mount.dir.join("own"), AtomicUsize::new(0));
+    let own = mount.dir.join("own");
+    let done = AtomicUsize::new(0);
     // The store executes this record, and its answer is lost. A second execution would fail.
     mount.link.set_delay_ms(2500);
     fs::create_dir(own.join("unconfirmed")).expect("created");
@@ -131,7 +132,8 @@ fn a_use_by_another_mount_ends_the_replay_and_the_mount_refuses_changes_until_it
         (|path| fs::remove_file(path), None),
     ];
     let Some(cluster) = Cluster::small() else { return };
-    let (mount, other) = (start(&cluster, &[]), cluster.mount(1));
+    let mount = start(&cluster, &[]);
+    let other = cluster.mount(1);
     for (rival_uses, expected) in uses {
         for name in ["shared", "own/before", "own/after", "bait"] {
             fs::write(mount.dir.join(name), "old").expect("written");

@@ -101,7 +101,8 @@ fn open_for_writing(path: &Path) -> Option<i32> {
 #[test]
 fn a_database_is_rejected_on_a_second_mount_until_the_first_has_closed_it() {
     let Some(cluster) = Cluster::small() else { return };
-    let (first, second) = (cluster.mount(1), Mount::start(&cluster, "second", &[]));
+    let first = cluster.mount(1);
+    let second = Mount::start(&cluster, "second", &[]);
     for database in DATABASES {
         let Some(mut holder) = database.open(&first) else { return };
         // The database is new, so this shows that its first open claims it.
@@ -299,7 +300,8 @@ fn berkeley_db_on_a_second_mount_waits_until_the_first_has_closed_its_environmen
         env.open('.', DB_CREATE | DB_INIT_CDB | DB_INIT_MPOOL); db = DB(env); db.open('data', DB_BTREE, DB_CREATE)";
     const CLOSE: &str = "db.close(); env.close()";
     let Some(cluster) = Cluster::small() else { return };
-    let (first, second) = (cluster.mount(1), Mount::start(&cluster, "second", &[]));
+    let first = cluster.mount(1);
+    let second = Mount::start(&cluster, "second", &[]);
     let Some(mut holders) = (0..2).map(|_| start_with("bsddb3", &first)).collect::<Option<Vec<_>>>() else { return };
     let mut rival = start_with("bsddb3", &second.dir).expect("started");
     for holder in &mut holders {
@@ -338,9 +340,11 @@ fn a_database_opens_on_a_second_mount_after_the_first_has_crashed() {
 
 /// Starts two processes for each database in `own`: an idle one, and one in a transaction. The counter is 10.
 fn start_holders(mount: &Mount) -> Option<Vec<(Database, Python, Python)>> {
-    let (dir, mut holders) = (mount.dir.join("own"), Vec::new());
+    let dir = mount.dir.join("own");
+    let mut holders = Vec::new();
     for database in DATABASES {
-        let (mut idle, mut writer) = (database.open(&dir)?, database.open(&dir)?);
+        let mut idle = database.open(&dir)?;
+        let mut writer = database.open(&dir)?;
         assert_eq!(idle.run(&format!("for _ in range(10): {INCREMENT}")), 0);
         assert_eq!(writer.run("counter.begin()"), 0);
         holders.push((database, idle, writer));
@@ -373,7 +377,8 @@ fn no_process_commits_after_another_mount_has_opened_its_database_during_an_outa
     let mount = start(&cluster, &["--errors", "continue"]);
     let Some(holders) = start_holders(&mount) else { return };
     // This process cannot start the rivals while it has files open on a paused mount.
-    let (mut plain, own) = (client().expect("started"), mount.dir.join("own"));
+    let mut plain = client().expect("started");
+    let own = mount.dir.join("own");
     let files = "files = [os.open(name, os.O_RDWR) for name in ['wal', 'env/data.mdb', 'flat']]";
     assert_eq!(plain.run(&format!("os.chdir({own:?}); {files}")), 0);
     outlast_lease(&cluster, &mount, |other| {
@@ -398,7 +403,8 @@ fn no_process_commits_after_another_mount_has_opened_its_database_during_an_outa
 fn a_mount_of_any_version_and_a_new_one_do_not_both_change_a_database() {
     let Some(cluster) = Cluster::small() else { return };
     let older = std::env::var_os("YFS_TEST_OLDER_MOUNT").map_or_else(program, PathBuf::from);
-    let (new, rival) = (cluster.mount(1), Mount::start_of(&older, &cluster, "rival", &[]));
+    let new = cluster.mount(1);
+    let rival = Mount::start_of(&older, &cluster, "rival", &[]);
     for database in DATABASES {
         let Some(holder) = database.open(&rival.dir) else { return };
         // Beside an older mount, which has no claim, SQLite falls back to a connection that only reads.

@@ -10,7 +10,8 @@ use crate::database::repeated;
 /// `fast_bytes`.
 fn copy(kbit_per_second: u64, fast_bytes: usize, sizes: &[usize]) {
     let Some(cluster) = Cluster::small() else { return };
-    let (slow, other) = (Mount::start(&cluster, "slow", &[]), cluster.mount(1));
+    let slow = Mount::start(&cluster, "slow", &[]);
+    let other = cluster.mount(1);
     let sync = || File::open(&slow.dir).and_then(|root| root.sync_all());
     fs::write(slow.dir.join("fast"), vec![1; fast_bytes]).and_then(|()| sync()).expect("stored");
     slow.link.set_rate(kbit_per_second);
@@ -52,7 +53,8 @@ fn a_hundred_small_files_and_a_large_one_pass_a_link_of_1_mbit() {
 #[ignore = "slow, so tests/scripts/long runs it"]
 fn a_large_file_is_read_over_256_kbit() {
     let Some(cluster) = Cluster::small() else { return };
-    let (slow, data) = (Mount::start(&cluster, "slow", &[]), repeated("text", 1 << 20));
+    let slow = Mount::start(&cluster, "slow", &[]);
+    let data = repeated("text", 1 << 20);
     fs::write(cluster.mount(1).join("file"), &data).expect("written");
     slow.link.set_rate(256);
     assert!(fs::read(slow.dir.join("file")).expect("read") == data);
@@ -64,7 +66,8 @@ fn a_mount_whose_slow_uploads_are_refused_gives_way() {
     let Some(cluster) = can_mount().then(|| Cluster::without_bucket(&["--replicas", "1", "--mounts", "1"])) else {
         return;
     };
-    let (slow, extents) = (Mount::start(&cluster, "slow", &[]), cluster.dir().join("store-1/extents"));
+    let slow = Mount::start(&cluster, "slow", &[]);
+    let extents = cluster.dir().join("store-1/extents");
     slow.link.set_rate(1000);
     fs::write(slow.dir.join("file"), vec![1; 512 << 10]).expect("written");
     // An earlier move could let the write fail with `ENOSPC`. The upload takes four seconds.

@@ -76,7 +76,8 @@ fn the_cache_of_a_file_that_keeps_changing_does_not_grow_with_the_file() {
     }
     let cluster = Cluster::start(&["--replicas", "1", "--mounts", "1"]);
     let file = File::create_new(cluster.mount(1).join("large")).expect("created");
-    let (data, mut read) = (random_bytes(1, MIB), vec![0; MIB as usize]);
+    let data = random_bytes(1, MIB);
+    let mut read = vec![0; MIB as usize];
     (0..FILE_MIB).for_each(|part| file.write_all_at(&data, part * MIB).expect("written"));
     for part in 0..FILE_MIB {
         file.write_all_at(&part.to_le_bytes(), FILE_MIB * MIB).expect("written");
@@ -135,8 +136,8 @@ fn large_writes_from_an_unaligned_buffer_make_about_one_extent_each() {
         return;
     }
     let cluster = Cluster::without_bucket(&["--replicas", "1", "--mounts", "1"]);
-    let (buffer, mut file) =
-        (random_bytes(1, MIB + 8192), File::create(cluster.mount(1).join("file")).expect("created"));
+    let buffer = random_bytes(1, MIB + 8192);
+    let mut file = File::create(cluster.mount(1).join("file")).expect("created");
     // The kernel splits a write that touches more than 256 pages.
     let data = &buffer[buffer.as_ptr().align_offset(4096) + 16..][..MIB as usize];
     (0..16).for_each(|_| file.write_all(data).expect("written"));
@@ -161,10 +162,12 @@ fn data_leaves_the_database_and_unused_parts_of_extents_are_freed() {
         fs::write(cluster.mount(1).join(name), data)
             .and_then(|()| File::options().write(true).open(cluster.mount(1).join(name)))
     };
-    let (overwritten, punched) = (open(&files[1]).expect("written"), open(&files[2]).expect("written"));
+    let overwritten = open(&files[1]).expect("written");
+    let punched = open(&files[2]).expect("written");
     let mut random = Pcg64::seed_from_u64(1);
     for seed in 0..500 {
-        let (offset, piece) = (random.random_range(0..1024) * 4096, random_bytes(seed, 4096));
+        let offset = random.random_range(0..1024) * 4096;
+        let piece = random_bytes(seed, 4096);
         overwritten.write_all_at(&piece, offset as u64).expect("written");
         files[1].1[offset..offset + 4096].copy_from_slice(&piece);
     }

@@ -21,8 +21,10 @@ pub(crate) fn serve(endpoints: &[&str]) -> Result<()> {
         for line in std::io::stdin().lines() {
             let line = line?;
             let [step, pattern, size, ms] = line.split(' ').collect::<Vec<_>>()[..] else { bail!("bad line: {line}") };
-            let (size, duration) = (size.parse()?, Duration::from_millis(ms.parse()?));
-            let (began, mut count) = (Instant::now(), 0);
+            let size = size.parse()?;
+            let duration = Duration::from_millis(ms.parse()?);
+            let began = Instant::now();
+            let mut count = 0;
             while count == 0 || began.elapsed() < duration {
                 steps.run(step, &pattern.replace('*', &count.to_string()), size).await?;
                 count += 1;
@@ -55,7 +57,8 @@ impl Steps<'_> {
             "permits" => {
                 let mut tries = JoinSet::new();
                 for _ in 0..size {
-                    let (client, semaphore) = (client.clone(), Semaphore::new(name.to_owned(), PERMITS));
+                    let client = client.clone();
+                    let semaphore = Semaphore::new(name.to_owned(), PERMITS);
                     tries.spawn(async move { client.try_lock(semaphore).await.map(|permit| permit.is_some()) });
                 }
                 for granted in tries.join_all().await {

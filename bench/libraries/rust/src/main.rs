@@ -25,8 +25,10 @@ trait Task: Send + 'static {
 fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [system, endpoints, tasks, work] = &arguments[..] else { bail!("usage: worker SYSTEM ENDPOINTS TASKS WORK") };
-    let (endpoints, tasks): (Vec<&str>, u32) = (endpoints.split(',').collect(), tasks.parse()?);
-    let (primary, tls) = (endpoints[0], tls()?);
+    let endpoints: Vec<&str> = endpoints.split(',').collect();
+    let tasks: u32 = tasks.parse()?;
+    let primary = endpoints[0];
+    let tls = tls()?;
     let session = async |task| Session::open(primary, tls.as_ref(), task).await;
     let one_thread = || Builder::new_current_thread().enable_all().build();
     match (system.as_str(), work.as_str()) {

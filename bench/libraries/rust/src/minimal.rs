@@ -172,7 +172,8 @@ impl Task for Valkey {
         let (wait, wait_lines) = if self.waits { (WAIT, 3) } else { ("", 0) };
         let (lines, expected) = if self.uses == 0 { (1, "+OK") } else { (2, ":1\r\n+OK") };
         self.uses += 1;
-        let (name, owner) = (format!("bench/{}/{}", self.task, self.uses), self.task.to_string());
+        let name = format!("bench/{}/{}", self.task, self.uses);
+        let owner = self.task.to_string();
         let acquire = command(&["SET", &name, &owner, "NX", "PX", &LEASE_MS.to_string()]);
         let commands = format!("{}{acquire}{wait}", self.release);
         self.call(&commands, lines + wait_lines, expected).await?;

@@ -17,10 +17,12 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Failure> {
-    let (client, url) = (Client::new()?, env::var("DATABASE_URL")?);
+    let client = Client::new()?;
+    let url = env::var("DATABASE_URL")?;
     let connect = || PgPoolOptions::new().test_before_acquire(false).connect_lazy(&url);
     let arguments: Vec<String> = env::args().collect();
-    let (mut pool, mut guard) = (connect()?, None);
+    let mut pool = connect()?;
+    let mut guard = None;
     if let [_, "import", name, lease_ms, grace_ms] = *Vec::from_iter(arguments.iter().map(String::as_str)) {
         return import::run(&pool, name, lease_ms, grace_ms).await;
     }
@@ -103,7 +105,8 @@ async fn statement(db: &mut PgConnection, verb: &str, argument: &str) -> Result<
             return Ok(format!("ok {balance}"));
         }
         "stream" | "cursor" => {
-            let (mut rows, mut sum) = (db.fetch(AssertSqlSafe(argument)), 0);
+            let mut rows = db.fetch(AssertSqlSafe(argument));
+            let mut sum = 0;
             while let Some(row) = rows.try_next().await?.filter(|_| verb == "stream") {
                 sum += i64::from(row.get::<i32, _>(0));
             }

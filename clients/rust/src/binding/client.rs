@@ -30,7 +30,8 @@ struct Local {
 
 impl Local {
     fn new(settings: &Arc<Settings>) -> Self {
-        let ((hook, revocations), events) = (revocations::queue(), Events::default());
+        let (hook, revocations) = revocations::queue();
+        let events = Events::default();
         let sessions =
             Sessions::new(Arc::clone(settings), settings.has_revoke_hook().then_some(hook), events.listener());
         Local { sessions: Arc::new(sessions), revocations, events }

@@ -252,7 +252,8 @@ impl Sessions {
                 }
             }
         };
-        let (call, names) = (pin!(self.call_within(limits, attempt)), [(name.clone(), Mode::Shared)]);
+        let call = pin!(self.call_within(limits, attempt));
+        let names = [(name.clone(), Mode::Shared)];
         self.observe(&names, Kind::Permit, call, std::slice::from_ref).await.map_err(|error| error.about(name))
     }
 

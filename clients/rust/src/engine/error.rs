@@ -320,7 +320,8 @@ impl From<ConnectError> for Error {
             _ => false,
         };
         let is_data_lost = matches!(&error, ConnectError::NoPrimary { tried, .. } if tried.iter().any(|it| it.cause == Cause::DataLost));
-        let (is_outage, error) = (error.is_outage(), Error::new(kind, error).or_limit(is_limit));
+        let is_outage = error.is_outage();
+        let error = Error::new(kind, error).or_limit(is_limit);
         let error = Error { may_pass: is_outage && error.kind == ErrorKind::Unavailable, is_data_lost, ..error };
         if error.may_pass { error.with_connect_remedy() } else { error }
     }
@@ -437,7 +438,8 @@ mod tests {
             let tried = |answer| Tried::new("localhost:1".parse().expect("an address"), answer);
             let refused = || ConnectError::Refused(tried(text.into()));
             let repeated = |refusal: Refusal| {
-                let (waited, answer) = (Duration::ZERO, refusal.to_string());
+                let waited = Duration::ZERO;
+                let answer = refusal.to_string();
                 let open = ConnectError::NoPrimary { waited, tried: vec![tried(answer.clone())] };
                 (open, QueryError::NoPrimary { waited, last: Some(answer) })
             };
@@ -451,7 +453,8 @@ mod tests {
                 _ => panic!("{line}"),
             };
             let kinds = if class == "limit" { [ErrorKind::Limit; 2] } else { kinds };
-            let (open, query) = (Error::from(open), Error::from(query));
+            let open = Error::from(open);
+            let query = Error::from(query);
             assert_eq!([open.kind, query.kind], kinds, "{line}");
             assert_eq!(open.may_pass, open.kind == ErrorKind::Unavailable, "{line}");
         }

@@ -35,7 +35,9 @@ impl Drop for Record {
     fn drop(&mut self) {
         let now = Instant::now();
         let granted = self.granted.unwrap_or(now);
-        let (wait, hold, outcome) = (granted - self.started, now - granted, self.outcome);
+        let wait = granted - self.started;
+        let hold = now - granted;
+        let outcome = self.outcome;
         if let Some(CurrentUse { name, kind, .. }) = self.reporter.current_uses().remove(self.key) {
             self.reporter.on_use(Use { name, kind, wait, hold, outcome });
         }
@@ -143,7 +145,8 @@ impl Sessions {
     }
 
     fn record(&self, name: &LockName, kind: Kind, is_granted: bool) -> Record {
-        let (key, started) = (self.reporter.current_uses().add(name.clone(), kind, is_granted), Instant::now());
+        let key = self.reporter.current_uses().add(name.clone(), kind, is_granted);
+        let started = Instant::now();
         Record {
             reporter: self.reporter.clone(),
             key,

@@ -32,7 +32,8 @@ impl Sections {
     /// Returns `None` if a close has begun.
     #[inline]
     pub(super) fn enter(&self) -> Option<Section<'_>> {
-        let (may_run, section) = (self.begin(), Section(self));
+        let may_run = self.begin();
+        let section = Section(self);
         may_run.then_some(section)
     }
 

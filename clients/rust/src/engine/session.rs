@@ -30,7 +30,8 @@ struct History {
 impl Session {
     pub(super) async fn open(builder: Builder, usual: CacheMode, reporter: Reporter) -> Result<Self, ConnectError> {
         let history = Arc::new(History { is_suspended: false.into(), is_lost: false.into(), reporter });
-        let (recorder, (on_report, mut reported)) = (Arc::clone(&history), watch::channel(()));
+        let recorder = Arc::clone(&history);
+        let (on_report, mut reported) = watch::channel(());
         let record = move |change: &StateChange| {
             recorder.on_change(change);
             on_report.send_replace(());
@@ -38,7 +39,8 @@ impl Session {
         let client = builder.on_state_change(record).connect().await?;
         // Otherwise the report that the session is open could come after that of its end.
         drop(reported.changed().await);
-        let (usual, uncached) = (client.with_cache_mode(usual), client.with_cache_mode(CacheMode::Never));
+        let usual = client.with_cache_mode(usual);
+        let uncached = client.with_cache_mode(CacheMode::Never);
         Ok(Session { client, usual, uncached, history, is_listing_denied: AtomicBool::new(false) })
     }
 

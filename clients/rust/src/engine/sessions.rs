@@ -231,7 +231,8 @@ impl Sessions {
     }
 
     async fn close_after_sections(&self, session: &Session) -> Result<Result<(), CloseError>, Error> {
-        let (client, sections) = (&session.client, &self.sections);
+        let client = &session.client;
+        let sections = &self.sections;
         client.begin_close();
         let limit = client.lease().min(SECTIONS_WAIT_MAX);
         if sections.running() == 0 || self.timer()?.within(limit, sections.all_ended()).await.is_some() {

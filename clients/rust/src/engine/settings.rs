@@ -86,7 +86,8 @@ impl Settings {
             (Some(true), _) | (None, true) => CacheMode::Explicit,
             (None, false) => CacheMode::Hot,
         };
-        let (has_revoke_hook, has_connect_timeout) = (options.has_revoke_hook, options.connect_timeout_s.is_some());
+        let has_revoke_hook = options.has_revoke_hook;
+        let has_connect_timeout = options.connect_timeout_s.is_some();
         let settings = Settings { builder, tls, has_revoke_hook, has_connect_timeout, cache, has_listener: false };
         settings.builder().map(|_| settings)
     }
@@ -137,7 +138,8 @@ pub fn duration_between(what: &str, seconds: f64, min: Duration, max: Duration) 
 
 /// Rejects a client name or a prefix that is longer than a lock name may be. `what` names it in the error.
 pub(super) fn check_length(what: &str, text: &str) -> Result<(), Error> {
-    let (bytes, max) = (text.len(), LockName::MAX_BYTES);
+    let bytes = text.len();
+    let max = LockName::MAX_BYTES;
     if bytes > max {
         return Err(Error::invalid(format!("{what} must be at most {max} bytes long, not {bytes}")));
     }

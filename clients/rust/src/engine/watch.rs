@@ -38,7 +38,8 @@ pub struct Places {
 impl Places {
     /// Finds the session in the lock.
     pub fn of(session: SessionId, lock: &WatchedLock) -> Self {
-        let (holders, waiters) = (lock.holders.iter().enumerate(), lock.waiters.iter().enumerate());
+        let holders = lock.holders.iter().enumerate();
+        let waiters = lock.waiters.iter().enumerate();
         Places {
             holders: holders.filter(|(_, held)| held.holder.session == session).map(|(at, _)| at).collect(),
             waiters: waiters.filter(|(_, waiter)| waiter.session == session).map(|(at, _)| at).collect(),
@@ -73,8 +74,11 @@ impl Watching {
         } else {
             LockName::new(&name).map_err(Error::invalid)?;
         }
-        let (current, state) = (None, WatchedState::default());
-        let (is_silent, has_begun, has_resumed) = (false, false, false);
+        let current = None;
+        let state = WatchedState::default();
+        let is_silent = false;
+        let has_begun = false;
+        let has_resumed = false;
         Ok(Watching { sessions, name, is_prefix, current, state, is_silent, has_begun, has_resumed })
     }
 

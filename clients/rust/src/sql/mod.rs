@@ -222,7 +222,8 @@ fn raise(presentations: &[Presentation]) -> String {
 
 /// Judges each presentation by its line in the result of [`raise`]. Returns the tag of the transaction.
 fn judge(held: &impl Presenter, presentations: &[Presentation], rows: &str) -> Result<String, Error> {
-    let (mut lines, mut tag) = (rows.split('\n'), "");
+    let mut lines = rows.split('\n');
+    let mut tag = "";
     for presentation in presentations {
         let line = lines.next().ok_or_else(|| Error::invalid(WRONG_TABLE))?;
         let [seen, written, id, name] = *Vec::from_iter(line.splitn(4, ' ')) else {

@@ -25,7 +25,8 @@ crate::trials!(
 async fn only_the_future_of_a_lost_block_counts_as_nested() {
     let cluster = cluster(1);
     let client = cluster.builder().cache(true).build().expect("a client");
-    let ((on_nested, nested), (on_tried, tried)) = (oneshot::channel(), oneshot::channel());
+    let (on_nested, nested) = oneshot::channel();
+    let (on_tried, tried) = oneshot::channel();
     let outer = client.with_lock("a", async |guard| {
         cluster.lose_locks(&client).expect("a loss");
         assert!(client.with_lock("a", async |inner| inner.token()).await.expect("it is nested") > guard.token());
@@ -43,7 +44,8 @@ async fn only_the_future_of_a_lost_block_counts_as_nested() {
 }
 
 async fn ten_thousand_panics_and_cancellations_leave_no_lock_and_a_working_client() {
-    let (cluster, hooks) = (cluster(1), Arc::new(AtomicU32::new(0)));
+    let cluster = cluster(1);
+    let hooks = Arc::new(AtomicU32::new(0));
     let calls = Arc::clone(&hooks);
     // The client pauses after a failed hook, so only some calls fail.
     let builder = cluster.builder().on_revoke_blocking(move |_| match calls.fetch_add(1, Ordering::Relaxed) % 512 {
@@ -51,10 +53,12 @@ async fn ten_thousand_panics_and_cancellations_leave_no_lock_and_a_working_clien
         256 => Err(std::io::Error::from(std::io::ErrorKind::OutOfMemory)),
         _ => Ok(()),
     });
-    let (failing, other) = (builder.build().expect("a client"), client(&cluster));
+    let failing = builder.build().expect("a client");
+    let other = client(&cluster);
     let witness = failing.lock("witness").await.expect("a guard");
     let task = async |seed| {
-        let (mut random, mut faults) = (StdRng::seed_from_u64(seed), 0);
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut faults = 0;
         while faults < 10_000 / TASKS {
             faults += u64::from(is_faulty_use(&failing, &mut random).await);
         }
@@ -78,8 +82,10 @@ fn fail<T>() -> T {
 
 /// Runs a use that panics or is dropped, in its wait or in its block. Returns false if it has ended before that.
 async fn is_faulty_use(client: &Client, random: &mut StdRng) -> bool {
-    let (name, form) = (NAMES[random.random_range(0..NAMES.len())], random.random_range(0..40));
-    let (mut polls_left, is_panic) = (random.random_range(0..3), random.random());
+    let name = NAMES[random.random_range(0..NAMES.len())];
+    let form = random.random_range(0..40);
+    let mut polls_left = random.random_range(0..3);
+    let is_panic = random.random();
     let (on_entry, entered) = oneshot::channel();
     let block = async move {
         on_entry.send(()).expect("the caller waits");

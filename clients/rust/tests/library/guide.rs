@@ -25,7 +25,8 @@ async fn each_sample_of_the_guide_is_in_the_tests() {
 }
 
 async fn the_samples_of_the_guide_run() {
-    let (cluster, this) = (cluster(1), std::env::current_exe().expect("this program"));
+    let cluster = cluster(1);
+    let this = std::env::current_exe().expect("this program");
     let mut command = Command::new(&this);
     command.arg(SAMPLES).env("LOCK_ENDPOINTS", cluster.endpoints().join(",")).env("PLUMERIA_SERVER", &this);
     let output = command.output().expect("it runs");

@@ -14,7 +14,8 @@ use crate::cluster;
 crate::trials![a_dropped_wait_is_a_span_of_its_caller_and_a_cancelled_use];
 
 async fn a_dropped_wait_is_a_span_of_its_caller_and_a_cancelled_use() {
-    let (cluster, events) = (cluster(1), Arc::new(Mutex::new(Vec::new())));
+    let cluster = cluster(1);
+    let events = Arc::new(Mutex::new(Vec::new()));
     let heard = Arc::clone(&events);
     let builder = cluster.builder().listener(move |event| {
         std::thread::sleep(std::time::Duration::from_millis(10));

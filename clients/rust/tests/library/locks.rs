@@ -29,11 +29,14 @@ crate::trials![
 
 async fn blocks_of_tasks_and_threads_exclude_each_other_and_each_has_a_greater_token() {
     let cluster = cluster(1);
-    let (clients, (tokens, seen)) = ([client(&cluster), client(&cluster)], mpsc::channel());
+    let clients = [client(&cluster), client(&cluster)];
+    let (tokens, seen) = mpsc::channel();
     let inside = Arc::new(AtomicU32::new(0));
     let mut users = Vec::new();
     for client in clients {
-        let (blocking, sender, count) = (blocking::Client::from(client.clone()), tokens.clone(), Arc::clone(&inside));
+        let blocking = blocking::Client::from(client.clone());
+        let sender = tokens.clone();
+        let count = Arc::clone(&inside);
         users.push(tokio::task::spawn_blocking(move || {
             let block = |guard: &blocking::Guard| {
                 assert_eq!(count.load(Ordering::SeqCst), 0);
@@ -41,7 +44,8 @@ async fn blocks_of_tasks_and_threads_exclude_each_other_and_each_has_a_greater_t
             };
             (0..20).for_each(|_| blocking.with_lock("a", block).expect("held"));
         }));
-        let (sender, count) = (tokens.clone(), Arc::clone(&inside));
+        let sender = tokens.clone();
+        let count = Arc::clone(&inside);
         users.push(tokio::spawn(async move {
             for _ in 0..20 {
                 let used = client.with_lock("a", async |guard| {
@@ -77,8 +81,10 @@ async fn a_request_overrides_the_caching_of_its_client() {
 
 async fn a_try_and_a_timeout_report_a_holder_and_name_the_lock() {
     let cluster = cluster(1);
-    let (holder, other) = (client(&cluster), client(&cluster));
-    let (_lock, _permit) = (holder.lock("b").await, holder.lock(Semaphore::new("b", 3).weight(2)).await);
+    let holder = client(&cluster);
+    let other = client(&cluster);
+    let _lock = holder.lock("b").await;
+    let _permit = holder.lock(Semaphore::new("b", 3).weight(2)).await;
     for client in [&other, &holder] {
         assert!(client.try_lock("b").await.expect("an answer").is_none());
         assert!(client.try_lock(LockSet::new(["a", "b"])).await.expect("an answer").is_none());
@@ -110,7 +116,8 @@ async fn a_timeout_names_the_holder_of_a_lock_or_permit() {
 
 async fn a_cancelled_wait_leaves_the_queue_and_a_cancelled_block_releases() {
     let cluster = cluster(1);
-    let (holder, other) = (client(&cluster), client(&cluster));
+    let holder = client(&cluster);
+    let other = client(&cluster);
     let counts = async || holder.inspect("a").await.map(|lock| (lock.holders.len(), lock.waiters.len()));
     let in_block = holder.clone();
     let block =
@@ -129,7 +136,8 @@ async fn a_cancelled_wait_leaves_the_queue_and_a_cancelled_block_releases() {
 
 async fn a_set_is_ordered_by_name_and_keeps_the_stronger_mode() {
     let cluster = cluster(1);
-    let (holder, other) = (client(&cluster), client(&cluster));
+    let holder = client(&cluster);
+    let other = client(&cluster);
     let set = holder.lock(LockSet::new(["b", "a"]).and_shared("rates").and_shared("a")).await.expect("held");
     let locks: Vec<_> = set.iter().map(|guard| (guard.name(), guard.mode())).collect();
     assert_eq!(locks, [("a", Mode::Exclusive), ("b", Mode::Exclusive), ("rates", Mode::Shared)]);
@@ -152,7 +160,8 @@ async fn wrong_settings_and_requests_are_invalid() {
     ] {
         assert_eq!(wrong.build().expect_err("refused").kind(), ErrorKind::Invalid);
     }
-    let (client, now) = (builder.name("x".repeat(255)).build().expect("it needs no cluster"), SystemTime::now());
+    let client = builder.name("x".repeat(255)).build().expect("it needs no cluster");
+    let now = SystemTime::now();
     let run = async |job: Job| client.run_once(&job, async |_| Ok::<_, Error>(())).await.map(drop);
     for refused in [
         client.lock("").await.map(drop),
@@ -176,9 +185,11 @@ async fn wrong_settings_and_requests_are_invalid() {
 async fn a_failed_job_runs_again_only_with_retry_and_a_skip_names_the_run() {
     type Failure = Box<dyn std::error::Error>;
     let cluster = cluster(1);
-    let (first, second) = (cluster.builder().name("first").build().expect("a client"), client(&cluster));
+    let first = cluster.builder().name("first").build().expect("a client");
+    let second = client(&cluster);
     let job = |name| Job::between(name, SystemTime::now() - DEADLINE, SystemTime::now() + 10 * DEADLINE);
-    let (once, retried) = (job("once").max_hold(Duration::MAX), job("retried").retry(true));
+    let once = job("once").max_hold(Duration::MAX);
+    let retried = job("retried").retry(true);
     for job in [&once, &retried] {
         let failed = first.run_once(job, async |_| {
             let skip = second.run_once(job, async |_| Ok::<_, Failure>(())).await?;
@@ -266,7 +277,8 @@ async fn a_job_waits_for_a_brief_local_holder_that_is_not_a_run() {
 
 async fn a_follower_sees_each_value_of_exactly_its_lock() {
     let cluster = cluster(1);
-    let (leader, follower) = (client(&cluster), client(&cluster));
+    let leader = client(&cluster);
+    let follower = client(&cluster);
     let longer = leader.lock("leader/2").await.expect("held");
     longer.publish("wrong").await.expect("published");
     let mut watch = follower.watch("leader").expect("a name");
@@ -287,10 +299,15 @@ async fn a_follower_sees_each_value_of_exactly_its_lock() {
 
 async fn a_hook_runs_before_the_next_grant_and_cannot_call_its_own_client() {
     let cluster = cluster(1);
-    let (own, other, (sender, calls)) = (Arc::new(OnceLock::<Client>::new()), client(&cluster), mpsc::channel());
-    let (in_hook, another) = (Arc::clone(&own), other.clone());
+    let own = Arc::new(OnceLock::<Client>::new());
+    let other = client(&cluster);
+    let (sender, calls) = mpsc::channel();
+    let in_hook = Arc::clone(&own);
+    let another = other.clone();
     let builder = cluster.builder().on_revoke(move |revocation| {
-        let (own, another, sender) = (in_hook.get().expect("set").clone(), another.clone(), sender.clone());
+        let own = in_hook.get().expect("set").clone();
+        let another = another.clone();
+        let sender = sender.clone();
         async move {
             tokio::time::sleep(Duration::from_millis(1)).await;
             let results = [own.lock("cached").await.map(drop), own.close().await, another.lock("c").await.map(drop)];

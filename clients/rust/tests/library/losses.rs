@@ -26,7 +26,8 @@ crate::trials![
 ];
 
 async fn a_loss_reaches_all_guards_and_the_notice_and_the_next_call_has_a_new_session() {
-    let (cluster, (sender, notices)) = (cluster(1), mpsc::channel());
+    let cluster = cluster(1);
+    let (sender, notices) = mpsc::channel();
     let builder = cluster.builder().cache(true).on_session_lost(move || sender.send(()).expect("sent"));
     let client = builder.build().expect("a client");
     assert_eq!(client.state(), State::Idle);
@@ -52,10 +53,11 @@ async fn a_loss_reaches_all_guards_and_the_notice_and_the_next_call_has_a_new_se
 
 async fn a_block_reports_a_forced_release_and_a_maximum_hold() {
     let cluster = cluster(1);
-    let (client, operator) =
-        (client(&cluster), LockClient::builder(cluster.endpoints()).connect().await.expect("open"));
+    let client = client(&cluster);
+    let operator = LockClient::builder(cluster.endpoints()).connect().await.expect("open");
     let forced = client.with_lock("a", async |guard| {
-        let (name, token) = (LockName::new("a").expect("a name"), FencingToken(guard.token()));
+        let name = LockName::new("a").expect("a name");
+        let token = FencingToken(guard.token());
         operator.force_release(ForceRelease { name, token, now: false }).await.expect("forced");
         guard.lost().await
     });

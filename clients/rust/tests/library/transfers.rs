@@ -22,18 +22,21 @@ crate::trials![
 
 async fn a_cached_lock_passes_through_two_claims_with_growing_tokens() {
     let cluster = cluster(1);
-    let (sender, worker) = (cluster.builder().cache(true).build().expect("a client"), client(&cluster));
+    let sender = cluster.builder().cache(true).build().expect("a client");
+    let worker = client(&cluster);
     for _ in 0..3 {
         drop(sender.lock("a").await.expect("the lock"));
     }
     let guard = sender.lock("a").await.expect("the lock");
-    let (sent, first) = (guard.token(), guard.transfer(HOUR).await.expect("a ticket"));
+    let sent = guard.token();
+    let first = guard.transfer(HOUR).await.expect("a ticket");
     assert!(sender.try_lock("a").await.expect("an answer").is_none());
     assert!(!format!("{:?}", Claim::new(&first)).contains(&first));
 
     let guard = worker.claim(&first).await.expect("the lock");
     assert!(worker.claim(&first).await.expect_err("it is used").is_spent());
-    let (claimed, second) = (guard.token(), guard.transfer(HOUR).await.expect("a ticket"));
+    let claimed = guard.token();
+    let second = guard.transfer(HOUR).await.expect("a ticket");
     assert!(worker.try_lock(Claim::new(&first)).await.expect_err("it is used").is_spent());
     let last = sender.with_lock(Claim::new(second).max_hold(HOUR), async |guard| guard.token()).await;
     assert!(sent < claimed && claimed < last.expect("the lock"));
@@ -41,7 +44,8 @@ async fn a_cached_lock_passes_through_two_claims_with_growing_tokens() {
 
 async fn a_block_goes_on_after_it_has_parked_its_lock() {
     let cluster = cluster(1);
-    let (sender, worker) = (cluster.builder().cache(true).build().expect("a client"), client(&cluster));
+    let sender = cluster.builder().cache(true).build().expect("a client");
+    let worker = client(&cluster);
     // Only the first request takes the path for cached locks.
     for request in [Lock::new("a"), Lock::new("a").max_hold(HOUR), Lock::new("a").outage_grace(HOUR)] {
         for _ in 0..3 {
@@ -87,7 +91,8 @@ async fn a_guard_can_be_transferred_after_its_client_was_dropped() {
 
 async fn a_dropped_claim_leaves_no_lock_in_its_session() {
     let cluster = cluster(1);
-    let (sender, worker) = (client(&cluster), client(&cluster));
+    let sender = client(&cluster);
+    let worker = client(&cluster);
     worker.connect().await.expect("a session");
     let ticket = sender.lock("a").await.expect("the lock").transfer(HOUR).await.expect("a ticket");
     let mut claim = worker.claim(&ticket).boxed();

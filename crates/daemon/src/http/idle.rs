@@ -54,7 +54,8 @@ pub(super) struct Tracked {
 
 impl Tracked {
     fn set_idle(&self, is_idle: bool) {
-        let (mut since, mut all) = (self.since.lock(), self.all.0.lock());
+        let mut since = self.since.lock();
+        let mut all = self.all.0.lock();
         if let Some(earlier) = since.take() {
             all.remove(&earlier);
         }

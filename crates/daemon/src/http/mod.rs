@@ -61,7 +61,8 @@ where
     F: Future<Output = Response<B>> + Send + 'static,
     B: Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static,
 {
-    let (answer, mut connections) = (Arc::new(answer), JoinSet::new());
+    let answer = Arc::new(answer);
+    let mut connections = JoinSet::new();
     let idle = IdleConnections::default();
     for number in 0..=u64::MAX {
         let connection = match listener.accept().await {
@@ -88,7 +89,9 @@ where
 
         let socket = SharedSocket(Arc::new(Mutex::new(connection)));
         let caller = Caller { connection: Arc::downgrade(&socket.0), accepted_at: Instant::now() };
-        let (answer, tls, tracked) = (Arc::clone(&answer), tls.clone(), idle.add(number));
+        let answer = Arc::clone(&answer);
+        let tls = tls.clone();
+        let tracked = idle.add(number);
 
         // The connection counts as busy from a request until its answer is sent, so no new one replaces it then.
         let tracked_for_requests = Arc::clone(&tracked);

@@ -55,7 +55,8 @@ impl Position {
 
     fn parse(text: &str) -> Option<Self> {
         let mut parts = text.splitn(5, '.');
-        let (number, session) = (parts.next()?.parse().ok()?, SessionId(parts.next()?.parse().ok()?));
+        let number = parts.next()?.parse().ok()?;
+        let session = SessionId(parts.next()?.parse().ok()?);
         let kind = *[Kind::Wait, Kind::Hold, Kind::Run].get(parts.next()?.parse::<usize>().ok()?)?;
         let resource = match (parts.next()?, LockName::new(parts.next()?).ok()?) {
             ("lock", name) => Resource::Lock(name),

@@ -108,7 +108,8 @@ impl Selection {
 
         // A caller that reads page by page sorts by *position*, which begins with the record's number. Unlike a time, a
         // position is unique and the same on all members, so it can separate two pages.
-        let (order, by_position) = (self.query.order, self.filter.by_position);
+        let order = self.query.order;
+        let by_position = self.filter.by_position;
         let rank_of =
             |record: &Record| if by_position { record.number } else { rank(order, record.start_ms, record.end_ms) };
         if by_position {

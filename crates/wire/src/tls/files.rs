@@ -51,7 +51,8 @@ impl TlsFiles {
             added.map_err(|error| wrong_authority(format!("line {line}: {}", words(&error, "this certificate"))))?;
         }
         let authorities_fingerprint = fingerprint(&roots);
-        let (roots, provider) = (Arc::new(roots), Arc::new(crypto_provider()));
+        let roots = Arc::new(roots);
+        let provider = Arc::new(crypto_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
         let verifier = verifier.build().map_err(|error| wrong_authority(error.to_string()))?;
         self.check_client_use(&chain, &*verifier)?;

@@ -73,8 +73,9 @@ impl TlsSource {
             Pem::File(path) => (path, None),
             Pem::Text(text) => (format!("the credentials' {what}").into(), Some(text)),
         };
-        let (certificate, key, authority) =
-            (split(certificate, "certificate"), split(key, "key"), split(authority, "CA"));
+        let certificate = split(certificate, "certificate");
+        let key = split(key, "key");
+        let authority = split(authority, "CA");
         let files = TlsFiles { certificate: certificate.0, key: key.0, authority: authority.0, cluster };
         TlsSource { files, texts: [certificate.1, key.1, authority.1] }
     }
@@ -193,7 +194,8 @@ struct Stamp {
 impl Stamp {
     fn of(path: &Path) -> Option<Stamp> {
         let found = fs::metadata(path).ok()?;
-        let (modified_s, modified_ns) = (found.mtime(), found.mtime_nsec());
+        let modified_s = found.mtime();
+        let modified_ns = found.mtime_nsec();
         Some(Stamp { modified_s, modified_ns, inode: found.ino(), bytes: found.size() })
     }
 }
@@ -258,10 +260,12 @@ impl Tls {
         self.last_reading().is_rejected = read.is_err();
         let sides = read?;
         let previous = std::mem::replace(&mut self.last_reading().sides, sides.clone());
-        let (added, removed) = (sides.authorities_beyond(&previous), previous.authorities_beyond(&sides));
+        let added = sides.authorities_beyond(&previous);
+        let removed = previous.authorities_beyond(&sides);
         // A warning, because a removed CA locks its clients out only when they next connect.
         if member.is_some() && added + removed > 0 {
-            let (file, fingerprint) = (files.authority.display(), self.authorities_fingerprint());
+            let file = files.authority.display();
+            let fingerprint = self.authorities_fingerprint();
             tracing::warn!(
                 %file,
                 added,

@@ -61,7 +61,9 @@ fn write(dir: &Path, ca: &Ca, (certificate, key): &(String, String)) {
 }
 
 fn files(dir: &Path) -> TlsFiles {
-    let (certificate, key, authority) = (dir.join("it.crt"), dir.join("it.key"), dir.join("ca.crt"));
+    let certificate = dir.join("it.crt");
+    let key = dir.join("it.key");
+    let authority = dir.join("ca.crt");
     TlsFiles { certificate, key, authority, cluster: "plumeria".into() }
 }
 
@@ -162,7 +164,8 @@ fn a_caller_without_a_valid_certificate_learns_the_reason_and_the_next_caller_is
         let (_member_dir, member) = written(&ca, &ca.member(1), Some(1));
         let (_client_dir, client) = written(&ca, &ca.client("indexer-7"), None);
         let (endpoint, mut outcomes) = server(member).await;
-        let (stranger, late) = (other.client("indexer-7"), ca.issue(&["indexer-7"], false, 2020));
+        let stranger = other.client("indexer-7");
+        let late = ca.issue(&["indexer-7"], false, 2020);
         for (shown, here, there) in [
             (None, "presented no certificate", "requires a certificate"),
             (Some(&stranger), "is not from a trusted CA", "does not trust the CA that issued it"),
@@ -265,7 +268,8 @@ fn a_client_that_stalls_in_its_handshake_counts_as_waiting_and_is_not_rejected_w
         socket.set_nonblocking(true).expect("set");
         let socket = tokio::net::TcpStream::from_std(socket).expect("registered");
 
-        let (queue, connection) = (crate::HandshakeQueue::default(), listener.accept().await.expect("a connection"));
+        let queue = crate::HandshakeQueue::default();
+        let connection = listener.accept().await.expect("a connection");
         let leave = async {
             socket.peek(&mut [0]).await.expect("the member answers");
             assert!(queue.longest_wait() > Duration::ZERO);
@@ -343,7 +347,8 @@ fn wrong_files_are_refused_with_the_cause() {
 #[test]
 fn new_files_replace_the_old_ones_only_if_they_are_right() {
     run(async {
-        let (old, new) = (ca("old"), ca("new"));
+        let old = ca("old");
+        let new = ca("new");
         let (dir, member) = written(&old, &old.member(1), Some(1));
         let (_old_dir, old_client) = written(&old, &old.client("indexer-7"), None);
         let (_new_dir, new_client) = written(&new, &new.client("indexer-7"), None);
@@ -395,10 +400,12 @@ fn a_chain_that_does_not_begin_with_the_own_certificate_is_refused_with_its_posi
 
 #[test]
 fn the_validity_ends_with_the_first_certificate_of_the_chain_that_expires() {
-    let (root, dir) = (ca("root"), tempfile::tempdir().expect("a directory"));
+    let root = ca("root");
+    let dir = tempfile::tempdir().expect("a directory");
     let start_of = |year| std::time::SystemTime::from(rcgen::date_time_ymd(year, 1, 1));
     for (own_year, intermediate_year) in [(3000, 3001), (3001, 3000)] {
-        let (key, mut params) = (KeyPair::generate().expect("a key"), CertificateParams::default());
+        let key = KeyPair::generate().expect("a key");
+        let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.not_before = rcgen::date_time_ymd(2000, 1, 1);
         params.not_after = rcgen::date_time_ymd(intermediate_year, 1, 1);

@@ -100,7 +100,9 @@ mod tests {
     #[test]
     fn pages_have_each_record_once_despite_equal_starts_different_clocks_and_gaps() {
         let record = |index: u64, clock_ms| wait(&format!("a.{}", index % 5), index / 5, clock_ms, 90);
-        let (query, mut filter, mut seen) = (query(Order::Latest, 3), HistoryFilter::default(), Vec::new());
+        let query = query(Order::Latest, 3);
+        let mut filter = HistoryFilter::default();
+        let mut seen = Vec::new();
         filter.by_position = true;
         for _ in 0..7 {
             let pages = [(0, 10), (1, 50)].map(|(missed, clock_ms)| {
@@ -136,7 +138,8 @@ mod tests {
 
     #[test]
     fn two_reports_of_one_outage_become_one_and_an_outage_that_follows_at_once_stays() {
-        let (shortest_lease_ms, impact) = (None, Impact::NoSessions);
+        let shortest_lease_ms = None;
+        let impact = Impact::NoSessions;
         let outage = |start_ms, end_ms| Outage { start_ms, end_ms, start_estimated: true, shortest_lease_ms, impact };
         assert_eq!(outages(vec![outage(29, 60), outage(11, 31), outage(10, 30)]), [outage(10, 30), outage(29, 60)]);
     }

@@ -108,7 +108,9 @@ pub async fn read_filtered(
     let (members, mut unanswered) = find_members(endpoints, tls).await;
     check_same_cluster(&members)?;
 
-    let (mut pages, mut outages, mut identities) = (Vec::new(), Vec::new(), BTreeMap::new());
+    let mut pages = Vec::new();
+    let mut outages = Vec::new();
+    let mut identities = BTreeMap::new();
     let mut errors = Vec::new();
     for answer in join_all(members.iter().map(|member| member.ask(query, filter))).await {
         match answer {
@@ -196,7 +198,8 @@ async fn find_members(endpoints: &[Endpoint], tls: Option<&Tls>) -> (Vec<Member>
     let (addresses, hidden) = missing_members(&given, &answers);
     answers.extend(join_all(addresses.into_iter().map(|address| connect(address, tls))).await);
 
-    let (mut members, mut unanswered) = (Vec::new(), Vec::new());
+    let mut members = Vec::new();
+    let mut unanswered = Vec::new();
     for answer in answers {
         match answer {
             Ok((member, _)) => members.push(member),
@@ -226,7 +229,8 @@ async fn connect(address: String, tls: Option<&Tls>) -> Dialled {
 /// Finds the members of the newest view that the client has neither dialled nor reached under another address.
 /// Returns their addresses, and the ids of those whose address is hidden.
 fn missing_members(given: &BTreeSet<String>, answers: &[Dialled]) -> (Vec<String>, Vec<String>) {
-    let (mut addresses, mut hidden) = (Vec::new(), Vec::new());
+    let mut addresses = Vec::new();
+    let mut hidden = Vec::new();
     let views = answers.iter().flatten().filter_map(|(_, view)| view.as_ref());
     let Some(newest) = views.max_by_key(|view| view.id) else { return (addresses, hidden) };
 

@@ -69,7 +69,8 @@ mod tests {
 
     #[test]
     fn only_an_executed_repetition_settles_an_attempt_without_an_answer() {
-        let (lost, denied) = (Err(Refusal::Unknown), Err(Refusal::Denied(String::new())));
+        let lost = Err(Refusal::Unknown);
+        let denied = Err(Refusal::Denied(String::new()));
         assert_eq!(delivery_after(&[]), (false, false));
         assert_eq!(delivery_after(&[Err(Refusal::ViewChanging), denied.clone()]), (false, false));
         assert_eq!(delivery_after(&[Err(Refusal::ViewChanging), Ok(())]), (false, false));

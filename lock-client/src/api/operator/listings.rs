@@ -94,7 +94,8 @@ impl Operator {
     /// # Errors
     /// See [`QueryError`].
     pub async fn wait_graph_among(&self, prefixes: &[String]) -> Result<WaitGraph, QueryError> {
-        let (mut all, mut parties) = (Vec::new(), 0);
+        let mut all = Vec::new();
+        let mut parties = 0;
         for prefix in prefixes {
             let mut after = None;
             // The limit counts the holders and waiters of all prefixes together. Beyond it, the graph is incomplete.

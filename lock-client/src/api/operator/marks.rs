@@ -23,7 +23,8 @@ impl Operator {
     /// See [`QueryError`].
     pub async fn jobs_page(&self, prefix: &str, after: Option<LockName>) -> Result<Page<Job>, QueryError> {
         let ask = |service: Service| {
-            let (prefix, after) = (prefix.to_owned(), after.clone());
+            let prefix = prefix.to_owned();
+            let after = after.clone();
             async move { service.jobs(context(), prefix, after).await }
         };
         self.call(ask).await
@@ -69,7 +70,8 @@ impl Operator {
         // The answer has no mark if the request was repeated, or if a later run has replaced the
         // mark. This mark is gone in both cases.
         self.change(|service| {
-            let (name, token) = (name.clone(), mark.token);
+            let name = name.clone();
+            let token = mark.token;
             async move { service.delete_mark(context(), name, token).await }
         })
         .await?;
@@ -84,7 +86,8 @@ impl Operator {
     /// See [`QueryError`].
     pub async fn delete_marks(&self, prefix: &str, after: Option<LockName>) -> Result<DeletedMarks, QueryError> {
         self.change(|service| {
-            let (prefix, after) = (prefix.to_owned(), after.clone());
+            let prefix = prefix.to_owned();
+            let after = after.clone();
             async move { service.delete_marks(context(), prefix, after).await }
         })
         .await

@@ -63,7 +63,8 @@ impl LockClient {
     }
 
     async fn ask_member(&self, endpoint: &str) -> Result<MemberStatus, QueryError> {
-        let (endpoint, tls) = (endpoint.to_owned(), self.tls().cloned());
+        let endpoint = endpoint.to_owned();
+        let tls = self.tls().cloned();
         let asked = self.shared().handle.spawn(async move { member_status(&endpoint, tls.as_ref()).await });
         // The clerk's runtime runs no tasks after the end of the session.
         match select(asked, pin!(self.shared().ended())).await {

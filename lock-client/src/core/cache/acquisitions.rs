@@ -93,7 +93,8 @@ impl<W> CachedLock<W> {
     /// Takes back the decision to keep the grant. The client releases an idle grant, and otherwise
     /// decides again at the end of the acquisition.
     pub(crate) fn uncache(&mut self, step: &mut Step<'_, W>) {
-        (self.reuse.tried, self.acquisitions.is_transient) = (0, true);
+        self.reuse.tried = 0;
+        self.acquisitions.is_transient = true;
         self.settle(step);
     }
 

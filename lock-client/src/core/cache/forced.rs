@@ -75,7 +75,9 @@ impl<W> CachedLock<W> {
 
     /// Stops counting the users of the ended grant, and sends the release that confirms its end.
     pub(super) fn confirm_forced(&mut self, token: FencingToken, step: &mut Step<'_, W>) {
-        (self.users, self.exclusive, self.stale) = (0, false, None);
+        self.users = 0;
+        self.exclusive = false;
+        self.stale = None;
         self.graces.clear();
         self.uncounted = token;
         self.release(token, self.wanted_mode(), step);

@@ -263,7 +263,8 @@ impl<W> CachedLock<W> {
     }
 
     fn enqueue(&mut self, mode: Mode, want: Want, waiter: W, step: &mut Step<'_, W>) -> WaiterId {
-        let (id, needs_unread_token) = (self.next_id(), self.acquisitions.is_transient);
+        let id = self.next_id();
+        let needs_unread_token = self.acquisitions.is_transient;
         self.waiters.push_back(LocalWaiter { id, mode, want, needs_unread_token, since_ns: step.now_ns, waiter });
         self.settle(step);
         id

@@ -99,7 +99,8 @@ impl<W> CachedLock<W> {
 
     /// The client keeps this grant in its cache.
     pub(crate) fn begin_trial(&mut self, token: FencingToken) {
-        (self.reuse.tried, self.reuse.is_on_trial) = (token.0, true);
+        self.reuse.tried = token.0;
+        self.reuse.is_on_trial = true;
     }
 
     /// The client releases the grant, at once or when its lease is in force again.

@@ -50,7 +50,9 @@ impl<W> CachedLock<W> {
         if self.assembling.is_some() && !self.is_deserted() {
             step.effects.extend(self.waiters.pop_front().map(|set| Effect::Dissolve { waiter: set.waiter }));
         }
-        let (id, want, since_ns) = (self.next_id(), Want::Claim(Box::new(secret)), step.now_ns);
+        let id = self.next_id();
+        let want = Want::Claim(Box::new(secret));
+        let since_ns = step.now_ns;
         let claimer = LocalWaiter { id, mode: Mode::Exclusive, want, needs_unread_token: false, since_ns, waiter };
         self.waiters.insert(self.claimers(), claimer);
         self.settle(step);

@@ -223,7 +223,9 @@ impl<L: SharedSession> Clerk<L> {
         self.pass_on_pool_effects();
         self.effects.push(ClerkEffect::Adopt(socket));
 
-        (self.peer, self.search, self.is_disconnected) = (peer, None, false);
+        self.peer = peer;
+        self.search = None;
+        self.is_disconnected = false;
         self.fruitless_moves += 1;
         self.upkeep.restart();
         let sessions = self.sessions.ids().collect();

@@ -50,7 +50,9 @@ pub(super) struct Schedule<L> {
 
 impl<L: SharedSession> Schedule<L> {
     pub(super) fn new(now: Clocks) -> Self {
-        let (entries, by_time, leases) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
+        let entries = BTreeMap::new();
+        let by_time = BTreeSet::new();
+        let leases = BTreeSet::new();
         Schedule { entries, by_time, ready: Vec::new(), leases, lead_ns: now.lead_ns() }
     }
 

@@ -155,7 +155,8 @@ impl Search {
             self.dial_next(pool, now_ns);
         }
 
-        let (mut greetings, mut times_ns) = (Vec::new(), Vec::new());
+        let mut greetings = Vec::new();
+        let mut times_ns = Vec::new();
         // A second connection to a member that is only slow would take the sessions' notices away.
         let late_member = self.late_peer().map(|left| left.member);
         for spare in pool.spares.iter_mut().filter(|spare| Some(spare.peer.member) != late_member) {

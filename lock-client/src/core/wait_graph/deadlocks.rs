@@ -221,7 +221,8 @@ impl WaitGraph {
         let next = path.iter().cycle().skip(1);
         let links = path.iter().zip(next).filter_map(|(one, next)| {
             let ((Node::Queue(at), waiter), (node, blocker)) = (one.followed?, next.followed?) else { return None };
-            let (resource, blocker_holds) = (self.queues[at].resource.clone(), matches!(node, Node::Session(_)));
+            let resource = self.queues[at].resource.clone();
+            let blocker_holds = matches!(node, Node::Session(_));
             Some(WaitLink { resource, waiter: waiter.clone(), blocker: blocker.clone(), blocker_holds })
         });
         Deadlock { links: links.collect() }

@@ -122,8 +122,11 @@ impl WaitGraph {
 
     /// Walks depth first from a stack of depths, queues, and positions of the waiters that lead there.
     fn follow(&self, mut open: Vec<(usize, usize, Option<usize>)>) -> Vec<ChainStep<'_>> {
-        let (mut steps, mut path) = (Vec::new(), Vec::new());
-        let (mut depths, mut sessions, mut sets) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
+        let mut steps = Vec::new();
+        let mut path = Vec::new();
+        let mut depths = BTreeMap::new();
+        let mut sessions = BTreeSet::new();
+        let mut sets = BTreeSet::new();
         while let Some((depth, at, position)) = open.pop() {
             path.truncate(depth);
             let queue = &self.queues[at];
@@ -171,7 +174,8 @@ impl WaitGraph {
         };
         let queues = self.queues.iter().filter_map(|queue| {
             let before = earlier.queue(&queue.resource)?;
-            let (holders, waiters) = (common(&queue.holders, &before.holders), common(&queue.waiters, &before.waiters));
+            let holders = common(&queue.holders, &before.holders);
+            let waiters = common(&queue.waiters, &before.waiters);
             Some(WaitQueue { resource: queue.resource.clone(), holders, waiters })
         });
         WaitGraph::nested(queues.collect(), self.parents.iter().map(|(&session, &parent)| Nesting { session, parent }))

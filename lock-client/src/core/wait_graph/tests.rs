@@ -116,7 +116,8 @@ fn a_forced_grant_and_a_changed_place_break_a_cycle() {
     let mut forced = crossed();
     forced[0].holders[0].blocked_ms = Some(500);
     assert_eq!(cycles(forced), [""; 0]);
-    let (earlier, mut later) = (WaitGraph::new(crossed()), crossed());
+    let earlier = WaitGraph::new(crossed());
+    let mut later = crossed();
     assert_eq!(earlier.unchanged_since(&earlier), earlier);
     later[1].waiters[0].number += 1;
     assert_eq!(WaitGraph::new(later).unchanged_since(&earlier).deadlocks(), []);

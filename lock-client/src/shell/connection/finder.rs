@@ -81,7 +81,8 @@ impl<T: 'static> Finder<T> {
     {
         loop {
             self.carry_out_effects();
-            let (now_ns, end_ns) = (self.now_ns(), self.end_ns());
+            let now_ns = self.now_ns();
+            let end_ns = self.end_ns();
             if now_ns >= end_ns || self.failures.are_all_outdated(self.pool.addresses.all().len()) {
                 return Err(self.failure());
             }

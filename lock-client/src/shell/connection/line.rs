@@ -114,7 +114,8 @@ enum Caller {
 
 impl Line {
     pub(super) fn new(connection: wire::Connection) -> Self {
-        let (transport, reader) = (wire::transport(connection), Waker::noop().clone());
+        let transport = wire::transport(connection);
+        let reader = Waker::noop().clone();
         let mut untraced = CallContext::current();
         untraced.trace_context = Default::default();
         let open = Open {
@@ -156,7 +157,8 @@ impl Line {
     /// Like [`Line::submit`]. `tickets` turns requests into transfers and claims.
     pub(super) fn submit_with(&self, batch: BatchId, submission: Submission, tickets: Vec<(RequestNumber, TicketUse)>) {
         self.with_open(|open| {
-            let (session, requests) = (submission.session, submission.requests.iter());
+            let session = submission.session;
+            let requests = submission.requests.iter();
             let releases =
                 requests.filter(|it| matches!(it.command, Command::Release { .. } | Command::ReleasePermit { .. }));
             open.unwritten.extend(releases.map(|release| (session, release.number)));
@@ -331,11 +333,13 @@ mod tests {
         let listener = wire::Listener::bind(&"127.0.0.1:0".parse().expect("an address")).await.expect("a free port");
         let address = listener.address().expect("it has one");
         let pair = async || tokio::try_join!(TcpStream::connect(address), listener.accept()).expect("a connection");
-        let ((mut from_line, line), (mut to_server, server)) = (pair().await, pair().await);
+        let (mut from_line, line) = pair().await;
+        let (mut to_server, server) = pair().await;
         tokio::spawn(async move { tokio::io::copy_bidirectional(&mut from_line, &mut to_server).await });
         let mut server: wire::Transport<ClientMessage<AnyRequest>, Response<AnyResponse>> = wire::transport(server);
 
-        let (old, mut outbox) = (Line::new(line), Outbox::new());
+        let old = Line::new(line);
+        let mut outbox = Outbox::new();
         let name = LockName::new("l").expect("a name");
         outbox.send(Command::Release { name, token: FencingToken(1), requeue: None });
         let batch = outbox.take().expect("a request");
@@ -367,8 +371,11 @@ mod tests {
         let path = directory.path().join("socket");
         let listener = wire::Listener::bind(&wire::Endpoint::Unix(path.clone())).await.expect("a socket");
         let pair = async || tokio::try_join!(UnixStream::connect(&path), listener.accept()).expect("a connection");
-        let ((mut from_line, line), (mut to_server, server)) = (pair().await, pair().await);
-        let (line, mut outbox, mut sent) = (Line::new(line), Outbox::new(), Vec::new());
+        let (mut from_line, line) = pair().await;
+        let (mut to_server, server) = pair().await;
+        let line = Line::new(line);
+        let mut outbox = Outbox::new();
+        let mut sent = Vec::new();
         let mut release = |count| {
             for _ in 0..count {
                 let name = LockName::new(format!("{:0250}", sent.len())).expect("a name");

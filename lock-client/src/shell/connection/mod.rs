@@ -170,7 +170,8 @@ impl Connection {
 
     /// Cancels the calls under way, and keeps the connection as a spare one.
     fn leave(&mut self, socket: SocketId) {
-        (self.calls, self.is_fetching) = (FuturesUnordered::new(), false);
+        self.calls = FuturesUnordered::new();
+        self.is_fetching = false;
         if let Some(connected) = self.server.take() {
             self.spares.add(socket, connected.without_calls());
         }

@@ -80,7 +80,8 @@ impl Search {
 
     /// Opens the session on the connection of a clerk, which searches for the primary.
     pub(crate) async fn run_on(&self, calls: &Calls) -> Result<OpenedSession, ConnectError> {
-        let (mut primary, mut last) = (calls.server.subscribe(), None);
+        let mut primary = calls.server.subscribe();
+        let mut last = None;
         let left = self.limit.saturating_sub(self.started.elapsed());
         let attempts = async {
             loop {

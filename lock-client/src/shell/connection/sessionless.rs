@@ -80,7 +80,8 @@ impl Sessionless {
         limit: Duration,
         ask: impl Fn(Service) -> Fut,
     ) -> Result<R, QueryError> {
-        let (last, waited) = (Mutex::new(None), limit + self.prober.timeout());
+        let last = Mutex::new(None);
+        let waited = limit + self.prober.timeout();
         let answer = timeout(waited, Box::pin(self.calls().repeat(kind, ask, sleep, &last))).await;
         answer.unwrap_or_else(|_| Err(QueryError::NoPrimary { waited, last: last.lock().take() }))
     }
@@ -119,7 +120,8 @@ impl Prober {
     /// Passes each primary to the calls, until its connection ends or a probe fails.
     async fn follow(self: Arc<Self>, mut primary: Connected) {
         loop {
-            let (server, reader) = (primary.server.clone(), primary.reader.take());
+            let server = primary.server.clone();
+            let reader = primary.reader.take();
             tracing::debug!(endpoint = %server.endpoint, "found the primary");
             self.calls.set_server(Some(server));
             let probes = async {
@@ -152,7 +154,8 @@ impl Prober {
     async fn search(self: &Arc<Self>, left: Option<Peer>, limit: Duration) -> Result<Connected, ConnectError> {
         let mut finder = Finder::new(&self.cluster, left, (Instant::now(), limit), UNANSWERED)?;
         let probe = |service: Service| {
-            let (prober, began) = (Arc::clone(self), Instant::now());
+            let prober = Arc::clone(self);
+            let began = Instant::now();
             async move { Ok((began, prober.ask(&service).await.map_err(broke)?)) }
         };
         loop {

@@ -85,12 +85,14 @@ impl Recoverer {
     }
 
     fn start(self: &Arc<Self>, core: &mut Recoveries, dead: DeadSession, shared: &Arc<Shared>) {
-        let (session, token) = (dead.session, dead.token);
+        let session = dead.session;
+        let token = dead.token;
         let (stop, stopped) = oneshot::channel();
         let Some(hook) = self.hook.clone() else { return core.on_hook_ended(session, token, false) };
         self.running.lock().insert((session, token), stop);
         tracing::info!(%session, %token, group = %dead.group, "recovering a dead session");
-        let (this, shared) = (Arc::downgrade(self), Arc::downgrade(shared));
+        let this = Arc::downgrade(self);
+        let shared = Arc::downgrade(shared);
         let work = move || {
             let ended = run(&hook, dead, stopped);
             if let (Some(this), Some(shared), Some(ended)) = (this.upgrade(), shared.upgrade(), ended) {

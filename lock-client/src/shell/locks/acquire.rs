@@ -95,7 +95,8 @@ impl Acquire<'_> {
 
     pub(super) async fn wait(self) -> Result<LockGuard, AcquireError> {
         let Acquire { locks, local, mode, cache_mode } = self;
-        let (_counted, (reply, waiting)) = (locks.count_waiters(1)?, Waiting::prepare(local, cache_mode));
+        let _counted = locks.count_waiters(1)?;
+        let (reply, waiting) = Waiting::prepare(local, cache_mode);
         // The stage is read while the mutex is held, see `closing.rs`.
         let waiter = local.step(|cache, step| {
             locks.shared.ending().map_or(Ok(()), Err)?;
@@ -137,7 +138,9 @@ pub(crate) async fn timed<T>(
     acquire: impl Future<Output = T>,
     reason: impl Fn() -> &'static str,
 ) -> Result<T, AcquireError> {
-    let (began, mut acquire, mut limit) = (Instant::now(), pin!(acquire), timeout);
+    let began = Instant::now();
+    let mut acquire = pin!(acquire);
+    let mut limit = timeout;
     loop {
         if let Some(acquired) = shared.within(limit, acquire.as_mut()).await {
             return Ok(acquired);

@@ -183,7 +183,9 @@ impl LockGuard {
         // This comes before the request, because the answer can get lost.
         let shared = self.stop_caching().ok_or(PublishError::NotHeld)?;
         let number = shared.calls.next_value.fetch_add(1, Ordering::Relaxed);
-        let (session, name, token) = (shared.session_id(), self.name().clone(), self.key.token);
+        let session = shared.session_id();
+        let name = self.name().clone();
+        let token = self.key.token;
         let publish = Publish { session, name, token, number, value };
         let ask = async |service: Service| service.publish(context(), publish.clone()).await;
         match shared.ask(ask).await? {
@@ -293,7 +295,8 @@ impl Waiting {
         local: &Arc<LocalLock>,
         cache_mode: CacheMode,
     ) -> (Reply, impl FnOnce(WaiterId) -> Self + use<>) {
-        let ((sender, answer), local) = (oneshot::channel(), Arc::clone(local));
+        let (sender, answer) = oneshot::channel();
+        let local = Arc::clone(local);
         (Reply { sender, cache_mode }, move |waiter| Waiting { local, cache_mode, waiter: Some(waiter), answer })
     }
 }

@@ -162,8 +162,10 @@ pub(crate) struct LocalLock {
 impl LocalLock {
     pub(crate) fn new(name: LockName, name_hash: u64, lease: Arc<Lease>, context: Weak<LockContext>) -> Self {
         let cache = Mutex::new(CachedLock::new(name.clone(), lease.term()));
-        let (forced, read) = (AtomicU64::new(0), atomic::AtomicU64::new(0));
-        let (is_pinned, is_hot) = (AtomicBool::new(false), AtomicBool::new(false));
+        let forced = AtomicU64::new(0);
+        let read = atomic::AtomicU64::new(0);
+        let is_pinned = AtomicBool::new(false);
+        let is_hot = AtomicBool::new(false);
         LocalLock {
             name,
             name_hash,
@@ -247,7 +249,8 @@ impl LocalLock {
 
     fn start_in_core(&self, mode: Mode, term: u64, now_ns: u64) -> Option<FencingToken> {
         let mut cache = self.lock();
-        let (token, trial) = (cache.start_cached(mode, term, now_ns), cache.take_trial_result());
+        let token = cache.start_cached(mode, term, now_ns);
+        let trial = cache.take_trial_result();
         drop(cache);
         if let Some(is_won) = trial
             && let Some(context) = self.context()
@@ -463,8 +466,11 @@ impl LocalLock {
         if forced {
             self.forced.store(cache.forced().0, Ordering::Release);
         }
-        let (unsent, wanted, revoked) = (outbox.needs_sender(), cache.is_wanted(), cache.is_revoked_under_readers());
-        let (stale_until_ns, trial) = (cache.stale_until_ns(), cache.take_trial_result());
+        let unsent = outbox.needs_sender();
+        let wanted = cache.is_wanted();
+        let revoked = cache.is_revoked_under_readers();
+        let stale_until_ns = cache.stale_until_ns();
+        let trial = cache.take_trial_result();
         (result, Decided { effects, forced, unsent, wanted, revoked, stale_until_ns, trial })
     }
 

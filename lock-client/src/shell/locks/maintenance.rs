@@ -54,7 +54,8 @@ pub(crate) struct Locks {
 
 impl Locks {
     pub(crate) fn new(shared: &Arc<Shared>, limits: CacheLimits, has_recovery_hook: bool) -> Self {
-        let (own, policy) = (Arc::clone(shared), CachePolicy::new(limits.caching));
+        let own = Arc::clone(shared);
+        let policy = CachePolicy::new(limits.caching);
         let context = Arc::new(LockContext {
             shared: own,
             policy,
@@ -66,7 +67,8 @@ impl Locks {
             drop_wait: DropWait::default(),
         });
         let table = Table::new(Arc::clone(&shared.lease), Arc::downgrade(&context));
-        let (shared, next_shard) = (Arc::clone(shared), AtomicUsize::new(usize::MAX));
+        let shared = Arc::clone(shared);
+        let next_shard = AtomicUsize::new(usize::MAX);
         Locks {
             shared,
             context,
@@ -84,7 +86,8 @@ impl Locks {
 
     /// Counts waiters until the result is dropped. Returns an error if they exceed [`WAITERS_MAX`].
     pub(super) fn count_waiters(&self, count: usize) -> Result<Counted<'_>, AcquireError> {
-        let (before, counted) = (self.waiters.fetch_add(count, Ordering::Relaxed), Counted(self, count));
+        let before = self.waiters.fetch_add(count, Ordering::Relaxed);
+        let counted = Counted(self, count);
         let limit =
             || AcquireError::Limit(format!("{WAITERS_MAX} calls are already waiting in this client; retry later"));
         (before + count <= WAITERS_MAX).then_some(counted).ok_or_else(limit)

@@ -24,7 +24,8 @@ pub struct Receipt {
 impl Receipt {
     /// Counts an acquisition. Returns `None` if it may share its token, because it is shared or cached explicitly.
     pub fn take(guard: &LockGuard) -> Option<Self> {
-        let (token, latest) = (guard.peek_token(), &mut guard.local.acquisitions.lock().latest);
+        let token = guard.peek_token();
+        let latest = &mut guard.local.acquisitions.lock().latest;
         latest.take_if(|(latest, _)| *latest < token);
         // A guard of an earlier grant is invalid, and no acquisition of that grant follows it.
         let (_, acquisitions) =

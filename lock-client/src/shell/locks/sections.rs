@@ -27,7 +27,8 @@ pub struct RunningSection {
 impl RunningSection {
     /// Records that a critical section runs under this guard.
     pub fn begin(guard: &LockGuard) -> Self {
-        let (key, mut list) = (guard.key(), guard.local.acquisitions.lock());
+        let key = guard.key();
+        let mut list = guard.local.acquisitions.lock();
         list.running.push(key);
         let follows_stale_section = list.running[0].term < key.term;
         RunningSection { lock: BlockedLock(Arc::clone(&guard.local)), key, follows_stale_section }
@@ -98,7 +99,8 @@ impl BlockedLock {
     pub fn has_invalid_block(&self) -> bool {
         let list = self.0.acquisitions.lock();
         // Without a grace period, no critical section is lost before the oldest.
-        let (graced, plain) = (list.running.iter(), list.running.iter().find(|key| key.grace.is_none()));
+        let graced = list.running.iter();
+        let plain = list.running.iter().find(|key| key.grace.is_none());
         let keys: Vec<_> = graced.filter(|key| !key.grace.is_none()).chain(plain).copied().collect();
         drop(list);
         keys.into_iter().any(|key| self.0.guard_state(key, !self.0.valid_for(key).is_zero()) == GuardState::Lost)

@@ -107,7 +107,8 @@ impl Queueing<'_> {
         if let Some(error) = context.shared.ending() {
             return Err(error);
         }
-        let (mut outbox, mut decided) = (context.shared.outbox.lock(), Vec::new());
+        let mut outbox = context.shared.outbox.lock();
+        let mut decided = Vec::new();
         for ((local, mode), cache) in locals.iter().zip(&mut caches) {
             let (reply, waiting) = Waiting::prepare(local, cache_mode);
             cache.on_user(cache_mode);

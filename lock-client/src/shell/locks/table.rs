@@ -174,7 +174,8 @@ impl Table {
         {
             return;
         }
-        let (name, hash) = (local.name().clone(), local.name_hash);
+        let name = local.name().clone();
+        let hash = local.name_hash;
         let mut shard = self.shard(hash).lock();
         // Another thread may have taken a handle since the check. The next check counts the handles, without this one.
         drop(local);
@@ -214,11 +215,13 @@ impl Table {
                 Oldest::InUse => futile += 1,
                 Oldest::Removed => {
                     self.count.fetch_sub(1, Ordering::Relaxed);
-                    (excess, futile) = (excess.saturating_sub(1), 0);
+                    excess = excess.saturating_sub(1);
+                    futile = 0;
                 }
                 Oldest::Idle(local) => {
                     locals.push(local);
-                    (excess, futile) = (excess.saturating_sub(1), 0);
+                    excess = excess.saturating_sub(1);
+                    futile = 0;
                 }
             }
             fronts.extend(self.front_of(index));

@@ -86,7 +86,8 @@ impl LockGuard {
         }
 
         // The drop of `pending` cleans up, also if the caller drops this future.
-        let (local, key) = (&self.local, self.key);
+        let local = &self.local;
+        let key = self.key;
         let pending = Pending { shared, local, grant: (local.name().clone(), key.token) };
         let is_planned = local.step(|cache, step| cache.transfer(key, TicketUse::Transfer { secret, within_ms }, step));
         if is_planned != Some(true) {
@@ -134,7 +135,8 @@ impl Drop for Pending<'_> {
 pub(crate) async fn claim(locks: &Locks, ticket: &Ticket, cache_mode: CacheMode) -> Result<LockGuard, ClaimError> {
     ticket.check_cluster(locks.shared.calls.cluster_id())?;
     let wanted = Wanted::new(locks, locks.table.local(ticket.name().as_str()).map_err(AcquireError::from)?);
-    let (_counted, (reply, waiting)) = (locks.count_waiters(1)?, Waiting::prepare(wanted.local(), cache_mode));
+    let _counted = locks.count_waiters(1)?;
+    let (reply, waiting) = Waiting::prepare(wanted.local(), cache_mode);
     // The stage is read while the mutex is held, see `closing.rs`.
     let claimer = wanted.local().step(|cache, step| match locks.shared.ending() {
         Some(error) => Err(error),

@@ -25,7 +25,8 @@ struct PermitRequest {
 impl PermitRequest {
     /// Does nothing the second time.
     fn end(&self) -> Option<Release> {
-        let (table, shared) = (&self.table, &self.table.shared);
+        let table = &self.table;
+        let shared = &self.table.shared;
         if shared.lease.origin.is_forked() {
             return None;
         }

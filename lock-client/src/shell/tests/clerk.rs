@@ -143,7 +143,8 @@ impl Clerk {
         let notices = self.server(|server| server.notices());
         let ours = notices.into_iter().filter(|(client, _)| *client == OURS).map(|(_, notice)| match notice {
             Told::Granted { number, token, others_waiting } => {
-                let (acquire, token) = (RequestNumber(number), FencingToken(token));
+                let acquire = RequestNumber(number);
+                let token = FencingToken(token);
                 Notice::Granted { name: name(), acquire, token, others_waiting }
             }
             Told::Revoke { token, target } => Notice::Revoke { name: name(), token: FencingToken(token), target },
@@ -226,7 +227,8 @@ impl Clerk {
 
     fn advance(&self, ms: u64) {
         let now = self.now();
-        let (boot_ns, real_ns) = (now.boot_ns + ms * 1_000_000, now.real_ns + ms * 1_000_000);
+        let boot_ns = now.boot_ns + ms * 1_000_000;
+        let real_ns = now.real_ns + ms * 1_000_000;
         self.bench.shared.lease.clock.set(Clocks { boot_ns, real_ns });
     }
 

@@ -59,8 +59,8 @@ fn bench() -> (Arc<Bench>, crate::shell::hooks::releaser::Work) {
     let session = Session::opened(opened, now).expect("a lease that the protocol allows");
     let (releaser, work) = Releaser::new(Duration::from_secs(10));
     let context = ClerkContext::new(RUNTIME.with(|runtime| runtime.handle().clone()), Default::default());
-    let (shared, recoverer) =
-        (Shared::new(session, &context, Clock::simulated(now)), Recoverer::new(None, Duration::ZERO));
+    let shared = Shared::new(session, &context, Clock::simulated(now));
+    let recoverer = Recoverer::new(None, Duration::ZERO);
     let limits = CacheLimits { locks: 1, idle_ns: 0, caching: Caching::Always };
     let parts = SessionParts::new(shared, releaser, recoverer, limits);
     // `users::release` acts as the hook.
@@ -178,7 +178,9 @@ fn a_recovery_that_is_assigned_after_the_end_of_the_session_does_not_start() {
             let (bench, _work) = bench();
             bench.parts.end(Stage::Closed);
             let group = GroupName::new("volume-7").expect("a name");
-            let (session, token, identity) = (SessionId(3), RecoveryToken(20), ClientIdentity::default());
+            let session = SessionId(3);
+            let token = RecoveryToken(20);
+            let identity = ClientIdentity::default();
             let dead = DeadSession { session, token, group, identity };
             on_notices(&*bench.parts, vec![Notice::Recover(dead)]);
             assert_eq!(bench.parts.recoverer.core.lock().take_effects(), []);

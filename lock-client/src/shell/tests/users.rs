@@ -45,7 +45,8 @@ pub(super) struct Bench {
 impl Bench {
     pub(super) fn new(parts: Arc<SessionParts>, oracle: Arc<Oracle>) -> Self {
         let zero = || AtomicUsize::new(0);
-        let (users, server_ends) = (zero(), zero());
+        let users = zero();
+        let server_ends = zero();
         Bench {
             shared: Arc::clone(&parts.shared),
             parts,

@@ -88,7 +88,9 @@ impl OutageDetector {
 
     /// This member begins to serve. It has executed no new op yet, so the sessions are those of the outage.
     pub(crate) fn begin_serving(&mut self, progress: Progress, at: Clocks) -> Option<Outage> {
-        (self.doubt_until_ms, self.resumed, self.sampled_ms) = (None, None, Some(at.monotonic_ms));
+        self.doubt_until_ms = None;
+        self.resumed = None;
+        self.sampled_ms = Some(at.monotonic_ms);
         let now = Sample { at, progress };
         between(self.served.replace(now)?, now, progress, 1)
     }

@@ -155,7 +155,9 @@ impl Sampler {
     fn timed(&self, mut one: Use, end_ms: u64) -> Option<Use> {
         let (start_ms, is_estimated) = self.clock.time_of(one.start)?;
         let record = &mut one.record;
-        (record.start_ms, record.is_start_estimated, record.end_ms) = (start_ms.min(end_ms), is_estimated, end_ms);
+        record.start_ms = start_ms.min(end_ms);
+        record.is_start_estimated = is_estimated;
+        record.end_ms = end_ms;
         let is_loss = record.kind == Kind::Hold && matches!(record.outcome, Ended::Lost | Ended::Forced);
         let is_long = record.duration_ms() + SAMPLE_INTERVAL_MS / 2 >= self.threshold_ms;
         (is_long || is_loss || record.kind == Kind::Run).then_some(one)

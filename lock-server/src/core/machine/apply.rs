@@ -273,8 +273,11 @@ impl Machine {
     /// The lock table, and the other parts of the machine that change with it in the current op.
     pub(super) fn table_and_context(&mut self) -> (&mut Table, OpContext<'_>) {
         let Machine { table, sessions, effects, statistics, applied, time, .. } = self;
-        let (op, now_us) = (*applied, time.0);
-        let (own, sets, granted) = (None, BTreeSet::new(), Vec::new());
+        let op = *applied;
+        let now_us = time.0;
+        let own = None;
+        let sets = BTreeSet::new();
+        let granted = Vec::new();
         (table, OpContext { sessions, effects, statistics, op, now_us, own, sets, granted })
     }
 }

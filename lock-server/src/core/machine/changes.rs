@@ -80,7 +80,9 @@ impl OpContext<'_> {
 
     pub(super) fn report_grant(&mut self, name: &LockName, grant: &Grant) {
         self.report_change(name, |context| {
-            let (session, mode, token) = (grant.session, grant.mode(), grant.token());
+            let session = grant.session;
+            let mode = grant.mode();
+            let token = grant.token();
             let ClientIdentity { client, host, pid } = context.identity(session);
             LockChange::Granted(Holder { session, client, host, pid, mode, token, since_ms: 0 })
         });

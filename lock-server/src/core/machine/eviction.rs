@@ -51,7 +51,8 @@ impl Machine {
         let Some(entry) = self.sessions.get_mut(session).filter(|entry| !entry.dead) else {
             return Reply::Evicted { answer: Evicted::NotFound, more: false };
         };
-        (entry.is_evicted, entry.changed) = (true, self.applied);
+        entry.is_evicted = true;
+        entry.changed = self.applied;
 
         // Waiting for the end of the lease protects a client that still relies on what it holds. The session of a
         // parked lock has no client.

@@ -207,7 +207,8 @@ impl Machine {
 
     /// Marks a grant as forced and tells its holder. The grant stays in the table, where it blocks the lock.
     fn end_by_force(&mut self, name: &LockName, grant: &Grant) {
-        let (session, token) = (grant.session, grant.token());
+        let session = grant.session;
+        let token = grant.token();
         let blocked_until_us = self.sessions.live(session).map(|entry| self.time.opened_until(entry.lease));
         let forced = Forced { token, mode: grant.mode(), acquire: grant.acquire, blocked_until_us };
         self.statistics.forced += 1;

@@ -43,7 +43,8 @@ impl Filled {
 
 /// The first entries, and whether there are more.
 pub(super) fn page<T>(mut entries: impl Iterator<Item = T>, texts: fn(&T) -> [&str; 3]) -> (Vec<T>, bool) {
-    let (mut page, mut filled) = (Vec::new(), Filled::default());
+    let mut page = Vec::new();
+    let mut filled = Filled::default();
     while let Some(entry) = entries.next() {
         let is_full = filled.add(texts(&entry));
         page.push(entry);
@@ -316,7 +317,8 @@ impl Machine {
 
     fn party(&self, session: SessionId, share: Share, number: u64, since_us: u64) -> Party {
         let ClientIdentity { client, host, pid } = self.identity(session);
-        let (since_ms, lease_left_ms) = (self.time.ms_since(since_us), self.lease_left_ms(session));
+        let since_ms = self.time.ms_since(since_us);
+        let lease_left_ms = self.lease_left_ms(session);
         Party { session, client, host, pid, share, number, since_ms, lease_left_ms, blocked_ms: None }
     }
 }

@@ -484,7 +484,9 @@ mod tests {
         assert_eq!(Op::OpenWith(OpenWith { open, options }).encode(), bytes);
         assert_eq!(Op::End { session: SessionId(9), end: SessionEnd::Flushed }.encode(), [1, 8, 9, 0]);
         assert_eq!(Op::End { session: SessionId(9), end: SessionEnd::Abandoned }.encode(), [1, 8, 9, 1]);
-        let (session, dead, token) = (SessionId(9), SessionId(7), RecoveryToken(300));
+        let session = SessionId(9);
+        let dead = SessionId(7);
+        let token = RecoveryToken(300);
         let report = |step| Op::Recovery(RecoveryReport { session, dead, token, step }).encode();
         assert_eq!(report(RecoveryStep::Progress), [1, 9, 9, 7, 0xac, 2, 0]);
         assert_eq!(report(RecoveryStep::Recovered)[6], 1);

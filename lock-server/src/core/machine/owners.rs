@@ -82,7 +82,8 @@ impl Machine {
 
     /// The refusal of more lock entries for a session. `None` if its owner has room for them.
     pub(super) fn beyond_quota(&self, session: SessionId, more: u64, most: Option<u64>) -> Option<String> {
-        let (most, entry) = (most?, self.sessions.get(session)?);
+        let most = most?;
+        let entry = self.sessions.get(session)?;
         // Sessions without an owner can belong to different clients.
         let is_alone = entry.owner.is_empty();
         let used = if is_alone { entry.entries } else { self.sessions.owners.of(&entry.owner).lock_entries };

@@ -180,7 +180,8 @@ impl Machine {
     fn replace_holder(&mut self, name: &LockName, from: SessionId, to: SessionId, acquire: RequestNumber) -> Outcome {
         let (table, mut context) = self.table_and_context();
         let Entry::Occupied(mut entry) = table.locks.entry(name.clone()) else { panic!("'{name}' has no holder") };
-        let (shared_name, before) = (entry.key().clone(), entry.get().before_change());
+        let shared_name = entry.key().clone();
+        let before = entry.get().before_change();
         let lock = entry.get_mut().full(context.op);
         context.end_grant(lock, from, name);
         debug_assert!(lock.holders.is_empty(), "L40: '{name}' changes hands beside another holder");

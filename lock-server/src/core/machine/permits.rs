@@ -49,7 +49,8 @@ pub(crate) struct PermitStatistics {
 impl Machine {
     pub(super) fn enable_permits(&mut self) {
         // A version that knows permits also knows values.
-        (self.has_permits_enabled, self.has_published) = (true, true);
+        self.has_permits_enabled = true;
+        self.has_published = true;
     }
 
     /// Number of semaphores that have holders or waiters, and of their permits.
@@ -95,7 +96,9 @@ impl Machine {
             Some(slot) => (PermitState::Held { slot }, PermitChange::Granted),
             None => (PermitState::Waiting, PermitChange::Waiting),
         };
-        let (token, since_us, changed) = (FencingToken(self.applied), self.time.0, self.applied);
+        let token = FencingToken(self.applied);
+        let since_us = self.time.0;
+        let changed = self.applied;
         let permit = Permit { name: name.clone(), session, acquire, size, state, since_us, changed };
         self.report_permit(change, token, &permit);
         self.semaphores.insert(token, permit);
@@ -169,7 +172,9 @@ impl Machine {
             );
             self.note_permit(token, &waiter, Ended::Granted);
             self.permit_statistics.waits.record(self.time.0.saturating_sub(waiter.since_us));
-            let (state, since_us, changed) = (PermitState::Held { slot }, self.time.0, self.applied);
+            let state = PermitState::Held { slot };
+            let since_us = self.time.0;
+            let changed = self.applied;
             let permit = Permit { state, since_us, changed, ..waiter };
             let notice = Notice::PermitGranted { acquire: permit.acquire, token, slot };
             self.effects.report(|| Effect::Permit { session, notice });
@@ -270,7 +275,9 @@ impl Machine {
         let ClientIdentity { client, host, pid } = self.identity(permit.session);
         let blocked_ms = self.blocked_ms(permit);
         let Permit { session, size, state, since_us, .. } = *permit;
-        let (name, slot, since_ms) = (permit.name.clone(), state.slot(), self.time.ms_since(since_us));
+        let name = permit.name.clone();
+        let slot = state.slot();
+        let since_ms = self.time.ms_since(since_us);
         PermitEntry { name, token, session, client, host, pid, size, slot, since_ms, blocked_ms }
     }
 

@@ -208,7 +208,8 @@ impl Sessions {
     /// Replaces the recovery of a dead session, in the session and in the indexes.
     fn set_recovery(&mut self, op: u64, dead: SessionId, next: Option<Recovery>) {
         let Some((group, recovery)) = self.get(dead).and_then(Session::recovery) else { return };
-        let (group, recovery) = (group.clone(), *recovery);
+        let group = group.clone();
+        let recovery = *recovery;
         self.recoveries.remove(&group, dead, &recovery);
         if let Some(next) = &next {
             self.recoveries.enter(&group, dead, next);
@@ -279,7 +280,8 @@ impl Machine {
 
     fn assign_one(&mut self, dead: SessionId, cause: Cause) {
         let Some((group, recovery)) = self.sessions.get(dead).and_then(Session::recovery) else { return };
-        let (group, tried) = (group.clone(), recovery.tried);
+        let group = group.clone();
+        let tried = recovery.tried;
         let again_us = self.recovery_deadline_us();
         let recoveries = &self.sessions.recoveries;
         let next = match self.sessions.next_recoverer(&group, tried, cause) {

@@ -266,7 +266,8 @@ impl Machine {
     fn no_room(&self, session: SessionId, name: &LockName, mode: Mode) -> Option<Outcome> {
         let entry = self.sessions.live(session)?;
         let limits = &self.limits;
-        let (held, waiting) = (entry.held.len() as u64, entry.waiting.len() as u64);
+        let held = entry.held.len() as u64;
+        let waiting = entry.waiting.len() as u64;
         if held + waiting >= limits.locks_per_session {
             return Some(limit_reached("locks of a session", limits.locks_per_session));
         }

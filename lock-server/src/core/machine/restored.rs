@@ -66,7 +66,8 @@ impl Machine {
             new.enable_permits();
         }
         if self.reservation_count() > 0 {
-            (new.sessions.has_level_7, new.has_level_10) = (true, true);
+            new.sessions.has_level_7 = true;
+            new.has_level_10 = true;
             new.adopt_reservations(&self);
         }
         Ok(new)

@@ -269,7 +269,8 @@ impl Sessions {
         if !is_valid || inner.dead {
             return false;
         }
-        (inner.parent, inner.changed) = (Some(parent), op);
+        inner.parent = Some(parent);
+        inner.changed = op;
         true
     }
 
@@ -282,7 +283,9 @@ impl Sessions {
         );
         self.deadlines.remove(&(session.deadline_us, id));
         self.leases.remove(session);
-        (session.lease, session.deadline_us, session.changed) = (lease, deadline_us, op);
+        session.lease = lease;
+        session.deadline_us = deadline_us;
+        session.changed = op;
         self.deadlines.insert((deadline_us, id));
         self.leases.add(session);
     }
@@ -372,7 +375,8 @@ impl Sessions {
         statistics: &mut Statistics,
         unclaimed: &mut u64,
     ) -> (u64, Vec<(SessionId, LockName)>) {
-        let (mut expired, mut forced) = (0, Vec::new());
+        let mut expired = 0;
+        let mut forced = Vec::new();
         while let Some(&(_, id)) = self.deadlines.first().filter(|(deadline_us, _)| has_expired(*deadline_us, now)) {
             if self.is_parking(id) {
                 *unclaimed += u64::from(self.get(id).is_some_and(Session::has_ticket));

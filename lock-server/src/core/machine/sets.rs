@@ -66,7 +66,8 @@ impl Table {
         acquire: RequestNumber,
         set: &LockSet,
     ) -> Acquired {
-        let (place, since_us) = (context.op, context.now_us);
+        let place = context.op;
+        let since_us = context.now_us;
         self.sets.0.insert(place, set.clone());
         context.own = Some((session, acquire));
         context.sets.insert(place);
@@ -112,7 +113,9 @@ impl Table {
             // The acquire that this op executes gets its grant in the reply, and needs no notice.
             if context.own != Some((grant.session, grant.acquire)) {
                 let others_waiting = self.get(&name).is_some_and(|lock| lock.others_waiting(grant.mode()));
-                let (session, acquire, token) = (grant.session, grant.acquire, grant.token());
+                let session = grant.session;
+                let acquire = grant.acquire;
+                let token = grant.token();
                 context.effects.report(|| Effect::Granted { session, name, acquire, token, others_waiting });
             }
         }

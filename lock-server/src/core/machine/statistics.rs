@@ -83,7 +83,8 @@ impl Machine {
         if lock.value(revoke.session).is_some() || self.sessions.reservations.of_lock(&revoke.name).is_some() {
             return None;
         }
-        let (grant, (_, waiter)) = (lock.holder(revoke.session)?, lock.queue()?.head()?);
+        let grant = lock.holder(revoke.session)?;
+        let (_, waiter) = lock.queue()?.head()?;
         Some(Duration::from_millis(self.time.ms_since(grant.since_us.max(waiter.since_us))))
     }
 }

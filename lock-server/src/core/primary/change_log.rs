@@ -169,9 +169,11 @@ impl<N: Clone, E: Logged> ChangeLog<N, E> {
 
     /// Appends changes. Returns the notifiers of their watchers.
     pub fn append(&mut self, events: Vec<E>) -> Vec<N> {
-        let (mut told, first_new) = (Vec::new(), self.next());
+        let mut told = Vec::new();
+        let first_new = self.next();
         for event in events {
-            let (number, mut bytes) = (self.next(), event.size_bytes());
+            let number = self.next();
+            let mut bytes = event.size_bytes();
             self.prefixes.for_each_matching(event.name().as_str(), |watch| {
                 if watch.index.back().is_none_or(|last| *last < first_new) {
                     told.push(watch.notifier.clone());
@@ -210,7 +212,8 @@ impl<N: Clone, E: Logged> ChangeLog<N, E> {
         }
         watch.fetched = now;
 
-        let (mut changes, mut bytes) = (Vec::new(), 0);
+        let mut changes = Vec::new();
+        let mut bytes = 0;
         for &number in watch.index.range(watch.index.partition_point(|number| *number < position.next)..) {
             if bytes >= ANSWER_BYTES {
                 next = number;

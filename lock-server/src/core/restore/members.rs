@@ -22,7 +22,8 @@ use rsm::{Incarnation, MemberId, Slot, SlotState, View};
 /// `foreign` has the lists of the sources of other clusters. They count like `stored`, because each restore creates
 /// another cluster, and its members may still serve.
 pub(crate) fn first_slots(configured: &[Slot], stored: &[Slot], foreign: &[Vec<Slot>]) -> Vec<Slot> {
-    let (mut slots, mut lists) = (configured.to_vec(), vec![(0..configured.len()).collect::<Vec<_>>()]);
+    let mut slots = configured.to_vec();
+    let mut lists = vec![(0..configured.len()).collect::<Vec<_>>()];
     for list in foreign.iter().map(Vec::as_slice).chain([stored]).filter(|list| shares_address(configured, list)) {
         lists.push(merge(&mut slots, list));
     }
@@ -150,7 +151,8 @@ mod tests {
 
     fn with(mut slots: Vec<Slot>, ids: &[u64], state: SlotState) -> Vec<Slot> {
         for slot in slots.iter_mut().filter(|slot| ids.contains(&slot.member.0)) {
-            (slot.incarnation, slot.state) = (Incarnation(7), state);
+            slot.incarnation = Incarnation(7);
+            slot.state = state;
         }
         slots
     }
@@ -202,8 +204,10 @@ mod tests {
 
     #[test]
     fn a_member_with_another_address_or_id_gets_no_second_slot() {
-        let (configured, mut stored) = (absent(&[1, 2, 3]), voters(&[1, 2, 3]));
-        (stored[1].address, stored[2].member) = ("elsewhere:1".into(), MemberId(9));
+        let configured = absent(&[1, 2, 3]);
+        let mut stored = voters(&[1, 2, 3]);
+        stored[1].address = "elsewhere:1".into();
+        stored[2].member = MemberId(9);
         assert_eq!(first_slots(&configured, &stored, &[]), configured);
     }
 
@@ -218,7 +222,8 @@ mod tests {
             (3, "host-3:1", Kind::Witness),
         ] {
             let mut foreign = [voters(&[1, id])];
-            (foreign[0][1].address, foreign[0][1].kind) = (address.into(), kind);
+            foreign[0][1].address = address.into();
+            foreign[0][1].kind = kind;
             assert_eq!(conflict(&absent(&[1, 2]), &stored, &foreign), Some([&foreign[0][1], &stored[2]]));
             assert_eq!(conflict(&stored, &stored, &foreign), None);
             assert_eq!(conflict(&foreign[0], &stored, &foreign), None);
@@ -228,7 +233,8 @@ mod tests {
 
     #[test]
     fn the_list_of_a_cluster_that_has_grown_after_an_earlier_restore_counts() {
-        let (configured, grown) = (absent(&[1, 2, 3]), voters(&[1, 2, 3, 4, 5]));
+        let configured = absent(&[1, 2, 3]);
+        let grown = voters(&[1, 2, 3, 4, 5]);
         let slots = first_slots(&configured, &voters(&[1, 2, 3]), std::slice::from_ref(&grown));
         assert_eq!((slots.len(), slots), (5, first_slots(&configured, &grown, &[])));
     }

@@ -427,7 +427,9 @@ mod tests {
     /// Appends an entry in which a new session with this lease marks a job.
     fn with_job(log: &[Entry], view: u64, job: &str, lease_ms: u64) -> Vec<Entry> {
         let op = log.last().map_or(0, |entry| entry.viewstamp.op);
-        let (session, token, number) = (SessionId(op + 1), FencingToken(op + 2), RequestNumber(1));
+        let session = SessionId(op + 1);
+        let token = FencingToken(op + 2);
+        let number = RequestNumber(1);
         let request = Request { number, command: Command::Acquire { name: name(job), mode: Mode::Exclusive } };
         let period = Period::new(0, 1000).expect("a period");
         let mark = SetMark { session, name: name(job), token, number: 1, period, started_ms: 0, only_check: false };
@@ -528,7 +530,8 @@ mod tests {
 
     #[test]
     fn an_op_of_a_later_version_is_refused() {
-        let (viewstamp, previous) = (Viewstamp { view: 1, op: 1 }, Viewstamp::default());
+        let viewstamp = Viewstamp { view: 1, op: 1 };
+        let previous = Viewstamp::default();
         let log = [Entry { viewstamp, previous, payload: Payload::Batch(vec![vec![3, 0]]) }];
         assert!(State::default().follow(&log).is_err_and(|line| line.contains("log entry 1 was written by")));
     }

@@ -24,9 +24,12 @@ fn run(seed: u64, bug: Option<fn(&mut Op)>) -> (Duration, u64) {
     primary.bug = bug;
     let lease = ms([500, 700, 2_000, 15_000][random.below(4) as usize]);
     let lease_ms = u64::try_from(lease.as_millis()).expect("some seconds");
-    let (mut session, mut nonce, mut good_until) = (primary.open(0, lease_ms), 0, lease);
+    let mut session = primary.open(0, lease_ms);
+    let mut nonce = 0;
+    let mut good_until = lease;
     let mut sent: Vec<(u64, Duration)> = Vec::new();
-    let (mut early, mut deaths) = (Duration::ZERO, 0);
+    let mut early = Duration::ZERO;
+    let mut deaths = 0;
     for _ in 0..STEPS {
         match random.below(12) {
             0..4 => sent.push((primary.keep_alive(session), primary.now)),
@@ -117,7 +120,8 @@ fn run_forced(seed: u64, bug: Option<fn(&mut Op)>) -> (Duration, bool) {
     let lease = ms([500, 2_000, 15_000][random.below(3) as usize]);
     let lease_ms = u64::try_from(lease.as_millis()).expect("some seconds");
     let [holder, next] = [primary.open(1, lease_ms), primary.open(2, 3_600_000)];
-    let (mut relies_until, mut knows) = (primary.now + lease, false);
+    let mut relies_until = primary.now + lease;
+    let mut knows = false;
     let held = token(&primary.acquire(holder, "a", X));
     primary.acquire(next, "a", X);
     let mut sent: Vec<(u64, Duration)> = Vec::new();

@@ -209,7 +209,8 @@ impl Primary {
         while let Some(op) = next {
             let reply = self.apply(&op).encode();
             let (renewals, more) = self.ticker.executed(&reply);
-            let (sessions, mut notices) = (renewals.sessions(), Vec::new());
+            let sessions = renewals.sessions();
+            let mut notices = Vec::new();
             while notices.len() < sessions.len() {
                 let found = notices_of(&self.machine, &sessions[notices.len()..]);
                 self.visits.push(found.iter().map(|(notices, _)| notices.len()).sum());
@@ -284,7 +285,8 @@ impl Primary {
             match action {
                 Action::WakeClients => {}
                 Action::Call(call) => {
-                    let (session, number) = (call.session, call.number);
+                    let session = call.session;
+                    let number = call.number;
                     if !self.call(call) {
                         self.revoker.not_connected(session);
                     } else if !self.is_deaf {
@@ -302,7 +304,8 @@ impl Primary {
             }
         }
         while let Some(call) = self.retryer.next_call(self.now) {
-            let (session, number) = (call.session, call.number);
+            let session = call.session;
+            let number = call.number;
             if !self.call(call) {
                 self.retryer.not_connected(self.now, session);
             } else if !self.is_deaf {

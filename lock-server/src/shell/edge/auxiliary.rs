@@ -55,7 +55,8 @@ impl Service {
         let time_us = self.edge.handle.majority_time_us();
         let level = self.edge.handle.visit(move |application: &mut LockApplication| application.level(time_us)).await;
         let mut level = level.ok_or_else(|| Refusal::Busy("this member is overloaded".into()))?;
-        let (access, tls) = (self.edge.access.as_ref(), self.edge.tls.as_ref());
+        let access = self.edge.access.as_ref();
+        let tls = self.edge.tls.as_ref();
         level.rules_fingerprint = Access::fingerprint(access);
         level.has_rejected_rules = access.is_some_and(Access::is_rejected);
         level.authorities_fingerprint = tls.map(Tls::authorities_fingerprint);

@@ -25,7 +25,8 @@ impl Service {
     /// A forced release runs neither the holder's revoke hook nor a recovery, so the next holder would miss its
     /// unfinished work. The answer cannot change before the op, because a token belongs to one grant.
     pub(super) async fn check_no_recovery_is_skipped(&self, force: &ForceRelease) -> Result<(), Refusal> {
-        let (name, token) = (force.name.clone(), force.token);
+        let name = force.name.clone();
+        let token = force.token;
         let holder = self.read_page(move |application| application.machine().recoverable_holder(&name, token)).await?;
         let Some(session) = holder else { return Ok(()) };
         Err(Refusal::Invalid(format!(

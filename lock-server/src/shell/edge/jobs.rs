@@ -66,7 +66,8 @@ impl Service {
     }
 
     async fn begin(&self, run: BeginRun) -> Result<Begun, Refusal> {
-        let (owner, quota) = (self.caller.identity(), self.caller.quota().marks);
+        let owner = self.caller.identity();
+        let quota = self.caller.quota().marks;
         let time_ms = u64::try_from(self.edge.handle.agreed_time().as_millis()).unwrap_or(u64::MAX);
         let reply = self.submit_one(Op::BeginRunAt { run, owner, quota, time_ms }).await?;
         Ok(self.visible(answers::begun(&reply)?))
@@ -82,7 +83,10 @@ impl Service {
         let taken = if let Marked::Taken(mark) = &mut begun.marked { Some(mark) } else { None };
         for mark in taken.into_iter().chain(begun.latest.as_mut().map(|job| &mut job.run)) {
             if self.caller.may(Action::List, mark.name.as_str()).is_err() {
-                (mark.session, mark.client, mark.host, mark.pid) = (SessionId(0), String::new(), String::new(), 0);
+                mark.session = SessionId(0);
+                mark.client = String::new();
+                mark.host = String::new();
+                mark.pid = 0;
             }
         }
         begun

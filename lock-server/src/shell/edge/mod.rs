@@ -168,13 +168,15 @@ impl Clients for Edge {
         });
         // With TLS, all connections of one identity share a limit on the bytes that they read before other tasks run.
         // So a client gains nothing from more connections. Without TLS, each connection has its own limit.
-        let (connection, watcher) = (connection.with_read_share(share.reads()), Watcher::new(&self.watches));
+        let connection = connection.with_read_share(share.reads());
+        let watcher = Watcher::new(&self.watches);
         // `present` is dropped when the client has gone, which ends the waits in `Visitor::while_present`.
         let (present, presence) = watch::channel(());
         // Once the connection has a session, `seat` counts it for the limit on such connections. `rounds` passes its
         // ops to the replica in batches. `mailbox` keeps its notices until the client fetches them.
-        let (edge, seat, rounds) =
-            (Arc::clone(self), Arc::new(self.seats.seat()), self.rounds.of_this_thread(&self.handle));
+        let edge = Arc::clone(self);
+        let seat = Arc::new(self.seats.seat());
+        let rounds = self.rounds.of_this_thread(&self.handle);
         let (listed, closed_as_spare) = self.resources.spares.list(Arc::clone(&seat));
         let mailbox = Arc::default();
         let visitor =
@@ -187,7 +189,8 @@ impl Clients for Edge {
                 if visitor.seat.is_taken() && visitor.is_ready_for(&submission) =>
             {
                 // The span stays open until the answer.
-                let (responder, open_span) = (arrival.responder(), span.clone());
+                let responder = arrival.responder();
+                let open_span = span.clone();
                 Shortcut::Taken(visitor.submit_now(submission, span, |outcomes| {
                     drop(open_span);
                     responder.send(Extended::Base(LockServiceResponse::Submit(outcomes)));
@@ -200,7 +203,8 @@ impl Clients for Edge {
         // The first `serve` makes tarpc's dispatcher for that trait, and the second one executes the request.
         let answer = |context, request, call| {
             let service = Service { visitor: Arc::clone(&visitor), call };
-            let (visitor, under_way) = (&visitor, listed.begin_call());
+            let visitor = &visitor;
+            let under_way = listed.begin_call();
             async move {
                 let answer = match request {
                     Extended::Base(request) => Extended::Base(service.serve().serve(context, request).await?),

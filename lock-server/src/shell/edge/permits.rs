@@ -10,7 +10,8 @@ use crate::core::primary::answers;
 impl Service {
     pub(super) async fn on_force_permit(&self, force: ForceRelease) -> Result<Vec<ForcedGrant>, Refusal> {
         self.caller.may(Action::ForceRelease, force.name.as_str())?;
-        let (name, op) = (force.name.clone(), force.token.0);
+        let name = force.name.clone();
+        let op = force.token.0;
         let _turn = self.query_turn().await;
         let ended = answers::forced(&self.submit_one(Op::ForcePermit(force)).await?)?;
         for grant in &ended {

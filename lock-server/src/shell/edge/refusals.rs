@@ -72,7 +72,8 @@ impl RefusalLog {
     fn admits(&self, identity: &str, now: Instant) -> bool {
         let (logged, began) = &mut *self.0.lock();
         if began.is_none_or(|began| now - began >= LOG_PERIOD) {
-            (*logged, *began) = (BTreeSet::new(), Some(now));
+            *logged = BTreeSet::new();
+            *began = Some(now);
         }
         logged.len() < LOGGED_IDENTITIES_MAX && logged.insert(identity.to_owned())
     }
@@ -84,7 +85,8 @@ mod tests {
 
     #[test]
     fn each_identity_gets_one_line_in_a_period_and_all_together_a_limited_number() {
-        let (log, now) = (RefusalLog::default(), Instant::now());
+        let log = RefusalLog::default();
+        let now = Instant::now();
         assert_eq!(["a", "a", "b"].map(|identity| log.admits(identity, now)), [true, false, true]);
         assert_eq!((0..1000).filter(|number| log.admits(&number.to_string(), now)).count(), LOGGED_IDENTITIES_MAX - 2);
         assert!(log.admits("a", now + LOG_PERIOD));

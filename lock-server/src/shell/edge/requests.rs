@@ -65,7 +65,8 @@ impl Visitor {
     }
 
     fn on_arrival(&self, submission: Submission, call: &Span) -> Arrived {
-        let (edge, Submission { session, requests, .. }) = (&self.edge, &submission);
+        let edge = &self.edge;
+        let Submission { session, requests, .. } = &submission;
         edge.keep_alives.hear();
         // At debug level, so that it costs one comparison if no collector receives it.
         let span =

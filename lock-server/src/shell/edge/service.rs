@@ -119,7 +119,8 @@ impl LockService for Service {
     }
 
     async fn force_release(self, _: Context, force: ForceRelease) -> Result<Vec<ForcedGrant>, Refusal> {
-        let (name, op) = (force.name.clone(), force.token.0);
+        let name = force.name.clone();
+        let op = force.token.0;
         let work = async {
             self.caller.may(Action::ForceRelease, force.name.as_str())?;
             self.check_no_recovery_is_skipped(&force).await?;
@@ -414,7 +415,8 @@ impl Service {
 
     async fn fetch<E: Collected>(&self, watchers: &Watchers<E>, fetch: FetchChanges) -> Result<E::Answer, Refusal> {
         self.caller.may(Action::List, &fetch.prefix)?;
-        let (identity, quota) = (self.caller.identity(), self.caller.quota().watches);
+        let identity = self.caller.identity();
+        let quota = self.caller.quota().watches;
         let changes = self.visitor.watcher.fetch((&identity, quota), watchers, fetch, &self.call.large).await?;
         if changes == E::LOST
             && let Some(refusal) = self.edge.refusal_now()

@@ -98,7 +98,8 @@ impl Service {
     /// Attaches the sessions on the replica thread. So each notice either exists before, or is sent to
     /// this connection. Also returns the silence from [`Service::visit_in_turn`].
     async fn find(&self, proofs: &Arc<[SessionProof]>) -> Result<(Vec<Found>, Duration), Refusal> {
-        let (proofs, callbacks) = (Arc::clone(proofs), Arc::clone(&self.edge.callbacks));
+        let proofs = Arc::clone(proofs);
+        let callbacks = Arc::clone(&self.edge.callbacks);
         let mailbox = Arc::downgrade(&self.visitor.mailbox);
         let look = move |application: &mut LockApplication| {
             let machine = application.machine();
@@ -123,7 +124,8 @@ impl Service {
         let edge = &self.edge;
         let _permit = edge.attaches.acquire().await;
         edge.check_serving()?;
-        let (silence, asked) = (edge.handle.silent_for(), Instant::now());
+        let silence = edge.handle.silent_for();
+        let asked = Instant::now();
         let seen = edge.handle.visit(look).await.ok_or_else(|| Refusal::Busy("this member is overloaded".into()))?;
         Ok((seen, silence + asked.elapsed()))
     }
@@ -147,7 +149,8 @@ impl Service {
             ticks.push((keep_alive.session, tick));
         }
 
-        let (mut renewals, mut versions) = (Vec::with_capacity(ticks.len()), Vec::with_capacity(ticks.len()));
+        let mut renewals = Vec::with_capacity(ticks.len());
+        let mut versions = Vec::with_capacity(ticks.len());
         for (session, tick) in ticks {
             let answer = match tick {
                 Ok(receiver) => receiver.await.unwrap_or(Err(Refusal::ViewChanging)),
@@ -221,7 +224,8 @@ impl Service {
     /// Waits for notices or questions while this member serves. A view change that keeps the primary does not end the
     /// wait.
     pub(super) async fn next_mail(&self) -> Result<Mail, Refusal> {
-        let (edge, mailbox) = (&self.edge, &self.visitor.mailbox);
+        let edge = &self.edge;
+        let mailbox = &self.visitor.mailbox;
         let arrived = async {
             let mut stops = edge.callbacks.stops();
             loop {

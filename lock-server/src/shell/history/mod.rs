@@ -69,7 +69,8 @@ impl History {
     /// Starts the writer. It creates no file before the member has joined a cluster, and it ends with
     /// the returned value.
     pub(crate) fn start(data_dir: &Path, settings: HistorySettings) -> std::io::Result<Arc<History>> {
-        let (dir, counts) = (data_dir.join("history"), Arc::default());
+        let dir = data_dir.join("history");
+        let counts = Arc::default();
         let (sender, messages) = bounded(MESSAGES_MAX);
         let writer = Writer::new(dir.clone(), settings.bytes, Arc::clone(&counts));
         std::thread::Builder::new().name("history".into()).spawn(move || writer.run(&messages))?;

@@ -22,7 +22,8 @@ pub(crate) struct OutageReporter {
 
 impl OutageReporter {
     pub(crate) fn new(history: Arc<History>, counters: Arc<Counters>) -> Self {
-        let (stored, began) = (files::read_served(&history.dir).filter(|_| history.settings.is_on()), Instant::now());
+        let stored = files::read_served(&history.dir).filter(|_| history.settings.is_on());
+        let began = Instant::now();
         OutageReporter { detector: OutageDetector::new(stored, clocks(began)), began, history, counters }
     }
 

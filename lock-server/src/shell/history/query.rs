@@ -46,7 +46,8 @@ impl History {
     ) -> Result<Answer, Refusal> {
         let busy = || Refusal::Busy("this member is overloaded".into());
         let turn = Arc::clone(&self.queries).acquire_owned().await.map_err(|_| busy())?;
-        let (history, handle) = (Arc::clone(self), handle.clone());
+        let history = Arc::clone(self);
+        let handle = handle.clone();
         let reading = tokio::task::spawn_blocking(move || {
             // The thread goes on if the client cancels its call, so the turn must end here.
             let _turn = turn;
@@ -58,7 +59,9 @@ impl History {
     /// Selects from the ongoing uses, and then from the files. `selection` collects the first matching records in the
     /// query's order. Returns `None` if the replica does not answer.
     fn read(&self, handle: &Handle, query: &HistoryQuery, selection: Selection) -> Option<Answer> {
-        let (began, now_ms, runtime) = (Instant::now(), now_ms(), runtime::Handle::current());
+        let began = Instant::now();
+        let now_ms = now_ms();
+        let runtime = runtime::Handle::current();
 
         // A witness has no lock table, and so no history.
         let kind = handle.status().view.as_ref().and_then(|view| view.slot(handle.member())).map(|slot| slot.kind);
@@ -79,7 +82,8 @@ impl History {
         // skip the uses that cannot change the answer.
         let mut after = None;
         loop {
-            let (query, selection) = (query.clone(), reader.selection);
+            let query = query.clone();
+            let selection = reader.selection;
             let visit = handle.visit(move |application: &mut LockApplication| {
                 // `recording` is `None` only if the history is off, which is handled above.
                 let sampler = &application.recording()?.sampler;
@@ -180,7 +184,9 @@ impl<'a> Reader<'a> {
     }
 
     fn read_file(&mut self, path: &Path) -> io::Result<()> {
-        let (mut file, mut line, mut is_damaged) = (BufReader::new(File::open(path)?), Vec::new(), false);
+        let mut file = BufReader::new(File::open(path)?);
+        let mut line = Vec::new();
+        let mut is_damaged = false;
         while file.by_ref().take(LINE_MAX_BYTES).read_until(b'\n', &mut line)? > 0 {
             if Instant::now() >= self.deadline {
                 self.is_cut_short = true;
@@ -248,7 +254,8 @@ impl<'a> Reader<'a> {
     /// Returns the times from the query's start to `until_ms` for which records can be missing, the oldest first.
     /// `has_older_files` says whether there are files before those that were read.
     fn gaps(&mut self, has_older_files: bool, until_ms: u64) -> Vec<Gap> {
-        let (mut gaps, mut at_ms) = (Vec::<Gap>::new(), self.query.since_ms);
+        let mut gaps = Vec::<Gap>::new();
+        let mut at_ms = self.query.since_ms;
         // Moves `at_ms` forward to `to_ms`. With a cause, the time in between is a gap.
         let mut advance = |to_ms: u64, cause: Option<GapCause>| {
             let end_ms = to_ms.min(until_ms);

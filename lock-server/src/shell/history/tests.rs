@@ -25,8 +25,11 @@ fn parsed(line: &str) -> Use {
 
 /// A batch of 10 ms with one record.
 fn batch(name: &str, start_ms: u64) -> Batch {
-    let (mut one, end_ms) = (parsed(&LINE.replace(r#"a \"b\""#, name)), start_ms + 10);
-    (one.record.number, one.record.start_ms, one.record.end_ms) = (start_ms, start_ms, end_ms);
+    let mut one = parsed(&LINE.replace(r#"a \"b\""#, name));
+    let end_ms = start_ms + 10;
+    one.record.number = start_ms;
+    one.record.start_ms = start_ms;
+    one.record.end_ms = end_ms;
     Batch { start_ms, end_ms, uses: vec![one], ..Batch::default() }
 }
 
@@ -66,7 +69,8 @@ fn the_lines_of_a_file_never_change() {
 
 #[test]
 fn the_line_of_an_outage_never_changes_and_is_found_for_each_prefix_but_only_in_its_span() {
-    let (dir, impact) = (temporary(), Impact::LeaseExceeded);
+    let dir = temporary();
+    let impact = Impact::LeaseExceeded;
     let outage = Outage { start_ms: 10, end_ms: 20, start_estimated: false, shortest_lease_ms: Some(5), impact };
     Writer::new(dir.path().into(), SIZE, Arc::default()).write_outage(outage);
     let line = concat!(
@@ -101,7 +105,8 @@ fn old_files_are_removed_and_their_time_becomes_a_gap() {
 
 #[test]
 fn a_directory_that_cannot_be_written_drops_records_until_it_works_again() {
-    let (parent, counts) = (temporary(), Arc::<Counts>::default());
+    let parent = temporary();
+    let counts = Arc::<Counts>::default();
     let dir = parent.path().join("history");
     fs::write(&dir, "").expect("written");
     let mut writer = Writer::new(dir.clone(), SIZE, Arc::clone(&counts));
@@ -128,7 +133,8 @@ fn a_noisy_team_loses_only_its_own_less_important_records() {
 
 #[test]
 fn too_many_gaps_are_joined_and_a_query_without_time_says_so() {
-    let (dir, query) = (temporary(), query("", 0, 3000));
+    let dir = temporary();
+    let query = query("", 0, 3000);
     write(dir.path(), (0..150).map(|step| Batch { uses: Vec::new(), ..batch("a", step * 20) }));
     let found = gaps(&read(dir.path(), &query));
     assert_eq!((found.len(), found[0]), (GAPS_MAX, (10, 1020, GapCause::Down)));
@@ -138,7 +144,8 @@ fn too_many_gaps_are_joined_and_a_query_without_time_says_so() {
 
 #[test]
 fn a_damaged_clock_is_ignored() {
-    let (dir, segments) = (temporary(), postcard::from_bytes::<Vec<_>>(&[2, 0, 5, 8, 5, 9, 20]).expect("segments"));
+    let dir = temporary();
+    let segments = postcard::from_bytes::<Vec<_>>(&[2, 0, 5, 8, 5, 9, 20]).expect("segments");
     for count in [2, 1] {
         files::write_clock(dir.path(), &segments[..count]).expect("written");
         assert_eq!(files::read_clock(dir.path()), segments[..count]);

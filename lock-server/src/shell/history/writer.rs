@@ -50,7 +50,8 @@ pub(super) struct Writer {
 
 impl Writer {
     pub(super) fn new(dir: PathBuf, history_bytes: u64, counts: Arc<Counts>) -> Writer {
-        let (budget, began) = (Budget::new(history_bytes), Instant::now());
+        let budget = Budget::new(history_bytes);
+        let began = Instant::now();
         Writer { dir, history_bytes, counts, budget, began, open: None, path: None, due_ms: 0, is_failing: false }
     }
 
@@ -128,7 +129,8 @@ impl Writer {
     /// Returns the lines of the uses for which the budget has room, and their number. Adds the others to `dropped`.
     fn encode_within_budget(&mut self, uses: Vec<Use>, dropped: &mut Dropped) -> (Vec<u8>, u64) {
         let now_us = u64::try_from(self.began.elapsed().as_micros()).unwrap_or_default();
-        let (mut lines, mut records) = (Vec::new(), 0);
+        let mut lines = Vec::new();
+        let mut records = 0;
         for one in uses {
             let name = one.record.resource.name().clone();
             let write = |one: Use| push_line(&mut lines, &RecordJson::with_identity(one.record, one.owner.to_string()));
@@ -160,7 +162,8 @@ impl Writer {
         push_line(&mut line, &open);
         self.due_ms = open.end_ms + IDLE_SPAN_MS;
         if self.append(&line, open.start_ms) {
-            (open, self.path) = (Coverage::at(open.end_ms), None);
+            open = Coverage::at(open.end_ms);
+            self.path = None;
         }
         self.open = Some(open);
     }

@@ -158,7 +158,8 @@ impl LockFamilies {
 /// Returns the greatest [`Machine::revoke_age`](crate::core::machine::Machine::revoke_age), or a longer wait for a
 /// parked lock. `None` if the replica thread is too busy.
 async fn oldest_revoke(handle: &Handle) -> Option<Duration> {
-    let (mut oldest, mut after) = (Duration::ZERO, None);
+    let mut oldest = Duration::ZERO;
+    let mut after = None;
     loop {
         let look = move |application: &mut LockApplication| {
             let machine = application.machine();
@@ -169,7 +170,8 @@ async fn oldest_revoke(handle: &Handle) -> Option<Duration> {
             (age.unwrap_or_default(), last)
         };
         let (age, last) = handle.visit(look).await?;
-        (oldest, after) = (oldest.max(age), last);
+        oldest = oldest.max(age);
+        after = last;
         if after.is_none() {
             return Some(oldest);
         }

@@ -74,7 +74,8 @@ async fn start_and_watch(flags: &DevFlags) -> Result<ExitCode, String> {
         Some(first) => free_ports("--metrics-base-port", first, flags.replicas)?,
         None => Vec::new(),
     };
-    let (mut endpoints, metrics) = (endpoints(&ports)?, endpoints(&metrics_ports)?);
+    let metrics = endpoints(&metrics_ports)?;
+    let mut endpoints = endpoints(&ports)?;
     // The members bind these ports themselves.
     drop((ports, metrics_ports));
 

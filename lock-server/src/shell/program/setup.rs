@@ -103,7 +103,8 @@ struct MemberChoices {
 impl SetupFlags {
     /// Creates the directories that are missing. Returns the text for the operator, with one line for each.
     fn write_all(&mut self) -> Result<String, String> {
-        let (authority_dir, code_file) = (self.dir.join(AUTHORITY_DIR), self.dir.join(CODE_FILE));
+        let authority_dir = self.dir.join(AUTHORITY_DIR);
+        let code_file = self.dir.join(CODE_FILE);
         let existing_authority = Authority::read(&authority_dir)?;
         let is_new_cluster = existing_authority.is_none();
         let name = self.cluster_name(&authority_dir.join(NAME_FILE), is_new_cluster)?;
@@ -111,7 +112,8 @@ impl SetupFlags {
 
         // Existing directories would not accept the certificates of a new CA.
         if is_new_cluster && fs::read_dir(&self.dir).is_ok_and(|mut entries| entries.next().is_some()) {
-            let (dir, authority_dir) = (self.dir.display(), authority_dir.display());
+            let dir = self.dir.display();
+            let authority_dir = authority_dir.display();
             return Err(format!(
                 "{dir} is not empty, but has no CA; restore {authority_dir}, or choose a new directory"
             ));
@@ -286,7 +288,8 @@ impl SetupFlags {
 
     /// The files with which `lockctl` reaches the cluster. A member's host uses them for its backups.
     fn client_files(&self, name: &str, authority: &Authority, holder: &Holder) -> Result<Vec<File>, String> {
-        let (issued, stem) = (authority.issue_verified(holder, self.days)?, holder.file_stem());
+        let issued = authority.issue_verified(holder, self.days)?;
+        let stem = holder.file_stem();
         let endpoints = self.endpoints(holder);
         let config = format!(
             r#"# How lockctl reaches the cluster. The paths begin at the folder of this file.
@@ -304,7 +307,8 @@ tls-cluster = "{name}"
             ("lockctl.toml".into(), config, 0o644),
         ];
         if matches!(holder, Holder::Client(_)) {
-            let (cluster, authority) = (name.to_owned(), authority.issued().certificate.clone());
+            let cluster = name.to_owned();
+            let authority = authority.issued().certificate.clone();
             let all = Credentials { endpoints, cluster, authority, certificate: issued.certificate, key: issued.key };
             files.push(("credentials".into(), all.line() + "\n", 0o600));
         }
@@ -318,7 +322,8 @@ tls-cluster = "{name}"
         endpoint: &Endpoint,
         code: Option<BootstrapCode>,
     ) -> Result<String, String> {
-        let (cluster, (host, port)) = (&self.cluster, split(endpoint)?);
+        let cluster = &self.cluster;
+        let (host, port) = split(endpoint)?;
         let metrics_port = port + METRICS_PORT_OFFSET;
         let forward_port = port.checked_add(FORWARD_PORT_OFFSET);
         let forwarding = match (forward_port, self.forwards) {

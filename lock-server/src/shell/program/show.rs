@@ -45,7 +45,8 @@ pub(crate) fn show(flags: &ShowFlags) -> ExitCode {
 
 /// Returns a summary of the backup, followed by the locks and marks with the prefix.
 fn shown(flags: &ShowFlags) -> Result<String, String> {
-    let (bytes, at) = (read(&flags.file)?, flags.file.display());
+    let bytes = read(&flags.file)?;
+    let at = flags.file.display();
     let (header, view, state) = backup::read_file(&bytes).map_err(|error| format!("{at}: {error}"))?;
     let mut machine = Machine::default();
     machine.restore(state).map_err(|problem| format!("{at}: {problem}"))?;
@@ -105,7 +106,8 @@ pub(super) fn time_text(ms: u64) -> String {
 
 fn mark_line(mark: &Mark) -> String {
     let Mark { name, period, client, host, .. } = mark;
-    let (from, until) = (time_text(period.from_ms()), time_text(period.until_ms()));
+    let from = time_text(period.from_ms());
+    let until = time_text(period.until_ms());
     printable(&format!("{name}  mark  from {from} until {until}  {client} (host {host})"))
 }
 

@@ -17,7 +17,8 @@ pub(super) fn warnings(node: &NodeSettings) -> String {
     let memory = (node.durability == Durability::Ring).then_some(("memory-dir", &node.memory_dir, "/dev/shm"));
     let mut lines = String::new();
     for (key, dir, advised) in [("data-dir", &node.data_dir, "/srv or /mnt")].into_iter().chain(memory) {
-        let (real, at) = (resolved(dir), dir.display());
+        let real = resolved(dir);
+        let at = dir.display();
         if !UNIT_DIRS.iter().any(|allowed| real.starts_with(resolved(Path::new(allowed)))) {
             lines += &format!(
                 "warning     the packaged plumeria.service cannot write to the {key} {at}; if you use that unit, add \

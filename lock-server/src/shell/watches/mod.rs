@@ -160,7 +160,9 @@ impl<E: Collected> Watchers<E> {
     /// Stops collecting the changes that no client watches. A prefix can lack a place if its
     /// connection ended while its first page was read, so this also looks for idle ones.
     fn forget_ended(&self, machine: &mut Machine) {
-        let (mut log, mut forgot, now) = (self.log.lock(), self.forgot.lock(), self.started.elapsed());
+        let mut log = self.log.lock();
+        let mut forgot = self.forgot.lock();
+        let now = self.started.elapsed();
         let mut ended = log.take_ended();
         if now.saturating_sub(*forgot) > FORGET_INTERVAL {
             *forgot = now;

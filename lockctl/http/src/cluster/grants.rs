@@ -49,7 +49,8 @@ enum Guard {
 
 impl Held {
     fn new(item: Item, kind: &GrantKind, hold: Hold, link: &SessionLink) -> Self {
-        let (kind, reports) = (Mutex::new(kind.clone()), link.reports.clone());
+        let kind = Mutex::new(kind.clone());
+        let reports = link.reports.clone();
         Held(Arc::new(Granted {
             item,
             kind,
@@ -119,7 +120,8 @@ impl Held {
     pub(crate) async fn end_run(&self, outcome: RunOutcome) -> Result<bool, Refusal> {
         let reported = async {
             let turn = Arc::clone(&self.0.reporting).lock_owned().await;
-            let (held, pending) = (self.clone(), self.0.reports.subscribe());
+            let held = self.clone();
+            let pending = self.0.reports.subscribe();
             let report = async move {
                 let reported = held.report(outcome).await;
                 drop((held, turn, pending));

@@ -73,7 +73,8 @@ impl Api {
 
     async fn transfer(&self, key: SessionKey, sent: Sent, input: Input<'_>) -> Result<HttpAnswer, Problem> {
         let (name, within) = input.transfer().map_err(bad)?;
-        let (item, begin) = (Item::Lock(name), |held: &mut Held| held.begin_transfer(within));
+        let item = Item::Lock(name);
+        let begin = |held: &mut Held| held.begin_transfer(within);
         let Some(held) = self.service.decide(|sessions, now| sessions.transfer(now, key, sent, &item, begin))? else {
             let lost = self.service.decide(|sessions, now| sessions.release(now, key, sent, &[item]))?;
             return Ok(json_answer(StatusCode::GONE, &json!({ "lost": lost })));

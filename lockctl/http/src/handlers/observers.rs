@@ -69,7 +69,8 @@ impl Api {
                 };
                 if ended.is_empty() {
                     // This is also the answer if the request took effect before a failover, and was then repeated.
-                    let (kind, name) = (resource.kind(), resource.name());
+                    let kind = resource.kind();
+                    let name = resource.name();
                     let reason = format!(
                         "the {kind} '{name}' is not held with token {token}, or has just been released; see GET \
                          /v1/{kind}s for the current holders"
@@ -162,7 +163,8 @@ async fn marks(Page { names, after, limit }: Page, reader: &Operator) -> Result<
 }
 
 async fn list_jobs(Page { names, after, limit }: Page, reader: &Operator) -> Result<HttpAnswer, Problem> {
-    let (mut page, now_ms) = (reader.jobs_page(names.prefix(), after).await?, jobs::now_ms());
+    let mut page = reader.jobs_page(names.prefix(), after).await?;
+    let now_ms = jobs::now_ms();
     page.entries.retain(|job| names.admits(&job.run.name));
     let more = page.entries.len() > limit || page.more && matches!(names, Names::Prefix(_));
     let listed: Vec<_> = page.entries.iter().take(limit).map(|job| jobs::listed(job, now_ms)).collect();

@@ -59,7 +59,8 @@ impl Api {
     }
 
     async fn reservations(&self, (page, after_id): (Page, SessionId)) -> Result<HttpAnswer, Problem> {
-        let (Page { names, after, limit }, reader) = (page, self.service.cluster.reader()?);
+        let Page { names, after, limit } = page;
+        let reader = self.service.cluster.reader()?;
         let page = reader.reservations_page(names.prefix(), after.map(|name| (name, after_id))).await?;
         let found: Vec<_> = page.entries.iter().filter(|it| names.admits(&it.name)).collect();
         let more = found.len() > limit || page.more && found.len() == page.entries.len();
@@ -84,7 +85,8 @@ impl Api {
     }
 
     async fn holders(&self, take: &Take) -> Result<Vec<Value>, QueryError> {
-        let (cluster, name) = (&self.service.cluster, &take.names[0]);
+        let cluster = &self.service.cluster;
+        let name = &take.names[0];
         if take.permit.is_some() {
             let holders = cluster.reader()?.inspect_semaphore(name.as_str()).await?.holders;
             return Ok(holders.into_iter().map(|permit| json!(ListedPermit::from(permit))).collect());

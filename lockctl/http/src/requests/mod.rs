@@ -180,7 +180,8 @@ impl Input<'_> {
         // The usual error would quote the value.
         let text = required("ticket", given.text("ticket").map_err(|_| "'ticket' must be a string")?)?;
         let ticket = text.parse::<Ticket>().map_err(|error| error.to_string())?;
-        let (items, id) = (vec![Item::Lock(ticket.name().clone())], request_id(&given)?);
+        let items = vec![Item::Lock(ticket.name().clone())];
+        let id = request_id(&given)?;
         // With a wait, the grant is kept for a repeated request.
         let wait = id.is_some().then_some(TRY_WAIT);
         let kind =

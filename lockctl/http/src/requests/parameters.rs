@@ -162,7 +162,8 @@ fn of_query(query: &str) -> Result<Vec<(String, Value)>, String> {
 /// standard replaces them, so that different names would become the same lock.
 fn decode(text: &str) -> Result<String, String> {
     let digit = |byte: &u8| char::from(*byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-    let (mut bytes, mut rest) = (Vec::with_capacity(text.len()), text.as_bytes());
+    let mut bytes = Vec::with_capacity(text.len());
+    let mut rest = text.as_bytes();
     while let [first, after @ ..] = rest {
         let escaped = after.first().and_then(digit).zip(after.get(1).and_then(digit));
         let (byte, length) = match (first, escaped) {

@@ -75,7 +75,8 @@ impl Service {
         let lease = self.cluster.lease.min(TAKE_LEASE_MAX);
         let new = NewSession { name: take.holder.clone(), lease, request_id: None };
         let session = ClusterSession::open(Arc::clone(&self.cluster), new);
-        let (link, _closing) = (session.link(), Closing(Some(session)));
+        let link = session.link();
+        let _closing = Closing(Some(session));
         let client = link.client_within_limits().await.map_err(Failed::Refused)?;
         // An acquire that ends without a grant also leads to a last take, whose answer is the result.
         Ok(client.reserve_after(take, Box::pin(self.grant(&client, take, end))).await?.0)

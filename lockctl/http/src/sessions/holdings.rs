@@ -34,7 +34,8 @@ pub(super) struct Holdings<G> {
 
 impl<G: Grant> Holdings<G> {
     pub(super) fn new(lease: Duration) -> Self {
-        let (locks, unreported) = (BTreeMap::new(), BTreeMap::new());
+        let locks = BTreeMap::new();
+        let unreported = BTreeMap::new();
         Holdings { lease, locks, ending: BTreeSet::new(), unreported, replaced: Vec::new() }
     }
 
@@ -162,7 +163,8 @@ impl<G: Grant> Holdings<G> {
     pub(super) fn release(&mut self, sent: Sent, item: &Item, effects: &mut Vec<Effect<G>>) -> Option<LostLock> {
         let token = match self.locks.get(item) {
             Some(Lock::Granted(grant, guarantee)) => {
-                let (token, is_lost) = (grant.token(), grant.valid_for().is_zero());
+                let token = grant.token();
+                let is_lost = grant.valid_for().is_zero();
                 match guarantee.order_of(sent) {
                     Order::BeforeAcquire => {}
                     Order::BeforeRenewal if !is_lost => drop(self.ending.insert(item.clone())),

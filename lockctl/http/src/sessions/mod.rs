@@ -245,7 +245,8 @@ impl<G: Grant> Sessions<G> {
     pub(crate) fn counts(&self) -> Counts {
         let mut counts = Counts { sessions: self.sessions.len(), expired: self.expired, ..Counts::default() };
         for session in self.sessions.values() {
-            let (held, waiting) = (session.holdings.granted(), session.waited_for());
+            let held = session.holdings.granted();
+            let waiting = session.waited_for();
             counts.held += held;
             counts.waiting += waiting;
             counts.busy += usize::from(held + waiting > 0);

@@ -45,10 +45,12 @@ fn to_horizon(since_ms: &mut u64, now_ms: u64) {
 impl Index {
     /// An index of only the locks and semaphores that have waiters. The cluster lists these quickly.
     pub(super) fn of_queues(queues: &[WaitQueue], now_ms: u64) -> Self {
-        let (mut locks, mut semaphores) = (Vec::new(), Vec::new());
+        let mut locks = Vec::new();
+        let mut semaphores = Vec::new();
         for queue in queues {
             let name = queue.resource.name();
-            let (mut lock, mut semaphore) = (WatchedLock::free(name.clone()), listed::unused(name.clone()));
+            let mut lock = WatchedLock::free(name.clone());
+            let mut semaphore = listed::unused(name.clone());
             for (index, party) in queue.holders.iter().chain(&queue.waiters).enumerate() {
                 let lock_client::Party { session, client, host, pid, since_ms, blocked_ms, .. } = party.clone();
                 let token = FencingToken(party.number);
@@ -348,7 +350,9 @@ mod tests {
     #[test]
     fn queues_become_rows_whose_ages_grow_and_the_longest_queue_comes_first() {
         let party = |number, share| {
-            let (session, client, host) = (SessionId(number), format!("job-{number}"), "db1".to_owned());
+            let session = SessionId(number);
+            let client = format!("job-{number}");
+            let host = "db1".to_owned();
             lock_client::Party {
                 session,
                 client,
@@ -361,8 +365,10 @@ mod tests {
                 blocked_ms: None,
             }
         };
-        let (name, size) = (LockName::new("a").expect("a name"), PermitSize::new(3, 2).expect("a size"));
-        let (lock, permit) = (Share::Lock(Mode::Exclusive), |slot| Share::Permit { size, slot });
+        let name = LockName::new("a").expect("a name");
+        let size = PermitSize::new(3, 2).expect("a size");
+        let lock = Share::Lock(Mode::Exclusive);
+        let permit = |slot| Share::Permit { size, slot };
         let waiters = (4..9).map(|number| party(number, permit(None))).collect();
         let queues = [
             WaitQueue {

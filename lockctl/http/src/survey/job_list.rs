@@ -44,7 +44,8 @@ impl Selection {
 
     /// Also returns the number of jobs that it has read.
     async fn read(reader: Operator, prefixes: Prefixes) -> Result<(Self, usize), QueryError> {
-        let (mut selection, mut after) = (Selection::default(), None);
+        let mut selection = Selection::default();
+        let mut after = None;
         for prefix in prefixes.iter() {
             loop {
                 let page = reader.jobs_page(prefix, after).await?;
@@ -143,7 +144,10 @@ mod tests {
         let period = Period::containing(UNIX_EPOCH, Duration::from_secs(3600), Duration::ZERO).expect("a period");
         let schedule = || Schedule { expression: "@daily".into(), time_zone: "UTC".into(), next_start_ms: 1 };
         let job = |started_ms| {
-            let (session, token, client, host) = (SessionId(1), FencingToken(1), String::new(), String::new());
+            let session = SessionId(1);
+            let token = FencingToken(1);
+            let client = String::new();
+            let host = String::new();
             Job {
                 run: Mark { name: name.clone(), period, started_ms, session, client, host, pid: 1, token },
                 is_marked: true,

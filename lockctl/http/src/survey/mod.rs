@@ -116,7 +116,8 @@ impl Survey {
     /// `updated_ms` is the time of the last reading of the holders' facts.
     async fn spawn_lock_search(&self, prefixes: &Prefixes, search: Search) -> Result<JoinHandle<Value>, Refusal> {
         // This comes first, because `loaded` keeps the watches from updating the index.
-        let (reader, scope) = (self.cluster.reader(), Arc::clone(prefixes));
+        let reader = self.cluster.reader();
+        let scope = Arc::clone(prefixes);
         let shown = Arc::clone(&self.shown);
         let read = async move { HolderFacts::read(&reader?, &scope, &shown).await };
         let Latest { copy: facts, updated_ms, problem } = self.holders.get(read).await;
@@ -249,7 +250,8 @@ impl Survey {
 
     /// Returns when the changes come too fast.
     async fn watch_locks(&self, reader: &Operator, prefix: &str) -> Result<(), QueryError> {
-        let (mut watch, mut rate) = (reader.watch(prefix), Rate::new());
+        let mut watch = reader.watch(prefix);
+        let mut rate = Rate::new();
         while rate.allows_one_more() {
             let event = watch.next().await?;
             let is_silent = event == WatchEvent::Silent;
@@ -270,7 +272,8 @@ impl Survey {
     async fn follow_semaphores(&self, prefix: &str) {
         loop {
             let reader = self.cluster.connected().await;
-            let (mut watch, mut rate) = (reader.watch_semaphores(prefix), Rate::new());
+            let mut watch = reader.watch_semaphores(prefix);
+            let mut rate = Rate::new();
             while rate.allows_one_more() {
                 match watch.next().await {
                     Ok(SemaphoreEvent::State { semaphores, .. }) => {

@@ -48,7 +48,8 @@ impl<T: Default + Send + Sync + 'static> Refreshed<T> {
             true
         });
         if must_read {
-            let (state, read) = (self.0.clone(), Box::pin(read));
+            let state = self.0.clone();
+            let read = Box::pin(read);
             drop(tokio::spawn(async move {
                 let began_ms = now_ms();
                 let read = read.await;

@@ -109,7 +109,8 @@ pub(super) fn page<T: Copy>(
         let order = if search.reverse { compare(other, one) } else { compare(one, other) };
         has_exact_name(other).cmp(&has_exact_name(one)).then(order)
     };
-    let (total, end) = (rows.len(), search.offset.saturating_add(search.limit));
+    let total = rows.len();
+    let end = search.offset.saturating_add(search.limit);
     if end < total {
         rows.select_nth_unstable_by(end, compare);
         rows.truncate(end);

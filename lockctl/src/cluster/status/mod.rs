@@ -303,7 +303,8 @@ impl Cluster {
 
     /// Returns the first line for a cluster that commits. After a restore, it serves operators but no clients yet.
     fn serving_summary(&self, view: &View) -> String {
-        let (in_sync, all) = (view.in_sync.len(), self.status.members.len());
+        let in_sync = view.in_sync.len();
+        let all = self.status.members.len();
         let state = if self.is_restored() { "not serving: waiting after a restore;" } else { "serving:" };
         format!("{state} view {}, primary {}, {in_sync} of {all} members in sync", view.id, view.primary)
     }
@@ -311,7 +312,8 @@ impl Cluster {
     /// Returns the first line for a cluster that does not serve. It names the most basic requirement that is not met.
     fn outage_summary(&self, view: &View) -> String {
         let voters = self.voters();
-        let (all, majority) = (voters.len(), self.majority());
+        let all = voters.len();
+        let majority = self.majority();
         // Only a member that has answered has a process id.
         let answered = self.status.members.iter().filter(|member| member.pid.is_some());
         let answered_ids = answered.filter_map(|member| member.id).collect();

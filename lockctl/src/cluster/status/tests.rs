@@ -152,7 +152,8 @@ fn a_backup_that_hears_from_a_primary_which_this_host_does_not_reach_is_reported
     let mut reports = vec![silent(1), report(2, Role::Backup, Some(view(4, 1))), silent(3)];
     assert_eq!(Cluster::new(reports.clone()).verdict().lines.len(), 4);
     if let Ok(status) = &mut reports[1].1 {
-        (status.serving, status.waits_for) = (true, None);
+        status.serving = true;
+        status.waits_for = None;
     }
     let verdict = Cluster::new(reports).verdict();
     assert!(!verdict.serves && verdict.lines[3].starts_with("member 2 can reach the primary"), "{verdict:?}");

@@ -92,7 +92,8 @@ impl Cluster {
             let status = report.as_ref().ok()?;
             let member = self.status.members.iter().find(|member| member.id == Some(status.id))?;
             (member.pid != Some(status.pid)).then(|| {
-                let (id, listed) = (status.id, one_line(&member.address));
+                let id = status.id;
+                let listed = one_line(&member.address);
                 format!(
                     "{address} responds as member {id}, but the cluster lists that member at {listed}; if the member \
                      was replaced, stop the old process"

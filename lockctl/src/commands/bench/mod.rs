@@ -193,7 +193,8 @@ fn cached_round(lock: &Lock) -> Result<f64, Failure> {
 }
 
 async fn uncached(client: &LockClient, names: &Names, duration: Duration) -> Result<Latency, Failure> {
-    let (mut latencies, begun) = (Latencies::new()?, Instant::now());
+    let mut latencies = Latencies::new()?;
+    let begun = Instant::now();
     while begun.elapsed() < duration || latencies.is_empty() {
         let name = names.new_name();
         let asked = Instant::now();
@@ -302,7 +303,9 @@ async fn primary_to_kill(common: &Common) -> Result<Pid, Failure> {
 async fn gap(client: &LockClient, names: &Names, primary: Pid) -> Result<Duration, Failure> {
     let begun = Instant::now();
     let mut killed: Option<Instant> = None;
-    let (mut last, mut longest, mut back) = (begun, Duration::ZERO, None::<Instant>);
+    let mut last = begun;
+    let mut longest = Duration::ZERO;
+    let mut back = None::<Instant>;
     loop {
         if killed.is_none() && begun.elapsed() >= BEFORE_KILL {
             kill_process(primary, Signal::KILL)
@@ -328,7 +331,8 @@ impl Figures {
         let mut row = |what: &str, figure: f64, unit: &str| {
             table.row([what.to_owned(), number(figure), unit.to_owned()]);
         };
-        let (clients, in_flight) = (self.clients, self.in_flight);
+        let clients = self.clients;
+        let in_flight = self.in_flight;
         row("cached acquire and release, median", self.cached_ns, "ns");
         row("uncached acquire, one at a time, p50", self.uncached_us.p50, "us");
         row("uncached acquire, one at a time, p99", self.uncached_us.p99, "us");
@@ -361,7 +365,8 @@ impl Figures {
             let figures = [alone.p50, alone.p99, load.p50, load.p99, *per_s].map(number);
             table.row([name.to_owned()].into_iter().chain(figures));
         }
-        let (clients, tasks) = (self.clients, self.tasks);
+        let clients = self.clients;
+        let tasks = self.tasks;
         let legend = format!("times in us; alone: one at a time; load: {clients} sessions with {tasks} tasks each");
         table.render(layout) + &layout.wrap(&legend)
     }

@@ -102,7 +102,8 @@ impl Run<'_> {
     }
 
     async fn one_at_a_time(&self, duration: Duration) -> Result<Latency, Failure> {
-        let (mut latencies, begun) = (Latencies::new()?, Instant::now());
+        let mut latencies = Latencies::new()?;
+        let begun = Instant::now();
         for client in self.clients.iter().cycle() {
             latencies.record(self.use_once(client).await?);
             if begun.elapsed() >= duration {
@@ -117,7 +118,8 @@ impl Run<'_> {
         let stem = &self.names.stem;
         let name = match self.workload {
             Workload::Permits => {
-                let (semaphore, asked) = (self.semaphore(client)?, Instant::now());
+                let semaphore = self.semaphore(client)?;
+                let asked = Instant::now();
                 drop(semaphore.acquire().await?);
                 return Ok(asked.elapsed());
             }

@@ -152,7 +152,8 @@ impl<'a> Chain<'a> {
             resource: resource.into(),
             holder: self.holder_json(resource, holder),
         };
-        let (steps, blockers) = (self.steps.iter().map(step).collect(), self.blockers.iter().map(blocker).collect());
+        let steps = self.steps.iter().map(step).collect();
+        let blockers = self.blockers.iter().map(blocker).collect();
         ChainJson { name: self.name, steps, blockers }
     }
 
@@ -289,7 +290,8 @@ ultimately blocked by:
     #[test]
     fn a_dead_or_forced_holder_is_explained() {
         let mut queue = lock("a", &[2, 3], &[1]);
-        (queue.holders[0].lease_left_ms, queue.holders[1].blocked_ms) = (None, Some(1500));
+        queue.holders[0].lease_left_ms = None;
+        queue.holders[1].blocked_ms = Some(1500);
         let text = text(vec![queue]);
         assert!(text.contains("token 12; the session is dead") && text.contains("token 13; force-released"), "{text}");
     }

@@ -52,7 +52,9 @@ async fn explain(client: &Operator, name: &LockName, prefix: &str, is_json: bool
     let (graph, holders) = tokio::join!(visible_graph(client, name, prefix), holders(client, name));
     let graph = graph?;
     let layout = layout(false);
-    let (mut chain, mut title, mut runs) = (Chain::new(&graph, name), String::new(), Vec::new());
+    let mut chain = Chain::new(&graph, name);
+    let mut title = String::new();
+    let mut runs = Vec::new();
     // A job can be stuck although it has its own lock.
     if chain.is_empty() && !graph.queues().is_empty() {
         chain = Chain::of_sessions(&graph, name, holders?);

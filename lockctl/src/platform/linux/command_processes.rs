@@ -59,7 +59,8 @@ pub(crate) fn has_left_nothing(command: &CommandProcesses, own: &[Pid]) -> bool 
         return false;
     }
     let Ok(all) = process::all() else { return false };
-    let (own_group, own_session) = (group_of(getpid()), session_of(getpid()));
+    let own_group = group_of(getpid());
+    let own_session = session_of(getpid());
 
     for id in all.into_iter().filter(|id| !own.contains(id)) {
         // A remaining process is an adopted child or descends from one. That child stays listed until it is reaped.

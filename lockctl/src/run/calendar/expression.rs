@@ -137,7 +137,8 @@ fn needs_both_days(day: &str, weekday: &str) -> Result<bool, String> {
         return Ok(in_cron);
     }
     let (both, either) = if in_cron { ("cron", "Kubernetes") } else { ("Kubernetes", "cron") };
-    let (days, weekdays) = (day.replace('*', "1-31"), weekday.replace('*', "0-6"));
+    let days = day.replace('*', "1-31");
+    let weekdays = weekday.replace('*', "0-6");
     Err(format!(
         "the day fields are ambiguous, because {both} requires both '{day}' and '{weekday}' to match, while {either} \
          requires only one of them. In those fields, use '{day}' and '+{weekday}' for {both}, or '{days}' \

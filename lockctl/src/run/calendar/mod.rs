@@ -65,7 +65,8 @@ impl Calendar {
         let ms = |time: Timestamp| {
             u64::try_from(time.as_millisecond()).map_err(|_| lock_client::PeriodError::Clock.to_string())
         };
-        let (from_ms, next_start_ms) = (ms(start)?, ms(next)?);
+        let from_ms = ms(start)?;
+        let next_start_ms = ms(next)?;
         // A call after the end of a shortened period still counts for it.
         let until_ms = next_start_ms.min(from_ms + PERIOD_MAX.as_secs() * 1000);
         let period = Period::new(from_ms, until_ms).map_err(|error| error.to_string())?;
@@ -107,7 +108,8 @@ impl Calendar {
                 if is_skipped && self.expression.has_fixed_time {
                     return Some(change.timestamp());
                 }
-                (after, from) = (change.timestamp(), change.timestamp());
+                after = change.timestamp();
+                from = change.timestamp();
             } else if self.expression.has_fixed_time && self.zone.to_ambiguous_timestamp(wall).earlier().ok()? < time {
                 // This is the second pass of a repeated time, and the job starts only in the first.
                 (after, from) = (time, time.checked_add(SECOND).ok()?);

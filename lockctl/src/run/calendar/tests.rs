@@ -64,7 +64,8 @@ fn a_year_has_one_run_for_each_start_with_skewed_clocks_and_late_hosts() {
         let calendar = Calendar::new(expression, Some(zone.0)).expect("a schedule");
         let starts = cron(zone, [-zone.1, 365 * DAY - zone.1], 30, true, matches);
         assert_eq!(starts.len(), count, "{expression} in {}", zone.0);
-        let (mut marked_until, mut runs) = (0, Vec::new());
+        let mut marked_until = 0;
+        let mut runs = Vec::new();
         for (index, start) in starts.iter().enumerate() {
             let late = starts.get(index + 1).map_or(3600, |next| next - start - 61);
             // The clocks of three hosts at the start, then two hosts that catch up. The first ones can be down.
@@ -84,7 +85,8 @@ fn a_year_has_one_run_for_each_start_with_skewed_clocks_and_late_hosts() {
 /// The text of a field with values from 0 to `last`, and the values that it selects.
 fn any_field(last: i64) -> impl Strategy<Value = (String, BTreeSet<i64>)> {
     let item = (0..5, prop_oneof![0..=3i64, 0..=last], 0..=last, 1..20usize).prop_map(move |(form, a, b, step)| {
-        let (low, high) = (a.min(b), a.max(b));
+        let low = a.min(b);
+        let high = a.max(b);
         match form {
             0 => (format!("*/{step}"), (0..=last).step_by(step)),
             1 => (format!("{low}-{high}"), (low..=high).step_by(1)),
@@ -111,7 +113,8 @@ proptest! {
         delays in prop::collection::vec(-7200..7200i64, 8),
     ) {
         let calendar = Calendar::new(&format!("{} {} * * *", minutes.0, hours.0), Some(zone.0)).expect("a schedule");
-        let (change, is_fixed) = (zone.3[change], !minutes.0.starts_with('*') && !hours.0.starts_with('*'));
+        let change = zone.3[change];
+        let is_fixed = !minutes.0.starts_with('*') && !hours.0.starts_with('*');
         let matches = |wall: [i64; 4]| hours.1.contains(&wall[1]) && minutes.1.contains(&wall[0]);
         let starts = cron(zone, [change - 2 * DAY, change + 2 * DAY], 1, is_fixed, matches);
         for now in delays.into_iter().chain([-1, 0, 1]).map(|delay| YEAR_S + change * 60 + delay) {
@@ -199,7 +202,9 @@ fn a_schedule_without_one_meaning_is_refused_with_its_cause() {
 #[test]
 fn systemd_and_kubernetes_can_miss_a_start_at_a_change_of_the_clocks_but_run_none_twice() {
     use std::cmp::Ordering::{Equal, Greater, Less};
-    let (is_skipped, runs, follows_a_missed_start) = (Less, Equal, Greater);
+    let is_skipped = Less;
+    let runs = Equal;
+    let follows_a_missed_start = Greater;
     for (scheduler, expression, calls, second_call) in [
         ("both", "30 2 * * *", ["03-28T01:30", "03-30T00:30"], follows_a_missed_start),
         ("systemd", "30 2 * * *", ["10-25T00:30", "10-26T01:30"], runs),

@@ -391,7 +391,8 @@ mod tests {
 
     #[test]
     fn l22_term_comes_a_grace_before_the_kill_and_the_kill_before_the_deadline() {
-        let (mut countdown, now) = (countdown(ms(15_000)), ms(7));
+        let mut countdown = countdown(ms(15_000));
+        let now = ms(7);
         assert_eq!(countdown.on_time(now, ms(13_500), || true), None);
         assert_eq!(countdown.on_time(now, ms(3251), || true), None);
         assert_eq!(countdown.until_next_check(now, ms(3251)), CHECK_INTERVAL_MIN);
@@ -406,7 +407,8 @@ mod tests {
     #[test]
     fn the_maximum_hold_ends_a_command_whose_lease_is_renewed() {
         let schedule = Schedule::new(ms(15_000), None).expect("long enough");
-        let (mut countdown, valid_for) = (Countdown::new(schedule.with_max_hold(Some(ms(500)))), ms(13_000));
+        let mut countdown = Countdown::new(schedule.with_max_hold(Some(ms(500))));
+        let valid_for = ms(13_000);
         assert_eq!(countdown.until_next_check(ms(400), valid_for), ms(100));
         let steps = [499, 500, 3499, 3500].map(|now| countdown.on_time(ms(now), valid_for, || true));
         assert_eq!(steps, [None, Some(Step::Terminate(Cause::MaxHold)), None, Some(Step::Kill(Cause::MaxHold))]);
@@ -432,14 +434,16 @@ mod tests {
 
     #[test]
     fn a_deadline_that_passed_unnoticed_kills_without_a_grace() {
-        let (mut countdown, now) = (countdown(ms(15_000)), ms(7));
+        let mut countdown = countdown(ms(15_000));
+        let now = ms(7);
         assert_eq!(countdown.on_time(now, Duration::ZERO, || true), Some(Step::Kill(Cause::Lease)));
         assert!(countdown.has_killed_all());
     }
 
     #[test]
     fn a_renewal_after_the_term_does_not_take_it_back() {
-        let (mut countdown, now) = (countdown(ms(15_000)), ms(7));
+        let mut countdown = countdown(ms(15_000));
+        let now = ms(7);
         assert_eq!(countdown.on_time(now, ms(3000), || true), Some(Step::Terminate(Cause::Lease)));
         assert_eq!(countdown.on_time(now, ms(13_000), || true), None);
         assert!(countdown.loss().is_some());
@@ -449,7 +453,8 @@ mod tests {
 
     #[test]
     fn a_renewal_after_the_term_does_not_extend_the_grace() {
-        let (mut countdown, now) = (countdown(ms(15_000)), ms(7));
+        let mut countdown = countdown(ms(15_000));
+        let now = ms(7);
         assert_eq!(countdown.on_time(now, ms(3250), || true), Some(Step::Terminate(Cause::Lease)));
         assert_eq!(countdown.on_time(now + ms(2900), ms(13_000), || true), None);
         assert_eq!(countdown.until_next_check(now + ms(2900), ms(13_000)), ms(100));
@@ -468,7 +473,8 @@ mod tests {
 
     #[test]
     fn c14_a_pause_replaces_both_signals_and_ends_with_a_renewal() {
-        let (mut countdown, now) = (pausing(None), ms(7));
+        let mut countdown = pausing(None);
+        let now = ms(7);
         assert_eq!(countdown.until_next_check(now, ms(2000)), ms(750));
         let steps = [3250, 1251, 1250, 0, 4250, 4251, 0].map(|left| countdown.on_time(now, ms(left), || true));
         assert_eq!(steps, [None, None, Some(Step::Pause), None, None, Some(Step::Continue), Some(Step::Pause)]);
@@ -506,9 +512,12 @@ mod tests {
         fn l22_no_command_runs_near_the_deadline_or_after_a_loss(
             looks in prop::collection::vec((prop::sample::select(vec![0, 250, 251, 1250, 1251, 3250, 13_000]), 0..20), 0..30),
         ) {
-            let (mut countdown, mut runs, mut is_dead) = (pausing(Some(ms(20_000))), true, false);
+            let mut countdown = pausing(Some(ms(20_000)));
+            let mut runs = true;
+            let mut is_dead = false;
             for (second, (left, dice)) in (0..).zip(looks) {
-                let (now, is_lost) = (ms(second * 1000), dice == 0);
+                let now = ms(second * 1000);
+                let is_lost = dice == 0;
                 if dice >= 18 {
                     countdown.on_exit(now, if dice == 19 { Verdict::Abort } else { Verdict::Success });
                 }

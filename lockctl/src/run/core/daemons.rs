@@ -101,7 +101,8 @@ mod tests {
     #[test]
     fn p3_a_session_that_detaches_just_before_a_signal_from_outside_is_a_worker() {
         for (now, not_before) in [(SIGNAL_LATENCY, None), (SIGNAL_LATENCY * 9, Some(Duration::ZERO))] {
-            let (mut daemons, all) = (Daemons::default(), [2, 3, 4].map(|id| session(id, true)));
+            let mut daemons = Daemons::default();
+            let all = [2, 3, 4].map(|id| session(id, true));
             daemons.on_search(Duration::ZERO, &all[..1]);
             daemons.on_search(SIGNAL_LATENCY / 2, &all[..2]);
             daemons.after_signal(now, not_before, &all);

@@ -46,7 +46,8 @@ fn a_lock_that_another_program_only_has_cached_is_free() {
 fn a_request_that_waits_gets_the_lock_when_it_is_released() {
     let server = Server::start();
     let service = Service::start(&server.endpoint);
-    let (one, other) = (service.open("one", 10_000), service.open("other", 10_000));
+    let one = service.open("one", 10_000);
+    let other = service.open("other", 10_000);
     let token = service.acquire(&one, "a");
     thread::scope(|scope| {
         let waits = scope.spawn(|| service.acquire(&other, "a"));
@@ -114,7 +115,8 @@ fn events_report_that_the_cluster_is_silent_and_that_it_answers_again() {
 fn events_name_the_callers_that_hold_a_lock() {
     let server = Server::start();
     let service = Service::start(&server.endpoint);
-    let (one, other) = (service.open("web-1", 60_000), service.open("web-2", 60_000));
+    let one = service.open("web-1", 60_000);
+    let other = service.open("web-2", 60_000);
     let mut events = Events::follow(&service, "");
     events.next("state");
     for number in 0..20 {

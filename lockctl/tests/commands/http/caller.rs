@@ -132,7 +132,8 @@ impl Service {
 
     /// Takes a lock from its holder, as an operator does.
     pub(crate) fn force(&self, name: &str, token: u64) {
-        let (operator, body) = (format!("Bearer {}", self.token), json!({ "name": name, "token": token }));
+        let operator = format!("Bearer {}", self.token);
+        let body = json!({ "name": name, "token": token });
         let (status, answer) =
             self.ask("POST", "/v1/force-release", &[("Authorization", &operator)], &body.to_string());
         assert_eq!(status, 200, "{answer}");

@@ -89,8 +89,10 @@ fn every_answer_is_as_its_description_says() {
     let server = Server::start();
     let service = Service::start(&server.endpoint);
     let mut api = Description::of(&service);
-    let (one, other) = (service.open("job-1", 600_000), service.open("job-2", 600_000));
-    let (one, other) = ([("Lock-Session", one.as_str())], [("Lock-Session", other.as_str())]);
+    let one = service.open("job-1", 600_000);
+    let other = service.open("job-2", 600_000);
+    let one = [("Lock-Session", one.as_str())];
+    let other = [("Lock-Session", other.as_str())];
     let none = [("Lock-Session", "00000000000000000000000000000000")];
     let operator = format!("Bearer {}", service.token);
     let operator = [("Authorization", operator.as_str())];
@@ -253,7 +255,9 @@ fn check_reservations(api: &mut Description, server: &Server, service: &Service,
 /// The service `alone` has no cluster.
 fn check_tickets(api: &mut Description, service: &Service, alone: &Service) {
     const TRANSFER: &str = "/v1/transfer?name=passed&within=1h";
-    let (session, cut_off, none) = (service.open("web", 600_000), alone.open("web", 600_000), "0".repeat(32));
+    let session = service.open("web", 600_000);
+    let cut_off = alone.open("web", 600_000);
+    let none = "0".repeat(32);
     let mut post = |service, session: &str, number, path, status, body: &str| {
         api.check(service, ("post", path, status), &[("Lock-Session", session), ("Lock-Sequence", number)], body)
     };

@@ -113,7 +113,8 @@ impl Example {
     }
 
     fn does_no_work_while_the_lock_is_in_use(&self) {
-        let (session, before) = (self.service.open("other", 600_000), self.steps_done());
+        let session = self.service.open("other", 600_000);
+        let before = self.steps_done();
         self.service.acquire(&session, "backup");
         let (process, token) = self.start("2");
         self.ends(process, Some("409"));

@@ -75,7 +75,8 @@ impl Session<'_> {
     /// Sends a request with this number, and logs the promise in its answer. Returns whether there
     /// is one, or `None` if the session has ended.
     fn send(&mut self, method: &str, path: &str, sequence: u64) -> Option<bool> {
-        let (sent, sequence) = (now(), sequence.to_string());
+        let sent = now();
+        let sequence = sequence.to_string();
         let headers = [("Lock-Session", self.id.as_str()), ("Lock-Sequence", &sequence)];
         let (_, answer) =
             ask(self.agent, self.url, method, path, &headers, "").ok().filter(|(code, _)| *code != 410)?;
@@ -101,7 +102,8 @@ impl Session<'_> {
 
     /// Acquires, renews and releases the lock. Returns `None` if the session has ended.
     fn use_lock(&mut self, random: &mut StdRng) -> Option<()> {
-        let (acquire, release) = ("/v1/locks?name=busy&wait=2s", "/v1/locks?name=busy");
+        let acquire = "/v1/locks?name=busy&wait=2s";
+        let release = "/v1/locks?name=busy";
         let mut is_held = self.ask("POST", acquire)?;
         if is_held && random.random_ratio(1, 4) {
             let late = self.give_up();
@@ -125,7 +127,8 @@ fn the_caller_of_the_other_test() {
     let (Ok(url), Ok(file)) = (std::env::var(URL), std::env::var(FILE)) else { return };
     let number: u64 = file.rsplit('/').next().and_then(|name| name.parse().ok()).expect("the caller's number");
     let mut random = StdRng::seed_from_u64(test_size::seed() ^ number);
-    let (agent, log) = (agent(), File::create(file).expect("created"));
+    let agent = agent();
+    let log = File::create(file).expect("created");
     loop {
         let body = format!(r#"{{"lease_ms": {LEASE_MS}}}"#);
         let Ok((201, opened)) = ask(&agent, &url, "POST", "/v1/session", &[], &body) else {
@@ -186,11 +189,13 @@ fn two_callers_never_hold_one_lock_while_services_callers_and_members_are_killed
     };
     let mut callers: Vec<Process> = (0..CALLERS).map(|number| start(&services[number % 2])).collect();
     let end = Instant::now() + Duration::from_secs(seconds);
-    let (mut faults, mut random) = (0, StdRng::seed_from_u64(test_size::seed()));
+    let mut faults = 0;
+    let mut random = StdRng::seed_from_u64(test_size::seed());
     while Instant::now() < end {
         std::thread::sleep(Duration::from_millis(random.random_range(100..1200)));
         let pause = Duration::from_millis(random.random_range(50..3000));
-        let (which, member) = (random.random_range(0..CALLERS), random.random_range(0..3));
+        let which = random.random_range(0..CALLERS);
+        let member = random.random_range(0..3);
         faults += 1;
         let paused = match random.random_range(0..6) {
             0 => {

@@ -76,7 +76,8 @@ fn callers_keep_their_locks_when_the_stop_does_not_wait_for_them() {
 fn behind_a_proxy_every_request_needs_the_current_token() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("token").display().to_string();
-    let (old, new) = ("the-first-token-of-this-test", "the-other-token-of-this-test!");
+    let old = "the-first-token-of-this-test";
+    let new = "the-other-token-of-this-test!";
     fs::write(&file, old).expect("written");
     let service = Service::start_with(NO_SERVER, "127.0.0.1:0", &["--token-file", &file, "--require-token"]);
     let open = |token: &str| {

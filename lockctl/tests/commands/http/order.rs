@@ -34,7 +34,8 @@ fn send_delete(connection: &mut TcpStream, session: &str, path: &str, body: &str
 fn a_numbered_release_that_arrives_after_a_later_acquire_does_nothing() {
     let server = Server::start();
     let service = Service::start(&server.endpoint);
-    let (holder, other) = (service.open("holder", 60_000), service.open("other", 60_000));
+    let holder = service.open("holder", 60_000);
+    let other = service.open("other", 60_000);
     let token = service.acquire(&holder, "a");
     assert_eq!(numbered(&service, &holder, "POST", LOCK, "3").1["locks"][0]["token"], token);
     assert_eq!(numbered(&service, &holder, "DELETE", LOCK, "1").0, 200);
@@ -50,7 +51,8 @@ fn a_numbered_release_that_arrives_after_a_later_acquire_does_nothing() {
 fn a_waiting_acquire_gets_nothing_after_a_later_release() {
     let server = Server::start();
     let service = Service::start(&server.endpoint);
-    let (holder, waiter) = (service.open("holder", 60_000), service.open("waiter", 60_000));
+    let holder = service.open("holder", 60_000);
+    let waiter = service.open("waiter", 60_000);
     let token = service.acquire(&holder, "a");
     std::thread::scope(|scope| {
         let first = scope.spawn(|| numbered(&service, &waiter, "POST", &format!("{LOCK}&wait=50s"), "1"));
@@ -72,7 +74,8 @@ fn l45_a_try_fails_while_a_caller_has_the_lock_and_succeeds_after_its_release() 
     let callers = services.each_ref().map(|service| (service, service.open("caller", 60_000)));
     let mut failed = 0;
     for turn in 0..TURNS {
-        let ((service, session), (other_service, other)) = (&callers[turn % 2], &callers[1 - turn % 2]);
+        let (service, session) = &callers[turn % 2];
+        let (other_service, other) = &callers[1 - turn % 2];
         if service.of(session, "POST", LOCK).0 == 409 {
             failed += 1;
             continue;
@@ -87,8 +90,10 @@ fn l45_a_try_fails_while_a_caller_has_the_lock_and_succeeds_after_its_release() 
 #[test]
 fn l45_a_try_of_a_lock_in_use_names_its_holder_and_does_not_join_the_queue() {
     let server = Server::start();
-    let (service, client) = (Service::start(&server.endpoint), server.connect());
-    let (holder, trier) = (service.open("holder", 60_000), service.open("trier", 60_000));
+    let service = Service::start(&server.endpoint);
+    let client = server.connect();
+    let holder = service.open("holder", 60_000);
+    let trier = service.open("trier", 60_000);
     service.acquire(&holder, "a");
     let mut attempt = 0;
     // On a busy machine, the holder's answer can take longer than the try waits for it.
@@ -107,7 +112,8 @@ fn l45_a_try_of_a_lock_in_use_names_its_holder_and_does_not_join_the_queue() {
 #[test]
 fn another_service_does_not_say_that_the_locks_of_a_session_are_released() {
     let server = Server::start();
-    let (service, other) = (Service::start(&server.endpoint), Service::start(&server.endpoint));
+    let service = Service::start(&server.endpoint);
+    let other = Service::start(&server.endpoint);
     let holder = service.open("holder", 60_000);
     let token = service.acquire(&holder, "a");
     for path in [LOCK, "/v1/session"] {
@@ -122,13 +128,15 @@ fn another_service_does_not_say_that_the_locks_of_a_session_are_released() {
 fn a_wait_that_ends_during_an_outage_does_not_report_the_lock_as_in_use() {
     let mut server = Server::start();
     let service = Service::start(&server.endpoint);
-    let (holder, waiter) = (service.open("holder", 60_000), service.open("waiter", 60_000));
+    let holder = service.open("holder", 60_000);
+    let waiter = service.open("waiter", 60_000);
     // Behind a waiting set, the lock has no holder, so the service keeps asking the cluster about it.
     service.acquire(&holder, "b");
     let _set = service.wait_in_background(&service.open("set", 60_000), "/v1/locks?name=a&name=b");
     until("the set waits", || service.waiters("locks", "a") == ["set"]);
     std::thread::scope(|scope| {
-        let (sent, waiting) = (Instant::now(), scope.spawn(|| service.of(&waiter, "POST", LOCK)));
+        let sent = Instant::now();
+        let waiting = scope.spawn(|| service.of(&waiter, "POST", LOCK));
         until("it waits", || service.waiters("locks", "a") == ["set", "waiter"]);
         std::thread::sleep(Duration::from_millis(500));
         server.kill(0);
@@ -171,7 +179,8 @@ fn a_request_whose_connection_is_closed_is_not_executed() {
 fn a_release_without_a_number_that_a_repeated_acquire_has_overtaken_is_reported_as_a_loss() {
     let server = Server::start();
     let service = Service::start(&server.endpoint);
-    let (holder, other) = (service.open("holder", 60_000), service.open("other", 60_000));
+    let holder = service.open("holder", 60_000);
+    let other = service.open("other", 60_000);
     let token = service.acquire(&holder, "a");
     let mut slow = connect(&service);
     assert_eq!(service.acquire(&holder, "a"), token);
@@ -186,7 +195,8 @@ fn a_release_without_a_number_that_a_repeated_acquire_has_overtaken_is_reported_
 fn a_forced_lock_stays_closed_while_its_holder_asks_again_without_knowing_of_the_loss() {
     let server = Server::start();
     let service = Service::start(&server.endpoint);
-    let (holder, other) = (service.open("holder", 4000), service.open("other", 60_000));
+    let holder = service.open("holder", 4000);
+    let other = service.open("other", 60_000);
     let token = service.acquire(&holder, "a");
     let sent = Instant::now();
     let valid_ms = service.of(&holder, "PUT", "/v1/session").1["held"][0]["valid_ms"].as_u64().expect("a time");

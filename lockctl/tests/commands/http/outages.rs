@@ -17,7 +17,8 @@ fn a_renewal_shows_the_same_token_until_the_lease_of_the_cluster_session_is_over
     let (mut server, _) = Server::serving();
     let [long, short] =
         ["5m", "3s"].map(|lease| Service::start_with(&server.endpoint, "127.0.0.1:0", &["--lease", lease]));
-    let (survivor, loser) = (long.open("survivor", 3000), short.open("loser", 3000));
+    let survivor = long.open("survivor", 3000);
+    let loser = short.open("loser", 3000);
     let tokens = [long.acquire(&survivor, "a"), short.acquire(&loser, "b")];
     server.kill(0);
     let renew = || (long.of(&survivor, "PUT", "/v1/session").1, short.of(&loser, "PUT", "/v1/session").1);
@@ -40,7 +41,8 @@ fn a_renewal_shows_the_same_token_until_the_lease_of_the_cluster_session_is_over
 fn c6_tries_over_http_and_of_lockctl_outlast_a_restart_of_the_primary() {
     let (mut server, holder) = Server::serving();
     let _held = block_on(holder.acquire("busy", Mode::Exclusive)).expect("it is free");
-    let (service, endpoint) = (Service::start_without_token(&server.endpoint), server.endpoint.clone());
+    let service = Service::start_without_token(&server.endpoint);
+    let endpoint = server.endpoint.clone();
     service.get("/v1/locks");
     let over_http = |path: &str| {
         let (status, answer) = service.of(&service.open("trier", 60_000), "POST", path);
@@ -64,7 +66,8 @@ fn c6_tries_over_http_and_of_lockctl_outlast_a_restart_of_the_primary() {
             let running = Arc::downgrade(&running);
             scope.spawn(move || {
                 while running.strong_count() > 0 {
-                    let (began, (is_in_use, text)) = (Instant::now(), attempt());
+                    let began = Instant::now();
+                    let (is_in_use, text) = attempt();
                     answers.fetch_add(1, Ordering::Relaxed);
                     assert!(is_in_use || began.elapsed() >= Duration::from_secs(4), "it gave up early: {text}");
                 }

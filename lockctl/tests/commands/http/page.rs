@@ -95,7 +95,8 @@ fn names_and_values_stay_text_and_a_forced_release_needs_the_token() {
 #[test]
 fn a_forced_release_of_a_shared_lock_names_only_the_holder_that_loses_it() {
     let server = Server::start();
-    let (one, other) = (server.connect(), server.connect());
+    let one = server.connect();
+    let other = server.connect();
     let guards = [&one, &other].map(|client| block_on(client.acquire("shared", Mode::Shared)).expect("it is free"));
     let service = Service::start(&server.endpoint);
     let Some(page) = Browser::open(&service.url, 1280, "light") else { return };
@@ -121,7 +122,8 @@ fn a_refusal_is_shown_with_its_reason() {
 #[test]
 fn among_many_locks_the_page_leads_from_a_waiting_job_to_the_process_that_blocks_it() {
     let server = Server::start();
-    let (client, count) = (server.connect(), short_or_long(1280, 100_032));
+    let client = server.connect();
+    let count = short_or_long(1280, 100_032);
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
     let set = |first| (first..first + 64).map(|number| (format!("files/{number:06}"), Mode::Exclusive));
     let sets = (0..count).step_by(64).map(|first| runtime.block_on(client.acquire_all(set(first))));

@@ -81,7 +81,8 @@ fn start_proxy(program: &str, dir: &Path, service: &Service) -> (Process, String
         let sample = manual.split("```").find_map(|block| block.split_once('\n').filter(|it| it.1.starts_with(start)));
         sample.expect(start).1.replace("127.0.0.1:8180", &address).replace("127.0.0.1:7180", &service.url[7..])
     };
-    let (file, mut command) = (dir.join(program), Command::new(program));
+    let file = dir.join(program);
+    let mut command = Command::new(program);
     let configuration = if program == "nginx" {
         command.args(["-e", "stderr", "-p"]).arg(dir).arg("-c");
         let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|it| format!("{it}_temp_path temp;"));
@@ -102,7 +103,8 @@ fn start_proxy(program: &str, dir: &Path, service: &Service) -> (Process, String
 
 #[test]
 fn behind_a_proxy_the_page_works_and_an_error_page_of_the_proxy_is_an_unknown_outcome() {
-    let (server, dir) = (Server::start(), tempfile::tempdir().expect("a directory"));
+    let server = Server::start();
+    let dir = tempfile::tempdir().expect("a directory");
     let token = dir.path().join("token").display().to_string();
     fs::write(&token, TOKEN).expect("written");
     let Some(page) = Browser::open("about:blank", 1280, "light") else { return };

@@ -73,7 +73,8 @@ fn another_service_repeats_extends_and_frees_and_an_old_id_leaves_a_later_take_a
 #[test]
 fn a_take_without_a_wait_gets_a_cached_lock_but_none_in_use() {
     let (server, client) = Server::serving();
-    let (service, guard) = (connected(&server), block_on(client.acquire("a", Mode::Exclusive)).expect("it is free"));
+    let service = connected(&server);
+    let guard = block_on(client.acquire("a", Mode::Exclusive)).expect("it is free");
     assert_eq!(call(&service, "POST", "name=a&holder=bob&for=1h", 409)["holders"][0]["token"], guard.token().0);
     drop((guard, block_on(client.acquire("b", Mode::Exclusive)).expect("it is free")));
     until("it is revoked", || service.ask("POST", "/v1/reservations?name=b&holder=bob&for=1h", &[], "").0 == 200);
@@ -94,7 +95,8 @@ fn a_waiter_gets_the_lock_or_permit_and_keeps_it_after_the_end_of_its_session() 
 #[test]
 fn a_waiter_that_disconnects_or_whose_service_stops_leaves_nothing() {
     let server = Server::start();
-    let (service, stopping) = (connected(&server), connected(&server));
+    let service = connected(&server);
+    let stopping = connected(&server);
     let first = call(&service, "POST", "name=a&holder=alice&for=1h", 200);
     drop(wait_as_bob(&service));
     until("its session ends", || !server.text(&["sessions"]).contains("bob"));

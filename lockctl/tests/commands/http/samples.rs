@@ -31,7 +31,8 @@ fn check(service: &Service, dir: &Path, language: &str, program: &str, expected:
 
 /// `price` is the sample's slow step. `overtake` records the token of a later holder, and `balance` prints the balance.
 fn withdraws_only_under_the_lock(language: &str, sample: &str, [setup, price, overtake, balance]: [&str; 4]) {
-    let (server, dir) = (Server::start(), tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory"));
+    let server = Server::start();
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let service = connected(&server);
     let run = |program: &str, expected| check(&service, dir.path(), language, program, expected);
     let with = |step: &str| sample.replace(price, &format!("{step}; {price}"));
@@ -49,7 +50,8 @@ fn withdraws_only_under_the_lock(language: &str, sample: &str, [setup, price, ov
 #[test]
 fn the_three_calls_of_curl_take_extend_and_free() {
     if has("curl") && has("jq") {
-        let (server, dir) = (Server::start(), tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory"));
+        let server = Server::start();
+        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
         let service = connected(&server);
         check(&service, dir.path(), "sh", &sample("sh"), Ok(r#""valid_ms":27000"#));
         assert_eq!(call(&service, "GET", "", 200)["reservations"], json!([]));

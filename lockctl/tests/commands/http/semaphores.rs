@@ -12,7 +12,8 @@ const RUN: &str = "/v1/once?name=report&period=366d";
 #[test]
 fn permits_stay_within_the_limit_and_a_small_request_does_not_overtake_a_large_one() {
     let server = Server::start();
-    let (service, elsewhere) = (Service::start(&server.endpoint), Service::start(&server.endpoint));
+    let service = Service::start(&server.endpoint);
+    let elsewhere = Service::start(&server.endpoint);
     let [one, small] = ["one", "small"].map(|name| service.open(name, 60_000));
     let mut events = Events::follow(&service, "kind=semaphore&name=gpu");
     assert_eq!(events.next("state")["semaphores"], json!([]));
@@ -32,8 +33,8 @@ fn permits_stay_within_the_limit_and_a_small_request_does_not_overtake_a_large_o
     assert_eq!(service.of(&small, "POST", PERMIT).0, 409);
 
     let token = service.of(&one, "PUT", "/v1/session").1["held"][0]["token"].clone();
-    let (operator, body) =
-        (format!("Bearer {}", service.token), json!({ "kind": "semaphore", "name": "gpu", "token": token }));
+    let operator = format!("Bearer {}", service.token);
+    let body = json!({ "kind": "semaphore", "name": "gpu", "token": token });
     assert_eq!(service.ask("POST", "/v1/force-release", &[("Authorization", &operator)], &body.to_string()).0, 200);
     let lost = json!([{ "kind": "semaphore", "name": "gpu", "id": "b", "token": token }]);
     until("the loss is reported", || service.of(&one, "PUT", "/v1/session").1["lost"] == lost);

@@ -16,7 +16,8 @@ use crate::server::Server;
 #[test]
 fn callers_that_share_a_lock_have_their_own_names_and_values_everywhere() {
     let server = Server::start();
-    let (service, elsewhere) = (Service::start(&server.endpoint), Service::start(&server.endpoint));
+    let service = Service::start(&server.endpoint);
+    let elsewhere = Service::start(&server.endpoint);
     let sessions = ["billing-job-7", "billing-job-8"].map(|name| {
         let session = service.open(name, 60_000);
         let body = json!({ "name": "x", "mode": "shared", "value": format!("of {name}"), "wait": "20s" });
@@ -60,7 +61,8 @@ fn waiters_of_several_services_are_all_listed_and_served_in_order() {
 #[test]
 fn an_exclusive_try_that_has_left_does_not_keep_callers_from_sharing() {
     let server = Server::start();
-    let (service, elsewhere) = (Service::start(&server.endpoint), Service::start(&server.endpoint));
+    let service = Service::start(&server.endpoint);
+    let elsewhere = Service::start(&server.endpoint);
     service.acquire(&service.open("a", 60_000), "x&mode=shared");
     elsewhere.get("/v1/locks");
     let (status, answer) = elsewhere.of(&elsewhere.open("writer", 60_000), "POST", "/v1/locks?name=x");
@@ -85,7 +87,8 @@ fn a_lock_is_valid_for_most_of_the_lease_and_never_longer() {
 #[test]
 fn watchers_see_the_lock_of_a_dead_caller_as_lost() {
     let server = Server::start();
-    let (service, client) = (Service::start(&server.endpoint), server.connect());
+    let service = Service::start(&server.endpoint);
+    let client = server.connect();
     let mut watch = client.watch("x");
     assert_matches!(block_on(watch.next()), Ok(WatchEvent::State(_)));
     service.acquire(&service.open("dead", 1000), "x");
@@ -98,7 +101,8 @@ fn watchers_see_the_lock_of_a_dead_caller_as_lost() {
 fn a_caller_whose_cluster_session_has_expired_learns_of_the_loss_and_can_go_on() {
     let server = Server::start();
     let service = Service::start_with(&server.endpoint, "127.0.0.1:0", &["--lease", "1s"]);
-    let (client, session) = (server.connect(), service.open("job", 1500));
+    let client = server.connect();
+    let session = service.open("job", 1500);
     let token = service.acquire(&session, "x");
     // A request that waits keeps the HTTP session alive.
     let _busy = block_on(client.acquire("busy", lock_client::Mode::Exclusive)).expect("it is free");
@@ -115,7 +119,8 @@ fn a_caller_whose_cluster_session_has_expired_learns_of_the_loss_and_can_go_on()
 #[test]
 fn many_sessions_hold_locks_without_a_thread_each_and_leave_nothing_behind() {
     let server = Server::start();
-    let (service, count) = (Service::start(&server.endpoint), short_or_long(300, 10_000));
+    let service = Service::start(&server.endpoint);
+    let count = short_or_long(300, 10_000);
     let sessions: Vec<String> = (0..count).map(|_| service.open("job", 3_600_000)).collect();
     if count == 10_000 {
         assert_eq!(service.ask("POST", "/v1/session", &[], "").0, 429);

@@ -32,7 +32,8 @@ fn without_a_majority_changes_have_an_unknown_outcome_and_the_page_keeps_its_las
     if let Some(page) = &page {
         page.submit_token("force", &service.token);
     }
-    let (operator, reservation) = (format!("Bearer {}", service.token), format!("/v1/reservations?id={id}"));
+    let operator = format!("Bearer {}", service.token);
+    let reservation = format!("/v1/reservations?id={id}");
     let changes = [
         ("POST", "/v1/force-release?name=c&token=1"),
         ("POST", "/v1/force-release?name=c&token=1&kind=semaphore"),
@@ -41,7 +42,8 @@ fn without_a_majority_changes_have_an_unknown_outcome_and_the_page_keeps_its_las
         ("PUT", &format!("{reservation}&for=2h")),
         ("DELETE", &reservation),
     ];
-    let (url, agent) = (&service.url, agent());
+    let url = &service.url;
+    let agent = agent();
     in_parallel(&changes, |(method, path)| {
         let answer = ask(&agent, url, method, path, &[("Authorization", &operator)], "");
         let (status, answer) = answer.expect("an answer");

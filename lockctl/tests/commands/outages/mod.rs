@@ -52,7 +52,8 @@ impl Run {
         command.args(["sh", "-c", WORK]).current_dir(&dir).stdout(Stdio::piped()).stderr(Stdio::piped());
         prepare(&mut command, &dir);
         let mut process = Process(command.spawn().expect("it starts"));
-        let (stdout, stderr) = (Lines::of(process.0.stdout.take()), Lines::of(process.0.stderr.take()));
+        let stdout = Lines::of(process.0.stdout.take());
+        let stderr = Lines::of(process.0.stderr.take());
         Run { process, stdout, stderr, dir }
     }
 

@@ -189,7 +189,8 @@ fn l22_a_pause_reaches_processes_that_start_during_it() {
 fn l22_only_a_nested_run_continues_its_own_command() {
     let inner = ["--lease 1m b --", "--lease 3s --outage-grace 1m b -- env -i", "--lease 4s b --"];
     in_parallel(&inner, |inner| {
-        let (server, other) = (serving(), serving());
+        let server = serving();
+        let other = serving();
         let line = format!("{PAUSING} a -- lockctl run --endpoints {} {inner}", other.endpoint);
         let mut run = Run::spawn(&server, &line);
         let work = run.started();
@@ -204,7 +205,8 @@ fn l22_only_a_nested_run_continues_its_own_command() {
             until("the inner lockctl is stopped", || is_stopped(status(work)[1].parse().expect("its parent")));
             sleep(Duration::from_secs(1));
         }
-        let (before, is_lost) = (run.work(), inner.contains("--lease 4s"));
+        let before = run.work();
+        let is_lost = inner.contains("--lease 4s");
         if is_lost {
             until("the inner lock has expired", || is_free(&other, "b"));
         }

@@ -234,7 +234,8 @@ fn p4_a_daemon_survives_each_status_but_that_of_a_timeout_or_signal() {
 
 #[test]
 fn an_aborted_command_takes_its_orphans_along_but_no_inherited_child() {
-    let (server, dir) = (serving(), tempfile::tempdir().expect("a directory"));
+    let server = serving();
+    let dir = tempfile::tempdir().expect("a directory");
     let script = r#"setsid sh -c 'until [ -s orphan ]; do sleep 0.02; done; (sleep 20 &); echo $$ > inherited; exec sleep 20' &
 exec "$0" run --linger 0 a -- sh -c 'env -i setsid -f sh -c "echo \$\$ > orphan; exec sleep 20"; until [ -s inherited ]; do sleep 0.02; done; exit 124'"#;
     let mut command = Command::new("sh");
@@ -322,7 +323,8 @@ fn l22_a_worker_that_becomes_root_gets_sigterm_instead_of_a_pause() {
     }
     let cases = [(0, "sudo"), (1, "sudo"), (2, "sudo"), (2, "flock file sudo")];
     in_parallel(&cases, |(hidepid, wrapper)| {
-        let (cluster, dir) = (Cluster::start(1), tempfile::tempdir().expect("a directory"));
+        let cluster = Cluster::start(1);
+        let dir = tempfile::tempdir().expect("a directory");
         fs::set_permissions(&dir, fs::Permissions::from_mode(0o777)).expect("it is ours");
         // Only this test's mount namespace has the rule.
         let script = format!(

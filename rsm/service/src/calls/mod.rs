@@ -113,9 +113,11 @@ pub async fn serve_calls<In, Out, Answer, Transport>(
     Transport: Stream<Item = io::Result<tarpc::ClientMessage<In>>> + Unpin,
     Transport: Sink<tarpc::Response<Out>, Error = io::Error>,
 {
-    let (peer, new_call) = (connection.peer(), call_maker());
+    let peer = connection.peer();
+    let new_call = call_maker();
     let start = |request: tarpc::Request<In>, arrival: Arrival<'_, Out>| {
-        let (request_id, span) = (request.id, call_span(&request));
+        let request_id = request.id;
+        let span = call_span(&request);
         let message = match shortcut(request.message, arrival, &span) {
             Shortcut::Taken(wait) => return wait.map(|wait| wait.map(|()| None).left_future()),
             Shortcut::NotTaken(message) => message,
@@ -134,7 +136,8 @@ pub async fn serve_calls<In, Out, Answer, Transport>(
 
 /// Makes the context for each call of one connection. The connection counts as open until this is dropped.
 fn call_maker() -> impl Fn() -> Call {
-    let (places, open) = (Arc::new(Semaphore::new(LARGE_MAX)), Arc::new(()));
+    let places = Arc::new(Semaphore::new(LARGE_MAX));
+    let open = Arc::new(());
     move || Call {
         large: LargePlace { places: Arc::clone(&places), taken: Arc::default() },
         connection: Arc::downgrade(&open),

@@ -23,7 +23,9 @@ pub(super) fn call_span(request: &Request<impl RequestName>) -> Span {
         rpc.deadline = %humantime::format_rfc3339(SystemTime::now() + time_left()),
     );
     if !span.is_disabled() {
-        let (trace, id, flags) = (client.trace_id.into(), client.span_id.into(), client.sampling_decision.into());
+        let trace = client.trace_id.into();
+        let id = client.span_id.into();
+        let flags = client.sampling_decision.into();
         let parent = SpanContext::new(trace, id, flags, true, TraceState::NONE);
         // An error means that no collector receives the span.
         drop(span.set_parent(opentelemetry::Context::new().with_remote_span_context(parent)));

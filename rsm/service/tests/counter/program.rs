@@ -141,7 +141,8 @@ pub(crate) fn main() -> ExitCode {
         Err(line) => return PROGRAM.complain(&line),
     };
     let server = |member: &mut Member| {
-        let (handle, watch) = (member.handle().clone(), Arc::clone(member.watch()));
+        let handle = member.handle().clone();
+        let watch = Arc::clone(member.watch());
         Ok(Server { handle, watch, connections: Arc::clone(member.counters()) })
     };
     let start = async || Member::start(&PROGRAM, settings.clone(), None, Sum::default(), SumFamily, server).await;

@@ -321,7 +321,8 @@ impl Repair {
         if !self.holds(after) || after.op >= upto.op {
             return kept;
         }
-        let (mut reached, mut bytes) = (after, 0);
+        let mut reached = after;
+        let mut bytes = 0;
         for entry in self.entries.range(after.op + 1..=upto.op).map(|(_, entry)| entry) {
             bytes += entry.size_bytes();
             let is_too_much = bytes > limits::MESSAGE_MAX_BYTES && !kept.is_empty();

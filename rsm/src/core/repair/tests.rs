@@ -206,7 +206,8 @@ fn entries_of_a_wrong_branch_are_replaced_by_those_of_another_member() {
         ),
     ];
     for (new, dead, last_lost) in cases {
-        let (new, dead) = (log(&new), log(&dead));
+        let new = log(&new);
+        let dead = log(&dead);
         assert_repaired(damaged(1, without(&new, 3..=last_lost), last_lost), &new, |to, after, upto, most| match to {
             MemberId(2) => (after, dead.iter().filter(|entry| entry.previous >= after).cloned().collect()),
             _ => from_whole(&new, after, upto, most),

@@ -52,8 +52,10 @@ impl<M: StateMachine> Replica<M> {
             }
             Role::Outsider { asked_at, refused } => (*asked_at, *refused) = (None, None),
             Role::Backup(backup) => {
-                (backup.heard_at, backup.reported_at) = (now, now);
-                (backup.silent, backup.unreachable) = (false, false);
+                backup.heard_at = now;
+                backup.reported_at = now;
+                backup.silent = false;
+                backup.unreachable = false;
                 backup.health = backup.health.map(without_time);
             }
             Role::Primary(primary) => forget_time_of_primary(primary, now),
@@ -71,12 +73,17 @@ impl<M: StateMachine> Replica<M> {
 }
 
 fn forget_time_of_primary(primary: &mut Primary, now: Micros) {
-    (primary.heartbeat_at, primary.moved_at, primary.entered_at) = (now, now, now);
+    primary.heartbeat_at = now;
+    primary.moved_at = now;
+    primary.entered_at = now;
     primary.agreeing.clear();
     primary.differing.clear();
     for progress in primary.progress.values_mut() {
-        (progress.moved_at, progress.heard_at, progress.fetches_until) = (now, now, 0);
-        (progress.backoff, progress.lag) = (Backoff::default(), Lag::default());
+        progress.moved_at = now;
+        progress.heard_at = now;
+        progress.fetches_until = 0;
+        progress.backoff = Backoff::default();
+        progress.lag = Lag::default();
     }
     for (_, asked) in primary.joins.values_mut() {
         *asked = (*asked).min(views::JOINS_NEEDED);

@@ -230,7 +230,8 @@ impl<M: StateMachine> Replica<M> {
     /// Stores and enters the first decided view that this member learns.
     pub(super) fn learn_first_view(&mut self, now: Micros, view: View, out: &mut Output) {
         self.debug_assert_has_no_view();
-        let (member, incarnation) = (self.identity.member.0, self.identity.incarnation.0);
+        let member = self.identity.member.0;
+        let incarnation = self.identity.incarnation.0;
         let node = paxos::Node::new(member, incarnation, paxos::Node::first(view));
         self.paxos = Some(node);
         self.bootstrap_view = None;
@@ -258,7 +259,9 @@ impl<M: StateMachine> Replica<M> {
                 continue;
             };
             if theirs != own {
-                let (name, count, mode) = (&theirs.name, theirs.members.len(), &theirs.mode);
+                let name = &theirs.name;
+                let count = theirs.members.len();
+                let mode = &theirs.mode;
                 return format!(
                     "member {member} was started with a different configuration (cluster '{name}', {count} members, \
                      {mode}); start all members with the same --cluster, --name and --durability"

@@ -76,7 +76,8 @@ impl Transfer {
     /// Sets the time of the last request to `now`, and lowers the number of the record.
     #[cfg(any(test, feature = "model"))]
     pub(super) fn forget_time(&mut self, now: Micros, by: RecordNumber) {
-        (self.asked_at, self.backoff) = (now, Backoff::default());
+        self.asked_at = now;
+        self.backoff = Backoff::default();
         self.reserved = self.reserved.saturating_sub(by);
     }
 }
@@ -131,7 +132,9 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn offer_snapshot(&mut self, now: Micros, to: MemberId, out: &mut Output) {
         let view = self.view_number();
         let Some(image) = self.snapshots.newest().filter(|image| !self.is_mark(image)) else { return };
-        let (viewstamp, bytes, hash) = (image.viewstamp, image.size_bytes(), image.digest());
+        let viewstamp = image.viewstamp;
+        let bytes = image.size_bytes();
+        let hash = image.digest();
         self.expect_fetches(now, to);
         self.send(to, Message::SnapshotOffer { view, viewstamp, bytes, hash }, out);
     }
@@ -236,7 +239,9 @@ impl<M: StateMachine> Replica<M> {
         if transfer.image.size_bytes() == transfer.size_bytes {
             return; // The store is still reserving room.
         }
-        let (view, viewstamp, offset) = (transfer.view, transfer.image.viewstamp, transfer.image.size_bytes());
+        let view = transfer.view;
+        let viewstamp = transfer.image.viewstamp;
+        let offset = transfer.image.size_bytes();
         let message = Message::FetchChunk { view, viewstamp, offset };
         let from = transfer.from;
         self.send(from, message, out);
@@ -244,7 +249,8 @@ impl<M: StateMachine> Replica<M> {
 
     pub(super) fn tick_transfer(&mut self, now: Micros, out: &mut Output) {
         let retransmit = self.settings.timing.retransmit;
-        let (view, executed) = (self.view_number(), self.state.executed());
+        let view = self.view_number();
+        let executed = self.state.executed();
         self.transfer.take_if(|transfer| transfer.image.viewstamp.op <= executed.op);
         if self.transfer.as_ref().is_some_and(|transfer| transfer.is_postponed) {
             self.install_if_complete(now, out);

@@ -123,7 +123,9 @@ impl Election {
 
     /// Ends all attempts, because a later view is decided.
     pub(super) fn end(&mut self) {
-        (self.candidacy, self.rival_at, self.earlier_asked_at) = (None, None, None);
+        self.candidacy = None;
+        self.rival_at = None;
+        self.earlier_asked_at = None;
         self.named.clear();
     }
 

@@ -179,7 +179,8 @@ impl<M: StateMachine> Replica<M> {
         } else {
             primary.agreeing.remove(&from);
             let differing = primary.differing.entry(from).or_insert((op, hash, now));
-            (differing.0, differing.1) = (op, hash);
+            differing.0 = op;
+            differing.1 = hash;
         }
     }
 

@@ -47,7 +47,8 @@ impl Leaving {
     /// Sets the state to that after one round at `now`.
     #[cfg(any(test, feature = "model"))]
     pub(super) fn forget_time(&mut self, now: Micros) {
-        (self.rounds, self.told_at) = (1, now);
+        self.rounds = 1;
+        self.told_at = now;
     }
 
     pub(super) fn waits_for(&self, majority: usize) -> String {
@@ -94,7 +95,8 @@ impl<M: StateMachine> Replica<M> {
     fn tell_of_last_view(&mut self, now: Micros, out: &mut Output) {
         let Some(value) = self.view().cloned() else { return };
         if let Role::Leaving(leaving) = &mut self.role {
-            (leaving.rounds, leaving.told_at) = (leaving.rounds + 1, now);
+            leaving.rounds = leaving.rounds + 1;
+            leaving.told_at = now;
         }
         let above = value.number - 1;
         for member in self.others() {

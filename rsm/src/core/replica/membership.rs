@@ -152,7 +152,8 @@ impl<M: StateMachine> Replica<M> {
         let holds_barrier = |member| primary.barrier().is_some_and(|barrier| self.acknowledged_by(member) >= barrier);
         let replicas = next.in_sync().filter(|slot| slot.kind == Kind::Replica);
         let holders = replicas.filter(|slot| holds_barrier(slot.member));
-        let (held, needed) = (holders.count(), next.tolerated_failures() + 1);
+        let held = holders.count();
+        let needed = next.tolerated_failures() + 1;
         if held < needed {
             return Err(format!(
                 "only {held} of the remaining replicas would have the full log, but {needed} are required, because \

@@ -174,7 +174,8 @@ impl<M: StateMachine> Replica<M> {
         self.pace.flushes.observe(now, self.records.last(), self.records.durable(), 0);
         // Entries of older views wait for the view change, and a backup hears of a commit with the
         // next heartbeat.
-        let (last, commit) = (self.log.last(), self.log.commit());
+        let last = self.log.last();
+        let commit = self.log.commit();
         if last.view == self.view_number() {
             self.pace.commits.observe(now, last.op, commit.op, self.settings.timing.heartbeat);
         }
@@ -239,7 +240,8 @@ impl<M: StateMachine> Replica<M> {
     /// the view lists the sender (S2).
     fn on_view_message(&mut self, now: Micros, from: Identity, message: Message, out: &mut Output) {
         let Some(view) = self.view() else { return };
-        let (number, listed) = (view.number, view.lists(from.member, from.incarnation));
+        let number = view.number;
+        let listed = view.lists(from.member, from.incarnation);
         let Some(theirs) = message.view() else { return };
         if theirs > number {
             self.send(from.member, Message::Paxos(paxos::Message::Fetch { above: number }), out);

@@ -92,7 +92,8 @@ impl<M: StateMachine> Replica<M> {
     /// committed, as after a restart, there is no snapshot to take. Then the entry may use a part
     /// of the reserve, because it may be the barrier that allows the next commit.
     fn has_room_for(&self, entry: &Entry) -> bool {
-        let (used_bytes, room_bytes) = (self.log.bytes() + entry.size_bytes(), self.settings.log_capacity_bytes);
+        let used_bytes = self.log.bytes() + entry.size_bytes();
+        let room_bytes = self.settings.log_capacity_bytes;
         let is_room_coming = self.snapshots.is_under_way() || self.log.commit() > self.snapshots.covered();
         used_bytes <= room_bytes / 8 * 7 || (!is_room_coming && used_bytes <= room_bytes / 32 * 29)
     }
@@ -358,7 +359,9 @@ impl<M: StateMachine> Replica<M> {
         executed: (u64, u64),
         out: &mut Output,
     ) {
-        let (last, view, commit) = (self.log.last(), self.view_number(), self.log.commit());
+        let last = self.log.last();
+        let view = self.view_number();
+        let commit = self.log.commit();
         let Role::Primary(primary) = &mut self.role else { return };
         let Some(progress) = primary.progress.get_mut(&from) else { return };
         progress.heard_at = now;

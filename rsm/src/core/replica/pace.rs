@@ -104,13 +104,16 @@ impl Pace {
 
     /// Notes that a primary has begun to serve. The commit of its barrier was measured.
     pub(super) fn succeed(&mut self) {
-        (self.assumed, self.failures) = (0, 0);
+        self.assumed = 0;
+        self.failures = 0;
     }
 
     /// Returns the last failed attempt once.
     pub(super) fn take_failed_attempt(&mut self, shortest: Micros) -> Option<FailedAttempt> {
         let setback = self.unreported.take()?;
-        let (failures, timeout, flush) = (self.failures, self.timeout(shortest), self.flushes.estimate);
+        let failures = self.failures;
+        let timeout = self.timeout(shortest);
+        let flush = self.flushes.estimate;
         Some(FailedAttempt { setback, failures, timeout, flush })
     }
 }

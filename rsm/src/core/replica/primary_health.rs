@@ -89,7 +89,8 @@ impl<M: StateMachine> Replica<M> {
     /// Time since this primary has last heard a majority, in µs.
     pub(super) fn silence_of_majority(&self, now: Micros, primary: &Primary) -> Micros {
         let Some(view) = self.view() else { return 0 };
-        let (me, timing) = (self.identity.member, self.settings.timing);
+        let me = self.identity.member;
+        let timing = self.settings.timing;
         // The first answer in a view waits until both members have durably entered it.
         let answer_due = primary.entered_at + if primary.is_serving { 0 } else { self.pace.extension(timing.suspect) };
         let contacts = view.voters().map(|slot| match primary.progress.get(&slot.member) {

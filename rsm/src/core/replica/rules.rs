@@ -155,7 +155,8 @@ mod tests {
     #[test]
     fn s4_the_highest_viewstamp_of_a_majority_wins_over_a_longer_log() {
         let three = view(&[(Replica, InSync); 3]);
-        let (long, late) = (Viewstamp { view: 1, op: 50 }, Viewstamp { view: 2, op: 20 });
+        let long = Viewstamp { view: 1, op: 50 };
+        let late = Viewstamp { view: 2, op: 20 };
         let mut reports = BTreeMap::from([(MemberId(1), long)]);
         assert_eq!(chosen_log(&three, &reports, long), None, "one report of three is no majority");
         reports.insert(MemberId(2), late);

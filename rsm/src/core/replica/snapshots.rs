@@ -247,7 +247,8 @@ impl<M: StateMachine> Replica<M> {
             && !self.is_witness()
             && self.log.can_release(image.viewstamp.op)
         {
-            let (image, release) = (Arc::clone(image), image.viewstamp.op);
+            let image = Arc::clone(image);
+            let release = image.viewstamp.op;
             let record_number = self.persist(Record::Release { op: release }, out);
             self.snapshots.store(image, release, record_number);
         }

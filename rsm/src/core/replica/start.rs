@@ -138,7 +138,8 @@ fn refuse_another_cluster(configured: &Bootstrap, view: &View) -> Result<(), Str
 fn refuse_another_kind(view: &View, own: Identity, configured: Kind) -> Result<(), String> {
     match view.slot(own.member) {
         Some(slot) if slot.incarnation == own.incarnation && slot.kind != configured => {
-            let (listed, member) = (slot.kind, own.member);
+            let listed = slot.kind;
+            let member = own.member;
             Err(format!(
                 "member {member} is a {listed} in the cluster, but is configured as a {configured}; correct its entry \
                  in --cluster"

@@ -228,7 +228,8 @@ impl<M: StateMachine> Replica<M> {
 
     /// Whether an earlier candidate is about to propose. A ballot of this member would interrupt it.
     fn waits_for_earlier(&self, now: Micros) -> bool {
-        let (timing, election) = (self.settings.timing, &self.election);
+        let timing = self.settings.timing;
+        let election = &self.election;
         // The earlier one flushes its vote between its last request and its proposal.
         election.earlier_asked_at.is_some_and(|at| now < at + self.pace.timeout(EARLIER_TIMEOUT * timing.rank_delay))
             && election.candidacy.as_ref().is_some_and(|own| own.failures == 0 && now < own.not_before + timing.suspect)

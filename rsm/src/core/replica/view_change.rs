@@ -44,7 +44,9 @@ impl<M: StateMachine> Replica<M> {
     /// Reports the last viewstamp of this member's log to the primary of the entered view.
     pub(super) fn report(&mut self, now: Micros, out: &mut Output) {
         let Some(view) = self.view() else { return };
-        let (number, primary, in_sync) = (view.number, view.primary, self.is_in_sync());
+        let number = view.number;
+        let primary = view.primary;
+        let in_sync = self.is_in_sync();
         let last = self.log.last();
         if let Role::Backup(backup) = &mut self.role {
             backup.reported_at = now;
@@ -109,7 +111,8 @@ impl<M: StateMachine> Replica<M> {
     /// Chooses the log again, because the fetched one is complete or its holder has lost a part of
     /// it. Another member may have reported a higher viewstamp since the last choice.
     fn choose_again(&mut self, now: Micros, out: &mut Output) {
-        let (me, own) = (self.identity.member, self.log.last());
+        let me = self.identity.member;
+        let own = self.log.last();
         if let Role::Primary(primary) = &mut self.role {
             primary.reports.insert(me, own);
             primary.phase = Phase::Collecting;

@@ -227,7 +227,8 @@ impl<M: StateMachine> Replica<M> {
     /// Proposes a view if it may follow the last one.
     pub(super) fn propose_view(&mut self, now: Micros, value: View, out: &mut Output) -> bool {
         let Some(node) = &mut self.paxos else { return false };
-        let (last, primary) = (node.last().clone(), value.primary);
+        let last = node.last().clone();
+        let primary = value.primary;
         let Ok(effects) = node.propose(value.clone()) else { return false };
         let is_in_round_zero = node.proposing().is_some_and(|ballot| ballot.round == 0);
         Self::assert_may_propose(&last, &value);

@@ -48,7 +48,8 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn send_releases(&mut self, out: &mut Output) {
         let Some(view) = self.view() else { return };
         let witnesses = view.slots.iter().filter(|slot| slot.kind == Kind::Witness).map(|slot| slot.member);
-        let (view, witnesses) = (view.number, witnesses.collect::<Vec<_>>());
+        let view = view.number;
+        let witnesses = witnesses.collect::<Vec<_>>();
         if witnesses.is_empty() {
             return;
         }
@@ -83,7 +84,8 @@ impl<M: StateMachine> Replica<M> {
         }
 
         // The mark is an empty snapshot. The log is released when the mark is durable.
-        let (image, release) = (Arc::new(SnapshotImage::new(viewstamp)), viewstamp.op);
+        let image = Arc::new(SnapshotImage::new(viewstamp));
+        let release = viewstamp.op;
         let record_number = self.persist(Record::Snapshot { image: Arc::clone(&image), release }, out);
         self.snapshots.store(image, release, record_number);
         self.state.mark(viewstamp);
@@ -98,7 +100,9 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
         if let (Some(view), Role::Backup(_)) = (self.view(), &self.role) {
-            let (view, primary, above) = (view.number, view.primary, self.log.base().op);
+            let primary = view.primary;
+            let view = view.number;
+            let above = self.log.base().op;
             self.snapshot_asked_at = now;
             self.send(primary, Message::WantSnapshot { view, above }, out);
         }

@@ -111,7 +111,9 @@ impl PeerClock {
     fn offset(&self) -> Option<Offset> {
         let Measurement { time_us, round_trip_us, arrived } = (*self.measurement.lock())?;
         // The own clock is read between two looks at the age, so a pause of this thread only widens the bounds.
-        let (age_before, own_us, age_after) = (arrived.elapsed(), wall_clock_us(), arrived.elapsed());
+        let age_before = arrived.elapsed();
+        let own_us = wall_clock_us();
+        let age_after = arrived.elapsed();
         let offset_at = |age: Duration| i128::from(time_us) + age.as_micros().cast_signed() - i128::from(own_us);
         (age_after <= MEASUREMENT_MAX_AGE)
             .then(|| Offset { min_us: offset_at(age_before), max_us: offset_at(age_after) + i128::from(round_trip_us) })
@@ -161,7 +163,8 @@ impl Handle {
     /// Compares this member's clock with those of the others. `None` unless it is the primary, because only
     /// the primary hears from all members.
     pub fn compare_clocks(&self) -> Option<ClockComparison> {
-        let (status, clocks) = (self.status(), &self.shared.incoming.context.clocks);
+        let status = self.status();
+        let clocks = &self.shared.incoming.context.clocks;
         let view = status.view.as_ref().filter(|_| status.is_primary)?;
         Some(ClockComparison::new(view, status.identity.member, |member| clocks.of(member).offset()))
     }
@@ -208,8 +211,10 @@ mod tests {
     fn a_delay_in_either_direction_leaves_the_true_offset_within_the_bounds() {
         for (there_s, back_s) in [(0, 0), (4, 0), (0, 4), (3, 3), (60, 0), (0, 60)] {
             for ahead_s in [0, 600] {
-                let (clock, read_us) = (PeerClock::default(), wall_clock_us() - back_s * SECOND_US);
-                let (time_us, echo_us) = (read_us + ahead_s * SECOND_US, read_us - there_s * SECOND_US);
+                let clock = PeerClock::default();
+                let read_us = wall_clock_us() - back_s * SECOND_US;
+                let time_us = read_us + ahead_s * SECOND_US;
+                let echo_us = read_us - there_s * SECOND_US;
                 clock.note(&Readings { time_us, echo_us });
                 match clock.offset() {
                     Some(offset) => assert!(

@@ -77,7 +77,8 @@ impl Incoming {
 
     /// Checks a new connection. The error is one line for the other side.
     fn check(&self, connection: &Connection, hello: &Hello) -> Result<(), String> {
-        let (own, cluster) = (self.context.identity().member, self.context.cluster.lock().0);
+        let own = self.context.identity().member;
+        let cluster = self.context.cluster.lock().0;
         if hello.role != Role::Peer {
             return Err(format!("this is member {own}'s peer address; connect to its client address instead"));
         }
@@ -104,7 +105,8 @@ impl Incoming {
 
         // A store without a view has the cluster id 0. It must be able to connect, to create a cluster or to join one.
         if hello.cluster != 0 && cluster != 0 && hello.cluster != cluster {
-            let (theirs, ours) = (ClusterId(hello.cluster), ClusterId(cluster));
+            let theirs = ClusterId(hello.cluster);
+            let ours = ClusterId(cluster);
             return Err(format!(
                 "member {own} belongs to cluster {ours}, not {theirs}; check the members' addresses and data \
                  directories"
@@ -158,7 +160,8 @@ impl Incoming {
     }
 
     async fn deliver_messages(&self, connection: Connection, from: Identity) -> Result<(), PeerError> {
-        let (mut messages, clock) = (wire::messages(connection), self.context.clocks.of(from.member));
+        let mut messages = wire::messages(connection);
+        let clock = self.context.clocks.of(from.member);
         let peer = self.context.peers.get(from.member);
         while let Some(message) = messages.next().await {
             match message {

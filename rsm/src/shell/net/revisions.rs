@@ -59,7 +59,8 @@ impl Revisions {
 
     /// If the member is outdated, one line for the operator.
     pub(super) fn why_outdated(&self, member: MemberId) -> Option<String> {
-        let (found, needed) = (self.current(member)?, self.needed());
+        let found = self.current(member)?;
+        let needed = self.needed();
         (found < needed).then(|| {
             format!(
                 "ignoring member {member}, because its version is too old (revision {found}, needed {needed}); \
@@ -92,7 +93,8 @@ mod tests {
 
     #[test]
     fn a_member_that_answers_with_an_old_revision_is_not_usable() {
-        let (revisions, member) = (Revisions::default(), MemberId(2));
+        let revisions = Revisions::default();
+        let member = MemberId(2);
         assert!(!revisions.is_usable(member));
         revisions.on_answered(member, wire::REVISION_MIN - 1);
         assert!(!revisions.is_usable(member));

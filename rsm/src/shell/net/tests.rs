@@ -262,7 +262,8 @@ fn assert_garbage(result: Result<(), PeerError>) {
 fn an_invalid_message_closes_the_connection() {
     run(async {
         let after = |frame: &[u8]| [&MESSAGES_FOLLOW[..], frame].concat();
-        let (invalid, too_large) = (&[0, 0, 0, 2, 255, 255][..], &[255, 255, 255, 255, 0][..]);
+        let invalid = &[0, 0, 0, 2, 255, 255][..];
+        let too_large = &[255, 255, 255, 255, 0][..];
         for frame in [invalid.to_vec(), too_large.to_vec(), after(invalid), after(too_large)] {
             let (mut connection, requests, incoming, served) = connected().await;
             connection.write_all(&frame).await.expect("written");
@@ -290,7 +291,8 @@ fn a_connection_that_ends_within_a_message_is_no_protocol_error() {
 #[test]
 fn a_member_below_the_oldest_revision_gets_no_messages_and_its_own_connection_is_refused() {
     run(async {
-        let ((old_listener, old_endpoint), (listener, endpoint)) = (listener().await, listener().await);
+        let (old_listener, old_endpoint) = listener().await;
+        let (listener, endpoint) = listener().await;
         let (context, _requests) = context_of(1, 7);
         let mut links = Links::new(Arc::clone(&context), Box::new(|link| drop(tokio::spawn(link.run()))));
         links.add(MemberId(2), old_endpoint);

@@ -190,7 +190,8 @@ fn under_load_commands_wait_for_the_last_entry_but_not_for_long() {
         bench.rounds(1);
         bench.groups.try_iter().for_each(drop);
     }
-    let (thread, start) = (&mut bench.thread, 60_000_000);
+    let thread = &mut bench.thread;
+    let start = 60_000_000;
     // Returns the number of ops in entries that are not committed.
     let submit = |thread: &mut ReplicaThread<_>, count: usize, now: Micros| {
         thread.take(Request::SubmitAll { commands: vec![vec![1]; count], reply: oneshot::channel().0 });
@@ -257,7 +258,8 @@ fn the_application_is_notified_only_while_it_serves() {
 #[test]
 fn a_request_is_not_handled_before_those_that_wait() {
     let mut bench = bench();
-    let (inbox, order) = (Arc::clone(&bench.thread.inbox), Arc::new(parking_lot::Mutex::new(Vec::new())));
+    let inbox = Arc::clone(&bench.thread.inbox);
+    let order = Arc::new(parking_lot::Mutex::new(Vec::new()));
     let visit = |number: u32| {
         let order = Arc::clone(&order);
         Request::Visit(Box::new(move |_| order.lock().push(number)))
@@ -270,7 +272,8 @@ fn a_request_is_not_handled_before_those_that_wait() {
     assert_eq!(*order.lock(), [1, 2], "this thread handles it");
 
     let nested = Arc::clone(&inbox);
-    let (third, fourth) = (visit(3), visit(4));
+    let third = visit(3);
+    let fourth = visit(4);
     let first =
         Request::Visit(Box::new(move |_| assert!(nested.request(third), "it waits, because the replica is in use")));
     assert!(inbox.request(first) && inbox.request(fourth));

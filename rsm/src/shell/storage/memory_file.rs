@@ -71,7 +71,8 @@ mod tests {
 
     #[test]
     fn a_full_disk_causes_no_error_and_leaves_no_outdated_name() {
-        let (owner, memory) = (Incarnation(7), MemoryId(1));
+        let owner = Incarnation(7);
+        let memory = MemoryId(1);
         for (exists, expected) in [(false, CurrentMemory::Unnamed), (true, CurrentMemory::Named(owner, memory))] {
             let dir = tempfile::tempdir().expect("a directory");
             if exists {

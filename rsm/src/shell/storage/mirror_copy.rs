@@ -136,7 +136,8 @@ pub(crate) enum Fetched {
 
 impl Fetcher {
     pub(crate) fn new(own: (Identity, ClusterId), mirror: Mirror, endpoints: Vec<Endpoint>, tls: Option<Tls>) -> Self {
-        let (timeout, began) = (CALL_TIMEOUT_MIN, Instant::now());
+        let timeout = CALL_TIMEOUT_MIN;
+        let began = Instant::now();
         Fetcher { own, mirror, endpoints, tls, timeout, began, logged_problem: String::new() }
     }
 

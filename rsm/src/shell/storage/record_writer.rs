@@ -394,7 +394,8 @@ pub(crate) mod tests {
             let kept = writer.store.calls.into_iter().filter(|call| call != "flush" && !call.starts_with("append"));
             (kept.collect::<Vec<_>>(), told)
         };
-        let (durable, no_room) = (WriterEvent::Durable, |op| WriterEvent::NoRoom(Viewstamp { view: 1, op }));
+        let durable = WriterEvent::Durable;
+        let no_room = |op| WriterEvent::NoRoom(Viewstamp { view: 1, op });
         let whole = |op| Record::Snapshot { image: image(op), release: 7 };
         let (calls, told) = told_of(10, &[part(5, 0), part(5, 9), part(5, 18), whole(5), part(5, 0)]);
         assert_eq!(

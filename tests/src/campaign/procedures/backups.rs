@@ -127,7 +127,8 @@ impl Sequence {
 
     pub(super) async fn restore_cut_off(&mut self, number: usize) -> Checked<()> {
         let survivor = self.replica(number);
-        let (reached, has_file) = (self.minority(survivor), self.save_memory(survivor).await?);
+        let reached = self.minority(survivor);
+        let has_file = self.save_memory(survivor).await?;
         self.set_apart(&reached);
         self.restore_on(survivor, &reached, has_file).await?;
         // A running client does not move to a cluster with a minority of its endpoints.
@@ -145,7 +146,8 @@ impl Sequence {
         // A survivor that lags may lack the last marks.
         self.await_sync().await?;
         if self.has_log_in_memory() {
-            let (endpoint, host) = (survivor.endpoint(), survivor.host);
+            let endpoint = survivor.endpoint();
+            let host = survivor.host;
             run(&format!("lockctl snapshot save --overwrite --member {endpoint} host-{host}{TIMER_FILE}")).await?;
         }
         Ok(self.has_log_in_memory())

@@ -72,7 +72,8 @@ impl Keepers {
             }
         }
         self.names += 1;
-        let (name, limits) = (format!("kept/{}", self.names), WaitLimits { timeout: None, grace: GRACE });
+        let name = format!("kept/{}", self.names);
+        let limits = WaitLimits { timeout: None, grace: GRACE };
         let granted = Library::acquire(client, 0, &name, Mode::Exclusive, limits).await.map_err(refused)?;
         locks.push((name, granted));
         if index == 0 {

@@ -67,7 +67,8 @@ impl Sequence {
 
     /// Replaces a member's host without updating `cluster` on the others. Returns the member on the old host.
     pub(super) async fn retire_host(&mut self, number: usize) -> Checked<Member> {
-        let (old, index) = (self.member(number), number % self.members.len());
+        let old = self.member(number);
+        let index = number % self.members.len();
         old.systemctl("kill").await?;
         let new = self.new_member(old.id, old.is_witness).await?;
         self.members[index] = new;
@@ -143,7 +144,8 @@ impl Sequence {
 }
 
 pub(super) fn commands_to_install(member: Member) -> String {
-    let (id, host) = (member.id, member.address());
+    let id = member.id;
+    let host = member.address();
     format!("scp -r locks/member-{id} {host}:\nssh -t {host} sudo sh member-{id}/install")
 }
 

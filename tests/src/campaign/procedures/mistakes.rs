@@ -121,7 +121,8 @@ impl Sequence {
         old.sort_by_key(|member| member.is_witness);
         for member in old {
             let witness = if member.is_witness { " --witness" } else { "" };
-            let (id, endpoint) = (member.id, member.endpoint());
+            let id = member.id;
+            let endpoint = member.endpoint();
             run(&format!("lockctl --connect-timeout 1m members add {id} {endpoint}{witness}")).await?;
             await_check(survivor, StatusCheck::MayEmpty).await?;
             self.on_each(&[member], STOP).await?;

@@ -111,7 +111,9 @@ impl RandomOperator {
             (self.run_child(&name, &flag).await, name, began.elapsed().as_secs())
         });
         let mut runs = stream::iter(runs).buffer_unordered(self.at_once.into());
-        let (mut passed, mut failed, mut counts) = (0, Vec::new(), BTreeMap::<Action, u64>::new());
+        let mut passed = 0;
+        let mut failed = Vec::new();
+        let mut counts = BTreeMap::<Action, u64>::new();
         while let Some((outcome, name, seconds)) = runs.next().await {
             let mut outcome = outcome?;
             let steps = commas(&outcome.steps);
@@ -209,7 +211,8 @@ fn has_skipped_a_step(name: &str, taken: &str) -> bool {
 async fn shrink(mut steps: Vec<Step>, attempt: impl AsyncFn(&[Step]) -> Option<Vec<Step>>) -> Vec<Step> {
     let mut width = steps.len().div_ceil(2);
     while width > 0 {
-        let (mut start, before) = (0, steps.len());
+        let mut start = 0;
+        let before = steps.len();
         while start < steps.len() {
             let stays =
                 |(step, at): &(Step, usize)| step.action == Action::Setup || !(start..start + width).contains(at);

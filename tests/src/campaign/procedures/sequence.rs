@@ -107,7 +107,8 @@ impl Sequence {
 
     /// The answer depends only on the earlier steps, so a seed always gives the same sequence.
     fn allows(&self, Step { action, number }: Step) -> bool {
-        let (size, is_upgraded) = (self.members.len(), self.stage != Stage::Earlier);
+        let size = self.members.len();
+        let is_upgraded = self.stage != Stage::Earlier;
         // A restore refuses a mode with the log in memory, so a mistake would also need a change of the mode.
         let allows_mistakes = is_upgraded && size >= 3 && !self.has_log_in_memory();
         match action {
@@ -266,7 +267,8 @@ impl Sequence {
         let hosts: Vec<u8> = (1..=HOSTS).collect();
         let clients: Vec<u8> = (0..HOLDERS).map(client_node).chain([HUB]).collect();
         let is_apart = |node| members.iter().any(|it| it.host == node) || clients[..HOLDERS_APART].contains(&node);
-        let (nodes, cut) = (Nodes { members: &hosts, clients: &clients }, Link { cut: true, ..Link::default() });
+        let nodes = Nodes { members: &hosts, clients: &clients };
+        let cut = Link { cut: true, ..Link::default() };
         let shape = nodes.with(cut, |from, to| is_apart(from) != is_apart(to));
         self.ground.network().iter().for_each(|network| network.shape(&shape));
     }
@@ -319,7 +321,8 @@ pub(super) async fn await_status() -> Checked<()> {
 
 /// Waits until this member reports a view.
 pub(super) async fn view_of(member: Member) -> Checked<ViewSummary> {
-    let (until, tls) = (Instant::now() + DEADLINE, tls()?);
+    let until = Instant::now() + DEADLINE;
+    let tls = tls()?;
     while Instant::now() < until {
         if let Ok(Ok(status)) = timeout(DEADLINE, member_status(&member.endpoint(), Some(&tls))).await
             && let Some(view) = status.view

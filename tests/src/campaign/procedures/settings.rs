@@ -85,7 +85,8 @@ impl Sequence {
 
     /// The manual forbids this return. The members must refuse their outdated logs, and its remedy must work.
     pub(super) async fn move_and_return(&mut self, number: usize) -> Checked<()> {
-        let (directory, mut removals) = (self.directory(number), Vec::new());
+        let directory = self.directory(number);
+        let mut removals = Vec::new();
         for index in 0..self.members.len() {
             removals.push(self.move_and_restart(index, directory).await?);
         }
@@ -140,7 +141,8 @@ impl Sequence {
     }
 
     async fn primary_last(&self) -> Checked<Vec<Member>> {
-        let (view, mut members) = (view_of(self.members[0]).await?, self.members.clone());
+        let view = view_of(self.members[0]).await?;
+        let mut members = self.members.clone();
         members.sort_by_key(|member| member.id == view.primary);
         Ok(members)
     }

@@ -67,7 +67,8 @@ impl Member {
     pub(super) fn configure(self, key: &str, value: Option<&str>) -> Checked<()> {
         note(&format!("member {}: {key} = {}", self.id, value.unwrap_or("(removed)")));
         let file = format!("{ROOT}/host-{}/etc/plumeria/plumeria.toml", self.host);
-        let (old, start) = (fs::read_to_string(&file)?, format!("{key} = "));
+        let old = fs::read_to_string(&file)?;
+        let start = format!("{key} = ");
         let others: String = old.split_inclusive('\n').filter(|line| !line.starts_with(&start)).collect();
         Ok(fs::write(file, others + &value.map(|value| format!("{start}{value}\n")).unwrap_or_default())?)
     }

@@ -24,7 +24,8 @@ pub async fn caching(server: &Path) -> Checked<()> {
     cluster.tolerate_silence();
     let primary = start(&mut cluster).await?.primary;
     println!("Three servers are running, and member {primary} is the primary. Timings are from a {BUILD}.\n");
-    let (alice, bob) = (connect(&cluster, "alice").await?, connect(&cluster, "bob").await?);
+    let alice = connect(&cluster, "alice").await?;
+    let bob = connect(&cluster, "bob").await?;
     let (report_revoke, mut revokes) = mpsc::unbounded_channel();
     alice.on_revoke(move |revocation| {
         // The receiver is gone only when the demo is over.

@@ -18,7 +18,8 @@ pub async fn failover(server: &Path) -> Checked<()> {
     let old = start(&mut cluster).await?;
     println!("Three servers are running. Timings are from a {BUILD}.\n");
     print_views(&cluster).await;
-    let (alice, bob) = (connect(&cluster, "alice").await?, connect(&cluster, "bob").await?);
+    let alice = connect(&cluster, "alice").await?;
+    let bob = connect(&cluster, "bob").await?;
     let held = acquire(&alice, LOCK).await?;
     let token = held.token();
     println!("alice:    holds {LOCK} with token {token}");

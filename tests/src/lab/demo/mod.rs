@@ -42,7 +42,8 @@ async fn acquire(client: &LockClient, name: &str) -> Checked<LockGuard> {
 
 /// Checks that the primary lists `holder` as the only holder of the guard's lock, with the guard's token.
 async fn expect_holder(holder: &LockClient, guard: &LockGuard) -> Checked<()> {
-    let (name, token) = (guard.name(), guard.token());
+    let name = guard.name();
+    let token = guard.token();
     let entry = holder.inspect(name.as_str()).await?;
     match &entry.holders[..] {
         [only] if only.session == holder.session() && only.token == token && guard.is_valid() => Ok(()),

@@ -153,11 +153,13 @@ impl<'a> LockGrants<'a> {
     fn overlap_only_where_shared(&self) -> Result<(), CertainViolation> {
         let mut holds = self.holds();
         holds.sort_by_key(|hold| hold.from);
-        let (mut exclusive, mut any): (Option<Hold<'_>>, Option<Hold<'_>>) = (None, None);
+        let mut exclusive: Option<Hold<'_>> = None;
+        let mut any: Option<Hold<'_>> = None;
         for hold in holds {
             let before = if hold.exclusive { any } else { exclusive };
             if let Some(before) = before.filter(|before| before.until > hold.from) {
-                let (first, second) = (before.grant.to_string(), hold.grant.to_string());
+                let first = before.grant.to_string();
+                let second = hold.grant.to_string();
                 return Err(CertainViolation::HeldTwice { lock: self.lock.to_owned(), first, second });
             }
             let later = |one: Option<Hold<'a>>| one.filter(|one| one.until >= hold.until).or(Some(hold));
@@ -171,7 +173,8 @@ impl<'a> LockGrants<'a> {
     fn holds(&self) -> Vec<Hold<'a>> {
         let mut releases: BTreeMap<(u64, u64), Vec<u64>> = BTreeMap::new();
         let mut downgrades = BTreeMap::new();
-        let (mut ended, mut forced) = (BTreeMap::new(), BTreeMap::new());
+        let mut ended = BTreeMap::new();
+        let mut forced = BTreeMap::new();
         for operation in &self.operations {
             let Operation { session, action, called, .. } = **operation;
             match action {
@@ -207,7 +210,9 @@ impl<'a> LockGrants<'a> {
         let mut by_call: Vec<_> = self.grants.iter().filter(|grant| !self.voided.contains(&grant.token)).collect();
         let mut returned = by_call.clone().into_iter().peekable();
         by_call.sort_by_key(|grant| grant.operation.called);
-        let (mut any, mut exclusive, mut own) = (Highest::default(), Highest::default(), BTreeMap::new());
+        let mut any = Highest::default();
+        let mut exclusive = Highest::default();
+        let mut own = BTreeMap::new();
         for grant in by_call {
             let session = grant.operation.session;
             while let Some(before) = returned.next_if(|before| before.returned < grant.operation.called) {
@@ -230,7 +235,8 @@ impl<'a> LockGrants<'a> {
                 }
             };
             if let Some(above) = above.filter(|above| grant.token <= *above) {
-                let (lock, grant) = (self.lock.to_owned(), grant.operation.to_string());
+                let lock = self.lock.to_owned();
+                let grant = grant.operation.to_string();
                 return Err(CertainViolation::TokenNotAbove { lock, above, grant });
             }
         }
@@ -255,7 +261,8 @@ impl<'a> LockGrants<'a> {
                 Some(left) => *left -= 1,
                 None if perhaps.contains(&release.session) => {}
                 None => {
-                    let (lock, release) = (self.lock.to_owned(), release.to_string());
+                    let lock = self.lock.to_owned();
+                    let release = release.to_string();
                     return Err(CertainViolation::NoSuchGrant { lock, release });
                 }
             }
@@ -273,7 +280,8 @@ impl<'a> LockGrants<'a> {
         for grant in &self.grants {
             let ended = ends.get(&grant.operation.session).copied();
             if let Some(ended) = ended.filter(|ended| *ended < grant.operation.called) {
-                let (lock, grant) = (self.lock.to_owned(), grant.operation.to_string());
+                let lock = self.lock.to_owned();
+                let grant = grant.operation.to_string();
                 return Err(CertainViolation::GrantedAfterEnd { lock, ended, grant });
             }
         }
@@ -317,7 +325,8 @@ impl Highest {
         match self.first {
             Some((holder, first)) if holder == session => self.first = Some((session, first.max(token))),
             Some((_, first)) if token >= first => {
-                (self.first, self.of_another) = (Some((session, token)), Some(first));
+                self.first = Some((session, token));
+                self.of_another = Some(first);
             }
             Some(_) => self.of_another = self.of_another.max(Some(token)),
             None => self.first = Some((session, token)),

@@ -39,7 +39,8 @@ pub(super) fn check_permits(semaphore: &str, permits: &[HeldPermit]) -> Result<(
     by_token.sort_by_key(|permit| permit.token);
     // Permits with smaller tokens, by their end. `last_called` is the one that was requested last.
     let mut earlier: BTreeMap<(u64, u64), HeldPermit> = BTreeMap::new();
-    let (mut previous, mut last_called): (Option<HeldPermit>, Option<HeldPermit>) = (None, None);
+    let mut previous: Option<HeldPermit> = None;
+    let mut last_called: Option<HeldPermit> = None;
     for permit in by_token {
         let fail = |fault, others| Err(CertainViolation::Permit { semaphore: semaphore.into(), fault, permit, others });
         if let Some(other) = previous.filter(|other| other.token == permit.token) {

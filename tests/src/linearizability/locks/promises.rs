@@ -44,7 +44,8 @@ pub fn check_promises(history: &History) -> Result<(), CertainViolation> {
             let conflicting = if promise.mode == Mode::Exclusive { &any } else { &exclusive };
             let end = promise.until.min(promise.dropped.unwrap_or(u64::MAX));
             if let Some((_, grant)) = conflicting.first_above(promise.token).filter(|(returned, _)| *returned < end) {
-                let (lock, grant) = (lock.to_owned(), grant.to_string());
+                let lock = lock.to_owned();
+                let grant = grant.to_string();
                 return Err(CertainViolation::BrokenPromise { lock, promise: *promise, grant });
             }
         }

@@ -37,7 +37,8 @@ pub(super) fn check_transfers(history: &History) -> Result<(), CertainViolation>
     for (lock, operations) in history.locks() {
         let wrong = |from, fault| Err(CertainViolation::Ticket { lock: lock.to_owned(), from, fault });
         let grants = Grants::new(&operations, |_| true);
-        let (mut used, mut first_call) = (BTreeSet::new(), BTreeMap::new());
+        let mut used = BTreeSet::new();
+        let mut first_call = BTreeMap::new();
         for &Claim { from, called, token } in history.claims.get(lock).into_iter().flatten() {
             first_call.entry(from).and_modify(|first| *first = called.min(*first)).or_insert(called);
             let Some(token) = token else { continue };

@@ -40,7 +40,8 @@ pub(crate) enum Owed {
 
 impl Conduct {
     pub(crate) fn new(flushes: bool, limits: CacheLimits) -> Self {
-        let (unflushed, wanted) = (BTreeMap::new(), BTreeMap::new());
+        let unflushed = BTreeMap::new();
+        let wanted = BTreeMap::new();
         Conduct { flushes, limits, unflushed, wanted, dead_callback_ns: None }
     }
 

@@ -49,7 +49,8 @@ impl Invariants {
 
     /// Checks that requests and renewals of an evicted session fail, and that only a tick or an operator ends it.
     pub(super) fn evicted_are_not_served(&self, seen: &Seen<'_>, op: &Op, reply: &Reply) -> Check {
-        let (evicted, detail) = (&self.locks.evicted, || format!("op {}: {op:?} is answered {reply:?}", seen.op));
+        let evicted = &self.locks.evicted;
+        let detail = || format!("op {}: {op:?} is answered {reply:?}", seen.op);
         let is_served = match (op, reply) {
             (Op::Request { session, .. } | Op::Withdraw { session, .. }, Reply::Outcome(outcome)) => {
                 evicted.contains(session) && *outcome != Outcome::SessionGone
@@ -72,7 +73,8 @@ impl Invariants {
     }
 
     pub(super) fn withdrawn(&mut self, session: SessionId, request: &Request, outcome: &Outcome) -> Check {
-        let (truth, acquire) = (&mut self.locks, (session, request.number));
+        let truth = &mut self.locks;
+        let acquire = (session, request.number);
         let holds = |name| {
             let grant = truth.held_grants.of(session, name);
             grant.is_some_and(|grant| grant.acquire == request.number && grant.withheld_until_us.is_none())

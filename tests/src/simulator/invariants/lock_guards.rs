@@ -37,13 +37,15 @@ impl World {
 
     /// Call this before and after the client reads its clock.
     pub(crate) fn check_dead_guards(&mut self, client: usize) -> Check {
-        let (now, lease_us) = (self.now, self.plan.locks.lease_ms * 1_000);
+        let now = self.now;
+        let lease_us = self.plan.locks.lease_ms * 1_000;
         let it = &mut self.locks.clients[client];
         let clocks = it.clock.read(now);
         let Some(session) = it.state.opened().map(|opened| &opened.session) else { return Ok(()) };
         let counters = &mut self.invariants.counters;
         for (guard, sight) in it.users.iter_mut().flat_map(User::guards_mut) {
-            let (name, key) = (guard.name(), SimulatedClient::key_of(guard));
+            let name = guard.name();
+            let key = SimulatedClient::key_of(guard);
             let left = session.valid_for(name, key, clocks);
             let broken = |rule| Err(Violation::new(rule, format!("client {client}: {key:?} of {name}")));
             if left.is_zero() {

@@ -52,7 +52,8 @@ impl LockHistory {
                 guard.last_valid = if is_valid { now } else { guard.last_valid };
             }
             None if is_valid => {
-                let (name, grant) = (held.0.clone(), held.1);
+                let name = held.0.clone();
+                let grant = held.1;
                 let returned = Some((now, Answer::Granted { token: grant.token.0 }));
                 let action = Action::Acquire { mode: grant.mode };
                 self.history.add(name.to_string(), Operation { session: session.0, action, called: now, returned });
@@ -76,7 +77,8 @@ impl LockHistory {
     fn note_gone(&mut self, now: u64, client: usize, is_forced: impl Fn(&Guard) -> bool) {
         let LockHistory { history, guards } = self;
         for guard in guards.extract_if(.., |guard| guard.client == client && !guard.is_there) {
-            let (token, session) = (guard.grant.token.0, guard.session.0);
+            let token = guard.grant.token.0;
+            let session = guard.session.0;
             // A forced release need not wait for the holder. So the holder's guard may have looked valid at the
             // same time as the guard of the next holder.
             if is_forced(&guard) {
@@ -84,7 +86,8 @@ impl LockHistory {
                 let force = Operation { session: 0, action, called: guard.first_valid, returned: None };
                 history.add(guard.name.to_string(), force);
             }
-            let (action, called) = (Action::Release { token }, guard.last_valid);
+            let action = Action::Release { token };
+            let called = guard.last_valid;
             let release = Operation { session, action, called, returned: Some((now, Answer::Done)) };
             history.add(guard.name.to_string(), release);
         }
@@ -123,7 +126,8 @@ impl World {
     }
 
     fn record_tickets(&mut self) {
-        let (truth, tickets) = (&mut self.invariants.locks, self.locks.tickets.lock());
+        let truth = &mut self.invariants.locks;
+        let tickets = self.locks.tickets.lock();
         let is_forced = |from| truth.parkings.values().any(|parking| parking.is_forced && parking.from.0 == from);
         for (name, transfer) in tickets.transfers.iter().filter(|(_, transfer)| !is_forced(transfer.from)) {
             truth.history.history.add_transfer(name.as_str(), *transfer);

@@ -122,7 +122,8 @@ impl World {
     /// The same for any session of the client, whose lease is in force for the time `left`.
     pub(crate) fn check_lease(&self, client: usize, session: SessionId, left: Duration) -> Check {
         let it = &self.locks.clients[client];
-        let (clocks, left_ns) = (it.clock.read(self.now), left.as_nanos() as u64);
+        let clocks = it.clock.read(self.now);
+        let left_ns = left.as_nanos() as u64;
         let leases = &self.invariants.locks.leases;
         let (Some(lease), Some((closed_at, time_us))) = (leases.of.get(&session), leases.last_tick) else {
             return Ok(());

@@ -92,7 +92,8 @@ impl Invariants {
         request: &Request,
         outcome: &Outcome,
     ) -> Check {
-        let (truth, acquire) = (&mut self.locks.permits, (session, request.number));
+        let truth = &mut self.locks.permits;
+        let acquire = (session, request.number);
         match (&request.command, outcome) {
             (Command::AcquirePermit { name, size, .. }, Outcome::Queued | Outcome::PermitGranted { .. }) => {
                 if truth.released.contains(&acquire) {

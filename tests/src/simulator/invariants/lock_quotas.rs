@@ -147,8 +147,8 @@ impl Invariants {
         if truth.quotas.owners.is_empty() {
             return Ok(());
         }
-        let (sessions, (locks, more)) =
-            (seen.machine.owned_sessions(None), seen.machine.watched_page("", None, u32::MAX));
+        let sessions = seen.machine.owned_sessions(None);
+        let (locks, more) = seen.machine.watched_page("", None, u32::MAX);
         if sessions.more || more {
             return Ok(());
         }

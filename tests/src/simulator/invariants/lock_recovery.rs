@@ -44,7 +44,8 @@ impl Invariants {
             (_, Some(_)) => "recoveries passed on to another",
             (_, None) => "recoveries assigned",
         });
-        (dead.turn, dead.last) = (Some((to, *token)), Some(*token));
+        dead.turn = Some((to, *token));
+        dead.last = Some(*token);
         Ok(())
     }
 

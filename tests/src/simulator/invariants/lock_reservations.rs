@@ -142,7 +142,8 @@ impl Invariants {
         let Ok(Reply::Reservation(answer)) = Reply::decode(seen.reply) else {
             return Err(Violation::new("ops and replies decode", format!("op {}", seen.op)));
         };
-        let (truth, answer) = (&mut self.locks.reservations, answer.ok());
+        let truth = &mut self.locks.reservations;
+        let answer = answer.ok();
         match (call, answer) {
             (ReservationCall::Take(take), Some(answer)) => return self.taken(seen, &take, owner, &answer),
             (ReservationCall::Extend { id, term }, answer) => {
@@ -166,7 +167,8 @@ impl Invariants {
     }
 
     fn taken(&mut self, seen: &Seen<'_>, take: &Take, owner: String, answer: &ReservationAnswer) -> Check {
-        let (truth, caller) = (&mut self.locks.reservations, (owner, take.holder.clone()));
+        let truth = &mut self.locks.reservations;
+        let caller = (owner, take.holder.clone());
         let detail = || format!("op {}: {take:?} of '{}' is answered {answer:?}", seen.op, caller.0);
         truth.takers.extend(take.session.map(|session| (session, caller.clone())));
         truth.rivals.extend(take.session.filter(|_| take.take_over != TakeOver::Never));
@@ -179,7 +181,8 @@ impl Invariants {
         let own = truth.live.values().filter(|it| it.end == End::AfterTerm && fits(&it.listed));
         let own: Vec<_> = own.map(|it| it.listed.id).collect();
         let Some(reserved) = reserved_of(answer) else { return ensure(own.is_empty() || is_obsolete, REPEAT, detail) };
-        let (got, is_new) = (&reserved.reservation, reserved.is_new);
+        let got = &reserved.reservation;
+        let is_new = reserved.is_new;
         let has_right_id = if is_new { own.is_empty() && got.id.0 == seen.op } else { own.contains(&got.id) };
         ensure(has_right_id && fits(got), REPEAT, detail)?;
         truth.answered.extend(take.session.map(|session| (session, got.id)));
@@ -201,7 +204,8 @@ impl Invariants {
     }
 
     fn note_term(&mut self, seen: &Seen<'_>, reserved: &Reserved, term: Term) {
-        let (truth, rate) = (&mut self.locks.reservations, self.locks.rate_max.max(MILLION));
+        let truth = &mut self.locks.reservations;
+        let rate = self.locks.rate_max.max(MILLION);
         let sent = truth.sent[seen.command];
         let until = |time: Duration| {
             let time_us = time.as_micros() * u128::from(MILLION) / u128::from(rate);

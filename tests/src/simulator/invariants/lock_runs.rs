@@ -55,7 +55,8 @@ impl LockTruth {
 impl Invariants {
     /// Checks the answer to an attempt. `is_timed` is true for `BeginRunAt`, which allows a change of the schedule.
     pub(super) fn run_begun(&mut self, run: &BeginRun, owner: &str, is_timed: bool, marked: &Marked) -> Check {
-        let (attempt, latest) = (&run.mark, self.locks.runs.get(&run.mark.name));
+        let attempt = &run.mark;
+        let latest = self.locks.runs.get(&run.mark.name);
         let detail = || format!("{run:?} is answered {marked:?}, after {latest:?}");
         let own = latest.map(|latest| &latest.begun.mark).filter(|mark| mark.session == attempt.session);
         let is_repeated = own.is_some_and(|own| own.number == attempt.number);
@@ -121,7 +122,8 @@ impl Invariants {
     /// this after the op's grants and releases are recorded.
     pub(super) fn jobs_show_their_runs(&self, seen: &Seen<'_>) -> Check {
         self.locks.runs.iter().try_for_each(|(name, run)| {
-            let (job, attempt) = (seen.machine.job(name), &run.begun.mark);
+            let job = seen.machine.job(name);
+            let attempt = &run.begun.mark;
             let expected = (attempt.period, self.locks.outcome_of(run), run.done.as_ref() == Some(attempt));
             let is_right = job.as_ref().is_some_and(|job| (job.run.period, job.outcome, job.is_marked) == expected);
             ensure(is_right, "a job shows its latest run", || format!("op {}: {job:?}, not {expected:?}", seen.op))

@@ -28,7 +28,8 @@ impl Invariants {
         (digest, within_ms): (u128, u64),
         outcome: &Outcome,
     ) -> Check {
-        let (truth, parking) = (&mut self.locks, SessionId(seen.op));
+        let truth = &mut self.locks;
+        let parking = SessionId(seen.op);
         let Command::Release { name, token, .. } = &request.command else { return Ok(()) };
         let is_new = !truth.held_grants.done.contains(&(session, request.number));
         let is_forced = truth.held_grants.unconfirmed.get(&(session, name.clone())).is_some_and(|(of, _)| of == token);
@@ -48,7 +49,8 @@ impl Invariants {
             truth.leases.opened(parking, (within_ms * 1_000).max(LEASE_MIN.as_micros() as u64));
             let owner = truth.quotas.owners.get(&session).cloned();
             truth.quotas.owners.extend(owner.map(|owner| (parking, owner)));
-            let (token, acquire) = (FencingToken(seen.op), request.number);
+            let token = FencingToken(seen.op);
+            let acquire = request.number;
             let grant = HeldGrant { token, mode: Mode::Exclusive, acquire, withheld_until_us: None };
             truth.held_grants.held.entry(name.clone()).or_default().insert(parking, grant);
         }
@@ -65,7 +67,8 @@ impl Invariants {
         outcome: &Outcome,
     ) -> Check {
         const RULE: &str = "a claim gets exactly the lock that is parked with its secret";
-        let (truth, name) = (&mut self.locks, request.command.name());
+        let truth = &mut self.locks;
+        let name = request.command.name();
         let mut holders = truth.held_grants.held.get(name).into_iter().flat_map(|holders| holders.keys().copied());
         let parking = holders.find(|it| truth.parkings.contains_key(it) && truth.sessions.get(it) == Some(&digest));
         let detail = || format!("{request:?} of {session}: {outcome:?}, parked by {parking:?}");

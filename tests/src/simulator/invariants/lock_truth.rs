@@ -136,7 +136,8 @@ impl Invariants {
         if self.ledger.has_reservations() {
             return self.seen_with_reservations(seen);
         }
-        let (mut op, mut is_timed) = (Op::decode(seen.command), false);
+        let mut op = Op::decode(seen.command);
+        let mut is_timed = false;
         if let Ok(added) = Op::decode(seen.command)
             && added.level() >= level::TRANSFERS
         {
@@ -272,7 +273,9 @@ impl Invariants {
                 self.recovery_assigned(seen, op, *session, dead)?;
             }
             if let Effect::Granted { session, name, acquire, token, .. } = effect {
-                let (session, acquire, token) = (*session, *acquire, *token);
+                let session = *session;
+                let acquire = *acquire;
+                let token = *token;
                 let waiting = self.locks.waiting(name, session, acquire);
                 let mode = waiting.map_or(Mode::Exclusive, |waiting| waiting.mode);
                 let is_first = waiting.is_some_and(|it| it.is_set && !granted.iter().any(|other| it.is_of(other)));

@@ -54,7 +54,8 @@ impl Stage {
         let of_hook = self.clone();
         let hook = move |dead| of_hook.clone().recover(dead);
         let client = builder.recovery_group(GROUP, hook).connect().await.expect("a session");
-        let (volume, session) = (Arc::clone(&self.volume), client.session());
+        let volume = Arc::clone(&self.volume);
+        let session = client.session();
         client.on_revoke(move |_| std::future::ready(volume.flush(session)));
         client
     }
@@ -79,7 +80,8 @@ impl Stage {
 async fn stage() -> (Cluster, Stage) {
     let cluster = Cluster::start(Path::new(env!("CARGO_BIN_EXE_lock-server-under-test")), 3).expect("they start");
     cluster.agree_on_any_view().await.expect("they serve");
-    let (begun, go_on) = (Arc::new(AtomicU64::new(0)), Arc::new(Semaphore::new(0)));
+    let begun = Arc::new(AtomicU64::new(0));
+    let go_on = Arc::new(Semaphore::new(0));
     let stage = Stage { volume: Arc::new(Volume::default()), endpoints: cluster.endpoints(), begun, go_on };
     (cluster, stage)
 }
@@ -92,7 +94,8 @@ async fn write(stage: &Stage, client: &LockClient, file: &str, value: u64) {
 
 /// Waits for the lock and reads. Returns the value and the token.
 fn read(stage: &Stage, client: &LockClient, file: &'static str) -> tokio::task::JoinHandle<(Option<u64>, u64)> {
-    let (volume, client) = (Arc::clone(&stage.volume), client.clone());
+    let volume = Arc::clone(&stage.volume);
+    let client = client.clone();
     tokio::spawn(async move {
         let guard = client.acquire_timeout(file, Mode::Exclusive, DEADLINE).await.expect("the lock in the end");
         (volume.read(file), guard.token().0)
@@ -114,7 +117,8 @@ fn the_next_holder_of_a_lock_finds_what_a_client_wrote_before_its_lease_ended() 
     run(async {
         let (_cluster, stage) = stage().await;
         let dying = stage.mount_with(stage.builder("dying").lease(Duration::from_secs(5))).await;
-        let (mate, reader) = (stage.mount("mate").await, stage.builder("reader").connect().await.expect("a session"));
+        let mate = stage.mount("mate").await;
+        let reader = stage.builder("reader").connect().await.expect("a session");
         write(&stage, &dying, "a", 17).await;
         let first = dying.acquire("a", Mode::Exclusive).await.expect("cached").token().0;
         dying.abandon();
@@ -138,7 +142,8 @@ fn if_a_recovering_client_dies_another_one_recovers_with_a_new_token() {
     run(async {
         let (_cluster, stage) = stage().await;
         let dying = stage.mount("dying").await;
-        let (first, second) = (stage.mount("first").await, stage.mount("second").await);
+        let first = stage.mount("first").await;
+        let second = stage.mount("second").await;
         write(&stage, &dying, "a", 17).await;
         // The first client must also leave something to recover.
         write(&stage, &first, "b", 18).await;
@@ -148,7 +153,8 @@ fn if_a_recovering_client_dies_another_one_recovers_with_a_new_token() {
         assert_eq!(right.session, first.session());
         first.abandon_now().await.expect("ended");
         stage.begins(3).await;
-        let (a, b) = (read(&stage, &second, "a"), read(&stage, &second, "b"));
+        let a = read(&stage, &second, "a");
+        let b = read(&stage, &second, "b");
         let old = RecoveryReport {
             session: second.session(),
             dead: dying.session(),
@@ -171,7 +177,8 @@ fn if_a_recovering_client_dies_another_one_recovers_with_a_new_token() {
 fn a_recovery_continues_under_the_next_primary_and_is_not_started_twice() {
     run(async {
         let (mut cluster, stage) = stage().await;
-        let (dying, mate) = (stage.mount("dying").await, stage.mount("mate").await);
+        let dying = stage.mount("dying").await;
+        let mate = stage.mount("mate").await;
         write(&stage, &dying, "a", 17).await;
         dying.abandon_now().await.expect("ended");
         stage.begins(1).await;
@@ -192,7 +199,8 @@ fn a_recovery_continues_under_the_next_primary_and_is_not_started_twice() {
 fn the_next_client_that_joins_recovers_a_group_without_living_clients() {
     run(async {
         let (_cluster, stage) = stage().await;
-        let (dying, reader) = (stage.mount("dying").await, stage.builder("reader").connect().await.expect("a session"));
+        let dying = stage.mount("dying").await;
+        let reader = stage.builder("reader").connect().await.expect("a session");
         write(&stage, &dying, "a", 17).await;
         dying.abandon_now().await.expect("ended");
         let shown = kept(&reader).await;
@@ -210,7 +218,8 @@ fn the_next_client_that_joins_recovers_a_group_without_living_clients() {
 fn a_client_that_closes_leaves_nothing_to_recover() {
     run(async {
         let (_cluster, stage) = stage().await;
-        let (closing, mate) = (stage.mount("closing").await, stage.mount("mate").await);
+        let closing = stage.mount("closing").await;
+        let mate = stage.mount("mate").await;
         write(&stage, &closing, "a", 17).await;
         closing.close().await.expect("closed in order");
         assert_eq!(read(&stage, &mate, "a").await.expect("it reads").0, Some(17));

@@ -108,7 +108,8 @@ impl S3Server {
 
 /// Returns the status line. The server sometimes leaves the connection open after its answer.
 fn ask(port: u16, request: &str) -> io::Result<String> {
-    let (mut stream, mut answer) = (TcpStream::connect(("127.0.0.1", port))?, String::new());
+    let mut stream = TcpStream::connect(("127.0.0.1", port))?;
+    let mut answer = String::new();
     stream.set_read_timeout(Some(DEADLINE))?;
     stream.write_all(format!("{request} HTTP/1.0\r\nContent-Length: 0\r\n\r\n").as_bytes())?;
     BufReader::new(stream).read_line(&mut answer)?;

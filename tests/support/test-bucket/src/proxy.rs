@@ -172,7 +172,8 @@ impl Proxy {
 
 /// Returns the choices of [`Proxy::fail_at_random`], for use in another rule.
 pub fn random_rule(seed: u64, one_in: u64, faults: &[Fault]) -> impl FnMut() -> Option<Fault> + Send + use<> {
-    let (faults, mut count) = (faults.to_vec(), 0_u64);
+    let faults = faults.to_vec();
+    let mut count = 0_u64;
     move || {
         count += 1;
         let mut hasher = std::hash::DefaultHasher::new();
@@ -251,7 +252,8 @@ impl Shared {
     }
 
     fn pass_uplink(&self, bytes: usize, rate: u64) {
-        let (mut free, now) = (lock(&self.uplink), Instant::now());
+        let mut free = lock(&self.uplink);
+        let now = Instant::now();
         *free = now.max(*free) + Duration::from_secs_f64(bytes as f64 / rate as f64);
         let wait = *free - now;
         drop(free);
@@ -285,7 +287,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 fn read_request(reader: &mut impl BufRead) -> io::Result<Request> {
     let head = read_head(reader)?;
     let mut words = head.split(' ').map(str::to_owned);
-    let (method, target) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+    let method = words.next().unwrap_or_default();
+    let target = words.next().unwrap_or_default();
     // S3 requires the length of each body.
     Ok(Request { method, target, body_bytes: content_length(&head), head })
 }
@@ -347,18 +350,21 @@ mod tests {
 
     #[test]
     fn each_fault_decides_what_the_server_and_the_client_get() {
-        let (server, (executed, executions)) = (TcpListener::bind("127.0.0.1:0").expect("a port"), mpsc::channel());
+        let server = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let (executed, executions) = mpsc::channel();
         let proxy = Proxy::before(&format!("http://{}", server.local_addr().expect("an address")));
         spawn(move || {
             for mut stream in server.incoming().flatten() {
-                let (mut reader, mut body) = (BufReader::new(&stream), Vec::new());
+                let mut reader = BufReader::new(&stream);
+                let mut body = Vec::new();
                 let request = read_request(&mut reader).expect("a request");
                 transfer(&mut reader, &mut body, request.body_bytes, None).expect("a body");
                 executed.send(body).expect("the test runs");
                 stream.write_all(ANSWER.as_bytes()).expect("answered");
             }
         });
-        let (half, pause) = (&ANSWER[..ANSWER.len() / 2], Duration::from_millis(10));
+        let half = &ANSWER[..ANSWER.len() / 2];
+        let pause = Duration::from_millis(10);
         for (fault, is_executed, expected) in [
             (Fault::Hang, false, ""),
             (Fault::Drop, false, ""),
@@ -371,7 +377,8 @@ mod tests {
             (Fault::StallAnswer, true, half),
         ] {
             proxy.fail_once(fault, |request| request.method == "PUT" && request.target == "/a");
-            let (mut client, mut answer) = (TcpStream::connect(proxy.address).expect("connected"), String::new());
+            let mut client = TcpStream::connect(proxy.address).expect("connected");
+            let mut answer = String::new();
             client.write_all(b"PUT /a HTTP/1.1\r\ncontent-length: 4\r\n\r\ndata").expect("sent");
             client.shutdown(std::net::Shutdown::Write).and_then(|()| client.read_to_string(&mut answer)).expect("read");
             assert!(answer == expected || fault == Fault::FULL && answer.starts_with(expected), "{fault:?}: {answer}");

@@ -101,7 +101,8 @@ mod tests {
 
     #[test]
     fn two_processes_never_get_the_same_port() {
-        let (mut one, mut other) = (Ports::NONE, Ports::NONE);
+        let mut one = Ports::NONE;
+        let mut other = Ports::NONE;
         let taken: std::collections::BTreeSet<u16> = (0..250).flat_map(|_| [one.take(), other.take()]).collect();
         assert_eq!(taken.len(), 500);
     }
@@ -116,7 +117,8 @@ mod tests {
     #[test]
     #[cfg(target_os = "linux")]
     fn two_clusters_have_different_addresses_and_both_are_loopback() {
-        let (one, other) = (own_address(&[7101]).expect("free"), own_address(&[7101]).expect("free"));
+        let one = own_address(&[7101]).expect("free");
+        let other = own_address(&[7101]).expect("free");
         assert!(one != other && one.is_loopback() && other.is_loopback());
     }
 }

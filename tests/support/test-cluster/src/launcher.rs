@@ -134,7 +134,8 @@ impl<P> Launcher<P> {
         let kind = |id| if self.witnesses.contains(&id) { "/witness" } else { "" };
         let listed = (1..).zip(&self.endpoints).filter(|(other, _)| *other == id || !self.spares.contains(other));
         let list: Vec<_> = listed.map(|(id, at)| format!("{id}={at}{}", kind(id))).collect();
-        let (data_dir, log_mib) = (self.data_dir(id).display().to_string(), self.log_mib.to_string());
+        let data_dir = self.data_dir(id).display().to_string();
+        let log_mib = self.log_mib.to_string();
         let own =
             ["--id", &id.to_string(), "--cluster", &list.join(","), "--data-dir", &data_dir, "--log-mib", &log_mib];
         own.into_iter().map(str::to_owned).chain(self.extra[id - 1].clone()).collect()

@@ -34,7 +34,8 @@ pub fn seed() -> u64 {
 #[track_caller]
 pub fn skip(reason: &str) {
     assert!(std::env::var_os("CI").is_none(), "CI must not skip a test: {reason}");
-    let (thread, caller) = (std::thread::current(), Location::caller().to_string());
+    let thread = std::thread::current();
+    let caller = Location::caller().to_string();
     // Only the standard harness names a thread after its test.
     let test = thread.name().filter(|name| *name != "main").unwrap_or(&caller);
     // The harness hides the output of `eprintln!`.

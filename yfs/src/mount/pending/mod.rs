@@ -78,7 +78,8 @@ struct Entry {
 impl Pending {
     /// The numbers of the extents follow `last_extent`.
     pub(super) fn new(mount: MountId, last_extent: u64) -> Self {
-        let (record_bytes, extent_bytes) = (0, 0);
+        let record_bytes = 0;
+        let extent_bytes = 0;
         Pending {
             mount,
             entries: VecDeque::default(),
@@ -263,11 +264,13 @@ impl Pending {
     pub(super) fn commits(&mut self, limit_bytes: usize) -> Vec<(Bytes, usize)> {
         // The store executes records in order, so a record that waits for its extents holds up all later ones.
         let mut rest = self.entries.iter().take_while(|entry| entry.is_ready()).map(|entry| &entry.record).peekable();
-        let (mut commits, mut taken) = (Vec::new(), 0);
+        let mut commits = Vec::new();
+        let mut taken = 0;
         let commits_max = COMMANDS_MAX.min(limit_bytes.div_ceil(COMMAND_MAX_BYTES));
         while commits.len() < commits_max && rest.peek().is_some() {
             // A commit takes at least one record, and further ones while they fit.
-            let (mut records, mut bytes) = (Vec::new(), 0);
+            let mut records = Vec::new();
+            let mut bytes = 0;
             while let Some(record) =
                 rest.next_if(|record| records.is_empty() || bytes + record.size_bytes() <= COMMAND_MAX_BYTES)
             {
@@ -276,7 +279,8 @@ impl Pending {
             }
 
             let count = records.len();
-            let (mount, number) = (self.mount, self.confirmed + taken as u64 + 1);
+            let mount = self.mount;
+            let number = self.confirmed + taken as u64 + 1;
             let commit = if self.is_replaying() {
                 Command::Replay { mount, number, records }
             } else {
@@ -293,7 +297,8 @@ impl Pending {
 
     /// The store has confirmed the oldest records. Returns the last operation that it has.
     pub(super) fn on_confirmed(&mut self, count: usize) -> RecordNumber {
-        (self.sent, self.confirmed) = (self.sent - count, self.confirmed + count as u64);
+        self.sent = self.sent - count;
+        self.confirmed = self.confirmed + count as u64;
         let mut written = 0;
         for entry in self.entries.drain(..count) {
             self.record_bytes -= entry.record.size_bytes();

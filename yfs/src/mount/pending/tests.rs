@@ -2,7 +2,8 @@ use super::*;
 use crate::model::inode::{Extra, Time};
 
 fn inode(size: u64) -> Inode {
-    let (time, extra) = (Time::default(), Extra::None);
+    let time = Time::default();
+    let extra = Extra::None;
     Inode {
         mode: 0o100_644,
         uid: 0,
@@ -36,7 +37,8 @@ fn refer(pending: &mut Pending, ino: Ino, size_before: u64, size: Option<u64>) -
 
 /// The records that can be sent, with the number of the first one.
 fn send(pending: &mut Pending) -> (u64, Vec<Record>) {
-    let (mut first, mut all) = (0, Vec::new());
+    let mut first = 0;
+    let mut all = Vec::new();
     for (commit, _) in pending.commits(usize::MAX) {
         assert!(commit.len() <= COMMAND_MAX_BYTES);
         let Ok(Command::Commit { number, records, .. }) = postcard::from_bytes(&commit) else { panic!("a commit") };
@@ -49,14 +51,16 @@ fn send(pending: &mut Pending) -> (u64, Vec<Record>) {
 
 #[test]
 fn a_diverted_write_keeps_its_place_and_its_size_always_matches_its_data() {
-    let (mut pending, file) = (Pending::new(MountId(1), 0), Ino(3));
+    let mut pending = Pending::new(MountId(1), 0);
+    let file = Ino(3);
     let large = refer(&mut pending, file, start_of(5), Some(start_of(9)));
     let small = resize(&mut pending, Ino(4), 1);
     refer(&mut pending, file, start_of(9), Some(start_of(9)));
     assert_eq!((send(&mut pending).1.len(), pending.last_independent()), (0, small));
     assert_eq!(pending.divert(small), [Diverted { ino: file, first: 1, count: 8, is_new: true }]);
     let (_, records) = send(&mut pending);
-    let (mut blocks, mut sizes) = (Vec::new(), Vec::new());
+    let mut blocks = Vec::new();
+    let mut sizes = Vec::new();
     for change in records.iter().flat_map(|record| &record.changes) {
         match change {
             Change::Block { block, bytes, .. } if bytes[..] == [*block as u8; BLOCK_BYTES] => blocks.push(*block),
@@ -77,7 +81,8 @@ fn a_diverted_write_keeps_its_place_and_its_size_always_matches_its_data() {
 
 #[test]
 fn one_file_that_fills_the_log_behind_its_upload_does_not_block_the_others() {
-    let (mut pending, ino) = (Pending::new(MountId(1), 0), Ino(3));
+    let mut pending = Pending::new(MountId(1), 0);
+    let ino = Ino(3);
     refer(&mut pending, ino, 0, Some(start_of(9)));
     let block = Change::Block { ino, block: 0, bytes: vec![1; BLOCK_BYTES].into() };
     let write = record(&[ino], vec![block, Change::Update(ino, inode(start_of(9)))]);
@@ -100,7 +105,8 @@ fn a_diverted_move_sends_no_data() {
 
 #[test]
 fn a_replay_has_only_the_changes_that_were_not_executed_and_stores_their_extents_again() {
-    let (mut old, file) = (Pending::new(MountId(1), 0), Ino(3));
+    let mut old = Pending::new(MountId(1), 0);
+    let file = Ino(3);
     resize(&mut old, file, 1);
     old.append(record(&[], vec![Change::Open(file)]), NewExtents::default());
     refer(&mut old, file, 1, Some(start_of(9)));
@@ -126,7 +132,8 @@ fn a_replay_has_only_the_changes_that_were_not_executed_and_stores_their_extents
 
 #[test]
 fn a_change_between_unfinished_moves_counts_until_it_is_confirmed() {
-    let (mut pending, file) = (Pending::new(MountId(1), 0), Ino(3));
+    let mut pending = Pending::new(MountId(1), 0);
+    let file = Ino(3);
     refer(&mut pending, file, start_of(9), None);
     pending.append(record(&[], vec![Change::Close(file)]), NewExtents::default());
     assert!(!pending.has_changes_of_programs());

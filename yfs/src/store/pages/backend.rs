@@ -42,7 +42,8 @@ impl VerifiedFile {
 
     /// Verifies the header and redb's own tables, which are small. The rows are verified as they are read.
     pub(crate) fn open(file: File) -> io::Result<Arc<Self>> {
-        let (header, this) = (walk::header(&file)?, VerifiedFile::new(file));
+        let header = walk::header(&file)?;
+        let this = VerifiedFile::new(file);
         let slot = format::slot(&header);
         if !format::has_known_layout(&header) || !format::is_whole_slot(&slot) {
             return Err(damaged(0));
@@ -76,7 +77,8 @@ impl VerifiedFile {
     }
 
     fn note(&self, offset: u64, checksum: u32) {
-        let (mut checksums, index) = (self.checksums.lock(), offset as usize / PAGE_BYTES);
+        let mut checksums = self.checksums.lock();
+        let index = offset as usize / PAGE_BYTES;
         if checksums.len() <= index {
             checksums.resize(index + 1, 0);
         }

@@ -46,8 +46,10 @@ pub(super) enum Node<'a> {
 
 impl Link {
     fn new(number: [u8; 8], checksum: [u8; 16]) -> Self {
-        let (number, mask) = (u64::from_le_bytes(number), u64::from(REGION_PAGES - 1));
-        let (order, region) = (number >> 59, number >> 20 & mask);
+        let number = u64::from_le_bytes(number);
+        let mask = u64::from(REGION_PAGES - 1);
+        let order = number >> 59;
+        let region = number >> 20 & mask;
         let page = 1 + region * u64::from(REGION_PAGES) + ((number & mask >> order) << order);
         Link { offset: page * PAGE_BYTES as u64, bytes: PAGE_BYTES << order, checksum: u128::from_le_bytes(checksum) }
     }

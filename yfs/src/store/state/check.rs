@@ -110,7 +110,8 @@ impl Checker {
                     }
                     Extra::None | Extra::Link(_) => None,
                 };
-                let (kind, links) = (known.inode.kind().as_raw_mode(), known.inode.links);
+                let kind = known.inode.kind().as_raw_mode();
+                let links = known.inode.links;
                 self.inodes.push(Seen { ino, kind, links, directory });
             }
             (Part::Entry(_), Some(Object::Entry(entry))) => {

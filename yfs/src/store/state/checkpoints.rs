@@ -190,7 +190,8 @@ impl Store {
         } else {
             self.image.rows = self.all_rows();
             self.disk.write(self.image.rows.freeze(), durable == 0);
-            (self.progress.writing, self.progress.command_bytes) = (Some(included), 0);
+            self.progress.writing = Some(included);
+            self.progress.command_bytes = 0;
         }
     }
 
@@ -200,7 +201,8 @@ impl Store {
             && let Some(base) = self.disk.written(waits)
         {
             self.image.rows.rebase(base);
-            (self.progress.durable, self.progress.writing) = (op, None);
+            self.progress.durable = op;
+            self.progress.writing = None;
         }
     }
 

@@ -209,7 +209,8 @@ impl Image {
         let is = Some(change(was)).filter(|is| is.used > 0);
         self.rows.set(keys::of_extent(extent), is.as_ref().map(encode));
         self.dropped.extend(is.is_none().then_some(extent));
-        let (is, totals) = (is.unwrap_or_default(), &mut self.totals);
+        let is = is.unwrap_or_default();
+        let totals = &mut self.totals;
         totals.used_bytes = totals.used_bytes + start_of(is.used) - start_of(was.used);
         totals.extent_bytes = totals.extent_bytes + start_of(is.blocks) - start_of(was.blocks);
     }
@@ -309,7 +310,8 @@ impl Image {
     /// Replaces the bytes from `from` up to `to` by zeros. A block in an extent is removed even if it is covered only
     /// partly, unless it is patched. The mount sends the rest of such a block in the same record.
     pub(crate) fn clear(&mut self, ino: Ino, from: u64, to: u64) {
-        let (mut first, mut end) = (block_of(from), block_of(to.saturating_add(BLOCK_BYTES as u64 - 1)));
+        let mut first = block_of(from);
+        let mut end = block_of(to.saturating_add(BLOCK_BYTES as u64 - 1));
 
         // An older mount does not know that a patched block is in an extent, and does not send its rest. So a patched
         // block at either edge gets zeros as a patch, and is excluded from the removal.

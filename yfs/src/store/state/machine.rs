@@ -137,7 +137,8 @@ impl Head {
         // Mounts that joined after the backup may still run and reach the new store. Their numbers stay unused.
         self.last_mount += (1 << 32) + u64::from(id as u32);
         // The next mount counts as one of a new lock service, so its locks are newer than all earlier ones.
-        (self.locks, self.copies) = (0, BTreeMap::new());
+        self.locks = 0;
+        self.copies = BTreeMap::new();
         self.removed.iter_mut().for_each(Removed::clear);
         self.upgraded = Some(Upgraded { id, dying, ..Upgraded::default() });
     }

@@ -102,13 +102,15 @@ impl Rows {
     /// Returns the changes for the next checkpoint.
     pub(crate) fn freeze(&mut self) -> Changes {
         assert!(self.frozen.is_empty(), "one checkpoint is written at a time");
-        (self.frozen, self.recent_bytes) = (std::mem::take(&mut self.recent), 0);
+        self.frozen = std::mem::take(&mut self.recent);
+        self.recent_bytes = 0;
         self.frozen.clone()
     }
 
     /// Switches to the checkpoint that includes the frozen changes.
     pub(crate) fn rebase(&mut self, base: Arc<dyn Base>) {
-        (self.frozen, self.base) = (Changes::new(), Some(base));
+        self.frozen = Changes::new();
+        self.base = Some(base);
     }
 }
 
@@ -118,7 +120,8 @@ fn overlay<'a>(
     rows: RowIterator<'a>,
     order: Order,
 ) -> RowIterator<'a> {
-    let (mut changes, mut rows) = (changes.peekable(), rows.peekable());
+    let mut changes = changes.peekable();
+    let mut rows = rows.peekable();
     Box::new(std::iter::from_fn(move || {
         loop {
             let Some((changed, _)) = changes.peek() else { return rows.next() };

@@ -216,7 +216,8 @@ impl Salvage {
         let mut all = BTreeMap::<Ino, Counts>::new();
         for (dir, _, entry) in &self.entries {
             let named = all.entry(entry.ino).or_default();
-            (named.names, named.parent) = (named.names + 1, Some(*dir));
+            named.names = named.names + 1;
+            named.parent = Some(*dir);
             let dir = all.entry(*dir).or_default();
             dir.entries += 1;
             dir.directories += u32::from(entry.kind == FileType::Directory.as_raw_mode());
@@ -234,7 +235,8 @@ impl Salvage {
             let mut known = before.clone();
             known.inode.links = counts.names;
             if let Extra::Directory { parent, entries, next_place } = &mut known.inode.extra {
-                (*parent, *entries) = (counts.parent.unwrap_or(Ino::ROOT), counts.entries);
+                *parent = counts.parent.unwrap_or(Ino::ROOT);
+                *entries = counts.entries;
                 *next_place = (*next_place).max(counts.last_place + 1);
                 known.inode.links = 2 + counts.directories;
             }

@@ -19,7 +19,8 @@ fn fenced<T>(
     guard: &Guard,
     work: impl FnOnce(&Transaction<'_>) -> rusqlite::Result<T>,
 ) -> Result<T, Box<dyn Error>> {
-    let (transaction, token) = (db.transaction()?, guard.token());
+    let transaction = db.transaction()?;
+    let token = guard.token();
     let upsert = "INSERT INTO plumeria_fences AS f VALUES (?1, -1, ?2, ?2) ON CONFLICT (name, slot)
                   DO UPDATE SET seen = ?2, written = ?2 WHERE f.seen <= ?2";
     if transaction.execute(upsert, (guard.name(), i64::try_from(token)?))? != 1 {

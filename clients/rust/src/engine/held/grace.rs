@@ -138,8 +138,11 @@ impl Held {
 
     /// Returns the function that makes the error for a loss.
     pub(super) fn errors(&self) -> impl Fn(Loss) -> Error + Send + use<> {
-        let (name, is_permit, has_grace) = (self.name.clone(), self.slot.is_some(), self.has_grace);
-        let (cluster, max_hold) = (self.cluster.clone(), self.max_hold);
+        let name = self.name.clone();
+        let is_permit = self.slot.is_some();
+        let has_grace = self.has_grace;
+        let cluster = self.cluster.clone();
+        let max_hold = self.max_hold;
         move |loss| {
             let error = if loss == Loss::LeaseEnded && has_grace {
                 Error::invalid_acquisition(&name, is_permit, loss, GRACE_IS_OVER)

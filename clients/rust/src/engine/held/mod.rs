@@ -367,7 +367,8 @@ impl Held {
         W: Future<Output = Result<(), lock_client::Loss>> + Send + 'static,
     {
         let timer = self.state.get().and_then(|state| Some(Arc::clone(&state.lock().expiry.as_ref()?.1)));
-        let (limit, error) = (timer.zip(self.deadline), self.errors());
+        let limit = timer.zip(self.deadline);
+        let error = self.errors();
         self.call(|guard| {
             let wait = start(guard).map(|waited| waited.map_err(Loss::from));
             let limited = async move {

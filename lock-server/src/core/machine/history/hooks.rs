@@ -92,7 +92,8 @@ impl Recorder {
         (place, waiter): (u64, &Waiter),
         now: Moment,
     ) -> Use {
-        let (resource, start) = (Resource::Lock(name.clone()), Moment { op: place, service_us: waiter.since_us });
+        let resource = Resource::Lock(name.clone());
+        let start = Moment { op: place, service_us: waiter.since_us };
         let blockers = self.blockers.of(sessions, &resource, lock.holders.values().map(Hold::from), start, now);
         let record = sessions.ongoing_record(resource, Kind::Wait, waiter.session, place);
         sessions.new_use(Record { mode: Some(waiter.mode), blockers, ..record }, start)
@@ -115,7 +116,8 @@ impl OpContext<'_> {
         is_dead: bool,
         usual: Ended,
     ) {
-        let (now, recorder) = (self.moment(), &mut self.effects.history);
+        let now = self.moment();
+        let recorder = &mut self.effects.history;
         let value = || Some(lock?.values.get(&grant.session)?.value.clone());
 
         // A run whose client has reported no outcome ends with its grant (L39).
@@ -150,7 +152,8 @@ impl OpContext<'_> {
         waiter: &Waiter,
         usual: Ended,
     ) {
-        let (now, recorder) = (self.moment(), &mut self.effects.history);
+        let now = self.moment();
+        let recorder = &mut self.effects.history;
         if recorder.is_long(place) && place < now.op && recorder.admit(&Resource::Lock(name.clone()), Importance::Major)
         {
             let wait = recorder.lock_wait(self.sessions, name, lock, (place, waiter), now);
@@ -184,7 +187,8 @@ impl Machine {
 
         let semaphore = self.semaphores.by_name.get(&permit.name);
         let first_wait = semaphore.and_then(|semaphore| semaphore.waiters.first()).map(|token| token.0);
-        let (hold, now) = (self.permit_hold(token, permit), self.moment());
+        let hold = self.permit_hold(token, permit);
+        let now = self.moment();
         let usual = if permit.state.is_forced() { Ended::Forced } else { usual };
         self.effects.history.end_hold(&self.sessions, resource, hold, first_wait, now, usual);
     }

@@ -80,7 +80,8 @@ impl Slice<'_> {
             let Hold { session, token, start } = grant.into();
             if self.wants(Kind::Hold, start) {
                 let record = sessions.ongoing_record(Resource::Lock(name.clone()), Kind::Hold, session, token.0);
-                let (mode, value) = (Some(grant.mode()), lock.value(session).map(|value| value.value.clone()));
+                let mode = Some(grant.mode());
+                let value = lock.value(session).map(|value| value.value.clone());
                 self.uses.push(sessions.new_use(Record { mode, value, ..record }, start));
             }
         }

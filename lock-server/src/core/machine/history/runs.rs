@@ -59,7 +59,8 @@ impl Recorder {
 impl Machine {
     /// A run has begun. An earlier one under the same grant ends with that.
     pub(in crate::core::machine) fn note_run(&mut self, stored: &StoredMark) {
-        let (recorder, name) = (&mut self.effects.history, &stored.mark.name);
+        let recorder = &mut self.effects.history;
+        let name = &stored.mark.name;
         if recorder.is_on {
             recorder.end_run(&self.sessions, name, None, None);
             recorder.runs.insert(name.clone(), Running::new(stored, self.time.0));

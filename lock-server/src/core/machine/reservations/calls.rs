@@ -298,7 +298,8 @@ impl Machine {
             "L43: '{name}' gets a second reservation"
         );
 
-        let (op, id) = (self.applied, SessionId(self.applied));
+        let op = self.applied;
+        let id = SessionId(self.applied);
         let Take { holder, note, host, pid, .. } = take.clone();
         let client = format!("{RESERVED_BY}{holder}{}{note}", if note.is_empty() { "" } else { ": " });
         let open = Open { nonce: 0, lease_ms: 0, identity: ClientIdentity { client, host, pid } };

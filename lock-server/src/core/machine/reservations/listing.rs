@@ -15,7 +15,8 @@ impl Machine {
     /// The live reservation with this id.
     pub fn reservation(&self, id: SessionId) -> Option<Reservation> {
         let session = self.sessions.live(id)?;
-        let (stored, token) = (session.reservation()?, self.reserved_token(id));
+        let stored = session.reservation()?;
+        let token = self.reserved_token(id);
         let name = stored.resource.name();
         let permit = self.permits_in(id, name).next().map(|(_, permit)| permit);
         let ms_until = |end_us| ServiceTime(end_us).ms_since(self.time.0);

@@ -192,7 +192,8 @@ impl Machine {
         bytes.extend(format.magic());
         put(&mut bytes, &header);
         if format >= Format::V8 {
-            let (permits, marks) = (self.semaphores.permits.len() as u64, self.mark_count() as u64);
+            let permits = self.semaphores.permits.len() as u64;
+            let marks = self.mark_count() as u64;
             put(&mut bytes, &CountsRecord { permits, marks });
         }
         if format >= Format::V10 {
@@ -350,7 +351,8 @@ fn enter_held(held: Held, sessions: &mut Sessions) -> Result<(), SnapshotError> 
     for (session, (names, exclusive)) in held {
         let holder = sessions.get_mut(session).ok_or(SnapshotError::Contradiction("a holder has no session"))?;
         check(!holder.is_parking || (names.len(), exclusive) == (1, 1), "a parking session has other locks")?;
-        (holder.held, holder.exclusive) = (names.into_iter().collect(), exclusive);
+        holder.held = names.into_iter().collect();
+        holder.exclusive = exclusive;
     }
     Ok(())
 }

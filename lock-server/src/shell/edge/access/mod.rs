@@ -102,7 +102,8 @@ impl Access {
     pub(crate) fn read(path: &Path) -> Result<Access, String> {
         let last_read = Mutex::new(stamp(path));
         let rules = Rules::read(path)?;
-        let (generation, is_rejected) = (hash(&rules).into(), rules.allow_nothing().into());
+        let generation = hash(&rules).into();
+        let is_rejected = rules.allow_nothing().into();
         Ok(Access(Arc::new(Inner {
             path: path.to_owned(),
             rules: RwLock::new(rules),
@@ -223,7 +224,8 @@ impl Caller {
 
     /// The denial of a take-over for a client that [takes over only its own](Caller::takes_over_only_its_own).
     pub(crate) fn foreign_take_over(&self, reservation: &Reservation) -> Refusal {
-        let (name, identity) = (&reservation.name, quoted(&reservation.identity));
+        let name = &reservation.name;
+        let identity = quoted(&reservation.identity);
         Refusal::Denied(format!(
             "{NO_RULE} {self:#} to take over '{name}', whose reservation belongs to the identity {identity}; {}",
             built_in::remedy()

@@ -133,7 +133,8 @@ fn only_the_requests_that_acquire_a_lock_are_refused() {
     let (_dir, access) = access(RULES);
     let caller = caller("indexer-7", &access.expect("right"));
     let name = || LockName::new("billing/a").expect("a name");
-    let (token, mode) = (FencingToken(1), Mode::Exclusive);
+    let token = FencingToken(1);
+    let mode = Mode::Exclusive;
     let commands = [
         Command::Acquire { name: name(), mode },
         Command::Acquire { name: LockName::new("index/a").expect("a name"), mode },
@@ -198,7 +199,8 @@ fn a_rule_with_a_star_is_valid_and_has_a_warning() {
 fn changed_rules_are_used_at_once_and_damaged_ones_are_ignored() {
     let (dir, access) = access(RULES);
     let access = access.expect("right");
-    let (path, indexer) = (dir.path().join("access.toml"), caller("indexer-7", &access));
+    let path = dir.path().join("access.toml");
+    let indexer = caller("indexer-7", &access);
     let generation = access.generation();
     std::fs::write(&path, "[[rule").expect("written");
     access.refresh();

@@ -64,7 +64,8 @@ mod tests {
 
     #[test]
     fn each_member_that_forwards_has_its_own_reserve() {
-        let (forwarders, [full, other]) = (Forwarders::new(80), [1, 2].map(|host| IpAddr::from([10, 0, 0, host])));
+        let forwarders = Forwarders::new(80);
+        let [full, other] = [1, 2].map(|host| IpAddr::from([10, 0, 0, host]));
         let mut open: Vec<_> = [other].into_iter().chain([full; 70]).map(|host| forwarders.join(host)).collect();
         assert!(forwarders.has_only_reserve(full) && !forwarders.has_only_reserve(other));
         assert_eq!(forwarders.resource(), ("forwarded", 70, 80));

@@ -166,7 +166,8 @@ mod tests {
     #[test]
     fn a_new_primary_keeps_seats_for_the_sessions_that_have_not_come_back() {
         let seats = Seats::new(Some(3), 1000);
-        let (shared, new) = (seats.seat(), seats.seat());
+        let shared = seats.seat();
+        let new = seats.seat();
         assert_listed("other", new.take_for_open(10));
         shared.take_for(9);
         assert_eq!(new.take_for_open(10), Ok(()));

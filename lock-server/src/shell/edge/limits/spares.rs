@@ -64,7 +64,8 @@ impl Spares {
 
     /// Closes up to this number of spare connections, and returns how many.
     pub(crate) fn close(&self, most: usize) -> usize {
-        let (mut state, now) = (self.0.lock(), Instant::now());
+        let mut state = self.0.lock();
+        let now = Instant::now();
         // The caller still counts the connections that are closing, so it would ask for their room again.
         if state.closing > 0 || state.paused_until.is_some_and(|until| now < until) {
             return 0;
@@ -135,7 +136,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_an_idle_connection_without_a_seat_is_closed() {
-        let (spares, seats) = (Spares::default(), Seats::new(None, 1000));
+        let spares = Spares::default();
+        let seats = Seats::new(None, 1000);
         let seat = Arc::new(seats.seat());
         seat.take_for(1);
         let seated = spares.list(seat);
@@ -153,7 +155,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn no_further_connection_is_closed_until_the_last_ones_have_ended() {
-        let (spares, seats) = (Spares::default(), Seats::new(None, 1000));
+        let spares = Spares::default();
+        let seats = Seats::new(None, 1000);
         let [first, _second] = [(); 2].map(|()| spares.list(Arc::new(seats.seat())));
         advance(IDLE_MIN).await;
         assert_eq!([spares.close(1), spares.close(1)], [1, 0]);

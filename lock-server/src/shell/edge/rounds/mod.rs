@@ -54,7 +54,8 @@ type Round = Vec<(usize, Call)>;
 
 impl AllRounds {
     pub(super) fn of_this_thread(&self, handle: &Handle) -> Rounds {
-        let (handle, member) = (handle.clone(), handle.clone());
+        let member = handle.clone();
+        let handle = handle.clone();
         let start = || Rounds::start(move |commands| handle.submit_all(commands), async move { member.ended().await });
         self.0.lock().entry(std::thread::current().id()).or_insert_with(start).clone()
     }
@@ -68,7 +69,8 @@ impl Rounds {
     ) -> Self {
         let (sender, mut calls) = mpsc::unbounded_channel();
         drop(tokio::spawn(async move {
-            let (mut submitted, mut ended) = (FuturesUnordered::new(), pin!(replica_ended.fuse()));
+            let mut submitted = FuturesUnordered::new();
+            let mut ended = pin!(replica_ended.fuse());
             loop {
                 let mut next = tokio::select! {
                     biased;
@@ -108,7 +110,9 @@ impl Rounds {
 
 /// Takes the calls of a round, starting with `next`, and leaves the first call that does not fit there.
 fn collect(next: &mut Option<Call>, calls: &mut mpsc::UnboundedReceiver<Call>) -> (Vec<Vec<u8>>, Round) {
-    let (mut commands, mut round, mut weight) = (Vec::new(), Round::new(), 0);
+    let mut commands = Vec::new();
+    let mut round = Round::new();
+    let mut weight = 0;
     while let Some(mut call) = next.take_if(|call| round.is_empty() || weight + call.room.weight <= ROUND_OPS) {
         let count = call.commands.len();
         weight += call.room.weight;
@@ -120,7 +124,8 @@ fn collect(next: &mut Option<Call>, calls: &mut mpsc::UnboundedReceiver<Call>) -
 }
 
 fn answer(round: Round, replies: Replies) {
-    let (mut replies, now) = (replies.into_iter(), Instant::now());
+    let mut replies = replies.into_iter();
+    let now = Instant::now();
     for (count, Call { room, then, .. }) in round {
         room.free(now);
         let own = replies.by_ref().take(count).collect();

@@ -18,7 +18,8 @@ struct Scene {
 
 impl Scene {
     fn new() -> Self {
-        let ((queue, submitted), (replica, ended)) = (mpsc::unbounded_channel(), oneshot::channel());
+        let (queue, submitted) = mpsc::unbounded_channel();
+        let (replica, ended) = oneshot::channel();
         let submit = move |commands| {
             let (reply, replies) = oneshot::channel();
             queue.send((commands, reply)).expect("the test runs");
@@ -33,7 +34,8 @@ impl Scene {
     }
 
     fn join(&self, commands: Vec<Vec<u8>>) -> oneshot::Receiver<Replies> {
-        let (room, (send, replies)) = (self.room(&commands).expect("room"), oneshot::channel());
+        let room = self.room(&commands).expect("room");
+        let (send, replies) = oneshot::channel();
         self.rounds.join(commands, room, |replies| drop(send.send(replies)));
         replies
     }
@@ -79,7 +81,8 @@ async fn a_small_call_does_not_wait_for_the_replies_of_a_large_one() {
 
 #[tokio::test]
 async fn c2_a_cancelled_call_is_submitted_and_keeps_its_room_until_its_ops_are_answered() {
-    let (mut scene, whole_window) = (Scene::new(), vec![vec![0; 1 << 20]]);
+    let mut scene = Scene::new();
+    let whole_window = vec![vec![0; 1 << 20]];
     drop(scene.join(whole_window.clone()));
     let round = scene.next_round().await;
     assert!(scene.room(&[vec![0]]).is_none());

@@ -33,7 +33,8 @@ impl Report<'_> {
 
     fn sources(&self) -> String {
         let Report { node, plan, cluster, .. } = self;
-        let (dir, member) = (node.data_dir.display(), node.member);
+        let dir = node.data_dir.display();
+        let member = node.member;
         let mut text = format!(
             "{dir} is the data directory of member {member}, the first member of the new cluster {} ({cluster}), \
              restored from {}\n",
@@ -215,7 +216,8 @@ fn parked_locks(count: usize, names: &[String]) -> String {
 }
 
 fn reservations(machine: &Machine) -> String {
-    let (count, page) = (machine.reservation_count(), machine.reservations("", false, None));
+    let count = machine.reservation_count();
+    let page = machine.reservations("", false, None);
     let head = format!(
         "reservations restored: {count}; any that were made after the restored state was saved are lost, and any \
          that were released since then are held again\n"

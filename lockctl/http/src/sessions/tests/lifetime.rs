@@ -40,7 +40,8 @@ fn the_cluster_session_outlives_a_close_that_a_renewal_has_overtaken() {
 #[test]
 fn a_stopping_service_serves_only_holders_and_never_gives_their_locks_back() {
     let mut script = Script::new();
-    let (holder, waiter) = (script.open(1), script.open(2));
+    let holder = script.open(1);
+    let waiter = script.open(2);
     script.take(holder, "a");
     let Ok(Asked::Waits(id)) = script.ask(waiter, &["a"], None) else { panic!("it is in use") };
     script.sessions.stop(script.now);

@@ -70,7 +70,8 @@ fn wanted(names: &[&str]) -> Wanted {
 
 impl Script {
     fn new() -> Self {
-        let (acquiring, held) = (Vec::new(), Vec::new());
+        let acquiring = Vec::new();
+        let held = Vec::new();
         Script { sessions: Sessions::new(), now: Duration::ZERO, token: 0, acquiring, held, ended: Vec::new() }
     }
 
@@ -186,7 +187,8 @@ fn a_repeated_request_returns_the_same_lock() {
 #[test]
 fn a_lock_passes_from_one_session_to_the_next_and_never_belongs_to_two() {
     let mut script = Script::new();
-    let (one, other) = (script.open(1), script.open(2));
+    let one = script.open(1);
+    let other = script.open(2);
     let token = script.take(one, "a");
     let Ok(Asked::Waits(id)) = script.ask(other, &["a"], None) else { panic!("it is in use") };
     assert_eq!(script.ask(other, &["a"], Some(id)), Ok(Asked::Waits(id)));
@@ -214,7 +216,8 @@ fn a_dead_caller_loses_its_locks_after_its_lease() {
 #[test]
 fn a_session_does_not_end_while_its_request_waits() {
     let mut script = Script::new();
-    let (one, other) = (script.open(1), script.open(2));
+    let one = script.open(1);
+    let other = script.open(2);
     script.take(one, "a");
     let Ok(Asked::Waits(id)) = script.ask(other, &["a"], None) else { panic!("it is in use") };
     for _ in 0..3 {
@@ -228,7 +231,8 @@ fn a_session_does_not_end_while_its_request_waits() {
 #[test]
 fn a_place_in_the_queue_is_kept_for_a_while_and_then_given_up() {
     let mut script = Script::new();
-    let (one, other) = (script.open(1), script.open(2));
+    let one = script.open(1);
+    let other = script.open(2);
     script.take(one, "a");
     let Ok(Asked::Waits(id)) = script.ask(other, &["a"], None) else { panic!("it is in use") };
     script.sessions.leave(script.now, id, true);

@@ -14,7 +14,8 @@ fn a_release_ends_a_waiting_acquire_unless_the_numbers_say_that_it_is_older() {
         (numbered(2), numbered(1), false),
     ] {
         let mut script = Script::new();
-        let (holder, key) = (script.open(1), script.open(2));
+        let holder = script.open(1);
+        let key = script.open(2);
         script.take(holder, "a");
         let ask = |script: &mut Script, earlier| {
             let asked = script.sessions.ask(script.now, key, acquire, &wanted(&["a", "b"]), earlier);
@@ -44,7 +45,8 @@ fn an_acquire_that_arrives_after_a_later_release_takes_nothing() {
 #[test]
 fn a_forgotten_release_still_refuses_older_acquires_and_ends_no_wait_for_another_lock() {
     let mut script = Script::new();
-    let (holder, key) = (script.open(1), script.open(2));
+    let holder = script.open(1);
+    let key = script.open(2);
     script.take(holder, "b");
     let ask =
         |script: &mut Script, earlier| script.sessions.ask(script.now, key, numbered(1), &wanted(&["b"]), earlier);

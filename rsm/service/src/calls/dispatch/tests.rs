@@ -31,8 +31,10 @@ struct Client {
 
 impl Client {
     fn new() -> Self {
-        let ((near, far), gate) = (tokio::io::duplex(32 << 10), Arc::new(Semaphore::new(0)));
-        let (weak, (pass_on, responders)) = (Arc::downgrade(&gate), mpsc::unbounded_channel());
+        let (near, far) = tokio::io::duplex(32 << 10);
+        let gate = Arc::new(Semaphore::new(0));
+        let weak = Arc::downgrade(&gate);
+        let (pass_on, responders) = mpsc::unbounded_channel();
         let start = move |request: Request<Option<usize>>, arrival: Arrival<'_, String>| {
             if request.message == PASSED_ON {
                 pass_on.send(arrival.responder()).expect("the client exists");
@@ -90,7 +92,8 @@ impl Client {
 
 #[tokio::test]
 async fn a_call_beyond_the_limit_is_refused_and_a_cancel_makes_room_at_once() {
-    let (mut client, most) = (Client::new(), CALLS_MAX as u64);
+    let mut client = Client::new();
+    let most = CALLS_MAX as u64;
     for id in 0..=most {
         client.call(id, None, LONG).await;
     }
@@ -102,7 +105,8 @@ async fn a_call_beyond_the_limit_is_refused_and_a_cancel_makes_room_at_once() {
 
 #[tokio::test]
 async fn long_polls_have_a_limit_of_their_own_and_leave_room_for_other_calls() {
-    let (mut client, most) = (Client::new(), LONG_POLLS_MAX as u64);
+    let mut client = Client::new();
+    let most = LONG_POLLS_MAX as u64;
     for id in 0..=most {
         client.call(id, LONG_POLL, LONG).await;
     }
@@ -137,7 +141,8 @@ async fn each_call_is_dropped_at_its_own_deadline() {
 
 #[tokio::test]
 async fn calls_go_on_and_stay_limited_while_the_client_does_not_read() {
-    let (mut client, last) = (Client::new(), CALLS_MAX as u64 + 10);
+    let mut client = Client::new();
+    let last = CALLS_MAX as u64 + 10;
     client.call(0, Some(LARGE_BYTES), LONG).await;
     client.call(1, Some(LARGE_BYTES), LONG).await;
     client.cancel(1).await;

@@ -142,7 +142,8 @@ mod tests {
     #[test]
     fn open_connections_are_counted_until_they_close() {
         let counters = Arc::new(ConnectionCounters::default());
-        let (first, second) = (Connected::new(&counters, Peer::Client), Connected::new(&counters, Peer::Client));
+        let first = Connected::new(&counters, Peer::Client);
+        let second = Connected::new(&counters, Peer::Client);
         assert_eq!(counters.connections.iter().collect::<Vec<_>>(), [("member", 0), ("client", 2), ("forwarded", 0)]);
         drop((first, second));
         assert!(counters.connections.iter().all(|(_, count)| count == 0));

@@ -112,7 +112,8 @@ impl<F: Families> Probe<F> {
     }
 
     fn process(&self, page: &mut Page, medium: &str) {
-        let (version, member) = (env!("CARGO_PKG_VERSION"), self.member.to_string());
+        let version = env!("CARGO_PKG_VERSION");
+        let member = self.member.to_string();
         let own = [("version", version), ("member", member.as_str()), ("cluster", &self.cluster)];
         page.facts(&INFO, &[&own[..], &[("durability", self.watch.mode()), ("medium", medium)]].concat());
         let seconds = |time: SystemTime| time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs_f64();

@@ -64,7 +64,8 @@ fn try_seed(seed: u64) -> usize {
     for _ in 0..FORGED_PER_SEED {
         let Some(message) = forge(&heard[dice.below(heard.len())], dice) else { continue };
         taken += 1;
-        let (to, from) = (dice.member(), dice.member());
+        let to = dice.member();
+        let from = dice.member();
         let incarnation = Incarnation(if dice.below(4) == 0 { 666 } else { from.into() });
         let from = Identity { member: MemberId(from), incarnation };
         let cluster = script.members.get(&to).map_or(ClusterId(0), |replica| replica.control().cluster());

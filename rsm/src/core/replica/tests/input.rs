@@ -67,11 +67,14 @@ fn a_view_that_cannot_belong_to_the_cluster_is_ignored() {
     let own = script.view(2);
     let stranger = Identity { member: MemberId(1), incarnation: Incarnation(666) };
     let mut empty = own.clone();
-    (empty.number, empty.slots) = (1 << 62, Vec::new());
+    empty.number = 1 << 62;
+    empty.slots = Vec::new();
     let mut foreign = own.clone();
-    (foreign.number, foreign.cluster) = (9, ClusterId(77));
+    foreign.number = 9;
+    foreign.cluster = ClusterId(77);
     let mut headless = own.clone();
-    (headless.number, headless.primary) = (9, MemberId(4));
+    headless.number = 9;
+    headless.primary = MemberId(4);
     let mut unsigned = own.clone();
     unsigned.number = 9;
     for value in [empty, foreign, headless, unsigned] {

@@ -53,7 +53,8 @@ fn s2_messages_of_an_older_view_change_nothing() {
     script.step(1, Input::HandOver { to: Some(MemberId(2)) });
     script.run_until("member 2 serves in view 2", |script| script.primary() == Some(2));
     script.converge();
-    let (cluster, before) = (script.view(3).cluster, script.members[&3].log_viewstamps());
+    let cluster = script.view(3).cluster;
+    let before = script.members[&3].log_viewstamps();
     let from = Identity { member: MemberId(1), incarnation: Incarnation(1) };
     let previous = before[0];
     let viewstamp = Viewstamp { view: 1, op: previous.op + 1 };

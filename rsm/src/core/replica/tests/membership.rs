@@ -271,7 +271,8 @@ fn s12_late_messages_of_a_removed_member_are_ignored() {
     script.isolate(2);
     script.submit(1, "x");
     script.deliver();
-    let (view, before) = (script.view(1), script.members[&1].commit());
+    let view = script.view(1);
+    let before = script.members[&1].commit();
     let removed = Identity { member: MemberId(3), incarnation: Incarnation(3) };
     let last = script.members[&1].status().last;
     assert!(last > before);

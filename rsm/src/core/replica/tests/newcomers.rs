@@ -82,7 +82,8 @@ fn s7_a_primary_without_a_majority_stays_while_a_syncing_member_copies_its_state
     script.start(3);
     script.run_until("it is listed", is_listed);
     script.kill(2);
-    let (since, view) = (script.now, script.view(1).number);
+    let since = script.now;
+    let view = script.view(1).number;
     script.submit(1, "y");
     let is_promoted = |script: &Script| script.view(1).is_in_sync(MemberId(3), Incarnation(103));
     script.run_until("the syncing member counts", is_promoted);

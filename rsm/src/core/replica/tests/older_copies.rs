@@ -8,7 +8,8 @@ fn a_member_with_an_older_copy_of_its_store_catches_up_and_keeps_the_entries_aft
     for kind in [Kind::Replica, Kind::Witness] {
         let mut script = Script::of(&[Kind::Replica, Kind::Replica, kind], None).started();
         script.commit("a");
-        let (copy, view) = (script.copy_store(3), script.view(1).number);
+        let copy = script.copy_store(3);
+        let view = script.view(1).number;
         script.kill(2);
         script.commit("b");
         script.start_from(3, copy);
@@ -30,7 +31,8 @@ fn a_member_with_a_copy_from_an_older_view_gets_a_snapshot_while_the_others_comm
     script.settings.snapshot_every_bytes = 20 << 10;
     let mut script = script.started();
     script.commit("a");
-    let (copy, copied) = (script.copy_store(3), script.members[&3].stored());
+    let copy = script.copy_store(3);
+    let copied = script.members[&3].stored();
     script.step(1, Input::HandOver { to: Some(MemberId(2)) });
     script.run_until("member 2 serves", |script| script.primary() == Some(2));
     (0..10).for_each(|number| script.commit(&format!("{number} {}", "x".repeat(10 << 10))));
@@ -52,7 +54,8 @@ fn late_mismatches_do_not_make_the_primary_send_entries_again() {
     let mut script = Script::serving(3, None);
     script.commit("a");
     script.converge();
-    let (view, refused) = (script.view(1), script.members[&3].stored());
+    let view = script.view(1);
+    let refused = script.members[&3].stored();
     let from = Identity { member: MemberId(3), incarnation: Incarnation(3) };
     script.heard = Some(Vec::new());
     for _ in 0..5 {
@@ -112,7 +115,8 @@ fn only_a_view_that_contradicts_the_own_one_is_reported_as_a_loss() {
         if step == 1 {
             value = value.successor(MemberId(2), &[], &[]);
         }
-        let (cluster, from) = (value.cluster, Identity { member: MemberId(2), incarnation: Incarnation(2) });
+        let cluster = value.cluster;
+        let from = Identity { member: MemberId(2), incarnation: Incarnation(2) };
         script.step(3, Input::Message { cluster, from, message: Message::Paxos(paxos::Message::Decided { value }) });
         assert_eq!(script.members[&3].has_lost(Viewstamp::default()), is_forked);
     }

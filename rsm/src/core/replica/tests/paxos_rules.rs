@@ -6,7 +6,8 @@ use crate::{Input, MemberId, Message};
 
 /// Whether two members have entered different views with the same number.
 fn parted(script: &Script, one: u64, other: u64) -> bool {
-    let (one, other) = (script.view(one), script.view(other));
+    let one = script.view(one);
+    let other = script.view(other);
     one.number == other.number && one != other
 }
 

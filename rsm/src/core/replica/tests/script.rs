@@ -145,7 +145,9 @@ impl Medium {
     }
 
     fn recovered(&self) -> StoredState {
-        let (mut control, mut snapshot, mut entries) = (Control::default(), None, Vec::<Entry>::new());
+        let mut control = Control::default();
+        let mut snapshot = None;
+        let mut entries = Vec::<Entry>::new();
         for record in &self.records {
             match record {
                 Record::Control(new) => control = new.clone(),
@@ -158,7 +160,8 @@ impl Medium {
                     entries.retain(|entry| entry.viewstamp.op > *release);
                 }
                 Record::Install { image, keep_suffix, control: new } => {
-                    (snapshot, control) = (Some(Arc::clone(image)), new.clone());
+                    snapshot = Some(Arc::clone(image));
+                    control = new.clone();
                     if !keep_suffix {
                         entries.clear();
                     }
@@ -346,7 +349,8 @@ impl Script {
         self.gated.remove(&id);
         let medium = self.media.get_mut(&id).expect("a member of the script");
         medium.records.truncate(medium.durable);
-        (medium.is_held, medium.flushing) = (false, None);
+        medium.is_held = false;
+        medium.flushing = None;
     }
 
     /// The member's host crashes, and its mirror has the log up to this op.

@@ -96,7 +96,8 @@ fn a_slow_cluster_hands_over_at_the_first_attempt() {
     for speed in SPEEDS {
         let mut script = slow_cluster(3, speed);
         let primary = script.primary().expect("a member serves");
-        let (view, next) = (script.view(primary).number, primary % 3 + 1);
+        let view = script.view(primary).number;
+        let next = primary % 3 + 1;
         script.step(primary, Input::HandOver { to: Some(MemberId(next)) });
         script.expect_within(time_for(9, speed), &format!("{speed:?}"), |script| script.primary() == Some(next));
         assert_eq!(script.view(next).number, view + 1, "{speed:?}");

@@ -46,7 +46,8 @@ fn each_part_of_a_snapshot_waits_until_the_previous_one_is_durable() {
         script.commit(&block("y"));
     }
     script.run(500);
-    let (mut next, mut parts) = (0, 0);
+    let mut next = 0;
+    let mut parts = 0;
     for record in script.records(1) {
         match record {
             Record::SnapshotPart { offset, bytes, .. } => {
@@ -134,7 +135,8 @@ fn s7_a_syncing_member_with_the_barrier_in_a_snapshot_is_ready() {
     script.isolate(3);
     script.step(3, Input::Mirrored { upto: None });
     script.heard = Some(Vec::new());
-    let (view, from) = (script.view(3), Identity { member: MemberId(2), incarnation: Incarnation(2) });
+    let view = script.view(3);
+    let from = Identity { member: MemberId(2), incarnation: Incarnation(2) };
     script.step(3, Input::Message { cluster: view.cluster, from, message: Message::PreVote { view: view.number } });
     let is_ready =
         |(_, _, message): &(u64, u64, Message)| matches!(message, Message::PreVoteAnswer { ready: true, .. });

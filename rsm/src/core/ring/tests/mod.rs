@@ -228,7 +228,8 @@ fn s14_a_late_message_of_a_lost_memory_does_not_raise_the_bound() {
     let new = script.memory_of(2);
     assert_ne!(old, new);
     assert_eq!(script.mirror(3), Some(new));
-    let (ring, stored) = (script.ring(3), stamp(1, 11));
+    let ring = script.ring(3);
+    let stored = stamp(1, 11);
     script.word(2, 3, RingMessage { ring, memory: old.memory, stored });
     script.deliver_to(3);
     assert_eq!(script.mirror(3), Some(new), "the old memory holds less than was acknowledged since");
@@ -306,7 +307,8 @@ fn learners_and_witnesses_need_no_mirror() {
     for (kind, state) in [(Kind::Witness, SlotState::InSync), (Kind::Replica, SlotState::Learner)] {
         let mut script = Script::with(4, |slot| {
             if slot.member == MemberId(4) {
-                (slot.kind, slot.state) = (kind, state);
+                slot.kind = kind;
+                slot.state = state;
             }
         });
         script.pass_ms(600);
@@ -333,7 +335,8 @@ fn after_random_failures_the_members_form_one_ring() {
 
 #[test]
 fn s14_no_answered_command_is_lost_when_hosts_lose_their_memory() {
-    let (mut restored, mut renewed) = (0, 0);
+    let mut restored = 0;
+    let mut renewed = 0;
     for seed in 0..short_or_long(6, 24) {
         let mut world = world::World::new([3, 3, 5][seed as usize % 3], seed);
         world.run_ms(2000);

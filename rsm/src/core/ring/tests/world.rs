@@ -179,7 +179,8 @@ impl World {
         self.hosts[index].starts_at = self.now + self.random.random_range(1..800) * MS;
         for other in (0..self.hosts.len()).filter(|other| *other != index) {
             if self.random.random() {
-                let (member, incarnation) = (member(index), None);
+                let member = member(index);
+                let incarnation = None;
                 self.step(other, |process, now, out| {
                     process.replica.step(now, Input::Unreachable { member, incarnation }, out);
                 });
@@ -285,7 +286,8 @@ impl World {
     fn submit(&mut self) {
         let index = self.random.random_range(0..self.hosts.len());
         self.commands += 1;
-        let (tag, command) = (self.commands, self.commands.to_le_bytes().to_vec());
+        let tag = self.commands;
+        let command = self.commands.to_le_bytes().to_vec();
         self.step(index, |process, now, out| {
             process.replica.step(now, Input::Submit { tag, command, urgent: false }, out);
         });
@@ -313,7 +315,8 @@ impl World {
 
     fn ring_step(&mut self, index: usize, step: impl FnOnce(&mut Process, Micros, &mut RingOutput)) {
         let Some(mut process) = self.hosts[index].process.take() else { return };
-        let (mut out, mut ring) = (Output::default(), RingOutput::default());
+        let mut out = Output::default();
+        let mut ring = RingOutput::default();
         step(&mut process, self.now, &mut ring);
         if self.carry_out_ring(index, &mut process, ring, &mut out).is_some() {
             self.finish(index, process, out);

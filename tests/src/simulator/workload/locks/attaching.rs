@@ -30,9 +30,11 @@ pub(super) struct Renewing {
 
 impl World {
     pub(super) fn on_hello(&mut self, id: LineId, index: usize) -> Check {
-        let (now, clients) = (self.now, self.locks.clients.len() as u64);
+        let now = self.now;
+        let clients = self.locks.clients.len() as u64;
         let Some(process) = self.members[index].process.as_mut() else { return Ok(()) };
-        let (run, edge) = (process.run, &mut process.edge);
+        let run = process.run;
+        let edge = &mut process.edge;
         self.locks.lines.get_mut(id).into_iter().for_each(|line| line.member_run = Some(run));
         if !self.locks.is_storm {
             self.send_on(id, false, Packet::Welcome);
@@ -51,7 +53,8 @@ impl World {
     }
 
     pub(super) fn on_attach(&mut self, id: LineId, (index, run): (usize, Run), proofs: &[SessionProof]) {
-        let (refusal, true_now) = (self.not_serving(index), self.now);
+        let refusal = self.not_serving(index);
+        let true_now = self.now;
         let Some(process) = self.process(index, run) else { return };
         let now = process.local(true_now);
         let (edge, Some(machine)) = (&mut process.edge, process.replica.machine().locks()) else { return };

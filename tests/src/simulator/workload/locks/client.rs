@@ -168,7 +168,8 @@ impl World {
         let (next, pause) = choose(&mut opener.route, &opener.endpoint);
         opener.endpoint = next;
         opener.attempt += 1;
-        let (attempt, run) = (opener.attempt, self.locks.clients[client].run);
+        let attempt = opener.attempt;
+        let run = self.locks.clients[client].run;
         if let Some(line) = line {
             self.close_at_client(line);
         }
@@ -229,9 +230,11 @@ impl World {
     }
 
     fn on_packet_while_opening(&mut self, client: usize, id: LineId, packet: Packet) {
-        let (now, nonce) = (self.now, self.draw_nonce());
+        let now = self.now;
+        let nonce = self.draw_nonce();
         let it = &mut self.locks.clients[client];
-        let (clocks, run) = (it.clock.read(now), it.run);
+        let clocks = it.clock.read(now);
+        let run = it.run;
         let State::Opening(opener) = &mut it.state else { return };
         self.trace.note(now, [26, client as u64, opener.attempt], || format!("  client {client} hears {packet:?}"));
         match packet {
@@ -260,11 +263,13 @@ impl World {
 
     /// The client goes on with the connection on which the session was opened.
     fn session_opened(&mut self, client: usize, session: lock_client::cores::Session, nonce: u128) {
-        let (now, run) = (self.now, self.locks.clients[client].run);
+        let now = self.now;
+        let run = self.locks.clients[client].run;
         let addresses = Addresses::new(self.endpoints()).expect("a cluster has members");
         let plan = &self.plan.locks;
         let limits = CacheLimits { locks: plan.cache_locks, idle_ns: 60_000_000_000, caching: plan.others.caching };
-        let (flushes, group) = (plan.flushes, plan.features.options[client].recovery.clone());
+        let flushes = plan.flushes;
+        let group = plan.features.options[client].recovery.clone();
         let it = &mut self.locks.clients[client];
         let State::Opening(opener) = std::mem::replace(&mut it.state, State::Down) else { return };
         let Opener { endpoint, line, .. } = *opener;

@@ -22,13 +22,15 @@ pub(crate) struct Companions {
 impl World {
     /// Renewals have come on this connection. Checks their leases, and replaces sessions that have ended.
     pub(super) fn companions_go_on(&mut self, client: usize, line: LineId, renewed: &[SessionId]) -> Check {
-        let (wanted, lease_ms) = (self.plan.locks.others.companions, self.plan.locks.lease_ms);
+        let wanted = self.plan.locks.others.companions;
+        let lease_ms = self.plan.locks.lease_ms;
         if wanted == 0 {
             return Ok(());
         }
         let abandons = self.unsafe_now && self.lock_dice.chance(ABANDONED);
         let lease_ms = self.lock_dice.between((lease_ms, 2 * lease_ms));
-        let (nonce, now) = (self.draw_nonce(), self.now);
+        let nonce = self.draw_nonce();
+        let now = self.now;
         let it = &mut self.locks.clients[client];
         let clocks = it.clock.read(now);
         let Some(opened) = it.opened_mut() else { return Ok(()) };

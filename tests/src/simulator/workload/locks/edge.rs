@@ -72,7 +72,8 @@ impl World {
     pub(crate) fn edge_after_step(&mut self, index: usize, serving: Option<bool>) {
         let now = self.now;
         let Some(process) = self.members[index].process.as_mut() else { return };
-        let (local, raw) = (process.local(now), process.raw(now));
+        let local = process.local(now);
+        let raw = process.raw(now);
         let Process { replica, edge, .. } = process;
         let Some(machine) = replica.machine_mut().locks_mut() else { return };
         let mut refused = Vec::new();
@@ -223,7 +224,9 @@ impl World {
         while self.revoker_acts(index) || self.retryer_acts(index) {}
         let now = self.now;
         let Some(process) = self.members[index].process.as_mut() else { return };
-        let (local, raw, run) = (process.local(now), process.raw(now), process.run);
+        let local = process.local(now);
+        let raw = process.raw(now);
+        let run = process.run;
         let Process { replica, edge, .. } = process;
         let Some(machine) = replica.machine().locks() else { return };
         let tick = edge.ticker.due(local, machine.shortest_lease(), || raw);

@@ -80,7 +80,8 @@ impl World {
             ClientFault::AllDie => (0..self.locks.clients.len()).for_each(|client| self.client_dies(client)),
             ClientFault::Pause | ClientFault::StopMachine => {
                 let time = self.dice.spread(self.plan.locks.pause_us);
-                let (now, client) = (self.now, &mut self.locks.clients[client]);
+                let now = self.now;
+                let client = &mut self.locks.clients[client];
                 if client.stands_until() <= now {
                     client.paused_until = now + time;
                     if fault == ClientFault::StopMachine {

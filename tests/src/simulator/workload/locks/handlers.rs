@@ -52,7 +52,9 @@ pub(super) struct Parts {
 impl World {
     pub(crate) fn on_packet_at_member(&mut self, id: LineId, packet: Packet) -> Check {
         let Some(line) = self.locks.lines.get(id) else { return Ok(()) };
-        let (index, member_run, open) = (line.member, line.member_run, line.member_open);
+        let index = line.member;
+        let member_run = line.member_run;
+        let open = line.member_open;
         let Some(process) = self.members[index].process.as_ref() else {
             // The host refuses the connection.
             if self.dice.chance(self.plan.network.unreachable) {

@@ -117,7 +117,8 @@ impl World {
     /// When the faults have ended, a job waits for its permit, drops it, and stops.
     pub(super) fn on_job(&mut self, client: usize, job: usize) -> Check {
         self.set_clocks(client);
-        let (plan, run) = (self.plan.locks.jobs.clone(), self.locks.clients[client].run);
+        let plan = self.plan.locks.jobs.clone();
+        let run = self.locks.clients[client].run;
         let before = std::mem::take(&mut self.locks.jobs[client][job]);
         // The block drops a permit or future that the job does not keep, before the client goes on.
         let state = {
@@ -152,7 +153,8 @@ impl World {
     /// Every second job asks how long its permit is valid, and relies on the answer.
     fn job_goes_on(&mut self, client: usize, number: usize, mut job: Job) -> Check {
         if let JobState::Has { name, permit, promised_until } = &mut job.state {
-            let (now, clock) = (self.now, &self.locks.clients[client].clock);
+            let now = self.now;
+            let clock = &self.locks.clients[client].clock;
             let left_ns = if number.is_multiple_of(2) { permit.valid_for().as_nanos() as u64 } else { 0 };
             if left_ns > 0 {
                 *promised_until = now + clock.until(now, clock.read(now).boot_ns + left_ns);
@@ -172,7 +174,8 @@ impl World {
 
     /// Polls the futures of the client's jobs. Returns whether one of them was answered.
     pub(super) fn poll_jobs(&mut self, client: usize) -> Result<bool, Violation> {
-        let (run, mut is_answered) = (self.locks.clients[client].run, false);
+        let run = self.locks.clients[client].run;
+        let mut is_answered = false;
         for job in self.locks.jobs.get_mut(client).into_iter().flatten().filter(|job| job.run == run) {
             let JobState::Waits(name, pending) = &mut job.state else { continue };
             let Some(answer) = pending.poll() else { continue };
@@ -197,7 +200,8 @@ impl World {
         let is_wanted = marks > 0 && self.unsafe_now && self.feature_dice.chance(marks);
         let Some(session) = self.locks.clients[client].session().filter(|_| is_wanted) else { return };
         let started_ms = self.now / 1_000 + self.feature_dice.below(2 * PERIOD_MS);
-        let (name, number) = (name.clone(), self.feature_dice.number());
+        let name = name.clone();
+        let number = self.feature_dice.number();
         // Some hosts have other schedules.
         let (length_ms, offset_ms) = match self.plan.locks.teams.as_ref().map(|_| number % 8) {
             Some(0..3) => (PERIOD_MS / 10, 0),

@@ -33,12 +33,14 @@ impl World {
     }
 
     pub(super) fn on_lapse(&mut self, client: usize) -> Check {
-        let (lease_us, it) = (self.plan.locks.lease_ms * 1_000, &mut self.locks.clients[client]);
+        let lease_us = self.plan.locks.lease_ms * 1_000;
+        let it = &mut self.locks.clients[client];
         if !self.unsafe_now || it.stands_until() > self.now {
             return Ok(());
         }
         it.clock.jump(lease_us);
-        let (run, held) = (it.run, it.users.iter().flat_map(User::guards).next());
+        let run = it.run;
+        let held = it.users.iter().flat_map(User::guards).next();
         let force = held.map(|(name, guard)| ForceRelease { name: name.clone(), token: guard.token, now: false });
         // The client sends a renewal now.
         self.on_client_time(client, run)?;

@@ -143,7 +143,8 @@ impl World {
     /// broken.
     pub(crate) fn send_on(&mut self, id: LineId, up: bool, packet: Packet) {
         let Some(line) = self.locks.lines.get(id) else { return };
-        let (client, member) = (line.client, line.member);
+        let client = line.client;
+        let member = line.member;
         let (up_blocked, down_blocked) = self.locks.lines.is_blocked(client, member);
         let blocked = if up { up_blocked } else { down_blocked };
         let calm = self.locks.lines.calm;
@@ -235,7 +236,8 @@ impl World {
             if line.client != client || (line.up.held.is_empty() && line.down.held.is_empty()) {
                 continue;
             }
-            let (up, down) = (std::mem::take(&mut line.up.held), std::mem::take(&mut line.down.held));
+            let up = std::mem::take(&mut line.up.held);
+            let down = std::mem::take(&mut line.down.held);
             self.invariants.counters.hit("packets held back and delivered");
             up.into_iter().for_each(|packet| self.release(id, true, packet));
             down.into_iter().for_each(|packet| self.release(id, false, packet));

@@ -23,7 +23,8 @@ impl World {
             return self.user_upgrades(client, user);
         }
         one.guard.downgrade();
-        (held.read, held.stage) = (None, Stage::Holds);
+        held.read = None;
+        held.stage = Stage::Holds;
         self.invariants.counters.hit("guards downgraded");
         self.user_later(client, user, hold);
         Ok(true)

@@ -127,7 +127,8 @@ impl LockPlan {
     pub(crate) fn draw(dice: &mut Dice, seed: u64) -> LockPlan {
         let has_many_clients = dice.chance(60_000);
         let lease_ms = *dice.pick(&[500, 500, 700, 1_000, 1_000, 2_000, 4_000]);
-        let (faults, has_graces) = (Self::draw_faults(dice), seed > 130 && seed % 3 == 2);
+        let faults = Self::draw_faults(dice);
+        let has_graces = seed > 130 && seed % 3 == 2;
         // A machine that stands still uses up the margin, so the clocks of such a run have the
         // right rate. See `clock.rs`.
         let right = faults.contains(&ClientFault::StopMachine);

@@ -82,7 +82,8 @@ impl Plan {
         if seed < 520 || !seed.is_multiple_of(7) {
             return;
         }
-        let (dice, locks) = (&mut Dice::new(seed.rotate_left(47)), &mut self.locks);
+        let dice = &mut Dice::new(seed.rotate_left(47));
+        let locks = &mut self.locks;
         locks.reservations = Some(ReservationPlan {
             callers: dice.between((4, 8)) as usize,
             think_us: (5_000, dice.between((30_000, 120_000))),
@@ -95,11 +96,18 @@ impl Plan {
             long_terms: *dice.pick(&[0, 0, 100_000]),
             quota: dice.chance(200_000).then(|| dice.between((16, 48))),
         });
-        (locks.clients, locks.faults, locks.teams, locks.has_transfers) = (0, Vec::new(), None, false);
-        (locks.others.strangers, locks.others.limits) = (0, Limits::default());
-        (locks.jobs.jobs, locks.jobs.marks, locks.others.force) = (0, 0, locks.others.force / 8);
+        locks.clients = 0;
+        locks.faults = Vec::new();
+        locks.teams = None;
+        locks.has_transfers = false;
+        locks.others.strangers = 0;
+        locks.others.limits = Limits::default();
+        locks.jobs.jobs = 0;
+        locks.jobs.marks = 0;
+        locks.others.force = locks.others.force / 8;
         // A term ends only after the cluster has served for that time.
-        (self.bootstraps_in_peace, self.unsafe_us) = (true, self.unsafe_us.max(10_000_000));
+        self.bootstraps_in_peace = true;
+        self.unsafe_us = self.unsafe_us.max(10_000_000);
         if dice.chance(700_000) {
             self.fault_every_us = (300_000, 3_000_000);
         }
@@ -116,7 +124,8 @@ impl ReservationPlan {
 
     fn draw_take(&self, dice: &mut Dice, names: &[LockName]) -> Take {
         let mut take = Take::new(vec![dice.pick(names).clone()], *dice.pick(&HOLDERS), self.draw_term(dice));
-        (take.wants_promise, take.pid) = (dice.chance(600_000), dice.number() as u32);
+        take.wants_promise = dice.chance(600_000);
+        take.pid = dice.number() as u32;
         if dice.chance(self.permits) {
             take.permit = PermitSize::new(LIMIT, *dice.pick(&[1, 2, 2])).ok();
         } else if dice.chance(self.take_overs) {
@@ -133,7 +142,8 @@ impl ReservationPlan {
         // Most agents want the latest reservation's name. Borrowers have its holder, and takers must wait for it.
         if let Some(latest) = latest.filter(|_| dice.chance(700_000)) {
             let holder = HOLDERS.into_iter().find(|holder| (*holder == latest.holder) == (role == Role::Borrower));
-            (take.names[0], take.holder) = (latest.name.clone(), holder.expect("two holders").to_owned());
+            take.names[0] = latest.name.clone();
+            take.holder = holder.expect("two holders").to_owned();
         }
         let name = take.names[0].clone();
         let acquire = match (role, take.permit, dice.below(8)) {
@@ -142,8 +152,9 @@ impl ReservationPlan {
             (Role::Borrower | Role::Rival, _, 1) => Command::Acquire { name, mode: Mode::Shared },
             _ => Command::Acquire { name, mode: Mode::Exclusive },
         };
-        let (nonce, owner, acts_left) =
-            (dice.number(), *dice.pick(&OWNERS), dice.between((5, if role == Role::Taker { 40 } else { 12 })));
+        let nonce = dice.number();
+        let owner = *dice.pick(&OWNERS);
+        let acts_left = dice.between((5, if role == Role::Taker { 40 } else { 12 }));
         Agent { role, nonce, owner, take, acquire, session: None, is_announced: false, token: None, acts_left }
     }
 
@@ -158,13 +169,15 @@ impl ReservationPlan {
             return Some(self.asking(anybody, ReservationCall::Take(Box::new(self.draw_take(dice, names)))));
         }
         let known = dice.pick_or_none(known)?;
-        let (id, owner) = (known.id, if dice.chance(100_000) { anybody } else { known.identity.as_str() });
+        let id = known.id;
+        let owner = if dice.chance(100_000) { anybody } else { known.identity.as_str() };
         if dice.chance(self.extends) {
             Some(self.asking(owner, ReservationCall::Extend { id, term: self.draw_term(dice) }))
         } else if dice.chance(self.frees) {
             Some(self.asking(owner, ReservationCall::Free { id }))
         } else if dice.chance(self.forces) {
-            let (name, now) = (known.name.clone(), dice.chance(250_000));
+            let name = known.name.clone();
+            let now = dice.chance(250_000);
             Some(Asking::Op(match (known.token.filter(|_| dice.chance(700_000)), known.permit) {
                 (Some(token), None) => Op::ForceRelease(ForceRelease { name, token, now }),
                 (Some(token), Some(_)) => Op::ForcePermit(ForceRelease { name, token, now }),
@@ -252,7 +265,8 @@ impl World {
         if self.locks.probing {
             return self.free_long_reservation(&plan);
         }
-        let (dice, names) = (&mut self.feature_dice, &self.locks.names);
+        let dice = &mut self.feature_dice;
+        let names = &self.locks.names;
         let Reservers { agents, known } = &mut self.locks.reservers;
         let agent = &mut agents[caller];
         if agent.acts_left == 0 {

@@ -28,7 +28,9 @@ impl World {
         if self.run_until(self.now + REST_BOUND_US, done)? {
             return Ok(());
         }
-        let (members, clients, kept) = (self.describe(), self.describe_clients(), &self.invariants.locks.retained);
+        let members = self.describe();
+        let clients = self.describe_clients();
+        let kept = &self.invariants.locks.retained;
         Err(Violation::new(what, format!("{members}{clients}\n  {kept:?}")))
     }
 

@@ -100,7 +100,8 @@ impl Stranger {
             }
             _ => Command::Acquire { name, mode },
         };
-        let (name, acquire) = (command.name().clone(), self.next_number());
+        let name = command.name().clone();
+        let acquire = self.next_number();
         self.late = Some(Request { number: acquire, command });
         Request { number: self.next_number(), command: Command::Cancel { name, acquire } }
     }
@@ -179,7 +180,8 @@ impl World {
         let lease_ms = *dice.pick(&[0, 500, 1_000, 3_000, 4_000]);
         let times = *dice.pick(&[1, 1, 1, 200, 100_000]);
         let identity = ClientIdentity { client: "é".repeat(times), host: String::new(), pid: 1 };
-        let (caller, nonce) = (Caller::Stranger(stranger, it.life), it.nonce);
+        let caller = Caller::Stranger(stranger, it.life);
+        let nonce = it.nonce;
         let open = Open { nonce, lease_ms, identity };
         let op = match self.meddles() {
             true => Op::OpenWith(OpenWith {

@@ -116,7 +116,8 @@ impl World {
         let Some(plan) = self.plan.locks.teams.clone().filter(|_| self.unsafe_now) else { return };
         let wait = self.feature_dice.spread(plan.every_us);
         self.schedule(wait, Event::Lock(LockEvent::Administrator));
-        let (session, parent) = (self.draw_session(), self.draw_session());
+        let session = self.draw_session();
+        let parent = self.draw_session();
         let dice = &mut self.feature_dice;
         let name = dice.pick(&self.locks.names).clone();
         let op = match dice.below(8) {
@@ -153,7 +154,8 @@ impl World {
 
     /// A new quota can be below the current use.
     fn change_rules(&mut self, plan: &TeamPlan, name: LockName) {
-        let (dice, clients) = (&mut self.feature_dice, self.plan.locks.clients as u64);
+        let dice = &mut self.feature_dice;
+        let clients = self.plan.locks.clients as u64;
         let mut limit = |most| dice.chance(plan.limits).then(|| dice.between((0, most)));
         let quota =
             Quota { sessions: limit(4 * clients), lock_entries: limit(8 * clients), marks: limit(2), watches: None };

@@ -48,8 +48,10 @@ impl Plan {
         let locks = &mut self.locks;
         if locks.has_transfers && seed % 25 != 9 {
             self.bootstraps_in_peace = true;
-            (self.fault_every_us, locks.fault_every_us) = (FAULT_EVERY_US, FAULT_EVERY_US);
-            (locks.shared, locks.features.sets) = (locks.shared / 4, locks.features.sets / 4);
+            self.fault_every_us = FAULT_EVERY_US;
+            locks.fault_every_us = FAULT_EVERY_US;
+            locks.shared = locks.shared / 4;
+            locks.features.sets = locks.features.sets / 4;
             locks.features.options.iter_mut().take(3).for_each(|options| *options = SessionOptions::default());
         }
     }
@@ -69,7 +71,8 @@ impl World {
         let UserState::Has(held) = &mut it.state else { return false };
         let Some(one) = held.guards.pop() else { return false };
         it.attempt += 1;
-        let (within_ms, from) = (self.feature_dice.spread(WITHIN_MS), one.guard.token().0);
+        let within_ms = self.feature_dice.spread(WITHIN_MS);
+        let from = one.guard.token().0;
         let until = self.now + within_ms * 1_000 * MILLION / self.invariants.locks.rate_max.max(MILLION);
         let secret = TicketSecret(u128::from(self.feature_dice.number()).to_le_bytes());
         let transfer = SimulatedClient::transfer(one.guard, secret, Duration::from_millis(within_ms));

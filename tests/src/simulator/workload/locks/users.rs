@@ -113,7 +113,8 @@ impl World {
 
     pub(super) fn user_later(&mut self, client: usize, user: usize, wait: u64) {
         let it = &self.locks.clients[client];
-        let (run, attempt) = (it.run, it.users[user].attempt);
+        let run = it.run;
+        let attempt = it.users[user].attempt;
         self.schedule(wait, Event::Lock(LockEvent::User { client, run, user, attempt }));
     }
 
@@ -189,7 +190,8 @@ impl World {
     pub(super) fn user_waits(&mut self, client: usize, user: usize, pending: PendingGuards) {
         let it = &mut self.locks.clients[client];
         it.users[user].state = UserState::Waits(pending);
-        let (run, attempt) = (it.run, it.users[user].attempt);
+        let run = it.run;
+        let attempt = it.users[user].attempt;
         if !self.locks.probing && self.dice.chance(self.plan.locks.gives_up) {
             let timeout = self.dice.spread(self.plan.locks.timeout_us);
             self.schedule(timeout, Event::Lock(LockEvent::GiveUp { client, run, user, attempt }));
@@ -265,7 +267,8 @@ impl World {
     /// Every second user asks how long its guards are valid, and relies on the answer. The others only
     /// ask whether they are valid.
     fn user_reads_validity(&mut self, client: usize, user: usize) {
-        let (now, it) = (self.now, &mut self.locks.clients[client]);
+        let now = self.now;
+        let it = &mut self.locks.clients[client];
         let UserState::Has(held) = &mut it.users[user].state else { return };
         for held in held.guards.iter_mut().filter(|_| user.is_multiple_of(2)) {
             let left_ns = self.mutation.valid_for(&held.guard).as_nanos() as u64;
@@ -283,11 +286,13 @@ impl World {
         let hold = self.dice.spread((self.plan.locks.hold_us.0.max(1), self.plan.locks.hold_us.1));
         let it = &mut self.locks.clients[client];
         let Some(session) = it.session() else { return };
-        let (run, attempt) = (it.run, it.users[user].attempt);
+        let run = it.run;
+        let attempt = it.users[user].attempt;
         let UserState::Has(held) = &mut it.users[user].state else { return };
         match held.guards.as_slice() {
             [HeldGuard { guard, .. }] if uses && guard.mode() == Mode::Exclusive => {
-                let (name, token) = (guard.name().clone(), guard.token());
+                let name = guard.name().clone();
+                let token = guard.token();
                 held.stage = Stage::Reads;
                 self.ask_vault(Ask { client, run, user, attempt, name, session, token, write: None });
             }
@@ -312,7 +317,8 @@ impl World {
     fn user_acts(&mut self, client: usize, user: usize) -> Check {
         self.user_reads_validity(client, user);
         let it = &mut self.locks.clients[client];
-        let (run, attempt) = (it.run, it.users[user].attempt);
+        let run = it.run;
+        let attempt = it.users[user].attempt;
         let Some(session) = it.session() else { return Ok(()) };
         let UserState::Has(held) = &mut it.users[user].state else { return Ok(()) };
         let is_valid = held.is_valid();
@@ -324,7 +330,8 @@ impl World {
         if let Some(value) = held.read.take().filter(|_| is_valid)
             && let [HeldGuard { guard, .. }] = held.guards.as_slice()
         {
-            let (name, token) = (guard.name().clone(), guard.token());
+            let name = guard.name().clone();
+            let token = guard.token();
             held.stage = Stage::Writes;
             self.ask_vault(Ask { client, run, user, attempt, name, session, token, write: Some(value + 1) });
             return Ok(());

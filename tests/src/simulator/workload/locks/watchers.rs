@@ -89,7 +89,8 @@ impl World {
         }
         let it = &mut self.locks.watchers[watcher];
         it.asked += 1;
-        let (caller, question) = (Caller::Watcher(watcher, it.asked), it.watching.question());
+        let caller = Caller::Watcher(watcher, it.asked);
+        let question = it.watching.question();
         self.call(caller, Asking::Watch(question));
     }
 
@@ -112,7 +113,8 @@ impl World {
                 self.submit_command(index, barrier, false, Asked::Page(call, read));
             }
             WatchQuestion::Fetch(fetch) => {
-                let (now, refusal) = (self.now, self.not_serving(index));
+                let now = self.now;
+                let refusal = self.not_serving(index);
                 let Some(process) = self.members[index].process.as_mut() else { return };
                 let local = process.local(now);
                 let changes = process.edge.changes.fetch(&fetch.prefix, fetch.position, local);
@@ -135,12 +137,14 @@ impl World {
     }
 
     fn read_page(&mut self, index: usize, read: &ReadLocks) -> Result<LocksPage, Refusal> {
-        let (now, refusal) = (self.now, self.not_serving(index));
+        let now = self.now;
+        let refusal = self.not_serving(index);
         let Some(process) = self.members[index].process.as_mut().filter(|process| process.edge.serving) else {
             return Err(refusal);
         };
         let local = process.local(now);
-        let (machine, changes) = (process.replica.machine_mut().locks_mut(), &mut process.edge.changes);
+        let machine = process.replica.machine_mut().locks_mut();
+        let changes = &mut process.edge.changes;
         let Some(machine) = machine else { return Err(refusal) };
         changes.append(machine.take_changes());
         changes.forget_idle(local).iter().for_each(|prefix| machine.unwatch(prefix));

@@ -270,6 +270,8 @@ async fn serve(control: Arc<Control>, member: usize, mut connection: Connection)
 
 /// The welcome of the first version, which has no revision.
 fn first_welcome(cluster: u128, member: u64) -> Vec<u8> {
-    let (version, accepted, length) = (wire::VERSION.to_le_bytes(), [0], 0_u16.to_le_bytes());
+    let version = wire::VERSION.to_le_bytes();
+    let accepted = [0];
+    let length = 0_u16.to_le_bytes();
     [&b"PLUMERIA"[..], &version, &accepted, &cluster.to_le_bytes(), &member.to_le_bytes(), &length].concat()
 }

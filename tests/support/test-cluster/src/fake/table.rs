@@ -228,7 +228,9 @@ impl Table {
             }
             for (place, token) in &entry.holders {
                 let others_waiting = entry.queue.iter().any(|other| !other.2.is_compatible_with(place.2));
-                let (name, acquire, token) = (name.clone(), place.1, *token);
+                let name = name.clone();
+                let acquire = place.1;
+                let token = *token;
                 notices.push((place.0, Notice::Granted { name: name.clone(), acquire, token, others_waiting }));
                 if let Some(first) = entry.queue.first().filter(|first| !first.2.is_compatible_with(place.2)) {
                     let target = (first.2 == Mode::Shared).then_some(Mode::Shared);

@@ -27,9 +27,11 @@ fn problems(store: &Store) -> Vec<String> {
 fn commands(random: &mut Pcg64) -> Vec<Vec<u8>> {
     let mount = MountId(1);
     let join = Command::Join(Join { locks: LOCKS, session: 1, place: Place::default(), time: Time::default() });
-    let (mut commands, mut files) = (vec![join, Command::Extents { member: 1, copy: 1 }], Vec::new());
+    let mut commands = vec![join, Command::Extents { member: 1, copy: 1 }];
+    let mut files = Vec::new();
     for number in 1..60 {
-        let (block, count) = (random.random_range(0..12), random.random_range(1..6));
+        let block = random.random_range(0..12);
+        let count = random.random_range(1..6);
         let index = random.random_range(0..=files.len().min(3));
         let ino = files.get(index).copied().unwrap_or(Ino(number + 1));
         let change = match random.random_range(0..9) {
@@ -56,9 +58,11 @@ fn run(seed: u64, apply: fn(&mut Store, u64, &[u8]) -> Vec<u8>) -> Result<(), St
     let results: Vec<_> =
         (1..).zip(&commands).map(|(op, command)| (reference.apply(op, command), reference.hash())).collect();
     let disk = MemoryDisk::default();
-    let (mut store, mut done) = (disk.store(), 0);
+    let mut store = disk.store();
+    let mut done = 0;
     // Snapshots, each with the number of its commands.
-    let (mut newest, mut under_way) = (None::<(usize, Vec<u8>)>, None);
+    let mut newest = None::<(usize, Vec<u8>)>;
+    let mut under_way = None;
     while done < commands.len() {
         match random.random_range(0..20) {
             0 => store.checkpoint(),
@@ -71,7 +75,9 @@ fn run(seed: u64, apply: fn(&mut Store, u64, &[u8]) -> Vec<u8>) -> Result<(), St
                 if part.is_last { newest = Some((count, part.bytes)) } else { under_way = Some(count) }
             }
             5 => {
-                (store, done, under_way) = (disk.store(), 0, None);
+                store = disk.store();
+                done = 0;
+                under_way = None;
                 if let Some((count, snapshot)) = &newest {
                     store.restore(snapshot)?;
                     done = *count;
@@ -156,9 +162,13 @@ fn the_check_reports_wrong_counts_and_parts_without_an_inode() {
 proptest! {
     #[test]
     fn rows_behave_like_one_map(steps in prop::collection::vec((0..12_u8, 0..12_u8, 0..6_u8), 1..40)) {
-        let (mut rows, mut expected, mut durable, mut frozen) = (Rows::default(), Table::default(), Table::default(), None);
+        let mut rows = Rows::default();
+        let mut expected = Table::default();
+        let mut durable = Table::default();
+        let mut frozen = None;
         for (key, other, kind) in steps {
-            let (key, other) = (Bytes::from(vec![key]), Bytes::from(vec![other]));
+            let key = Bytes::from(vec![key]);
+            let other = Bytes::from(vec![other]);
             let value = (kind > 2).then(|| other.clone());
             match (kind, frozen.take_if(|_| kind == 0)) {
                 (0, None) => frozen = Some(rows.freeze()),

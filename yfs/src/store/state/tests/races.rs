@@ -197,7 +197,8 @@ impl World {
     fn send_some(&mut self, host: usize) -> Option<(usize, Result<Done, Denial>)> {
         let count = 1 + self.below(6);
         let state = &self.hosts[host];
-        let (mount, number) = (state.mount.filter(|_| !state.log.is_empty())?, state.written + 1);
+        let mount = state.mount.filter(|_| !state.log.is_empty())?;
+        let number = state.written + 1;
         let records: Vec<Record> = state.log.iter().take(count).map(|(record, _)| record.clone()).collect();
         let count = records.len();
         let command = match state.is_replaying {
@@ -209,7 +210,8 @@ impl World {
     }
 
     fn send_and_confirm(&mut self, host: usize) {
-        let (sent, state) = (self.send_some(host), &mut self.hosts[host]);
+        let sent = self.send_some(host);
+        let state = &mut self.hosts[host];
         match sent {
             Some((count, Ok(_))) => {
                 state.log.drain(..count);
@@ -251,7 +253,10 @@ impl World {
             self.lost.extend(log.into_iter().map(|(_, line)| line));
         } else {
             let state = &mut self.hosts[host];
-            (state.is_replaying, state.log, state.run, state.lines) = (!log.is_empty(), log, run, lines);
+            state.is_replaying = !log.is_empty();
+            state.log = log;
+            state.run = run;
+            state.lines = lines;
         }
     }
 

@@ -209,7 +209,8 @@ fn a_snapshot_in_parts_shows_the_state_at_its_begin() {
 
 #[test]
 fn a_window_with_the_most_patches_can_be_read() {
-    let ((mut script, mount), mut patches) = (with_file(), Patches::default());
+    let (mut script, mount) = with_file();
+    let mut patches = Patches::default();
     (0..BLOCK_BYTES).step_by(2).for_each(|offset| patches.add(offset, &[1]));
     assert!(keys::encode(&patches).len() <= patches.size_bytes());
     for index in 0..BLOCKS_MAX {
@@ -229,7 +230,8 @@ proptest! {
         let (mut script, mount) = with_file();
         let mut expected = vec![0; 5 * BLOCK_BYTES];
         for (number, (start, length, clears)) in (2..).zip(edits) {
-            let (block, offset) = (start / BLOCK_BYTES, start % BLOCK_BYTES);
+            let block = start / BLOCK_BYTES;
+            let offset = start % BLOCK_BYTES;
             let length = if clears { length } else { length.min(BLOCK_BYTES - offset) };
             let fill = if clears { 0 } else { u8::try_from(number).expect("few edits") };
             expected[start..start + length].fill(fill);
@@ -258,13 +260,15 @@ proptest! {
     fn patches_behave_like_one_string(edits in prop::collection::vec((0..16_usize, 1..7_usize, any::<bool>()), 1..30)) {
         const STEP: usize = BLOCK_BYTES / 4;
         let (mut script, mount) = with_file();
-        let (image, extent) = (&mut script.store.image, ExtentId { mount, number: 1 });
+        let image = &mut script.store.image;
+        let extent = ExtentId { mount, number: 1 };
         let stored: Vec<u8> = (100..104).flat_map(|fill| [fill; BLOCK_BYTES]).collect();
         let mut expected = stored.clone();
         let refer = Change::Refer { ino: FILE, first: 0, count: 4, extent, copies: Vec::new() };
         drop(records::make(image, record(&[(FILE, 5)], vec![refer]), 0));
         for (fill, (start, length, clears)) in (1..).zip(edits) {
-            let (from, to) = (start * STEP, (start + length).min(16) * STEP);
+            let from = start * STEP;
+            let to = (start + length).min(16) * STEP;
             let is_run = |at: usize| matches!(image.blocks(FILE, (at / BLOCK_BYTES) as u32, (at / BLOCK_BYTES) as u32 + 1)[..], [(_, Block::In(..))]);
             if clears && !is_run(from) && !is_run(to - 1) {
                 image.clear(FILE, from as u64, to as u64);
@@ -274,7 +278,8 @@ proptest! {
                 image.write(FILE, (from / BLOCK_BYTES) as u32, from % BLOCK_BYTES, &vec![fill; to - from].into());
                 expected[from..to].fill(fill);
             }
-            let (blocks, mut whole) = (image.blocks(FILE, 0, 4), vec![0; 4 * BLOCK_BYTES]);
+            let blocks = image.blocks(FILE, 0, 4);
+            let mut whole = vec![0; 4 * BLOCK_BYTES];
             for (number, block) in &blocks {
                 let under = block.place().map_or(&[][..], |(_, index)| &stored[index as usize * BLOCK_BYTES..][..BLOCK_BYTES]);
                 let bytes = match block {

@@ -164,7 +164,8 @@ fn a_claimed_grant_waits_for_the_lease_and_is_not_replaced_after_a_forced_releas
             client.force(9);
             assert_eq!((spent(&mut client), client.sent_one().1.as_str()), (vec!['c'], "release 9"));
         }
-        (client.live, client.now_ns) = (true, 2 * YIELD_STARTS_NS);
+        client.live = true;
+        client.now_ns = 2 * YIELD_STARTS_NS;
         client.step(CachedLock::settle);
         assert_eq!(client.served().is_empty(), is_forced);
     }

@@ -117,7 +117,8 @@ impl Model {
     /// Assigns recoveries after each op.
     pub(super) fn assign(&mut self) {
         let live: Vec<ModelSession> = self.sessions.iter().filter(|session| !session.dead).cloned().collect();
-        let (op, now_us) = (self.op, self.now_us);
+        let op = self.op;
+        let now_us = self.now_us;
         for dead in &mut self.sessions {
             let group = dead.group.clone();
             let Some(recovery) = dead.retained.as_mut().and_then(|retained| retained.recovery.as_mut()) else {
@@ -142,7 +143,8 @@ impl Model {
             }
             if let Some(to) = next {
                 recovery.tried.insert(to);
-                (recovery.turn, recovery.again_us) = (Some((to, op, now_us + TIMEOUT_US)), None);
+                recovery.turn = Some((to, op, now_us + TIMEOUT_US));
+                recovery.again_us = None;
             }
         }
     }

@@ -71,7 +71,8 @@ fn random_bytes_are_answered_and_malformed_ones_do_not_change_the_state() {
         let reply = Reply::decode(&run.primary.apply(number, &bytes)).expect("a reply");
         if let Some((snapshot, applied, hash)) = before.filter(|_| reply == Reply::Malformed) {
             // Each op changes these two.
-            (run.primary.applied, run.primary.hash) = (applied, hash);
+            run.primary.applied = applied;
+            run.primary.hash = hash;
             assert!(run.primary.snapshot() == snapshot, "{bytes:?} has changed the state");
         }
         assert_eq!(reply == Reply::Malformed, Op::decode(&bytes).is_err());

@@ -62,7 +62,8 @@ fn entries_executed_again_change_nothing_and_are_answered_as_replayed() {
                 snapshots.push((commands.len(), live.snapshot()));
             }
         }
-        let (digest, hash) = (live.digest(), live.hash());
+        let digest = live.digest();
+        let hash = live.hash();
         for (taken_at, snapshot) in snapshots {
             let mut restored = Machine::new(LIMITS);
             restored.restore(&snapshot).expect("own snapshot");
@@ -70,7 +71,8 @@ fn entries_executed_again_change_nothing_and_are_answered_as_replayed() {
             let again = first + run.random.below((commands.len() - first) as u64) as usize;
             // Replays the log from an entry before the snapshot, and then again from a later entry.
             for at in (first..commands.len()).chain(again..commands.len()) {
-                let (op, before) = (at as u64 + 1, restored.applied());
+                let op = at as u64 + 1;
+                let before = restored.applied();
                 let reply = restored.apply(op, &commands[at]);
                 let is_replayed = Reply::decode(&reply) == Ok(Reply::Replayed);
                 assert_eq!(is_replayed, op <= before, "seed {seed}, op {op} at {before}");

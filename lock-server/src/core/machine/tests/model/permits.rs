@@ -72,7 +72,8 @@ impl Model {
         if !self.has_room_for(ENTRIES) {
             return no_entries_left();
         }
-        let (name, token) = (name.clone(), self.op);
+        let name = name.clone();
+        let token = self.op;
         self.permits.push(ModelPermit { name, token, session, acquire, size, slot, forced_until_us: None });
         self.ask_the_semaphore(session, acquire)
     }
@@ -279,7 +280,8 @@ impl Run {
 
     /// The pages of waits together have each holder and waiter of each contended resource once.
     fn check_waits(&self) {
-        let (mut listed, mut after) = (Vec::new(), None);
+        let mut listed = Vec::new();
+        let mut after = None;
         loop {
             let page = self.primary.list(&Listing::Waits { prefix: String::new(), after });
             let Listed::Waits { queues, next } = page else { panic!("another page") };

@@ -99,7 +99,8 @@ impl Model {
             self.drop_waiting(id, name);
         }
         for (name, mode) in set.iter() {
-            let (name, set) = (name.clone(), Some(self.op));
+            let name = name.clone();
+            let set = Some(self.op);
             self.queue.push(ModelEntry { name, session: id, mode, acquire: number, token: 0, set });
         }
         set.iter().for_each(|(name, _)| self.pass_on_singles(name));

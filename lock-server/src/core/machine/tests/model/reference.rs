@@ -154,9 +154,14 @@ impl Model {
         }
         let lease_us = lease_ms * 1000;
         let deadline_us = self.now_us + lease_us + cap_us(lease_us);
-        let (id, nonce) = (self.op, open.nonce);
-        let (delay_us, group) = (options.lock_delay_ms * 1000, options.recovery.clone());
-        let (dead, floor, done, retained) = (false, 1, vec![], None);
+        let id = self.op;
+        let nonce = open.nonce;
+        let delay_us = options.lock_delay_ms * 1000;
+        let group = options.recovery.clone();
+        let dead = false;
+        let floor = 1;
+        let done = vec![];
+        let retained = None;
         self.sessions.push(ModelSession {
             id,
             nonce,
@@ -311,7 +316,8 @@ impl Model {
         let is_it = |entry: &&ModelEntry| entry.session == id && entry.name == *name && entry.acquire == number;
         let is_valid = |held: &&ModelEntry| self.forced(id, &held.name).is_none();
         if let Some(held) = self.held.iter().find(is_it).filter(is_valid) {
-            let (token, others_waiting) = (FencingToken(held.token), self.waits_in_the_way(&held.name, held.mode));
+            let token = FencingToken(held.token);
+            let others_waiting = self.waits_in_the_way(&held.name, held.mode);
             return Some(Requeued::Granted { token, others_waiting });
         }
         self.queue.iter().any(|entry| is_it(&entry)).then_some(Requeued::Queued)
@@ -469,7 +475,8 @@ impl Model {
                 () if waiters().count() > 0 && held.mode == Mode::Exclusive => Some(Mode::Shared),
                 () => continue,
             };
-            let (session, token) = (SessionId(held.session), FencingToken(held.token));
+            let session = SessionId(held.session);
+            let token = FencingToken(held.token);
             revokes.push(Revoke { session, name: held.name.clone(), token, target });
         }
         revokes.sort_by_key(|revoke| (revoke.session, revoke.name.clone()));

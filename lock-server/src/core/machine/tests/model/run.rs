@@ -121,7 +121,8 @@ impl Run {
             19..25 if self.random.one_in(2) && !self.model.retained().is_empty() => self.any_report(),
             19..21 if !self.model.held.is_empty() => {
                 let held = &self.model.held[self.random.below(self.model.held.len() as u64) as usize];
-                let (name, token) = (held.name.clone(), FencingToken(held.token));
+                let name = held.name.clone();
+                let token = FencingToken(held.token);
                 if self.random.one_in(4) {
                     return Op::ForceKept { name, token };
                 }
@@ -138,7 +139,9 @@ impl Run {
 
     fn any_publish(&mut self) -> Op {
         let held = &self.model.held[self.random.below(self.model.held.len() as u64) as usize];
-        let (session, name, mut token) = (SessionId(held.session), held.name.clone(), FencingToken(held.token));
+        let session = SessionId(held.session);
+        let name = held.name.clone();
+        let mut token = FencingToken(held.token);
         if self.random.one_in(10) {
             token.0 -= 1;
         }
@@ -194,7 +197,8 @@ impl Run {
         let held: Vec<&ModelEntry> = self.model.held.iter().filter(|held| held.session == session).collect();
         if !held.is_empty() && !self.random.one_in(10) {
             let held = held[self.random.below(held.len() as u64) as usize];
-            (name, token) = (held.name.clone(), held.token);
+            name = held.name.clone();
+            token = held.token;
         }
         let token = FencingToken(token);
         let command = match self.random.below(12) {
@@ -378,7 +382,9 @@ impl Run {
             forced.sort();
             assert_eq!(told.collect::<Vec<_>>(), forced, "the notices are the unconfirmed forced grants");
         }
-        let (mut granted, mut told, mut widely_held) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let mut granted = Vec::new();
+        let mut told = Vec::new();
+        let mut widely_held = BTreeSet::new();
         let mut permit_notices = Vec::new();
         for effect in self.primary.take_effects() {
             match effect {
@@ -395,7 +401,9 @@ impl Run {
                         _ => waits,
                     };
                     assert!(others_waiting == waits || !is_last_word);
-                    let (acquire, token, set) = (acquire.0, token.0, held.set);
+                    let acquire = acquire.0;
+                    let token = token.0;
+                    let set = held.set;
                     granted.push(ModelEntry { name, session: session.0, mode: held.mode, acquire, token, set });
                 }
                 Effect::Revoke { revoke, .. } => told.push(revoke),
@@ -436,7 +444,8 @@ impl Run {
 
     /// All outstanding revokes, read page by page, in the order of the model.
     fn all_revokes(&self) -> Vec<Revoke> {
-        let (mut all, mut after) = (Vec::new(), None);
+        let mut all = Vec::new();
+        let mut after = None;
         loop {
             let page = self.primary.outstanding_revokes(after.as_ref(), 2);
             let is_last = page.len() < 2;

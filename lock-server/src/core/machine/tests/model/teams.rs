@@ -9,7 +9,8 @@ const QUOTAS: [u64; 3] = [4, 14, 1];
 
 /// Replaces an op by one of revision 6.
 fn for_teams(op: Op, machine: &Machine, random: &mut Random) -> Op {
-    let ([sessions, entries, marks], owner) = (QUOTAS, ["a", "b"][random.below(2) as usize].to_owned());
+    let [sessions, entries, marks] = QUOTAS;
+    let owner = ["a", "b"][random.below(2) as usize].to_owned();
     match op {
         Op::Open(open) => {
             for_teams(Op::OpenWith(OpenWith { open, options: SessionOptions::default() }), machine, random)
@@ -44,9 +45,12 @@ fn for_teams(op: Op, machine: &Machine, random: &mut Random) -> Op {
 fn l37_no_owner_exceeds_a_quota_and_a_member_that_restarts_counts_the_same() {
     let mut most = [0; 3];
     for seed in 0..short_or_long(4, 60) {
-        let (mut run, mut random) = (Run::new(seed), Random(seed));
-        let (mut machine, mut restarting) = (Machine::new(LIMITS), Machine::new(LIMITS));
-        let (mut whole, mut parts) = (Vec::new(), Vec::new());
+        let mut run = Run::new(seed);
+        let mut random = Random(seed);
+        let mut machine = Machine::new(LIMITS);
+        let mut restarting = Machine::new(LIMITS);
+        let mut whole = Vec::new();
+        let mut parts = Vec::new();
         for number in 1..=1_000 {
             run.step();
             let op = for_teams(run.last.clone(), &machine, &mut random).encode();

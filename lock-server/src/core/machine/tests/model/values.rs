@@ -17,7 +17,8 @@ impl Model {
         if before.as_ref().is_some_and(|(before, _)| before >= number) {
             return Published::Done;
         }
-        let (had, needs) = (before.map_or(0, |(_, value)| value_entries(&value)), value_entries(value));
+        let had = before.map_or(0, |(_, value)| value_entries(&value));
+        let needs = value_entries(value);
         if needs > had && !self.has_room_for(needs - had) {
             let Outcome::LimitReached { limit } = no_entries_left() else { unreachable!("it is a limit") };
             return Published::LimitReached { limit };

@@ -66,7 +66,9 @@ impl Member {
     }
 
     fn ongoing(&self, prefix: &str) -> Vec<String> {
-        let (selection, mut lines, mut after) = (Selection::new(query(prefix)), Vec::new(), None);
+        let selection = Selection::new(query(prefix));
+        let mut lines = Vec::new();
+        let mut after = None;
         loop {
             let (uses, next) = self.sampler.ongoing(&self.script.machine, &query(prefix), after, &selection);
             lines.extend(uses.iter().map(|one| line(&one.record)));
@@ -84,7 +86,8 @@ impl Member {
     }
 
     fn begin_run(&mut self, session: SessionId, text: &str, reports_end: bool) -> FencingToken {
-        let (token, period) = (self.hold(session, text), Period::new(1000, 3000).expect("a period"));
+        let token = self.hold(session, text);
+        let period = Period::new(1000, 3000).expect("a period");
         let mark = SetMark { session, name: name(text), token, number: 1, period, started_ms: 1000, only_check: false };
         self.script.apply(&Op::BeginRun {
             run: BeginRun { reports_end, ..mark.into() },
@@ -115,7 +118,8 @@ fn a_short_use_builds_no_record_even_across_a_long_tick() {
 #[test]
 fn a_wait_names_the_holder_that_delayed_it_most_although_another_came_between() {
     let mut member = Member::new(ObservedRole::Primary);
-    let (token, value) = (member.hold(A, "a"), LockValue::new("v7").expect("a value"));
+    let token = member.hold(A, "a");
+    let value = LockValue::new("v7").expect("a value");
     member.script.apply(&Op::Publish(Publish { session: A, name: name("a"), token, number: 1, value: value.clone() }));
     member.pass(2);
     member.script.acquire(B, "a", X);

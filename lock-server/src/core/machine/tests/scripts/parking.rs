@@ -226,7 +226,8 @@ fn l37_a_parked_lock_takes_eight_entries_of_its_sender_and_keeps_no_worker_out()
 
 #[test]
 fn the_bytes_of_a_logged_transfer_and_claim_never_change() {
-    let (mut script, session) = (Script::new(), SessionId(7));
+    let mut script = Script::new();
+    let session = SessionId(7);
     let request = script.request(Command::Release { name: name("a"), token: FencingToken(9), requeue: None });
     let op = Op::Transfer { session, floor: FLOOR, request, digest: DIGEST, within_ms: 5, quota: Some(8) };
     assert_eq!(op.encode(), [2, 3, 7, 1, 1, 2, 1, b'a', 9, 0, 77, 5, 1, 8]);

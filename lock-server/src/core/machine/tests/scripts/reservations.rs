@@ -33,7 +33,8 @@ impl Script {
     ) -> Result<ReservationAnswer, Refusal> {
         self.op += 1;
         let reply = self.machine.apply(self.op, &Op::Reservation { call, owner: owner.into(), quota }.encode());
-        let (used, snapshot) = (self.machine.resources(), self.machine.snapshot());
+        let used = self.machine.resources();
+        let snapshot = self.machine.snapshot();
         self.machine.restore(&snapshot).expect("its own snapshot");
         self.machine.set_serving(true);
         assert_eq!((self.machine.resources(), self.machine.snapshot()), (used, snapshot));

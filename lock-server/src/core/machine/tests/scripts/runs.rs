@@ -64,7 +64,8 @@ fn l39_a_run_keeps_the_first_outcome_that_it_reports() {
 #[test]
 fn l39_a_run_whose_grant_ends_without_a_report_is_lost_unless_its_client_never_reports() {
     for (reports_end, outcome) in [(true, RunOutcome::Lost), (false, RunOutcome::Unknown)] {
-        let (session, token) = (SessionId(1), FencingToken(2));
+        let session = SessionId(1);
+        let token = FencingToken(2);
         let force = Op::ForceRelease(ForceRelease { name: name("j"), token, now: false });
         for end in [Op::Close { session }, Op::Evict { session, now: false }, force] {
             let mut script = Script::new();
@@ -159,7 +160,8 @@ fn format_9_and_the_ops_of_revision_6_keep_their_bytes() {
     }
     let request = Request { number: RequestNumber(9), command: Command::Acquire { name: name("k"), mode: S } };
     script.apply(&Op::RequestWithin { session, floor: RequestNumber(9), request: request.clone(), quota: 2 });
-    let (token, value) = (FencingToken(script.op), lock_protocol::LockValue::new("v").expect("a value"));
+    let token = FencingToken(script.op);
+    let value = lock_protocol::LockValue::new("v").expect("a value");
     script.apply(&Op::PublishWithin {
         publish: lock_protocol::Publish { session, name: name("k"), token, number: 1, value },
         quota: 2,

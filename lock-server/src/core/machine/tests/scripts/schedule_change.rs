@@ -15,7 +15,8 @@ impl Script {
     fn starts(&mut self, (from, until, at, has_schedule): Call, op: impl Fn(BeginRun) -> Vec<u8>) -> bool {
         let session = self.open(self.op.into(), 60_000);
         let token = token(&self.acquire(session, "j", X));
-        let (period, started_ms) = (Period::new(from * HOUR_MS, until * HOUR_MS).expect("a period"), at * HOUR_MS);
+        let period = Period::new(from * HOUR_MS, until * HOUR_MS).expect("a period");
+        let started_ms = at * HOUR_MS;
         let mark = SetMark { session, name: name("j"), token, number: 1, period, started_ms, only_check: false };
         let schedule = Schedule { expression: "e".into(), time_zone: "z".into(), next_start_ms: period.until_ms() };
         let command = op(BeginRun { schedule: has_schedule.then_some(schedule), ..mark.into() });
@@ -87,7 +88,9 @@ fn the_mark_of_a_short_period_stays_until_the_long_period_before_it_has_ended() 
 
 #[test]
 fn the_bytes_of_a_run_with_a_time_never_change() {
-    let (session, token, period) = (SessionId(7), FencingToken(8), Period::new(3, 4).expect("a period"));
+    let session = SessionId(7);
+    let token = FencingToken(8);
+    let period = Period::new(3, 4).expect("a period");
     let mark = SetMark { session, name: name("j"), token, number: 9, period, started_ms: 5, only_check: false };
     assert_eq!(timed(mark.into()), [2, 2, 7, 1, b'j', 8, 9, 3, 4, 5, 0, 0, 0, 0, 0, 0, 5]);
 }

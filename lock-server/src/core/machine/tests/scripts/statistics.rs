@@ -16,7 +16,8 @@ fn durations(us: &[u64]) -> Durations {
 #[test]
 fn waits_and_grants_are_counted_with_their_durations() {
     let mut script = Script::new();
-    let (first, second) = (script.open(1, 60_000), script.open(2, 60_000));
+    let first = script.open(1, 60_000);
+    let second = script.open(2, 60_000);
     let held = token(&script.acquire(first, "a", X));
     script.pass(100, &[first, second]);
     assert_eq!(script.acquire(second, "a", X), Outcome::Queued);
@@ -31,7 +32,8 @@ fn waits_and_grants_are_counted_with_their_durations() {
 #[test]
 fn a_second_shared_grant_and_an_upgrade_count_as_granted_at_once() {
     let mut script = Script::new();
-    let (first, second) = (script.open(1, 60_000), script.open(2, 60_000));
+    let first = script.open(1, 60_000);
+    let second = script.open(2, 60_000);
     let mine = token(&script.acquire(first, "a", S));
     let others = token(&script.acquire(second, "a", S));
     script.release(second, "a", others, None);
@@ -44,7 +46,8 @@ fn a_second_shared_grant_and_an_upgrade_count_as_granted_at_once() {
 #[test]
 fn locks_of_an_expired_session_count_as_lost_and_those_of_a_closed_one_do_not() {
     let mut script = Script::new();
-    let (silent, closed) = (script.open(1, 500), script.open(2, 60_000));
+    let silent = script.open(1, 500);
+    let closed = script.open(2, 60_000);
     for lock in ["a", "b"] {
         script.acquire(silent, lock, X);
     }

@@ -106,7 +106,8 @@ fn sweeps_remove_the_lock_sets_of_sessions_that_died_together_and_look_at_each_o
         assert_eq!((script.waiters("config"), script.machine.session_count()), (vec![], 2));
         (used, swept)
     };
-    let (few, many) = (steps(100), steps(1_000));
+    let few = steps(100);
+    let many = steps(1_000);
     assert_eq!(few.0, many.0);
     assert!(many.1 <= 11 * few.1, "{} steps for ten times as many, not {}", many.1, few.1);
 }
@@ -138,7 +139,8 @@ fn the_revokes_of_a_widely_held_lock_are_derived_in_pages_and_for_each_holder() 
     script.acquire(writer, "config", X);
     let effect = Effect::WidelyHeld { name: name("config"), holders: 7 };
     assert!(script.machine.take_effects().contains(&effect));
-    let (mut all, mut after) = (Vec::new(), None);
+    let mut all = Vec::new();
+    let mut after = None;
     while let [page @ .., last] = &script.machine.outstanding_revokes(after.as_ref(), 3)[..] {
         all.extend(page.iter().chain([last]).map(|revoke| (revoke.name.clone(), revoke.session)));
         after = Some((last.session, last.name.clone()));

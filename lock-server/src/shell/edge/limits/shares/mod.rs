@@ -200,7 +200,8 @@ fn set_turns(identities: &BTreeMap<Arc<str>, (Arc<Share>, usize)>) {
 
 impl Share {
     fn new(identity: Option<Arc<str>>, turn_bytes: usize) -> Arc<Self> {
-        let (windows, queries) = ([IDENTITY_OPS; 3].map(Window::new), Window::new(QUERIES_MAX as u32 * QUERY_OPS));
+        let windows = [IDENTITY_OPS; 3].map(Window::new);
+        let queries = Window::new(QUERIES_MAX as u32 * QUERY_OPS);
         Arc::new(Share {
             identity,
             windows,
@@ -218,7 +219,9 @@ impl ConnectionShare {
 
     /// Takes room for these commands if no window makes them wait.
     pub(crate) fn room_now(&self, lane: Lane, commands: &[Vec<u8>]) -> Option<Room> {
-        let (ops, lane, now) = (weight(commands), lane as usize, Instant::now());
+        let ops = weight(commands);
+        let lane = lane as usize;
+        let now = Instant::now();
         let allowed = self.allowed_ops(now);
         let permits = [
             self.windows[lane].take_now(ops, allowed)?,
@@ -233,7 +236,8 @@ impl ConnectionShare {
     /// # Errors
     /// Too many ops of this connection wait already.
     pub(crate) async fn room(&self, lane: Lane, commands: &[Vec<u8>]) -> Result<Room, Refusal> {
-        let (ops, lane) = (weight(commands), lane as usize);
+        let ops = weight(commands);
+        let lane = lane as usize;
         let busy = |_| Refusal::Busy(format!("this connection already has {BACKLOG_OPS} pending requests"));
         let _backlog = self.backlogs[lane].try_acquire_many(ops).map_err(busy)?;
         let permits = [
@@ -246,7 +250,8 @@ impl ConnectionShare {
 
     /// Whether the identity is near its quota. All its connections together look at most once a second.
     pub(crate) async fn is_near_quota(&self, look: impl Future<Output = Option<bool>>) -> bool {
-        let (near_quota, now) = (&self.share.near_quota, Instant::now());
+        let near_quota = &self.share.near_quota;
+        let now = Instant::now();
         if near_quota.lock().0.is_none_or(|looked| now - looked >= Duration::from_secs(1)) {
             near_quota.lock().0 = Some(now);
             let is_near_quota = look.await.unwrap_or(false);

@@ -21,7 +21,8 @@ fn fill(connections: &[ConnectionShare], lane: Lane) -> Vec<Room> {
 #[test]
 fn neither_a_connection_nor_an_identity_takes_the_whole_queue() {
     let shares = Shares::new(1000);
-    let (greedy, quiet) = (join(&shares, Some("greedy"), 20), join(&shares, Some("quiet"), 1));
+    let greedy = join(&shares, Some("greedy"), 20);
+    let quiet = join(&shares, Some("quiet"), 1);
     assert_eq!(fill(&greedy[..1], Lane::Acquire).len() * 256, 8192);
     let taken = fill(&greedy, Lane::Acquire);
     assert_eq!(taken.len() * 256, 16_384, "an idle identity does not shrink the window");
@@ -53,7 +54,8 @@ fn an_identity_leaves_queries_to_the_others() {
 
 #[test]
 fn a_connection_with_too_many_waiting_ops_is_refused_as_busy() {
-    let (connections, batch) = (join(&Shares::new(1000), None, 1), batch());
+    let connections = join(&Shares::new(1000), None, 1);
+    let batch = batch();
     let _taken = fill(&connections, Lane::Acquire);
     let call = || Box::pin(connections[0].room(Lane::Acquire, &batch));
     let mut waiting: Vec<_> = (0..32_768 / 256).map(|_| call()).collect();
@@ -63,7 +65,8 @@ fn a_connection_with_too_many_waiting_ops_is_refused_as_busy() {
 
 #[test]
 fn a_call_of_any_size_gets_in_and_a_later_call_does_not_overtake_it() {
-    let (connections, large) = (join(&Shares::new(1000), None, 1), vec![vec![0; 64 << 10]; 256]);
+    let connections = join(&Shares::new(1000), None, 1);
+    let large = vec![vec![0; 64 << 10]; 256];
     let first = connections[0].room_now(Lane::Acquire, &batch());
     let mut waiting = Box::pin(connections[0].room(Lane::Acquire, &large));
     assert!(waiting.as_mut().now_or_never().is_none() && fill(&connections, Lane::Acquire).is_empty());
@@ -74,7 +77,8 @@ fn a_call_of_any_size_gets_in_and_a_later_call_does_not_overtake_it() {
 #[test]
 fn the_shared_window_grows_with_the_time_of_a_commit_but_not_with_that_of_a_queue() {
     let shares = Shares::new(1000);
-    let (one, other) = (join(&shares, Some("one"), 1), join(&shares, Some("other"), 1));
+    let one = join(&shares, Some("one"), 1);
+    let other = join(&shares, Some("other"), 1);
     for (ops, grows) in [(256, false), (1, true)] {
         let room = one[0].room_now(Lane::Acquire, &batch()[..ops]).expect("room");
         room.free(Instant::now() + Duration::from_millis(30));
