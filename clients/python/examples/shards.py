@@ -34,12 +34,13 @@ async def until_lost(
 
 
 async def own(client: plumeria.AsyncClient, shard: str) -> None:
-    """Ends at once if another worker was faster."""
-    with contextlib.suppress(
-        plumeria.LockTimeout, plumeria.LockLost, plumeria.Unavailable
-    ):
+    try:
         async with client.lock(shard, timeout=0, cache=False) as held:
             await until_lost(held, work(shard, held))
+    except* plumeria.LockTimeout, plumeria.LockLost:
+        pass  # Another worker was faster, or has taken over.
+    except* Exception:
+        logging.exception("%s has failed", shard)
 
 
 def share_of(own_id: str, workers: plumeria.LockState | None) -> int:

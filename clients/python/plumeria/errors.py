@@ -1,9 +1,10 @@
 """The library's exceptions. Each one's message explains the cause."""
 
-from typing import NamedTuple
+import dataclasses
 
 
-class Party(NamedTuple):
+@dataclasses.dataclass(frozen=True)
+class Party:
     """A client of the cluster, as it describes itself."""
 
     client: str

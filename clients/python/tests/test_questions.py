@@ -86,7 +86,8 @@ def test_a_semaphore_lists_its_holders_and_waiters(client, other, name):
         waiter.start()
         until(lambda: client.inspect_semaphore(name).waiters)
         state = asyncio.run(inspect())
-        assert state.holders == (plumeria.PermitState(*FIRST, 2, permit.token, 0),)
+        who = (FIRST.client, FIRST.host, FIRST.pid)
+        assert state.holders == (plumeria.PermitState(*who, 2, permit.token, 0),)
         (waiting,) = state.waiters
         assert (waiting.client, waiting.weight, waiting.slot) == ("second", 3, None)
     waiter.join()
