@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 use super::image::Image;
 use super::records;
 use crate::model::change::{Change, Denial, MountId, Record};
-use crate::model::inode::Ino;
 
 /// Removed mounts that the store remembers. Each takes a few bytes in every checkpoint.
 const REMOVED_MAX: usize = 10_000;
