@@ -172,7 +172,7 @@ mod tests {
             let wishes = [0, 1].map(|id| members[id].on_check((id == primary).then_some(MemberId(9))));
             if wishes[primary].is_some() {
                 primary = 1 - primary;
-                hand_overs = hand_overs + 1;
+                hand_overs += 1;
             }
         }
         assert_eq!(hand_overs, 32, "in a month");

@@ -267,7 +267,7 @@ pub(crate) fn cut(pieces: &mut Vec<Event>, unit: usize, which: usize, mut offset
     while !bytes.is_empty() {
         let len = (unit - offset % unit).min(bytes.len());
         pieces.push(Event::Store { which, offset, bytes: bytes[..len].to_vec() });
-        offset = offset + len;
+        offset += len;
         bytes = &bytes[len..];
     }
 }

@@ -63,7 +63,7 @@ fn control(random: &mut Random) -> bool {
     put(&mut bytes, 16, &blob_len.to_le_bytes());
     // Positions are multiples of a line, and not too high.
     for at in [48, 56, 88, 232, 264].into_iter().chain((296..488).step_by(8)).filter(|_| !random.one_in(40)) {
-        bytes[at] = bytes[at] & 0xc0;
+        bytes[at] &= 0xc0;
         bytes[at + 7] = 0;
     }
     Part::Control.sum(SALT, &mut bytes);

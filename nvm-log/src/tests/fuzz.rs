@@ -48,8 +48,8 @@ pub(super) fn for_a_while(case: impl Fn(&mut Random) -> Result<(), String>) -> u
             Err(_) => Some("a panic, above".to_owned()),
         };
         assert!(why.is_none(), "{}; NVM_LOG_FUZZ_SEED={seed} repeats it", why.unwrap_or_default());
-        seed = seed + 1;
-        tried = tried + 1;
+        seed += 1;
+        tried += 1;
         if only.is_some() || (Instant::now() >= end && tried >= SEEDS_MIN) {
             println!("{tried} seeds");
             return tried;

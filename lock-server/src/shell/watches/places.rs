@@ -131,7 +131,7 @@ impl Places {
     pub(super) fn end_call(&mut self, id: u64, topic: &Topic, has_fetched: bool, now: Duration) {
         let (connection, identity) = self.of(id);
         let place = connection.places.get_mut(topic).expect("a place with a call stays");
-        place.calls = place.calls - 1;
+        place.calls -= 1;
         place.used = now;
         identity.called -= usize::from(place.calls == 0);
         if !has_fetched {

@@ -95,7 +95,7 @@ impl<M: StateMachine> Replica<M> {
     fn tell_of_last_view(&mut self, now: Micros, out: &mut Output) {
         let Some(value) = self.view().cloned() else { return };
         if let Role::Leaving(leaving) = &mut self.role {
-            leaving.rounds = leaving.rounds + 1;
+            leaving.rounds += 1;
             leaving.told_at = now;
         }
         let above = value.number - 1;

@@ -297,8 +297,8 @@ impl Pending {
 
     /// The store has confirmed the oldest records. Returns the last operation that it has.
     pub(super) fn on_confirmed(&mut self, count: usize) -> RecordNumber {
-        self.sent = self.sent - count;
-        self.confirmed = self.confirmed + count as u64;
+        self.sent -= count;
+        self.confirmed += count as u64;
         let mut written = 0;
         for entry in self.entries.drain(..count) {
             self.record_bytes -= entry.record.size_bytes();

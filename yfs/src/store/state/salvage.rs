@@ -216,7 +216,7 @@ impl Salvage {
         let mut all = BTreeMap::<Ino, Counts>::new();
         for (dir, _, entry) in &self.entries {
             let named = all.entry(entry.ino).or_default();
-            named.names = named.names + 1;
+            named.names += 1;
             named.parent = Some(*dir);
             let dir = all.entry(*dir).or_default();
             dir.entries += 1;

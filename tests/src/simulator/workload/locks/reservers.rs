@@ -104,7 +104,7 @@ impl Plan {
         locks.others.limits = Limits::default();
         locks.jobs.jobs = 0;
         locks.jobs.marks = 0;
-        locks.others.force = locks.others.force / 8;
+        locks.others.force /= 8;
         // A term ends only after the cluster has served for that time.
         self.bootstraps_in_peace = true;
         self.unsafe_us = self.unsafe_us.max(10_000_000);

@@ -50,8 +50,8 @@ impl Plan {
             self.bootstraps_in_peace = true;
             self.fault_every_us = FAULT_EVERY_US;
             locks.fault_every_us = FAULT_EVERY_US;
-            locks.shared = locks.shared / 4;
-            locks.features.sets = locks.features.sets / 4;
+            locks.shared /= 4;
+            locks.features.sets /= 4;
             locks.features.options.iter_mut().take(3).for_each(|options| *options = SessionOptions::default());
         }
     }
