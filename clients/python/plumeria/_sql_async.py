@@ -3,6 +3,7 @@
 import abc
 import asyncio
 import contextlib
+import importlib
 from collections.abc import AsyncIterator, Mapping
 from typing import Any
 
@@ -83,10 +84,9 @@ class AsyncDatabase(abc.ABC):
 
 class _Psycopg(AsyncDatabase):
     async def run(self, statement: str, values: Mapping[str, object]) -> Result:
-        from psycopg import AsyncClientCursor, AsyncCursor
-
-        cursor = psycopg_cursor(self.connection, AsyncCursor, AsyncClientCursor)
-        async with cursor:
+        psycopg = importlib.import_module("psycopg")
+        classes = psycopg.AsyncCursor, psycopg.AsyncClientCursor
+        async with psycopg_cursor(self.connection, *classes) as cursor:
             await cursor.execute(*positional(statement, values, "%s"))
             rows = await cursor.fetchall() if cursor.description else []
             return Result(rows, cursor.rowcount)

@@ -6,6 +6,7 @@ whether that transaction is still open: its id in PostgreSQL, and otherwise a sa
 """
 
 import contextlib
+import importlib
 import itertools
 import re
 from collections.abc import Iterator, Mapping
@@ -176,9 +177,8 @@ class _Driver(Database):
 
 class _Psycopg(_Driver):
     def cursor(self) -> Any:
-        from psycopg import ClientCursor, Cursor
-
-        return psycopg_cursor(self.connection, Cursor, ClientCursor)
+        psycopg = importlib.import_module("psycopg")
+        return psycopg_cursor(self.connection, psycopg.Cursor, psycopg.ClientCursor)
 
     @contextlib.contextmanager
     def block(self) -> Iterator[None]:

@@ -79,8 +79,8 @@ def test_the_candidate_stops_and_stands_again_after_a_loss(script, client):
 
 
 def test_the_leader_resigns_on_sigterm(script, own_cluster):
-    start = "client = plumeria.Client(lease=3600)\ndo_one_step = print\nADDRESS = 'here'\n"
-    program = script(start + example(GUIDE, "held.publish"))
+    start = "client = plumeria.Client(lease=3600)\ndo_one_step = print\n"
+    program = script(start + "ADDRESS = 'here'\n" + example(GUIDE, "held.publish"))
     program.line()
     program.process.terminate()
     assert program.process.wait() == 143
