@@ -54,6 +54,8 @@ def test_c6_only_a_real_wait_looks_up_the_holder_and_needs_no_answer(
     client.ask("enter", "a", "exclusive", 20)
     assert not lookups
     assert not client.can_take("enter", "a", "exclusive", 1000)
+    # The Go driver waits with a context's deadline, which is never extended.
+    assert bool(lookups) == (stage.language != "go")
 
 
 def test_c6_a_try_after_a_release_succeeds(stage: Stage) -> None:

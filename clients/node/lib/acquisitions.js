@@ -7,7 +7,7 @@ const { setImmediate } = require('node:timers');
 
 /**
  * Counts the acquisitions of one grant. It lives as long as one of their `Lock` objects.
- * @typedef {{ token: number, uses: number }} Counter
+ * @typedef {{ token: number, acquisitions: number }} Counter
  */
 
 /**

@@ -31,9 +31,12 @@ test('a timeout names the holder of a lock or permit, but a try does not', async
   await other.acquire(name);
   await other.semaphore(name, 1).acquire();
   const [{ client, host, pid }] = (await locks.inspect(name)).holders;
-  for (const acquire of [(timeout) => locks.acquire(name, { timeout }), (timeout) => locks.semaphore(name, 1).acquire({ timeout })]) {
-    // A loaded host can miss the time limit of the lookup.
+  /** @type {((timeout: number) => Promise<unknown>)[]} */
+  const forms = [(timeout) => locks.acquire(name, { timeout }), (timeout) => locks.semaphore(name, 1).acquire({ timeout })];
+  for (const acquire of forms) {
+    /** @type {any} */
     let error;
+    // A loaded host can miss the time limit of the lookup.
     await until(async () => (error = await acquire(200).catch((caught) => caught)).holder);
     assert(error instanceof LockTimeoutError && !error.unavailable);
     assert.deepEqual(error.holder, { client, host, pid });
@@ -54,6 +57,7 @@ test('a semaphore lists its holders and waiters', async ({ locks, other, name })
 });
 
 test('an unknown option does not suggest steal', async ({ locks, name }) => {
+  // @ts-expect-error: The types refuse it, too.
   await assert.rejects(locks.acquire(name, { timeOut: 1 }), /the options are mode, ifAvailable, cache/);
 });
 

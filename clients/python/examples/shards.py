@@ -37,10 +37,10 @@ async def own(client: plumeria.AsyncClient, shard: str) -> None:
     try:
         async with client.lock(shard, timeout=0, cache=False) as held:
             await until_lost(held, work(shard, held))
-    except* plumeria.LockTimeout, plumeria.LockLost:
-        pass  # Another worker was faster, or has taken over.
-    except* Exception:
-        logging.exception("%s has failed", shard)
+    except plumeria.LockTimeout:
+        pass  # Another worker was faster. An error of `work` would come in a group.
+    except Exception:
+        logging.exception("%s has stopped", shard)
 
 
 def share_of(own_id: str, workers: plumeria.LockState | None) -> int:

@@ -55,13 +55,14 @@ impl HolderFacts {
         self.reservations.get(&holder)?.iter().find(|reservation| reservation.name == *name)
     }
 
-    /// After a forced release, how long the holder can still block others.
+    /// After a forced release, how long the holder can still block a lock.
     fn blocked_ms(&self, resource: &Resource, holder: SessionId) -> Option<u64> {
+        // A session can hold several permits, so it does not identify one.
+        let Resource::Lock(name) = resource else { return None };
         // The graph is up to date, but has only what someone is waiting for.
         if let Some(queue) = self.graph.queue(resource) {
             return queue.holders.iter().find(|party| party.session == holder)?.blocked_ms;
         }
-        let Resource::Lock(name) = resource else { return None };
         self.forced.get(name)?.get(&holder).copied()
     }
 
