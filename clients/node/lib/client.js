@@ -142,7 +142,7 @@ class Client {
   /**
    * @param {native.Client} client
    * @param {SessionEvents} events
-   * @param {Uses} acquisitions
+   * @param {Acquisitions} acquisitions
    * @param {Hook | undefined} hook
    */
   constructor(client, events, acquisitions, hook) {

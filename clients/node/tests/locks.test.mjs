@@ -31,7 +31,7 @@ test('a timeout names the holder of a lock or permit, but a try does not', async
   await other.acquire(name);
   await other.semaphore(name, 1).acquire();
   const [{ client, host, pid }] = (await locks.inspect(name)).holders;
-  /** @type {((timeout: number) => Promise<unknown>)[]} */
+  /** @type {((timeout: number) => Promise<any>)[]} */
   const forms = [(timeout) => locks.acquire(name, { timeout }), (timeout) => locks.semaphore(name, 1).acquire({ timeout })];
   for (const acquire of forms) {
     /** @type {any} */
