@@ -62,7 +62,8 @@ fn a_replaced_member_may_have_another_address() {
         cluster.remember("one").await;
         let lost = cluster.primary().await % 3 + 1;
         cluster.kill(lost).await;
-        std::fs::remove_dir_all(dir.path().join(lost.to_string())).expect("removed");
+        // A thread of the killed member can still be writing a file, which would make a removal fail.
+        std::fs::rename(dir.path().join(lost.to_string()), dir.path().join("lost")).expect("moved away");
         let at = free_endpoints(1).await.remove(0);
         let address = at.to_string();
         cluster.endpoints[lost as usize - 1] = at;

@@ -76,11 +76,12 @@ fn l45_a_try_fails_while_a_caller_has_the_lock_and_succeeds_after_its_release() 
     for turn in 0..TURNS {
         let (service, session) = &callers[turn % 2];
         let (other_service, other) = &callers[1 - turn % 2];
-        if service.of(session, "POST", LOCK).0 == 409 {
+        // A member that stalls for some seconds causes a 503.
+        if service.of(session, "POST", LOCK).0 != 200 {
             failed += 1;
             continue;
         }
-        assert_eq!(other_service.of(other, "POST", LOCK).0, 409);
+        assert_matches!(other_service.of(other, "POST", LOCK).0, 409 | 503);
         assert_eq!(service.of(session, "DELETE", LOCK).0, 200);
     }
     // A busy machine can need more than the time that a try waits for a release.
