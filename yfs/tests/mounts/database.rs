@@ -170,10 +170,11 @@ fn after_a_rolling_restart_a_member_that_is_slightly_behind_copies_no_database()
         member
     };
 
-    // The members take their first snapshot after a sixth of the log, which is about 440 files.
-    write_files(&cluster.mount(1).join("known"), 380);
+    // The members take their first snapshot after a sixth of the log, which is about 440 files. On a slow host, it is
+    // fewer, because the mount writes more and smaller records.
+    write_files(&cluster.mount(1).join("known"), 250);
     cluster.kill_member(3);
-    write_files(&cluster.mount(1).join("missed"), 200);
+    write_files(&cluster.mount(1).join("missed"), 330);
     wait_until("the others have a snapshot", || has_snapshot(1) && has_snapshot(2));
     let _others = [1, 2].map(|id| {
         cluster.kill_member(id);
