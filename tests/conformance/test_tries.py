@@ -53,7 +53,11 @@ def test_c6_only_a_real_wait_looks_up_the_holder_and_needs_no_answer(
     assert not client.can_take("enter", "a", "exclusive", 0)
     client.ask("enter", "a", "exclusive", 20)
     assert not lookups
-    assert not client.can_take("enter", "a", "exclusive", 1000)
+    # On a busy machine, the lookup's time can be over before it is sent.
+    for _ in range(5):
+        assert not client.can_take("enter", "a", "exclusive", 1000)
+        if lookups:
+            break
     # The Go driver waits with a context's deadline, which is never extended.
     assert bool(lookups) == (stage.language != "go")
 

@@ -57,10 +57,11 @@ async def balance(client: plumeria.AsyncClient, own_id: str) -> None:
     owned: dict[str, asyncio.Task[None]] = {}
     async with asyncio.TaskGroup() as tasks:
         while True:
+            await asyncio.sleep(0.1)
+            # Catch up first, or we would try shards that others have already taken.
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(0.25):
-                    async for _ in watch:
-                        pass
+                while True:
+                    await asyncio.wait_for(anext(watch), 0.15)
 
             owned = {shard: task for shard, task in owned.items() if not task.done()}
             share = share_of(own_id, watch.locks.get(WORKERS))
