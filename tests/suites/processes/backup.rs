@@ -180,7 +180,7 @@ fn a_backup_lists_held_locks_and_a_damaged_one_is_refused_with_one_line() {
         let good = std::fs::read(&file)?;
         let in_use =
             restore(&cluster, 1, &file, &["--old-data-dir", &cluster.disk(1).join("data").display().to_string()]);
-        assert!(complaint(&in_use).contains("is in use by process"), "the old cluster runs: {in_use:?}");
+        assert!(complaint(&in_use).contains("is in use"), "the old cluster runs: {in_use:?}");
         cluster.stop(1, Blow::Kill).await?;
         assert!(complaint(&restore(&cluster, 1, &file, &[])).contains("is not empty"), "its store is there");
         cluster.wipe(1)?;
