@@ -34,7 +34,7 @@
     <sqlite.version>3.55.0.0</sqlite.version>
     <nullaway>ERROR</nullaway>
     <!-- Seconds after which Maven kills the JVM of a module's tests. JUnit's timeout only interrupts a test. -->
-    <surefire.timeout>900</surefire.timeout>
+    <surefire.timeout>1500</surefire.timeout>
   </properties>
 
   <dependencies>

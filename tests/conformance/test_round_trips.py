@@ -1,5 +1,7 @@
 """Scenarios about what a caller waits for. They count calls, and measure no time."""
 
+import time
+
 from cluster import wait_until
 from driver import Driver
 from relay import ATTACH, BEGIN_RUN, Relay
@@ -57,9 +59,13 @@ def test_l35_a_holder_that_stays_pauses_a_job_and_later_calls_do_not_wait(
 def test_l35_a_job_does_not_wait_beyond_its_period(stage: Stage) -> None:
     stage.client().acquire("report")
     client, relay = behind_relay(stage)
-    assert client.ask("once", "report", 300) == ["skipped"]
-    # A wait of 5 s has 15 looks.
-    assert relay.answers[BEGIN_RUN] < 10
+    client.acquire("other")
+    # A period that ends before the wait begins counts as a chosen one, which gets the
+    # full wait. So the client connects first, and calls as a period starts.
+    time.sleep(1 - time.time() % 1)
+    assert client.ask("once", "report", 1000) == ["skipped"]
+    # A wait of 1 s has 8 looks, and one of 5 s has 15.
+    assert relay.answers[BEGIN_RUN] < 12
 
 
 def test_l13_an_acquire_follows_its_release_at_once_and_may_overtake_it(

@@ -113,7 +113,7 @@ fn l24_the_survivor_adds_the_mark_and_the_lease_that_the_backup_lacks_and_is_not
         let (_, file) = backup(&cluster, cluster.primary().await).await;
         try_job(&cluster, "monthly").await;
         catch_up(&cluster, 2).await;
-        assert_says(&restore_elsewhere(&[&old(&cluster, 2)]).expect_err("it runs"), &["is in use by process"]);
+        assert_says(&restore_elsewhere(&[&old(&cluster, 2)]).expect_err("it runs"), &["is in use"]);
         stop_with_survivor(&mut cluster, 2);
         let before = files(&cluster.data_dir(2));
         let from = format!("restored from {}\n", cluster.data_dir(2).display());

@@ -2,6 +2,7 @@ package org.example.plumeria;
 
 import static org.example.plumeria.Support.DEADLINE;
 import static org.example.plumeria.Support.inThread;
+import static org.example.plumeria.Support.waitUntil;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
@@ -39,12 +40,13 @@ class OldMemberTest {
     }
 
     @Test
-    void theErrorSaysHowToUpgrade() {
+    void theErrorSaysHowToUpgrade() throws Exception {
         Builder builder = Plumeria.builder().endpoints(address).connectTimeout(Duration.ofSeconds(3));
         try (Plumeria client = builder.build()) {
-            String message = assertThrows(UnavailableException.class, () -> client.acquire("a"))
-                    .getMessage();
-            assertTrue(message.contains(address + ": the member runs a version older than 0.2.0; upgrade"), message);
+            // On a stalled host, a call can time out before its first dial has any result.
+            waitUntil(() -> assertThrows(UnavailableException.class, () -> client.acquire("a"))
+                    .getMessage()
+                    .contains(address + ": the member runs a version older than 0.2.0; upgrade"));
         }
     }
 
