@@ -11,7 +11,7 @@ from pathlib import Path
 from clusters import MEMBERS, START_TIMEOUT_S, Command, Plumeria, guarded
 from network import FRONT, PRIVATE, Host, shell
 
-PAGE = Path(__file__).parents[2] / "docs/operate/addresses.md"
+SAMPLES = Path(__file__).parents[2] / "tests/scripts/samples"
 FORWARDING_PORT = 7121
 # Connections through a load balancer. Each takes two descriptors, and a process may
 # have only 20,000 on small systems.
@@ -87,7 +87,8 @@ def tunnel(stack: ExitStack, cluster: RoutedCluster) -> str:
 
 def from_manual(language: str) -> str:
     """The first block of this language on the page about load balancers."""
-    return str(re.findall(rf"```{language}\n(.*?)```", PAGE.read_text(), re.DOTALL)[0])
+    command = [str(SAMPLES), "--first", "docs/operate/addresses.md", language]
+    return subprocess.check_output(command, text=True)
 
 
 def start(stack: ExitStack, command: Command) -> None:

@@ -16,6 +16,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"example.org/plumeria/clients/go/internal/checkout"
 )
 
 // Tests wait this long for a condition. It is generous, because the machine may be busy.
@@ -29,6 +31,7 @@ var common struct {
 }
 
 func TestMain(m *testing.M) {
+	checkout.BuildServer()
 	// The tests wait most of the time.
 	flag.Set("test.parallel", "12")
 	for _, variable := range os.Environ() {
@@ -51,10 +54,7 @@ func shortOrLong[T any](short, long T) T {
 }
 
 func serverProgram() string {
-	if program := os.Getenv("PLUMERIA_SERVER"); program != "" {
-		return program
-	}
-	return "lock-server"
+	return os.Getenv("PLUMERIA_SERVER")
 }
 
 // cluster has members that a test can kill and pause. They are numbered from 0.

@@ -8,9 +8,10 @@ from pathlib import Path
 
 from deployment import MEMBERS, Deployment
 from launcher import until
+from samples import samples
 
 CHECKOUT = Path(__file__).resolve().parents[2]
-PAGE = CHECKOUT / "docs/operate/addresses.md"
+PAGE = "docs/operate/addresses.md"
 METHODS = ["roundrobin", "leastconn", "source"]
 PORTS = {name: port for port, name in enumerate([*METHODS, "nginx", "service"], 7201)}
 # More connections than any test needs.
@@ -50,9 +51,9 @@ def with_hosts(config: str, hosts: Sequence[int]) -> str:
 
 def sample(language: str, old: str, new: str) -> str:
     # The configuration is the first block of its language. A later `text` block has output.
-    text = re.findall(rf"```{language}\n(.*?)```", PAGE.read_text(), re.DOTALL)[0]
+    text = samples(PAGE, language)[0]
     assert old in text, f"the manual has no '{old}'"
-    return str(text).replace(old, new)
+    return text.replace(old, new)
 
 
 def start_haproxy(deployment: Deployment, name: str, config: str) -> None:

@@ -1,6 +1,5 @@
 """A client that reaches only the manual's HAProxy prints what the manual shows."""
 
-import re
 import shlex
 from collections.abc import Iterator
 
@@ -9,6 +8,7 @@ import pytest
 import balancers
 from deployment import Deployment, deploy
 from launcher import TIMEOUT, until
+from samples import sample
 from shown_output import matches
 
 
@@ -26,7 +26,7 @@ def deployment() -> Iterator[Deployment]:
 def test_the_page_shows_the_status_through_one_address(deployment: Deployment) -> None:
     balancers.start(deployment, "roundrobin")
     until(lambda: set(balancers.states(deployment, "roundrobin")) == {"UP"}, "all members are in use")
-    ((command, shown),) = re.findall(r"```text\n\$ (.*?)\n(.*?)```", balancers.PAGE.read_text(), re.DOTALL)
+    command, shown = sample(balancers.PAGE, "$ ", "text").removeprefix("$ ").split("\n", 1)
 
     def prints_the_shown_output() -> bool:
         client = deployment.client("status", deployment.variables(balancers.PORTS["roundrobin"]), *shlex.split(command))

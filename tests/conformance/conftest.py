@@ -26,9 +26,9 @@ def pytest_addoption(parser):
     )
 
 
-def pytest_sessionstart(session):
-    Cluster.has_one_address = session.config.option.one_address
-    if workers.starts_tests(session.config):
+def pytest_configure(config):
+    Cluster.has_one_address = config.option.one_address
+    if workers.starts_tests(config):
         builds.build_drivers()
 
 

@@ -24,7 +24,7 @@ from holders import Holder
 # These files run only with their variables, or if the command line names them.
 collect_ignore = ["test_soak.py"]
 collect_ignore += [] if wants_all() else ["test_alert.py", "test_applications.py"]
-collect_ignore += [] if "OUTAGES" in os.environ else ["test_outages.py"]
+collect_ignore += [] if "OUTAGES" in os.environ else ["test_job_outages.py"]
 
 
 def pytest_addoption(parser):

@@ -11,6 +11,7 @@ import uuid
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from samples import find_samples
 from servers import TIMEOUT, clean_environment, until
 
 ROOT = Path(__file__).parents[2]
@@ -22,10 +23,9 @@ BLOCKED = 1
 
 
 def block(heading, language="python"):
-    """A block of code below a heading of the pages about fencing."""
-    page = "".join((ROOT / "docs" / name).read_text() for name in PAGES)
-    section = page[page.index(f"# {heading}\n") :]
-    return re.findall(f"```{language}\n(.*?)```", section, re.DOTALL)[0]
+    """The first sample below a heading of the pages about fencing."""
+    found = [find_samples(f"docs/{page}", language, heading) for page in PAGES]
+    return next(samples[0] for samples in found if samples)
 
 
 @dataclass(frozen=True)

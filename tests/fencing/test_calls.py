@@ -1,7 +1,7 @@
 """One table that runs each public call of a fence with each adapter.
 
-test_scenarios.py examines the fenced call in depth, by default with one adapter of each
-language. This table is short, so that each run has time for the other adapters, too.
+test_fence_scenarios.py examines the fenced call in depth, by default with one adapter
+per language. This table is short, so that every run has time for the other adapters.
 """
 
 import contextlib
@@ -21,16 +21,16 @@ from adapters import (
 )
 from drivers import Driver
 from plumeria.sql import create_table
-from test_plain import DATABASE_SQL, JDBC, PG, PGX, named
-from test_scenarios import (
+from test_fence_scenarios import (
     TOO_SMALL,
     a_later_write_refuses_the_holder,
     both_continue,
     increment,
     refusal,
 )
-from test_scenarios import later_cluster as later_cluster
-from test_scenarios import pair_of as pair_of
+from test_fence_scenarios import later_cluster as later_cluster
+from test_fence_scenarios import pair_of as pair_of
+from test_plain import DATABASE_SQL, JDBC, PG, PGX, named
 
 
 def the_table_is_created_once(pair: Pair) -> None:

@@ -19,8 +19,8 @@ from adapters import wants_all
 from drivers import Driver, python
 from plumeria.sql import create_table, fenced
 from proxy import Link, Proxy
+from test_fence_scenarios import increment, refusal
 from test_helper import Paused, on
-from test_scenarios import increment, refusal
 
 pytestmark = on("postgresql")
 

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 import servers
+from builds import PROGRAMS
 
 JAVA = Path(__file__).parents[2] / "clients/java"
 
@@ -26,6 +27,7 @@ def test_the_fence_for_jdbc_holds_in_postgresql_and_mariadb():
             command.append("-Dtest=FenceTest,FakesTest,LateStatementsTest")
             command.append("-Dsurefire.failIfNoSpecifiedTests=false")
             variables = servers.clean_environment(PLUMERIA_JDBC_URLS=" ".join(urls))
+            variables["LOCK_BIN"] = str(PROGRAMS)
             result = subprocess.run(
                 command, cwd=JAVA, env=variables, capture_output=True, text=True
             )

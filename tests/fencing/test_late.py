@@ -19,10 +19,10 @@ import servers
 from adapters import Pair, Target, name_of, oldest_targets, targets
 from plumeria.sql import UnsafeTransaction, create_table, fenced
 from stores import Sql
+from test_fence_scenarios import TOO_SMALL, both_continue, increment, refusal
+from test_fence_scenarios import later_cluster as later_cluster
+from test_fence_scenarios import pair_of as pair_of
 from test_helper import Paused, on
-from test_scenarios import TOO_SMALL, both_continue, increment, refusal
-from test_scenarios import later_cluster as later_cluster
-from test_scenarios import pair_of as pair_of
 
 CLEAR = "UPDATE accounts SET balance = 0"
 # The manual's timeouts, but shorter.

@@ -14,6 +14,7 @@ from adapters import wants_all
 from drivers import java, node, rust
 from holders import ROOT
 from plumeria.sql import create_table
+from samples import samples
 from test_applications import Worker
 
 # A test may have to build its program.
@@ -141,17 +142,15 @@ def test_spring_refuses_stale_entities_and_survives_a_broken_connection(
 
 @pytest.mark.parametrize("language", SAMPLES)
 def test_the_sample_of_the_page_is_in_the_tests(language: str) -> None:
-    page = (ROOT / f"docs/clients/{language}.md").read_text()
-    blocks = re.findall(r"```\w+\n(.*?)```", page, re.DOTALL)
+    blocks = samples(f"docs/clients/{language}.md")
     (sample,) = [block for block in blocks if re.search(r"fenced[(.]", block)]
     tested = (ROOT / "clients" / language / SAMPLES[language]).read_text()
     assert re.sub(r"import .*|\s", "", sample) in re.sub(r"\s", "", tested)
 
 
 def test_the_node_samples_of_the_reference_are_in_the_tests() -> None:
-    page = (ROOT / "docs/reference/fences.md").read_text()
-    samples = re.findall(r"```js\n(.*?)```", page, re.DOTALL)
-    for sample, file in zip(samples, ["tenants.mjs", "adapters.mjs"], strict=True):
+    blocks = samples("docs/reference/fences.md", "js")
+    for sample, file in zip(blocks, ["tenants.mjs", "adapters.mjs"], strict=True):
         tested = (ROOT / "clients/node/sqltest" / file).read_text()
         tested = tested.replace("ignore", "() => {}")
         assert re.sub(r"\s", "", sample) in re.sub(r"/\*\*.*?\*/|\s", "", tested)

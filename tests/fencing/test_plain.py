@@ -15,9 +15,9 @@ import plumeria
 import servers
 from adapters import Pair, Target, targets
 from drivers import Refused
-from test_scenarios import increment
-from test_scenarios import later_cluster as later_cluster
-from test_scenarios import pair_of as pair_of
+from test_fence_scenarios import increment
+from test_fence_scenarios import later_cluster as later_cluster
+from test_fence_scenarios import pair_of as pair_of
 
 ADD = "UPDATE accounts SET balance = balance +"
 ONE, TWO, FOUR = (f"sql {ADD} {n}" for n in (1, 2, 4))

@@ -1,7 +1,6 @@
 """`fenced` in the tests of a program: with a fake lock, and in a rolled-back test."""
 
 import asyncio
-import re
 from typing import Any
 
 import pytest
@@ -9,9 +8,10 @@ from sqlalchemy import NullPool, orm, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 import plumeria
-from holders import ROOT, block
+from holders import block
 from plumeria.sql import TokenRegressed, UnsafeTransaction, create_table, fenced
 from plumeria.testing import FakeAsyncHeld, FakeHeld, rolled_back
+from samples import samples
 from test_helper import engine, on, url
 
 DEPOSIT = text("UPDATE accounts SET balance = balance + 1")
@@ -71,11 +71,10 @@ def test_an_asynchronous_session_commits_nothing(store):
 
 @on("postgresql")
 def test_the_samples_of_the_guide_pass(store):
-    page = (ROOT / "docs/guides/testing.md").read_text()
-    samples = "".join(re.findall(r"```python\n(.*?)```", page, re.DOTALL))
+    code = "".join(samples("docs/guides/testing.md", "python"))
     names = {"pytest": pytest, "plumeria": plumeria, "ship": deposit}
     names |= {"engine": engine(store), "Session": orm.Session}
-    exec(samples.replace("@pytest.fixture", ""), names)
+    exec(code.replace("@pytest.fixture", ""), names)
     for session in names["session"]():
         names["test_a_lost_lock_ships_nothing"](session)
         deposit(session, FakeHeld("orders/42"))

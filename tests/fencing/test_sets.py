@@ -14,10 +14,10 @@ from plumeria.sql import StaleToken, create_table
 from servers import TIMEOUT, until
 from stores import Sql
 from test_calls import matrix
+from test_fence_scenarios import TOO_SMALL, refusal
+from test_fence_scenarios import later_cluster as later_cluster
+from test_fence_scenarios import pair_of as pair_of
 from test_helper import Paused, enter, on, passes
-from test_scenarios import TOO_SMALL, refusal
-from test_scenarios import later_cluster as later_cluster
-from test_scenarios import pair_of as pair_of
 from test_table import BLOCKED
 
 # UTF-8, UTF-16 and a natural language each sort these names differently.

@@ -6,13 +6,12 @@ import subprocess
 import sys
 from pathlib import Path
 
-from holders import ROOT
+from samples import samples
 from servers import clean_environment
 
 
 def test_the_counter_continues_after_a_restart_of_the_cluster(tmp_path: Path) -> None:
-    page = (ROOT / "docs/tutorial.md").read_text()
-    program, _ = re.findall("```python\n(.*?)```", page, re.DOTALL)
+    program, _ = samples("docs/tutorial.md", "python")
     (tmp_path / "count.py").write_text(program)
 
     def count_in_a_new_cluster(times: int) -> list[str]:

@@ -2,7 +2,8 @@
 
 import re
 
-from hosts import ADMIN, CHECKOUT, Case, Host, wait_until
+import samples
+from hosts import ADMIN, Case, Host, wait_until
 
 OPERATOR = 10
 HOLD = "touch held; until test -e finish; do sleep 0.5; done"
@@ -10,11 +11,7 @@ HOLD = "touch held; until test -e finish; do sleep 0.5; done"
 
 def sample(page: str, containing: str) -> str:
     """Returns the only sample of docs/`page`.md that contains this text."""
-    text = (CHECKOUT / f"docs/{page}.md").read_text()
-    samples: list[str] = re.findall(r"^```\w*\n(.*?)^```", text, re.DOTALL | re.MULTILINE)
-    found = [it for it in samples if containing in it]
-    assert len(found) == 1, f"{len(found)} samples of {page} contain {containing!r}"
-    return found[0]
+    return samples.sample(f"docs/{page}.md", containing)
 
 
 def commands(page: str, containing: str) -> str:

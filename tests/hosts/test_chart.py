@@ -6,10 +6,10 @@ import re
 from typing import Any
 
 import node
-from hosts import CHECKOUT, NUMBERS, Case, wait_until
+from hosts import NUMBERS, Case, wait_until
 from manual import Holder, replaced
+from samples import find_samples
 
-MANUAL = (CHECKOUT / "docs/operate/kubernetes.md").read_text()
 UPGRADE = "helm upgrade plumeria contrib/kubernetes/plumeria --reuse-values"
 UPDATE_ALL_PODS = f"{UPGRADE} --set noBootstrap=true"
 LOCKCTL = "lockctl --connect-timeout 4m --tls-ca tls/ca.crt --tls-cert tls/me.crt --tls-key tls/me.key"
@@ -24,8 +24,7 @@ OUTAGE_MAX_SECONDS = 20
 
 
 def samples(heading: str) -> list[str]:
-    section = MANUAL.split(f"\n## {heading}\n")[1].split("\n## ")[0]
-    return re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
+    return find_samples("docs/operate/kubernetes.md", "sh", heading)
 
 
 class Chart(Case):

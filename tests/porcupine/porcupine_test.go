@@ -205,8 +205,7 @@ func TestTheInjectedBugsOfTransfersAndClaimsAreRefused(t *testing.T) {
 func TestACampaignWithAnInjectedBugIsRefused(t *testing.T) {
 	programs := os.Getenv("LOCK_BIN")
 	if programs == "" {
-		fmt.Printf("SKIPPED: %s (LOCK_BIN does not name the folder of the program campaign)\n", t.Name())
-		t.Skip()
+		t.Skip("LOCK_BIN does not name the directory of the binary campaign; use tests/run porcupine")
 	}
 	execute := func(directory string, words ...string) ([]byte, error) {
 		command := exec.Command(words[0], words[1:]...)

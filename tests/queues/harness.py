@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import re
 import signal
 import subprocess
 import sys
@@ -12,6 +11,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import launcher
+from samples import samples
 
 HERE = Path(__file__).parent
 TIMEOUT_SECONDS = 300
@@ -25,9 +25,8 @@ class Event(NamedTuple):
 
 def sample(language: str, page: str = "background-jobs") -> str:
     """Returns the guide's only block of code in this language."""
-    guide = (HERE.parents[1] / f"docs/guides/{page}.md").read_text()
-    (code,) = re.findall(rf"```{language}\n(.*?)```", guide, re.DOTALL)
-    return str(code)
+    (code,) = samples(f"docs/guides/{page}.md", language)
+    return code
 
 
 def record(kind: str, order: int, token: int = 0) -> None:

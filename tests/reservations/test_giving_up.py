@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any
 
 from launcher import Members, free_ports, spawn, until
+from samples import sample
 
 VARIABLES = {"PATH": os.environ["PATH"], "LOCK_CONFIG": "/dev/null"}
-MANUAL = Path(__file__).parents[2] / "docs/operate/http-service.md"
 TOKEN = secrets.token_hex()
 
 
@@ -23,7 +23,7 @@ def start_cluster_and_proxy(directory: Path, stack: contextlib.ExitStack) -> str
     members.launch(1, "lock-server", VARIABLES)
     service, proxy = f"{members.host}:{service_port}", f"{members.host}:{proxy_port}"
 
-    config = MANUAL.read_text().split("For HAProxy")[1].split("```text\n")[1].split("```")[0]
+    config = sample("docs/operate/http-service.md", "127.0.0.1:8180", "text")
     (directory / "haproxy.cfg").write_text(config.replace("127.0.0.1:8180", proxy).replace("127.0.0.1:7180", service))
     (directory / "token").touch(0o600)
     (directory / "token").write_text(TOKEN)

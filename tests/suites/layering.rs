@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 const ALLOWED: &[(&str, &[&str])] = &[
     ("test-size", &[]),
     ("test-runner", &[]),
-    ("library-tests", &[]),
     ("workspace-features", &[]),
     (
         "plumeria-bench",

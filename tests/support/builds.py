@@ -5,7 +5,7 @@ import subprocess
 from pathlib import Path
 
 CHECKOUT = Path(__file__).resolve().parents[2]
-# tests/pytest sets both variables.
+# prepare.py sets both variables.
 TARGET = Path(os.environ["CARGO_TARGET_DIR"])
 # This run's own copies of the programs and native modules. The directory is also in PATH, and a later run removes it.
 PROGRAMS = Path(os.environ["PROGRAMS_OF_RUN"])

@@ -12,8 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from builds import CHECKOUT, TARGET
+from builds import TARGET
 from launcher import TIMEOUT, spawn, until
+from samples import sample
 from servers import LockCluster, clean_environment, lock_cluster
 from shown_output import assert_shown, matches
 from workers import UNSHARE
@@ -28,9 +29,7 @@ with plumeria.Client(name="migrate") as client, client.lock("deploy/web"), clien
 
 
 def block(guide: str, containing: str) -> str:
-    page = (CHECKOUT / f"docs/guides/{guide}.md").read_text()
-    (found,) = (text for text in re.findall(r"```\w.*?\n(.*?)```", page, re.DOTALL) if containing in text)
-    return found
+    return sample(f"docs/guides/{guide}.md", containing)
 
 
 def assert_block(guide: str, containing: str, printed: str) -> None:

@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import re
 import shutil
 import subprocess
 import tempfile
@@ -14,8 +13,9 @@ import pytest
 
 from builds import cache
 from launcher import TIMEOUT, free_ports, spawn, until
+from samples import samples
 from servers import LockCluster, clean_environment, lock_cluster
-from shown_output import DOCS, assert_shown
+from shown_output import assert_shown
 
 VARIABLES = clean_environment(LOCK_CONFIG=os.devnull, TZ="UTC")
 
@@ -167,9 +167,8 @@ def test_the_applications_of_a_single_server_can_lock_but_cannot_manage_it(tmp_p
         command = ["sh", "-ec", script]
         return subprocess.run(command, cwd=tmp_path, env=VARIABLES, capture_output=True, text=True, timeout=TIMEOUT)
 
-    section = (DOCS / "operate/deploy.md").read_text().split("## Deploy a single server")[1].split("\n## ")[0]
-    samples = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
-    setup, _install, init, first_lock = "".join(samples).replace("ssh 10.0.0.1 ", "").splitlines()
+    script = "".join(samples("docs/operate/deploy.md", "sh", "Deploy a single server"))
+    setup, _install, init, first_lock = script.replace("ssh 10.0.0.1 ", "").splitlines()
     port, metrics_port = free_ports(2)
     run(setup.replace("10.0.0.1:7101", f"127.0.0.1:{port}")).check_returncode()
 

@@ -1,11 +1,13 @@
 """The commands in the manual's `console` blocks print what the manual shows. transcript.py has the rules."""
 
 import re
+import textwrap
 import time
 from pathlib import Path
 
 import pytest
 
+from samples import find_samples, samples
 from shown_output import DOCS, assert_shown, block_after, matches
 from transcript import differences, steps_of
 
@@ -13,13 +15,13 @@ PAGES = [
     f"{section}/{page.stem}"
     for section in ("guides", "operate", "clients", "reference")
     for page in sorted((DOCS / section).glob("*.md"))
-    if "```console" in page.read_text()
+    if find_samples(str(page), "console")
 ]
 
 
 @pytest.mark.parametrize("page", PAGES)
 def test_the_page_shows_the_real_output(page: str, tmp_path: Path) -> None:
-    steps = steps_of((DOCS / f"{page}.md").read_text())
+    steps = steps_of(samples(f"docs/{page}.md", "console"))
     assert steps, "no line begins with '$ '"
     has_periods = any(re.search("--schedule|--once-per", step.command) for step in steps)
     first_minute = time.gmtime().tm_min
@@ -32,8 +34,7 @@ def test_the_page_shows_the_real_output(page: str, tmp_path: Path) -> None:
 
 
 def test_a_wrong_output_a_wrong_status_and_a_silent_failure_are_found(tmp_path: Path) -> None:
-    page = """
-        ```console
+    sample = """
         $ lockctl run a -- ./right.sh
         [output of ./right.sh]
         $ lockctl run a -- ./wrong.sh
@@ -42,9 +43,8 @@ def test_a_wrong_output_a_wrong_status_and_a_silent_failure_are_found(tmp_path: 
         $ echo $?
         4
         $ false
-        ```
     """
-    commands = [text.splitlines()[0] for text in differences(steps_of(page), tmp_path)]
+    commands = [text.splitlines()[0] for text in differences(steps_of([textwrap.dedent(sample)]), tmp_path)]
     assert commands == ["$ lockctl run a -- ./wrong.sh", "$ echo $?", "$ false"]
 
 

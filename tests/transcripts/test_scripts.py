@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+import samples
 from launcher import TIMEOUT
 from servers import clean_environment, lock_cluster
 from shown_output import DOCS
@@ -26,9 +27,7 @@ ARGUMENTS = ["two words", "--", "--try"]
 
 
 def sample(containing: str) -> str:
-    page = (DOCS / "guides/shell.md").read_text()
-    (found,) = (text for text in re.findall(r"```sh\n(.*?)```", page, re.DOTALL) if containing in text)
-    return found
+    return samples.sample("docs/guides/shell.md", containing, "sh")
 
 
 def translation(containing: str) -> str:

@@ -28,10 +28,10 @@ class Step:
     output: str
 
 
-def steps_of(page: str) -> list[Step]:
+def steps_of(samples: list[str]) -> list[Step]:
     steps = []
-    for block in re.findall(r"^ *```console\n.*?(?=^ *```)", page, re.DOTALL | re.MULTILINE):
-        for text in re.split(r"^ *\$ ", block, flags=re.MULTILINE)[1:]:
+    for sample in samples:
+        for text in re.split(r"^ *\$ ", sample, flags=re.MULTILINE)[1:]:
             command, output = text.replace("\\\n", "").split("\n", 1)
             steps.append(Step(command, output))
     return steps

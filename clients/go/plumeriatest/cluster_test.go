@@ -8,12 +8,12 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
 
 	plumeria "example.org/plumeria/clients/go"
+	"example.org/plumeria/clients/go/internal/checkout"
 	"example.org/plumeria/clients/go/plumeriatest"
 )
 
@@ -74,28 +74,25 @@ func TestAModuleOutsideTheCheckoutRunsTheExamplesOfTheGuide(t *testing.T) {
 	goCommand(t, module, cluster, "mod", "edit", "-require", path+"@v0.0.0", "-replace", path+"="+library)
 
 	programs := 0
-	for _, page := range []string{"docs/clients/go.md"} {
-		text, err := os.ReadFile(filepath.Join(library, "../..", page))
-		if err != nil {
+	for _, sample := range checkout.Samples("docs/clients/go.md") {
+		if !strings.HasPrefix(sample, "package main\n") {
+			continue
+		}
+		programs++
+		if err := os.WriteFile(filepath.Join(module, "main.go"), []byte(sample), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		for _, block := range regexp.MustCompile("(?s)```go\n(package main\n.*?)```").FindAllSubmatch(text, -1) {
-			programs++
-			if err := os.WriteFile(filepath.Join(module, "main.go"), block[1], 0o600); err != nil {
-				t.Fatal(err)
-			}
-			var token uint64
-			output := goCommand(t, module, cluster, "run", ".")
-			if _, err := fmt.Sscanf(output, "I hold orders/42 with fencing token %d\n", &token); err != nil {
-				t.Errorf("the example of %s printed %q", page, output)
-			}
-			if state, err := client.Inspect(context.Background(), "orders/42"); err != nil || len(state.Holders) > 0 {
-				t.Errorf("the example of %s has not given its lock back: %v, %v", page, state, err)
-			}
+		var token uint64
+		output := goCommand(t, module, cluster, "run", ".")
+		if _, err := fmt.Sscanf(output, "I hold orders/42 with fencing token %d\n", &token); err != nil {
+			t.Errorf("the example printed %q", output)
+		}
+		if state, err := client.Inspect(context.Background(), "orders/42"); err != nil || len(state.Holders) > 0 {
+			t.Errorf("the example has not released its lock: %v, %v", state, err)
 		}
 	}
 	if programs == 0 {
-		t.Fatal("no page has an example")
+		t.Fatal("the guide has no complete example")
 	}
 }
 

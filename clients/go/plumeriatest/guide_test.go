@@ -8,12 +8,12 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
 
 	plumeria "example.org/plumeria/clients/go"
+	"example.org/plumeria/clients/go/internal/checkout"
 	"example.org/plumeria/clients/go/plumeriatest"
 )
 
@@ -28,15 +28,11 @@ func TestEachSampleOfTheGuideIsPartOfATest(t *testing.T) {
 	tests := read("guide_test.go") + read("guard_test.go") + read("adapter_test.go") +
 		read("../sqltest/fence_test.go") + read("../sqltest/rolled_back_test.go") +
 		read("../plumeriaotel/plumeriaotel_test.go")
-	samples := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(read("../../../docs/clients/go.md"), -1)
-	for _, sample := range samples {
-		// Another test runs the whole programs.
-		if !strings.HasPrefix(sample[1], "package main") && !strings.Contains(tests, sample[1]) {
-			t.Errorf("no test has this sample:\n%s", sample[1])
+	for _, sample := range checkout.Samples("docs/clients/go.md") {
+		// Another test runs the complete examples.
+		if !strings.HasPrefix(sample, "package main") && !strings.Contains(tests, strings.ReplaceAll(sample, "\t", "")) {
+			t.Errorf("no test has this sample:\n%s", sample)
 		}
-	}
-	if len(samples) < 2 {
-		t.Fatal("the guide has no samples")
 	}
 }
 

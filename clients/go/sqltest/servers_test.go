@@ -32,7 +32,6 @@ func skip(t *testing.T, reason string) {
 	if os.Getenv("CI") != "" {
 		t.Fatal(reason)
 	}
-	fmt.Printf("SKIPPED: %s (%s)\n", t.Name(), reason)
 	t.Skip(reason)
 }
 

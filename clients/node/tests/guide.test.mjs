@@ -1,4 +1,4 @@
-// The examples of docs/clients/node.md. Those for Jest and bundlers are in frameworks.test.mjs.
+// The examples of docs/clients/node.md. Those for Jest and bundlers are in frameworks.mjs.
 
 import assert from 'node:assert/strict';
 import { GUIDE, example, force, test, until } from './support.mjs';

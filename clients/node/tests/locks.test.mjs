@@ -5,7 +5,7 @@ import { createRequire } from 'node:module';
 import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
 import { inspect } from 'node:util';
 import * as plumeria from 'plumeria';
-import { Program, TIMEOUT, force, isFree, lockctl, never, test, until, waiters } from './support.mjs';
+import { CHECKOUT, Program, TIMEOUT, force, isFree, lockctl, never, test, until, waiters } from './support.mjs';
 
 const { ClosedError, InvalidArgumentError, LockLostError, LockTimeoutError, PlumeriaError, connect } = plumeria;
 
@@ -249,7 +249,7 @@ test('a wrong argument is named', async ({ locks }) => {
 });
 
 test('an error repeats a mistyped path, but no secret', async () => {
-  const table = readFileSync(`${process.env.CHECKOUT}/spec/secrets.txt`, 'utf8');
+  const table = readFileSync(`${CHECKOUT}/spec/secrets.txt`, 'utf8');
   const files = { cert: '/dev/null', key: '/dev/null', ca: '/dev/null' };
   /** @param {any} options */
   const printed = (options) => connect(options).then(never, (error) => inspect(error));

@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { execFileSync, spawn } from 'node:child_process';
 import { randomUUID } from 'node:crypto';
 import { once } from 'node:events';
-import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { createInterface } from 'node:readline';
 import { test as nodeTest } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -15,6 +15,7 @@ import { startCluster } from 'plumeria/testing';
 
 /** Longest wait for something that must happen, in ms. */
 export const TIMEOUT = 60_000;
+export const CHECKOUT = join(import.meta.dirname, '../../..');
 export const GUIDE = 'docs/clients/node.md';
 export const YEAR = 365 * 86_400_000;
 /** A period of which no boundary falls into the tests. */
@@ -135,8 +136,8 @@ export const never = () => assert.fail('the callback was called');
  * @param {string} page
  */
 export function examples(page, language = 'js') {
-  const blocks = readFileSync(`${process.env.CHECKOUT}/${page}`, 'utf8').matchAll(/^```(\w+)\n(.*?)^```/gms);
-  return [...blocks].filter((block) => block[1] === language).map((block) => block[2]);
+  const output = execFileSync(join(CHECKOUT, 'tests/scripts/samples'), [page, language], { encoding: 'utf8' });
+  return output.split('\f').slice(0, -1);
 }
 
 /**

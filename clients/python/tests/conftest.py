@@ -1,3 +1,4 @@
+import contextlib
 import os
 import uuid
 
@@ -12,6 +13,13 @@ from plumeria.testing import Cluster
 collect_ignore = [
     f"test_{it}.py" for it in ("cpython", "frameworks", "servers", "tooz")
 ]
+
+
+@pytest.fixture(scope="session", autouse=True)
+def empty_directory(tmp_path_factory):
+    """In clients/python, `python -c` would import the source, not the built package."""
+    with contextlib.chdir(tmp_path_factory.mktemp("cwd")):
+        yield
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -1,12 +1,12 @@
 import json
-import pathlib
-import re
 import subprocess
 import sys
 import textwrap
 import threading
 import time
 from concurrent.futures import Future
+
+from samples import samples
 
 import plumeria
 
@@ -100,8 +100,7 @@ class Script:
 
 
 def examples(page):
-    text = (pathlib.Path(__file__).parents[3] / page).read_text()
-    return re.findall(r"```python\n(.*?)```", text, re.DOTALL)
+    return samples(page, "python")
 
 
 def example(page, marker):

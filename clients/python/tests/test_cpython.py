@@ -38,9 +38,9 @@ def cases():
         ("rlock", lock_tests.RLockTests),
     ]:
         for name in unittest.TestLoader().getTestCaseNames(suite):
-            reason = f"excluded: {name} needs {EXCLUDED.get(name)}"
-            skip = pytest.mark.skipif(name in EXCLUDED, reason=reason)
-            yield pytest.param(method, suite, name, id=f"{method}-{name}", marks=skip)
+            reason = f"it needs {EXCLUDED.get(name)}"
+            mark = pytest.mark.xfail(name in EXCLUDED, reason=reason, run=False)
+            yield pytest.param(method, suite, name, id=f"{method}-{name}", marks=mark)
 
 
 @pytest.mark.parametrize(("method", "suite", "name"), list(cases()))

@@ -10,6 +10,7 @@ from pathlib import Path
 from zoneinfo import ZoneInfo
 
 import pytest
+from samples import samples
 from support import Script, example, examples, until
 
 from plumeria import Client
@@ -28,9 +29,9 @@ def test_the_first_sample_takes_a_lock(script):
 def test_each_example_of_a_rule_prints_the_output_below_it(
     script: Callable[[str], Script], page: str
 ) -> None:
-    text = (Path(__file__).parents[3] / "docs" / page).read_text()
-    outputs = re.findall(r"```\n\n```text\n(.*?)```", text, re.DOTALL)
-    for sample, output in zip(examples(f"docs/{page}"), outputs, strict=True):
+    blocks = samples(f"docs/{page}")
+    for sample in examples(f"docs/{page}"):
+        output = blocks[blocks.index(sample) + 1]
         assert script(CLIENT + sample).finish() == output.splitlines()
 
 

@@ -4,17 +4,22 @@ import asyncio
 import contextlib
 import re
 import time
-from pathlib import Path
 
 import pytest
+from samples import samples
+from support import example
+
+import plumeria
+
+# pytest skips this file unless the packages of requirements.txt are installed.
+pytest.importorskip("opentelemetry.exporter.prometheus")
+
 from opentelemetry.sdk.metrics import MeterProvider
 from opentelemetry.sdk.metrics.export import InMemoryMetricReader
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
-from support import example
 
-import plumeria
 import plumeria.otel
 
 
@@ -163,8 +168,7 @@ with client.lock("orders/42"):
 waiter.join()
 """
     guide = "docs/guides/observing.md"
-    page = (Path(__file__).parents[3] / guide).read_text()
-    metrics, warning = re.findall(r"```text\n(.*?)```", page, re.DOTALL)
+    metrics, warning = samples(guide, "text")
     program = script(example(guide, "otel") + end)
     assert program.process.stderr.readline() == warning
     program.go_on()

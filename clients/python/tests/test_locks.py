@@ -10,7 +10,6 @@ import traceback
 import uuid
 from copy import deepcopy
 
-import cloudpickle
 import pytest
 from support import BRIEF, TIMEOUT, force, in_thread, until
 
@@ -274,6 +273,7 @@ def test_a_pickled_client_is_another_holder(client, name):
 
 
 def test_a_pickle_never_contains_credentials(monkeypatch, tmp_path):
+    cloudpickle = pytest.importorskip("cloudpickle")
     setup = [
         "lock-server",
         "setup",
@@ -300,6 +300,8 @@ def test_a_pickle_never_contains_credentials(monkeypatch, tmp_path):
 
 
 def test_a_pickled_function_keeps_its_lock_and_shares_its_client(client, name):
+    cloudpickle = pytest.importorskip("cloudpickle")
+
     def copy(function):
         return pickle.loads(cloudpickle.dumps(function))
 

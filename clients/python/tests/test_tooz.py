@@ -27,7 +27,7 @@ def test_tooz(test, url):
     result = unittest.TestResult()
     test_coordination.TestAPI(test).run(result)
     for _, reason in result.skipped:
-        pytest.skip(f"excluded: {test}: {reason}")
+        pytest.xfail(reason)
     assert result.testsRun == 1
     assert result.wasSuccessful(), (result.errors + result.failures)[0][1]
 

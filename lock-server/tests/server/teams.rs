@@ -203,7 +203,7 @@ fn after_its_rule_is_removed_a_waiter_leaves_the_queue_and_a_holder_can_release(
 fn the_rules_of_the_guide_allow_its_first_example() {
     let guide = include_str!("../../../docs/operate/security.md");
     let word_after = |text| guide.split(text).nth(1).and_then(|rest| rest.split_whitespace().next()).expect("a word");
-    let rules: String = guide.split("```toml").skip(1).filter_map(|rest| rest.split("```").next()).collect();
+    let rules = test_cluster::manual::samples("docs/operate/security.md", "toml").concat();
     run(async {
         let (secured, _) = start(&rules);
         let client = secured.client(word_after("--client")).await;

@@ -303,9 +303,8 @@ fn a_mistake_is_refused_with_its_cause() {
 fn the_steps_of_the_guide_deploy_with_rising_tokens_and_leave_no_reservation() {
     let (server, _client) = Server::serving();
     shell(&server, "printf '#!/bin/sh\\necho $LOCK_TOKEN' > deploy.sh; chmod +x deploy.sh", 0);
-    let blocks = include_str!("../../../docs/guides/reservations.md").split("```sh\n").skip(1);
-    let blocks = blocks.filter_map(|block| block.split("```").next());
-    let steps: String = blocks.filter(|block| block.starts_with("lockctl")).collect();
+    let samples = test_cluster::manual::samples("docs/guides/reservations.md", "sh");
+    let steps: String = samples.into_iter().filter(|sample| sample.starts_with("lockctl")).collect();
     let output = shell(&server, &steps, 0);
     let tokens: Vec<u64> = output.lines().filter_map(|line| line.parse().ok()).collect();
     assert!(tokens.len() == 3 && tokens.is_sorted_by(|one, next| one < next), "{output}");

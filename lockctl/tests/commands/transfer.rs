@@ -30,8 +30,7 @@ pub(crate) fn shell(server: &Server, script: &str, status: i32) -> String {
 fn the_steps_of_the_guide_pass_a_lock_with_rising_tokens() {
     let (server, _client) = Server::serving();
     shell(&server, "for s in migrate deploy check; do printf '#!/bin/sh\\necho $LOCK_TOKEN' > $s.sh; done", 0);
-    let blocks = include_str!("../../../docs/guides/background-jobs.md").split("```sh\n").skip(1);
-    let steps: String = blocks.filter_map(|block| block.split("```").next()).collect();
+    let steps = test_cluster::manual::samples("docs/guides/background-jobs.md", "sh").concat();
     let output = shell(&server, &format!("chmod +x *.sh; {steps}"), 0);
     let tokens: Vec<u64> = output.lines().filter_map(|line| line.parse().ok()).collect();
     assert!(tokens.len() == 3 && tokens.is_sorted_by(|one, next| one < next), "{output}");

@@ -1,4 +1,4 @@
-"""Programs that run the fenced call of one adapter, as test_scenarios.py commands.
+"""Drivers that run one adapter's fenced call for test_fence_scenarios.py.
 
 Each module of this package stands for a language. Its `ADAPTERS` maps the name of each
 adapter to its dialects, and `command(adapter)` builds the program and returns its

@@ -1,4 +1,4 @@
-"""One job in each language and in the shell, for test_outages.py.
+"""One job in each language and in the shell, for test_job_outages.py.
 
 Its arguments are NAME LEASE_MS GRACE_MS, and it reads LOCK_ENDPOINTS and DATABASE_URL.
 It prints `calling`, and runs once per period with this lease and outage grace. Each

@@ -17,9 +17,8 @@ Builds and runs the tests. tests/suites.toml describes the suites.
   tests/run NAME...           runs these suites or groups of suites
   tests/run --changed [BASE]  runs the suites that cover your changes since BASE, by default origin/main or else main
   tests/run --tier TIER       runs the suites of a tier
-  tests/run --all             runs the tier 'all': the short form of all tests that Cargo starts
+  tests/run --all             runs the tier 'all': the short tests of all crates and libraries
   tests/run 'ARGUMENTS'...    passes each string to `cargo test`, such as '--test lab primary'
-  tests/run hosts TEST...     runs these modules, classes or tests of that suite
 
   --list         names all tiers, groups and suites
   --plan         prints the commands of the selected suites, and runs nothing
@@ -50,8 +49,6 @@ pub(crate) struct Arguments<'a> {
     pub(crate) suites: Vec<&'a Suite>,
     /// The paths that `--changed` has found.
     pub(crate) changed_paths: Vec<ChangedPath<'a>>,
-    /// The words after the name of a suite that takes arguments.
-    pub(crate) suite_arguments: Vec<String>,
     /// Strings with arguments of `cargo test`.
     pub(crate) cargo_selections: Vec<String>,
     /// The label of the only test program that runs.
@@ -70,7 +67,6 @@ impl<'a> Arguments<'a> {
         let mut action = Action::Run;
         let mut tiers = Vec::new();
         let mut names = Vec::new();
-        let mut suite_arguments = Vec::new();
         let mut cargo_selections = Vec::new();
         let mut only = None;
         let mut seed = None;
@@ -91,12 +87,7 @@ impl<'a> Arguments<'a> {
                 "--only" => only = Some(value()?),
                 "--seed" => seed = Some(value()?.parse().context("--seed needs a number")?),
                 "--verbose" => is_verbose = true,
-                name if table.suites.iter().any(|suite| suite.has_name(name)) => {
-                    if table.suites.iter().any(|suite| suite.name == name && suite.takes_arguments) {
-                        suite_arguments.extend(words.by_ref());
-                    }
-                    names.push(word);
-                }
+                name if table.suites.iter().any(|suite| suite.has_name(name)) => names.push(word),
                 option if OPTIONS_WITH_VALUE.contains(&option) => {
                     bail!("the arguments for Cargo must be one string, as in: tests/run '-p paxos --lib NAME'")
                 }
@@ -132,7 +123,6 @@ impl<'a> Arguments<'a> {
             action,
             suites,
             changed_paths,
-            suite_arguments,
             cargo_selections,
             only,
             seed: seed.or_else(seed_of_tree).unwrap_or(1),

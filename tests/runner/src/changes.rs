@@ -47,8 +47,8 @@ pub(crate) fn since<'a>(base: &str, table: &'a Table) -> Result<Vec<ChangedPath<
 }
 
 fn claims<'a>(path: &str, table: &'a Table) -> BTreeSet<&'a str> {
-    let rows = table.changes.iter().filter(|row| row.paths.iter().any(|pattern| matches(pattern, path)));
-    rows.flat_map(|row| &row.suites).map(String::as_str).collect()
+    let rows = table.changes.iter().filter(|(pattern, _)| matches(pattern, path));
+    rows.flat_map(|(_, suites)| suites).map(String::as_str).collect()
 }
 
 fn matches(pattern: &str, path: &str) -> bool {

@@ -32,7 +32,7 @@ pub(crate) struct Job {
 pub(crate) enum Kind {
     /// It is no test, but its failure counts as one.
     Build,
-    /// It counts as one test, unless it prints the results of Rust's harness or of pytest.
+    /// It counts as one test, unless it prints the results of a test framework.
     Script,
     /// A test program of Rust. Each of the filters must select a test.
     Program { filters: Vec<String> },

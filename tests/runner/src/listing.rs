@@ -64,7 +64,7 @@ fn conditions(suite: &Suite) -> String {
     if suite.nice > 0 {
         parts.push(format!("nice {}", suite.nice));
     }
-    if !suite.limit.is_zero() {
+    if suite.run.is_some() || suite.cargo.is_some() {
         parts.push(format!("limit {}", format_duration(suite.limit)));
     }
     parts.join(", ")

@@ -10,6 +10,7 @@
 
 mod arguments;
 mod changes;
+mod counts;
 mod job;
 mod listing;
 mod outcome;

@@ -1,8 +1,8 @@
 //! Judges a job by its end and its log.
 
 use std::collections::BTreeSet;
-use std::ops::AddAssign;
 
+use crate::counts::{self, Counts, pytest_counts, reports_a_skip};
 use crate::job::{End, Job, Kind};
 
 #[derive(Default)]
@@ -14,20 +14,9 @@ pub(crate) struct Outcome {
     pub(crate) failure: Option<String>,
 }
 
-/// Numbers of tests.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Counts {
-    pub(crate) passed: usize,
-    pub(crate) failed: usize,
-    /// Tests that lack a tool or a permission.
-    pub(crate) skipped: usize,
-    /// Tests that only a longer run starts.
-    pub(crate) ignored: usize,
-}
-
 impl Outcome {
     pub(crate) fn of_job(job: &Job, end: &End, log: &str) -> Outcome {
-        let skips: BTreeSet<String> = log.lines().filter(|line| names_a_skip(line)).map(str::to_owned).collect();
+        let skips: BTreeSet<String> = log.lines().filter(|line| reports_a_skip(line)).map(str::to_owned).collect();
         let failure = match end {
             End::Exited(status) if status.success() => {
                 missing_results(log).or_else(|| unmatched_filter(&job.kind, log)).or_else(|| refusal(&skips))
@@ -37,7 +26,7 @@ impl Outcome {
             End::Interrupted => Some("interrupted".to_owned()),
         };
 
-        let reported = harness_counts(log, &skips).or_else(|| pytest_counts(log));
+        let reported = counts::reported(log, &skips);
         let mut counts = reported.unwrap_or_else(|| match job.kind {
             Kind::Script if failure.is_none() && skips.is_empty() => Counts { passed: 1, ..Counts::default() },
             Kind::Script if failure.is_none() => Counts { skipped: 1, ..Counts::default() },
@@ -67,11 +56,6 @@ impl Outcome {
 fn refusal(skips: &BTreeSet<String>) -> Option<String> {
     let is_refused = !skips.is_empty() && std::env::var_os("CI").is_some();
     is_refused.then(|| "CI must not skip a test".to_owned())
-}
-
-fn names_a_skip(line: &str) -> bool {
-    // contrib/release has its own word.
-    line.contains("SKIPPED") || line.starts_with("skipped: ")
 }
 
 /// A test that exits its process with status 0 would hide all failures and all later tests.
@@ -104,51 +88,5 @@ fn unmatched_filter(kind: &Kind, log: &str) -> Option<String> {
 /// The name in a line such as `test NAME ... ok`, unless the test is left to longer runs.
 fn started_test(line: &str) -> Option<&str> {
     let (name, result) = line.strip_prefix("test ")?.split_once(" ... ")?;
-    let is_ignored = result.starts_with("ignored") && !result.contains("SKIPPED");
-    (!is_ignored).then_some(name)
-}
-
-/// Adds up the lines such as `test result: ok. 3 passed; 0 failed; 1 ignored; ...`. Returns `None` without one.
-fn harness_counts(log: &str, skips: &BTreeSet<String>) -> Option<Counts> {
-    let results: Vec<&str> = log.lines().filter(|line| line.starts_with("test result: ")).collect();
-    if results.is_empty() {
-        return None;
-    }
-    let total = |word: &str| -> usize { results.iter().filter_map(|line| number_before(word, line)).sum() };
-
-    // The standard harness counts a test that calls `test_size::skip` as passed. The test can call it several times.
-    let names = skips.iter().filter_map(|line| line.strip_prefix("SKIPPED test ")?.split(' ').next());
-    let skipped_as_passed = names.collect::<BTreeSet<&str>>().len();
-    // The harness of tests/libraries counts a skipped test as ignored.
-    let skipped_as_ignored = skips.iter().filter(|line| line.contains(" ... ignored")).count();
-
-    Some(Counts {
-        passed: total(" passed;").saturating_sub(skipped_as_passed),
-        failed: total(" failed;"),
-        skipped: skipped_as_passed + skipped_as_ignored,
-        ignored: total(" ignored;").saturating_sub(skipped_as_ignored),
-    })
-}
-
-/// Reads pytest's last line, such as `=== 1 failed, 3 passed, 2 skipped in 0.52s ===`. Returns `None` without one.
-fn pytest_counts(log: &str) -> Option<Counts> {
-    let line = log.lines().rfind(|line| line.starts_with('=') && line.ends_with('=') && line.contains(" in "))?;
-    let count = |word: &str| number_before(word, line).unwrap_or(0);
-    // An error is a failure in a fixture.
-    let failed = count(" failed") + count(" error");
-    Some(Counts { passed: count(" passed"), failed, skipped: count(" skipped"), ignored: 0 })
-}
-
-fn number_before(word: &str, line: &str) -> Option<usize> {
-    let (before, _) = line.split_once(word)?;
-    before.rsplit(' ').next()?.parse().ok()
-}
-
-impl AddAssign for Counts {
-    fn add_assign(&mut self, other: Counts) {
-        self.passed += other.passed;
-        self.failed += other.failed;
-        self.skipped += other.skipped;
-        self.ignored += other.ignored;
-    }
+    (!result.starts_with("ignored")).then_some(name)
 }

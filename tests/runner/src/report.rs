@@ -8,8 +8,9 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use std::{env, fs, io};
 
+use crate::counts::Counts;
 use crate::job::{Job, Kind};
-use crate::outcome::{Counts, Outcome};
+use crate::outcome::Outcome;
 
 /// Number of the last lines of a log that appear when its job fails, and again in the summary.
 const TAIL_LINES: usize = 300;

@@ -173,19 +173,17 @@ impl<'a> Run<'a> {
     }
 
     fn script_job(&self, suite: &Suite, script: &str) -> Job {
-        let arguments = if suite.takes_arguments { self.arguments.suite_arguments.clone() } else { Vec::new() };
         let mut repeat = Vec::new();
         if script.contains("$seed") {
             repeat.extend(["--seed".to_owned(), self.arguments.seed.to_string()]);
         }
         repeat.push(suite.name.clone());
-        repeat.extend(arguments.clone());
         Job {
             name: suite.name.clone(),
             suite: suite.name.clone(),
             kind: Kind::Script,
             script: self.with_environment(suite, script),
-            arguments,
+            arguments: Vec::new(),
             limit: suite.limit,
             nice: suite.nice,
             repeat,
@@ -193,7 +191,7 @@ impl<'a> Run<'a> {
     }
 
     /// One job for each test program, or for each of its filters.
-    /// The harness of tests/libraries takes only one filter.
+    /// A harness built on libtest-mimic takes only one filter.
     fn program_jobs(&self, suite: &Suite, programs: &[TestProgram]) -> Vec<Job> {
         for name in suite.filters.keys() {
             if programs.iter().all(|program| program.name != *name) {

@@ -34,18 +34,9 @@ pub(crate) struct Table {
     pub(crate) builds: BTreeMap<String, Build>,
     #[serde(rename = "suite")]
     pub(crate) suites: Vec<Suite>,
-    #[serde(default, rename = "change")]
-    pub(crate) changes: Vec<Change>,
-}
-
-/// The suites that cover a change to one of these paths.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Change {
-    /// Paths in the checkout, in which one `*` stands for any text.
-    pub(crate) paths: Vec<String>,
-    /// Names of suites, groups or tiers.
-    pub(crate) suites: Vec<String>,
+    /// For each pattern of paths, the suites, groups or tiers that cover a change to them. A `*` matches any text.
+    #[serde(default)]
+    pub(crate) changes: BTreeMap<String, Vec<String>>,
 }
 
 /// A command that prepares files for suites. It runs at most once in a run.
@@ -58,20 +49,17 @@ pub(crate) struct Build {
     pub(crate) exports: String,
 }
 
-#[derive(Clone, Deserialize)]
+#[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Suite {
     pub(crate) name: String,
-    /// If there are any, the row stands for one suite per language.
-    #[serde(default)]
-    languages: Vec<String>,
     pub(crate) covers: String,
     #[serde(default)]
     pub(crate) tiers: Vec<String>,
     #[serde(default)]
     pub(crate) groups: Vec<String>,
     /// Time limit of the script, or of each test program. It excludes the builds.
-    #[serde(default, deserialize_with = "duration")]
+    #[serde(default = "default_limit", deserialize_with = "duration")]
     pub(crate) limit: Duration,
     /// Tools without which the suite is skipped.
     #[serde(default)]
@@ -84,8 +72,6 @@ pub(crate) struct Suite {
 
     /// A script for Bash.
     pub(crate) run: Option<String>,
-    #[serde(default)]
-    pub(crate) takes_arguments: bool,
 
     /// Arguments of `cargo test` that select test programs.
     pub(crate) cargo: Option<String>,
@@ -108,8 +94,7 @@ pub(crate) struct Suite {
 impl Table {
     pub(crate) fn read() -> Result<Table> {
         let text = fs::read_to_string(PATH).context(PATH)?;
-        let mut table: Table = toml::from_str(&text).context(PATH)?;
-        table.suites = table.suites.into_iter().flat_map(Suite::for_each_language).collect();
+        let table: Table = toml::from_str(&text).context(PATH)?;
 
         let mut names = BTreeSet::new();
         for suite in &table.suites {
@@ -121,8 +106,8 @@ impl Table {
                 .with_context(|| format!("{PATH}: the build '{name}'"))?;
         }
         check_substitutions(&table.variables, &[]).with_context(|| format!("{PATH}: the variables"))?;
-        for change in &table.changes {
-            table.check_change(change).with_context(|| format!("{PATH}: the change of {:?}", change.paths))?;
+        for (pattern, suites) in &table.changes {
+            table.check_change(pattern, suites).with_context(|| format!("{PATH}: the change of '{pattern}'"))?;
         }
         Ok(table)
     }
@@ -143,23 +128,19 @@ impl Table {
         }
 
         ensure!(suite.run.is_none() || suite.cargo.is_none(), "it has both `run` and `cargo`");
-        if suite.run.is_some() || suite.cargo.is_some() {
-            ensure!(!suite.limit.is_zero(), "it needs a `limit`");
-        } else {
+        if suite.run.is_none() && suite.cargo.is_none() {
             ensure!(!suite.builds.is_empty(), "it needs `run`, `cargo` or `builds`");
         }
         let cargo = suite.cargo.as_deref().unwrap_or_default();
         check_substitutions(suite.run.as_deref().unwrap_or_default(), &[&suite.env, cargo])
     }
 
-    fn check_change(&self, change: &Change) -> Result<()> {
-        ensure!(!change.suites.is_empty(), "it selects no suite");
-        for word in &change.suites {
+    fn check_change(&self, pattern: &str, suites: &[String]) -> Result<()> {
+        ensure!(!suites.is_empty(), "it selects no suite");
+        for word in suites {
             ensure!(self.has_suite_for(word), "'{word}' selects no suite");
         }
-        for pattern in &change.paths {
-            ensure!(pattern.matches('*').count() <= 1, "'{pattern}' has more than one *");
-        }
+        ensure!(pattern.matches('*').count() <= 1, "it has more than one *");
         Ok(())
     }
 
@@ -190,24 +171,6 @@ impl Suite {
     pub(crate) fn belongs_to(&self, word: &str) -> bool {
         self.has_name(word) || self.is_in_tier(word)
     }
-
-    fn for_each_language(self) -> Vec<Suite> {
-        if self.languages.is_empty() {
-            return vec![self];
-        }
-        self.languages.iter().map(|language| self.in_language(language)).collect()
-    }
-
-    fn in_language(&self, language: &str) -> Suite {
-        let fill = |text: &String| text.replace("{language}", language);
-        Suite {
-            name: fill(&self.name),
-            covers: fill(&self.covers),
-            groups: self.groups.iter().map(fill).collect(),
-            run: self.run.as_ref().map(fill),
-            ..self.clone()
-        }
-    }
 }
 
 /// Refuses each `$(...)` whose failure Bash would ignore, so that the command would go on with an empty text.
@@ -229,6 +192,10 @@ fn check_substitutions(script: &str, fragments: &[&str]) -> Result<()> {
 fn assigned_command(line: &str) -> Option<&str> {
     let (name, command) = line.strip_suffix(')')?.split_once("=$(")?;
     name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_').then_some(command)
+}
+
+fn default_limit() -> Duration {
+    Duration::from_mins(30)
 }
 
 fn alone() -> String {

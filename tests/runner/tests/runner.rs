@@ -156,17 +156,19 @@ fn each_kind_of_skip_is_named_and_fails_only_under_ci() {
     let checkout = Checkout::new(&[
         script("tool", "false") + "needs = ['no-such-tool']\n",
         script("part", "echo 'SKIPPED: one part'"),
-        script("standard", &harness("SKIPPED test one: no root", "2 passed; 0 failed; 0 ignored")),
-        script("libraries", &harness("test go ... ignored (SKIPPED: no go)", "0 passed; 0 failed; 2 ignored")),
+        script("standard", &harness("SKIPPED test one: no root", "2 passed; 0 failed; 1 ignored")),
+        script("go", "echo '--- PASS: TestOne (0.00s)'; echo '    --- SKIP: TestTwo/part (0.00s)'"),
+        script("node", "echo '﹣ two (1ms) # SKIP'; printf 'ℹ %s\\n' 'pass 1' 'fail 0' 'cancelled 0' 'skipped 1'"),
+        script("java", "printf '[WARNING] Tests run: 2, Failures: 0, Errors: 0, Skipped: 1%s\\n' ', 1 s -- in A' ''"),
     ]);
     let run = checkout.run(&[]);
     run.expect(0, "SKIPPED: tool (no no-such-tool)");
     run.expect(0, "SKIPPED: one part");
     run.expect(0, "Tests that are left to longer runs: 1");
-    run.expect(0, "tests: 1 passed, 0 failed, 4 skipped");
+    run.expect(0, "tests: 4 passed, 0 failed, 6 skipped");
 
     let run = Run::finish(checkout.start(&[], &[("CI", "true")]));
-    for name in ["tool", "part", "standard", "libraries"] {
+    for name in ["tool", "part", "standard", "go", "node", "java"] {
         run.expect(1, &format!("failed: {name} (CI must not skip a test)"));
     }
 }
@@ -257,14 +259,13 @@ fn suites_in_lanes_overlap_and_a_suite_waits_for_the_lanes_that_it_names() {
 }
 
 #[test]
-fn a_group_selects_its_suites_and_a_suite_can_take_arguments() {
+fn a_group_selects_its_suites() {
     let checkout = Checkout::new(&[
         script("first", "true") + "groups = ['pair']\n",
         script("second", "true") + "groups = ['pair']\n",
-        script("hosts", "[[ $* == 'first other' ]]") + "takes_arguments = true\n",
+        script("other", "false"),
     ]);
     checkout.run(&["pair"]).expect(0, "tests: 2 passed, 0 failed, 0 skipped");
-    checkout.run(&["hosts", "first", "other"]).expect(0, "tests: 1 passed, 0 failed, 0 skipped");
 }
 
 #[test]
@@ -318,15 +319,6 @@ fn a_substitution_whose_failure_bash_would_ignore_is_refused() {
     let checkout = Checkout::new(&[script("assigned", "value=$(false)\ntouch ran $((1 + 1))")]);
     checkout.run(&[]).expect(1, "failed: assigned (exit status: 1)");
     assert!(!checkout.has("ran"));
-}
-
-#[test]
-fn a_row_with_languages_is_one_suite_for_each() {
-    let row = script("{language}-part", "echo in {language}") + "languages = ['go', 'java']\ngroups = ['{language}']\n";
-    let checkout = Checkout::new(&[row]);
-    assert_eq!(checkout.planned(&[]), ["go-part", "java-part"]);
-    assert_eq!(checkout.planned(&["java"]), ["java-part"]);
-    checkout.run(&["go-part", "--verbose"]).expect(0, "in go");
 }
 
 #[test]
@@ -410,9 +402,8 @@ fn later_commits_of_the_base_are_no_changes_and_an_empty_selection_fails() {
 #[test]
 fn a_row_of_paths_must_select_a_suite() {
     for (suites, reason) in [("[]", "it selects no suite"), ("['renamed']", "'renamed' selects no suite")] {
-        let checkout =
-            Checkout::new(&[script("only", "true"), format!("[[change]]\npaths = ['a']\nsuites = {suites}")]);
-        checkout.run(&[]).expect(2, &format!("tests/run: tests/suites.toml: the change of [\"a\"]: {reason}"));
+        let checkout = Checkout::new(&[script("only", "true"), format!("[changes]\na = {suites}")]);
+        checkout.run(&[]).expect(2, &format!("tests/run: tests/suites.toml: the change of 'a': {reason}"));
     }
 }
 
@@ -433,18 +424,16 @@ fn the_jobs_of_the_real_table_have_each_suite_of_the_tier_full() {
 #[test]
 fn the_paths_of_the_real_table_exist() {
     let table: toml::Table = toml::from_str(REAL_TABLE).unwrap();
-    for row in table["change"].as_array().unwrap() {
-        for pattern in row["paths"].as_array().unwrap().iter().map(|it| it.as_str().unwrap()) {
-            let exists = match pattern.split_once('*') {
-                Some((start, _)) => {
-                    let (directory, name_start) = start.rsplit_once('/').unwrap_or(("", start));
-                    let files = fs::read_dir(Path::new(REAL_CHECKOUT).join(directory)).into_iter().flatten();
-                    files.flatten().any(|file| file.file_name().to_string_lossy().starts_with(name_start))
-                }
-                None => Path::new(REAL_CHECKOUT).join(pattern).is_file(),
-            };
-            assert!(exists, "no file matches {pattern}");
-        }
+    for pattern in table["changes"].as_table().unwrap().keys() {
+        let exists = match pattern.split_once('*') {
+            Some((start, _)) => {
+                let (directory, name_start) = start.rsplit_once('/').unwrap_or(("", start));
+                let files = fs::read_dir(Path::new(REAL_CHECKOUT).join(directory)).into_iter().flatten();
+                files.flatten().any(|file| file.file_name().to_string_lossy().starts_with(name_start))
+            }
+            None => Path::new(REAL_CHECKOUT).join(pattern).is_file(),
+        };
+        assert!(exists, "no file matches {pattern}");
     }
 }
 
@@ -477,9 +466,7 @@ impl Checkout {
             script("samples", "true"),
             script("go-tests", "true") + "groups = ['go']\n",
             in_tier("ci", "everything"),
-            "[[change]]\npaths = ['*.md']\nsuites = ['links']\n".to_owned(),
-            "[[change]]\npaths = ['pages/guide.md']\nsuites = ['samples']\n".to_owned(),
-            "[[change]]\npaths = ['go/*']\nsuites = ['go']\n".to_owned(),
+            "[changes]\n'*.md' = ['links']\n'pages/guide.md' = ['samples']\n'go/*' = ['go']\n".to_owned(),
         ]);
         checkout.write(".gitignore", "target/\n");
         checkout.write("pages/guide.md", "a guide");

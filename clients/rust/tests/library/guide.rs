@@ -15,12 +15,9 @@ crate::trials![
 
 async fn each_sample_of_the_guide_is_in_the_tests() {
     let words = |text: &str| text.split_whitespace().collect::<String>();
-    let guide = include_str!("../../../../docs/clients/rust.md");
     let tested = words(concat!(include_str!("samples.rs"), include_str!("../../examples/fence-driver/checks.rs")));
-    let samples: Vec<_> = guide.split("```rust\n").skip(1).filter_map(|rest| rest.split("```").next()).collect();
-    assert!(!samples.is_empty());
-    for sample in samples {
-        assert!(tested.contains(&words(sample)), "samples.rs lacks:\n{sample}");
+    for sample in test_cluster::manual::samples("docs/clients/rust.md", "rust") {
+        assert!(tested.contains(&words(&sample)), "samples.rs lacks:\n{sample}");
     }
 }
 

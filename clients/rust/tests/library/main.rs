@@ -1,6 +1,6 @@
 //! Tests the library against real members. With the arguments of `lock-server`, this program is that server.
 //!
-//! The conformance suite covers the blocking form further: see tests/libraries.
+//! The conformance suite covers the blocking form further: see tests/conformance.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -9,6 +9,7 @@ use libtest_mimic::{Arguments, Trial};
 use plumeria::testing::Cluster;
 use test_cluster::wait::until_async;
 
+mod binding;
 mod blocks;
 mod guide;
 mod listener;
@@ -41,6 +42,7 @@ fn main() -> ExitCode {
         }
         _ => {
             let trials = [
+                binding::trials(),
                 blocks::trials(),
                 listener::trials(),
                 locks::trials(),

@@ -76,10 +76,10 @@ fn with_https_and_rules_for_one_prefix_the_page_checks_the_token_and_takes_a_loc
 /// Starts a proxy in front of a service, with the manual's configuration. Returns it with its address.
 fn start_proxy(program: &str, dir: &Path, service: &Service) -> (Process, String) {
     let address = TcpListener::bind("127.0.0.1:0").and_then(|it| it.local_addr()).expect("a free port").to_string();
-    let manual = include_str!("../../../../docs/operate/http-service.md");
+    let samples = test_cluster::manual::samples("docs/operate/http-service.md", ".*");
     let sample = |start: &str| {
-        let sample = manual.split("```").find_map(|block| block.split_once('\n').filter(|it| it.1.starts_with(start)));
-        sample.expect(start).1.replace("127.0.0.1:8180", &address).replace("127.0.0.1:7180", &service.url[7..])
+        let sample = samples.iter().find(|sample| sample.starts_with(start)).expect(start);
+        sample.replace("127.0.0.1:8180", &address).replace("127.0.0.1:7180", &service.url[7..])
     };
     let file = dir.join(program);
     let mut command = Command::new(program);

@@ -13,9 +13,7 @@ use crate::server::Server;
 
 /// The first sample in this language.
 fn sample(language: &str) -> String {
-    let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/clients/http.md")).expect("text");
-    let (_, rest) = page.split_once(&format!("```{language}\n")).expect("a sample");
-    rest.split("```").next().expect("a text").to_owned()
+    test_cluster::manual::samples("docs/clients/http.md", language).remove(0)
 }
 
 /// Runs a program, which must succeed or fail with this text in its output.

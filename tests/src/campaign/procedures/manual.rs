@@ -13,9 +13,8 @@ pub(super) fn read(path: &str) -> Checked<String> {
 
 /// The first shell sample with these words on a page of `docs/operate`, adapted to this member and list of members.
 pub(super) fn commands(page: &str, words: &str, member: Member, list: &str) -> Checked<String> {
-    let text = read(&format!("docs/operate/{page}.md"))?;
-    let mut samples = text.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
-    let sample = samples.find(|sample| sample.contains(words));
+    let samples = test_cluster::manual::samples(&format!("docs/operate/{page}.md"), "sh");
+    let sample = samples.iter().find(|sample| sample.contains(words));
     let sample = sample.ok_or_else(|| Failure::Wrong(format!("{page}.md has no sample with '{words}'")))?;
     Ok(sample.lines().map(|line| adapt_line(line, member, list)).collect::<Vec<_>>().join("\n"))
 }

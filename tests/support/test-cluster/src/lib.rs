@@ -4,6 +4,7 @@
 //! - [`fake`] is a cluster in memory with switches for faults, for tests of clients.
 //! - [`address`] finds free addresses, and [`calls`] talks to a member without the client library.
 //! - [`wait`] waits for a condition, with a deadline.
+//! - [`manual`] reads the code samples of a page.
 //! - [`machine`] describes the machine that a benchmark ran on.
 
 pub mod address;
@@ -11,6 +12,7 @@ pub mod calls;
 pub mod fake;
 mod launcher;
 pub mod machine;
+pub mod manual;
 pub mod secrets;
 pub mod wait;
 

@@ -156,7 +156,7 @@ class ClusterTest {
         Path tls = dir.resolve("tls");
         Path foreign = dir.resolve("foreign");
         for (Path directory : List.of(tls, foreign)) {
-            run("lock-server", "certs", directory.toString(), "--member=1", "--client=me");
+            run(Checkout.LOCK_SERVER, "certs", directory.toString(), "--member=1", "--client=me");
         }
         Files.writeString(dir.resolve("rules"), "[[rule]]\nclient = 'me'\nprefix = 'mine/'\nmay = ['acquire']\n");
         String address = anyAddress();
@@ -203,7 +203,7 @@ class ClusterTest {
         Path tls = dir.resolve("tls");
         Path foreign = dir.resolve("foreign");
         for (Path directory : List.of(tls, foreign)) {
-            run("lock-server", "certs", directory.toString(), "--member=1", "--client=me");
+            run(Checkout.LOCK_SERVER, "certs", directory.toString(), "--member=1", "--client=me");
         }
         Files.writeString(dir.resolve("rules"), "[[rule]]\nclient = 'me'\nmay = ['acquire']\n");
         Path oldCa = Files.copy(tls.resolve("ca.crt"), dir.resolve("old-ca.crt"));
@@ -235,7 +235,7 @@ class ClusterTest {
     @Test
     void aClusterNameMayHaveAnUnderscore(@TempDir Path dir) throws Exception {
         Path tls = dir.resolve("tls");
-        run("lock-server", "certs", tls.toString(), "--member=1", "--client=me", "--name=my_cluster");
+        run(Checkout.LOCK_SERVER, "certs", tls.toString(), "--member=1", "--client=me", "--name=my_cluster");
         Files.writeString(dir.resolve("rules"), "[[rule]]\nclient = 'me'\nmay = ['acquire']\n");
         String address = anyAddress();
         Builder builder = Plumeria.builder()
@@ -272,7 +272,7 @@ class ClusterTest {
 
     private static Process startWithRules(Path dir, String address, String name) throws Exception {
         return new ProcessBuilder(
-                        "lock-server",
+                        Checkout.LOCK_SERVER,
                         "--id=1",
                         "--cluster=1=" + address,
                         "--name=" + name,
@@ -299,7 +299,7 @@ class ClusterTest {
     @Test
     void aQuotaIsNamedAtOnceAndARemovedRuleEndsItsWaits(@TempDir Path dir) throws Exception {
         Path tls = dir.resolve("tls");
-        run("lock-server", "certs", tls.toString(), "--member=1", "--client=me");
+        run(Checkout.LOCK_SERVER, "certs", tls.toString(), "--member=1", "--client=me");
         String rule = """
                 [[rule]]
                 client = 'me'

@@ -5,6 +5,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.List;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 import org.example.plumeria.junit.PlumeriaCluster;
@@ -14,22 +15,23 @@ import org.junit.jupiter.api.io.TempDir;
 
 /** Runs the samples of the Java page. Those that begin with an annotation belong to Spring or JUnit. */
 class SamplesTest {
+    private static final String PAGE = "docs/clients/java.md";
+
     @RegisterExtension
     static final PlumeriaCluster cluster = new PlumeriaCluster();
 
     @Test
     void theSamplesForOtherModelsOfConcurrencyArePartOfTests() throws Exception {
-        String page = Files.readString(Path.of("../../../docs/clients/java.md"));
         String tests = Files.readString(Path.of("../kotlintest/src/test/kotlin/CoroutinesTest.kt"))
                 + Files.readString(Path.of("src/test/java/org/example/plumeria/FormsTest.java"));
-        for (String pattern :
-                new String[] {"(?s)```kotlin\n(.*?)```", "`(Mono\\..*?)`", "(?s)```java\n(static.*?)```"}) {
-            Matcher sample = Pattern.compile(pattern).matcher(page);
-            assertTrue(
-                    sample.find()
-                            && tests.replaceAll("\\s", "")
-                                    .contains(sample.group(1).replaceAll("\\s", "")),
-                    pattern);
+        Matcher reactor = Pattern.compile("`(Mono\\..*?)`").matcher(Files.readString(Path.of("../../..", PAGE)));
+        assertTrue(reactor.find());
+        String method = Checkout.samples(PAGE, "java").stream()
+                .filter(sample -> sample.startsWith("static"))
+                .findFirst()
+                .orElseThrow();
+        for (String sample : List.of(Checkout.samples(PAGE, "kotlin").getFirst(), reactor.group(1), method)) {
+            assertTrue(tests.replaceAll("\\s", "").contains(sample.replaceAll("\\s", "")), sample);
         }
     }
 
@@ -47,15 +49,13 @@ class SamplesTest {
             var db = DriverManager.getConnection("jdbc:sqlite::memory:");
             Fence.createTable(db);
         """);
-        Matcher samples = Pattern.compile("```java\n(?!@|static)(.*?)```", Pattern.DOTALL)
-                .matcher(Files.readString(Path.of("../../../docs/clients/java.md")));
-        int count = 0;
-        for (; samples.find(); count++) {
-            program.append(samples.group(1).contains("var client") ? "{" : "{ var client = shared;")
-                    .append(samples.group(1))
-                    .append("}\n");
+        for (String sample : Checkout.samples(PAGE, "java")) {
+            if (!sample.startsWith("@") && !sample.startsWith("static")) {
+                program.append(sample.contains("var client") ? "{" : "{ var client = shared;")
+                        .append(sample)
+                        .append("}\n");
+            }
         }
-        assertTrue(count >= 6, count + " samples");
         Files.writeString(dir.resolve("Samples.java"), program.append("shared.close(); }}"));
         String java = Path.of(System.getProperty("java.home"), "bin", "java").toString();
         String output = run(

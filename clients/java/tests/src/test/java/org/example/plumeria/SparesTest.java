@@ -46,7 +46,7 @@ class SparesTest {
                 IDS.stream().map(id -> id + "=" + address(OWN_PORTS, id)).collect(Collectors.joining(","));
         for (int id : IDS) {
             List<String> command = new ArrayList<>(List.of(
-                    "lock-server",
+                    Checkout.LOCK_SERVER,
                     "--id=" + id,
                     "--cluster=" + cluster,
                     "--forward-listen=" + address(FORWARDING_PORTS, id),

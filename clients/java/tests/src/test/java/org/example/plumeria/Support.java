@@ -53,7 +53,7 @@ final class Support {
 
     static String lockctl(String endpoints, String... words) throws Exception {
         List<String> command = new ArrayList<>(
-                List.of("lockctl", "--config=/dev/null", "--connect-timeout=1m", "--endpoints=" + endpoints));
+                List.of(Checkout.LOCKCTL, "--config=/dev/null", "--connect-timeout=1m", "--endpoints=" + endpoints));
         command.addAll(List.of(words));
         return run(command.toArray(String[]::new));
     }

@@ -1,13 +1,14 @@
 // The library inside Jest, web servers, a minified bundle and the TypeScript compiler. The tests install these tools from
-// npm into the directory that the variable FRAMEWORKS names.
+// npm into Cargo's target directory, so they run only with `npm run test:frameworks`.
 
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
-import { cpSync, existsSync, mkdirSync, rmSync, writeFileSync } from 'node:fs';
-import { join } from 'node:path';
+import { cpSync, existsSync, globSync, mkdirSync, rmSync, writeFileSync } from 'node:fs';
+import { join, resolve } from 'node:path';
 import { promisify } from 'node:util';
-import { GUIDE, TIMEOUT, example, examples, isFree, test } from './support.mjs';
+import { CHECKOUT, GUIDE, TIMEOUT, example, examples, isFree, test } from './support.mjs';
 
+const TOOLS = resolve(CHECKOUT, process.env.CARGO_TARGET_DIR ?? 'target', 'node-frameworks');
 const JESTS = ['jest@29.7.0', 'jest@30.5.2'];
 const ESBUILD = 'esbuild@0.28.2';
 const TYPESCRIPT = ['typescript@7.1.2', '@types/node@26.6.13', '@types/jest@30.0.1', '@opentelemetry/api@1'];
@@ -18,7 +19,7 @@ const TYPESCRIPT = ['typescript@7.1.2', '@types/node@26.6.13', '@types/jest@30.0
  * @param {Record<string, string>} files
  */
 async function project(tools, files) {
-  const prefix = join(process.env.FRAMEWORKS ?? assert.fail('FRAMEWORKS is not set'), tools.join('+').replaceAll('/', '-'));
+  const prefix = join(TOOLS, tools.join('+').replaceAll('/', '-'));
   if (!existsSync(join(prefix, 'installed'))) {
     mkdirSync(prefix, { recursive: true });
     await promisify(execFile)('npm', ['install', '--no-audit', '--no-fund', '--prefix', prefix, ...tools]);
@@ -26,7 +27,9 @@ async function project(tools, files) {
   }
   const cwd = join(prefix, 'project');
   rmSync(cwd, { recursive: true, force: true });
-  cpSync('.', join(cwd, 'node_modules/plumeria'), { recursive: true, filter: (path) => path !== 'tests' });
+  for (const file of globSync(['package.json', '*.js', '*.d.ts', 'lib', 'plumeria.node'])) {
+    cpSync(file, join(cwd, 'node_modules/plumeria', file), { recursive: true });
+  }
   for (const [file, text] of Object.entries({ 'package.json': '{}', ...files })) writeFileSync(join(cwd, file), text);
 
   /**
