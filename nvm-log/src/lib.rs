@@ -1,5 +1,5 @@
-//! An append-only log, a control record and snapshots, on a file or in memory. They survive
-//! crashes, and they distinguish damage from a write that a crash interrupted.
+//! An append-only log, a control record and snapshots, stored in a file or in memory. They survive crashes, and damage
+//! can be distinguished from a write that was interrupted by a crash.
 //!
 //! # Overview
 //!
@@ -10,37 +10,34 @@
 //! - from time to time the whole state ([`Store::begin_snapshot`], [`Store::finish_snapshot`]), so
 //!   that the ops before it can be released ([`Store::release_prefix`]).
 //!
-//! The replica calls [`Store::flush`] before it answers. This crate does not interpret the data: an
-//! op is a number, a view is a number beside it, and a body is a sequence of bytes.
+//! The replica calls [`Store::flush`] before it replies. This crate does not interpret the data: ops and views are just
+//! numbers, and a body is just bytes.
 //!
-//! **The log** is a circular buffer of [`Frame`]s. The checksums of a frame show whether it is
-//! whole, so one flush makes a batch durable and no pointer is written after it. Each frame
-//! contains its position since the store was formatted, the number of the opening that wrote it,
-//! and the header checksum of the previous frame. So the remains of overwritten or dropped frames
-//! never count. The tail never moves back: [`Store::truncate_after`] appends a frame that drops
-//! ops.
+//! **The log** is a circular buffer of [`Frame`]s. A frame's checksums show whether it is intact, so a single flush
+//! makes a batch durable, with no commit pointer to write afterwards. Each frame contains its position since the store
+//! was formatted, the number of the opening that wrote it, and the previous frame's header checksum, so leftovers from
+//! overwritten or dropped frames are never accepted. The tail never moves back: [`Store::truncate_after`] appends a
+//! frame that drops ops.
 //!
-//! **The control record** is replaced atomically, in two slots that are used in turn. It contains
-//! the caller's blob, the beginning of the log and the newest snapshot. So these change together or
-//! not at all ([`Store::install_snapshot`]).
+//! **The control record** is replaced atomically, by alternating between two slots. It contains the caller's blob, the
+//! start of the log and the newest snapshot, so these change together or not at all ([`Store::install_snapshot`]).
 //!
-//! **The index** of the log lives in memory. With each snapshot, the control record stores from it
-//! where the later ops begin, so that an opening can start there ([`Options::skip_covered`]).
+//! **The index** of the log lives in memory. With each snapshot, the position where the later ops begin is copied from
+//! the index to the control record, so that opening the store can start reading there ([`Options::skip_covered`]).
 //!
 //! # What a crash leaves
 //!
 //! - Everything before the last successful flush.
-//! - Any number of the frames after it, whole, without a gap and in the order of the calls.
-//! - The control record of the last successful flush, or a later one. A later record survives only
-//!   together with all frames that were appended before it. Frames that were appended after it can
-//!   survive without it. If a frame must not survive without a record, flush the record before you
-//!   append the frame.
-//! - The newest finished snapshot. After a crash during [`Store::finish_snapshot`], it is the new
-//!   or the previous one.
+//! - Any number of the frames after it, intact, without gaps and in call order.
+//! - The control record of the last successful flush, or a later one. A later record survives only if all frames
+//!   appended before it do, but frames appended after it can survive without it. If a frame must not survive without a
+//!   record, flush the record before you append the frame.
+//! - The newest finished snapshot. After a crash during [`Store::finish_snapshot`], that is either the new one or the
+//!   previous one.
 //!
-//! [`Store::open`] returns the condition of the store in [`StoreContents::outcome`]. Read
-//! [`Outcome`] before you use the frames. After a failed flush, everything pending is in doubt, and
-//! the store refuses every later call ([`Error::Poisoned`]). Open it again.
+//! [`Store::open`] reports the store's condition in [`StoreContents::outcome`]. Check the [`Outcome`] before you use
+//! the frames. After a failed flush, everything pending is in doubt, and the store rejects all further calls
+//! ([`Error::Poisoned`]) until you reopen it.
 //!
 //! ```
 //! use nvm_log::{Frame, Identity, Options, Outcome, Store};
@@ -67,31 +64,28 @@
 //!
 //! # Code map
 //!
-//! `FORMAT.md` describes the bytes. `core` contains the format and all decisions. It has no files,
-//! clocks or threads, and reaches the medium through the trait [`medium::Medium`]. `shell` contains
-//! the media of a real machine. [`sim`] is a medium for tests that can crash at any moment.
+//! `FORMAT.md` describes the on-disk format. `core` contains the format and all the logic. It uses no files, clocks or
+//! threads, and accesses the medium through the [`medium::Medium`] trait. `shell` contains the real media, and [`sim`]
+//! is a test medium that can crash at any moment.
 //!
 //! # Limits
 //!
 //! - Persistent memory is mapped only on x86-64 and only through a file system. Otherwise it is
 //!   used like an ordinary file. The code has run in a virtual machine, but not on real persistent
 //!   memory.
-//! - An opening reads up to 4 MiB beyond the end of the log to look for damage, or the whole log
-//!   buffer if a flush mark is damaged.
-//! - With [`FlushMarkMode::Lazy`], damage to the frames of the last flush before a loss of power
-//!   can look like an interrupted write. On a mapped medium, this applies to the last 16 flushes,
-//!   and also to the end of the process. [`Store::close`] and [`FlushMarkMode::Sync`] prevent it.
-//! - A log that has lost ops accepts only its repair ([`Store::repair`]) or a snapshot that
-//!   replaces it.
-//! - [`Store::scrub`] reads a file through the page cache, so it can miss damage on the disk. The
-//!   members of a cluster read the device instead, with `shell/scrub_step.rs`. Both check only the
-//!   newest snapshot.
+//! - Opening a store reads up to 4 MiB beyond the end of the log to look for damage, or the whole log buffer if a flush
+//!   proof is damaged.
+//! - With [`FlushMarkMode::Lazy`], damage to the frames of the last flush before a power loss can look like an
+//!   interrupted write. On a mapped medium, this applies to the last 16 flushes, and to process exit as well.
+//!   [`Store::close`] and [`FlushMarkMode::Sync`] prevent it.
+//! - A log that has lost ops accepts only a repair ([`Store::repair`]) or a snapshot that replaces it.
+//! - [`Store::scrub`] reads files through the page cache, so it can miss damage on the disk. Cluster members read the
+//!   device instead, using `shell/scrub_step.rs`. Both check only the newest snapshot.
 //! - Checksums do not protect against a forged medium.
-//! - A store is not `Sync`, and only one process can write it. The caller gathers ops into batches.
-//! - If a mapped file is shortened or one of its pages is unreadable, the process ends with a
-//!   message and exit code 74. If more than 64 files are mapped, the loss of one of the others ends
-//!   the process by SIGBUS, without a message. In an unmapped file, an unreadable page is treated
-//!   as damage.
+//! - A store is not `Sync`, and only one process can write to it. Batching ops is up to the caller.
+//! - If a mapped file is truncated or one of its pages is unreadable, the process exits with code 74 and a message. If
+//!   more than 64 files are mapped, losing one of the extra files kills the process with SIGBUS and no message. In an
+//!   unmapped file, an unreadable page is treated as damage.
 
 mod core;
 pub mod medium;

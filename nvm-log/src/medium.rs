@@ -1,12 +1,11 @@
 //! What a store needs from a medium. A new back end implements [`Medium`].
 //!
-//! The format is correct on every medium that keeps this contract:
+//! The format is correct on any medium that honours this contract:
 //!
 //! - `read` returns what the same process wrote, even before a flush.
-//! - After a crash, each aligned word of 8 bytes that was written since the last successful `flush`
-//!   has its old value or a value written since. The words are independent of each other.
-//! - After a successful `flush`, everything written before it survives, as the medium's
-//!   [`Guarantee`] says.
+//! - After a crash, each aligned 8-byte word written since the last successful `flush` holds either its old value or a
+//!   value written since. The words are independent of each other.
+//! - After a successful `flush`, everything written before it survives, to the extent of the medium's [`Guarantee`].
 //! - After a failed `flush`, everything written since the last successful one is in doubt.
 //! - Any range can become unreadable. Its contents are lost, like those of a range with a wrong
 //!   checksum.
@@ -20,9 +19,9 @@ use crate::core::layout::PAGE;
 /// What a medium guarantees for flushed data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Guarantee {
-    /// Flushed data survives a loss of power.
+    /// Flushed data survives power loss.
     Durable,
-    /// Flushed data survives the end of the process, but not a restart of the machine.
+    /// Flushed data survives process exit, but not a reboot.
     Volatile,
 }
 
@@ -35,12 +34,12 @@ pub trait Medium {
     /// Reads exactly these bytes, or fails if they are not all within the medium. The errors `EIO`,
     /// `ENODATA` and `EILSEQ` mean that only this range is unreadable.
     fn read(&self, offset: u64, into: &mut [u8]) -> io::Result<()>;
-    /// Writes bytes within the medium's size. Before the next flush, a crash may keep or lose them.
+    /// Writes bytes within the medium's size. Until the next flush, they may or may not survive a crash.
     fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()>;
     /// Makes all earlier writes durable. After a failed flush, the caller must repeat the writes
     /// since the last successful flush before it flushes again.
     fn flush(&mut self) -> io::Result<()>;
-    /// Whether a write is expensive, so that the log gathers frames into one write.
+    /// Whether writes are expensive enough that the log should coalesce frames into one write.
     fn gathers(&self) -> bool;
     /// Size of the unit that can be damaged or unreadable as a whole, in bytes: a multiple of 4096.
     fn page_bytes(&self) -> u64 {
@@ -48,8 +47,7 @@ pub trait Medium {
     }
     /// What a flush guarantees.
     fn guarantee(&self) -> Guarantee;
-    /// Id of the machine's current boot, or all zero if unknown. Volatile contents of an earlier
-    /// boot are not used.
+    /// The machine's current boot id, or all zeros if unknown. Volatile contents from an earlier boot are not used.
     fn boot_id(&self) -> [u8; 16] {
         crate::shell::platform::boot_id()
     }
@@ -92,8 +90,8 @@ pub(crate) fn read_with_gaps(medium: &impl Medium, offset: u64, into: &mut [u8])
     Ok(())
 }
 
-/// Writes bytes, even over unreadable pages. To write a part of a page, the system first reads the
-/// rest from the medium, which fails if the page is unreadable. Such a page is written as a whole.
+/// Writes bytes, even over unreadable pages. A partial page write makes the system read the rest of the page first,
+/// which fails if the page is unreadable, so such a page is written in full.
 #[inline]
 pub(crate) fn write_over(medium: &mut impl Medium, offset: u64, bytes: &[u8]) -> io::Result<()> {
     match medium.write(offset, bytes) {
@@ -120,7 +118,7 @@ fn write_pages(medium: &mut impl Medium, offset: u64, bytes: &[u8]) -> io::Resul
 /// The three media of one store.
 #[derive(Debug)]
 pub struct Media<M> {
-    /// The main file: superblock, flush marks, control records and log buffer.
+    /// The main file: superblock, flush proofs, control records and log buffer.
     pub store: M,
     /// The snapshot areas a and b.
     pub areas: [M; 2],

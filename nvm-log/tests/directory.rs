@@ -1,4 +1,4 @@
-//! Stores in real directories: what survives, and which directories and stores are refused.
+//! Stores in real directories: what survives, and which directories and stores are rejected.
 
 use std::assert_matches;
 use std::fs;
@@ -37,7 +37,7 @@ fn a_new_store_opens_fresh_and_later_with_all_flushed_data() {
     store.flush().expect("the medium is sound");
     store.write_snapshot(SnapshotMeta { view: 1, op: 1, tag: 6 }, &[3; 200_000]).expect("the medium is sound");
     store.append(&frame(3, b"never flushed")).expect("the medium is sound");
-    // Mapped persistent memory also keeps unflushed data if only the process ends.
+    // If only the process exits, mapped persistent memory keeps unflushed data too.
     let kept = if store.backend().starts_with("dax") { 3 } else { 2 };
     drop(store);
     let (_store, contents) = Store::open(&dir, &file()).expect("it opens");
@@ -165,7 +165,7 @@ fn the_shm_back_end_needs_tmpfs_and_is_volatile() {
     for op in 1..=100 {
         store.append(&frame(op, &[op as u8; 300])).expect("the medium is sound");
     }
-    // Without a flush: the written frames survive the process nevertheless.
+    // The written frames outlive the process even without a flush.
     drop(store);
     assert_matches!(Store::open(dir.path(), &file()), Err(Error::OtherBackend { .. }));
     let (store, contents) = Store::open(dir.path(), &shm).expect("it opens");

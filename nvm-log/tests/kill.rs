@@ -1,7 +1,7 @@
-//! A process that writes to a store is killed again and again. Each time the store must contain
-//! every op that the process acknowledged, in order.
+//! Repeatedly kills a process that is writing to a store. Each time, the store must contain every op that the process
+//! acknowledged, in order.
 //!
-//! The test starts its own program as that process, so it has its own `main`.
+//! The test runs its own binary as that process, so it has its own `main`.
 
 use std::assert_matches;
 use std::io::{BufRead, BufReader, Write};
@@ -50,7 +50,7 @@ fn format(dir: &Path, backend: Backend) {
     println!("formatted: {}", store.backend());
 }
 
-/// Shortens the file of an open store and then writes to it.
+/// Truncates an open store's file and then writes to it.
 fn lose(dir: &Path) {
     let (mut store, _) = Store::open(dir, &options(Backend::Shm)).expect("the store opens");
     let file = std::fs::OpenOptions::new().write(true).open(dir.join("store")).expect("it is there");
@@ -76,7 +76,7 @@ fn body(op: u64) -> Vec<u8> {
     (0..op % 900).map(|at| (at + op) as u8).collect()
 }
 
-/// Appends ops without end and prints each op when it is durable.
+/// Appends ops forever, printing each one once it is durable.
 fn write(dir: &Path, backend: Backend) {
     let (mut store, _) = Store::open(dir, &options(backend)).expect("the store opens");
     let mut out = std::io::stdout();

@@ -1,18 +1,16 @@
-//! The acceptor: the durable state of a node, and what it may promise and vote.
+//! The acceptor: a node's durable state, and the rules for its promises and votes.
 //!
-//! `promised` only grows within an instance, and the acceptor never votes in a lower ballot. So
-//! after it has promised ballot b and reported its latest vote, it casts no further vote below b.
-//! The proposer of b therefore knows the acceptor's last vote below b. When the node learns a
-//! decree, the whole state is replaced. It then answers messages of the finished instance with the
-//! decree only, never with a promise or a vote.
+//! Within an instance, `promised` only increases, and the acceptor never votes in a lower ballot. Once it has promised
+//! ballot b and reported its latest vote, it casts no further vote below b, so b's proposer knows the acceptor's last
+//! vote below b. When the node learns a decree, the whole state is replaced. From then on, it answers messages for the
+//! finished instance only with the decree, never with a promise or a vote.
 
 use crate::ballot::{Ballot, MAX_ROUND};
 use crate::decree::Decree;
 use crate::message::Vote;
 use serde::{Deserialize, Serialize};
 
-/// The state that a node must find again after a crash: the last decree that it knows, and its part
-/// in the next instance.
+/// The state that must survive a crash: the last decree that the node knows, and its part in the next instance.
 ///
 /// The caller stores it as one atomic record before it sends the messages returned with it (see
 /// [`crate::Effects`]).
@@ -39,7 +37,7 @@ pub(crate) enum VoteAnswer {
     Voted,
     /// The acceptor has promised this higher ballot.
     Refused(Ballot),
-    /// The ballot has another value already. Its proposer is faulty and gets no answer.
+    /// The ballot already has a different value. Its proposer is faulty, so no reply is sent.
     TwoValues,
 }
 
@@ -88,8 +86,8 @@ impl<V: Decree> Durable<V> {
         VoteAnswer::Voted
     }
 
-    /// Checks what is true of every record that this crate writes. With any other record the node
-    /// could break a promise.
+    /// Checks the invariants of every record that this crate writes. A record that violates them could make the node
+    /// break a promise.
     pub(crate) fn assert_consistent(&self) {
         assert!(
             self.vote.as_ref().map(|vote| vote.ballot) <= self.promised,

@@ -1,17 +1,16 @@
 //! Ballots: the numbers that order all attempts to decide one instance.
 //!
-//! Two attempts never have the same ballot. Two nodes differ in `proposer`, and two stores of one
-//! node differ in `incarnation`. With one store, a proposer durably promises its ballot to itself
-//! before it sends anything. Its next round is higher than all rounds that it has promised.
+//! No two attempts have the same ballot: different nodes differ in `proposer`, and different stores of one node differ
+//! in `incarnation`. Within one store, a proposer durably promises its ballot to itself before it sends anything, and
+//! its next round is higher than any round it has promised.
 
 use serde::{Deserialize, Serialize};
 
 /// A node's number in the cluster. It stays the same if the node loses its store.
 pub type NodeId = u64;
 
-/// The highest round that a node accepts. At one attempt per millisecond a cluster reaches it after
-/// 8,900 years, so a higher round is damage. Accepting it would leave no higher round for other
-/// attempts.
+/// The highest round that a node accepts. At one attempt per millisecond, a cluster would take 8,900 years to reach it,
+/// so a higher round indicates corruption. Accepting one would leave no higher round for other attempts.
 pub const MAX_ROUND: u64 = 1 << 48;
 
 /// The number of an attempt. Ballots are ordered by round, then proposer, then incarnation (Paxos

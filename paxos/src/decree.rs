@@ -1,19 +1,17 @@
 //! Decrees: the values of the chain.
 //!
-//! A decree contains everything that the next instance needs: its number, its acceptors and the
-//! size of a quorum. So two nodes that agree on a decree also agree on who decides the next one.
-//! Before a node votes for a value, it checks that the value follows the last decree and that any
-//! two of its quorums overlap.
+//! A decree contains everything that the next instance needs: its number, its acceptors and the quorum size. Two nodes
+//! that agree on a decree therefore also agree on who decides the next one. Before voting for a value, a node checks
+//! that the value follows the last decree and that any two of its quorums overlap.
 
 use crate::ballot::NodeId;
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// Most acceptors of a decree. It limits each broadcast and each set of answers.
+/// Maximum number of acceptors in a decree. It bounds each broadcast and each set of replies.
 pub const MAX_ACCEPTORS: usize = 64;
 
-/// The value that an instance decides. The decree of instance k-1 names the acceptors of instance
-/// k.
+/// The value that an instance decides. The decree of instance k-1 lists the acceptors of instance k.
 pub trait Decree: Clone + Eq + fmt::Debug {
     /// Number of the instance that decides this value.
     fn number(&self) -> u64;
@@ -26,15 +24,15 @@ pub trait Decree: Clone + Eq + fmt::Debug {
     fn acceptors(&self) -> Vec<(NodeId, u128)>;
     /// Number of acceptors that decide the next instance: more than half of them.
     fn quorum(&self) -> usize;
-    /// The acceptor that may skip phase 1 in its first attempt of the next instance. Equal decrees
-    /// must name the same one, also in different versions of a program. `None` is always safe.
+    /// The acceptor that may skip phase 1 in its first attempt at the next instance. Equal decrees must return the same
+    /// one, even across versions of an application. `None` is always safe.
     fn round_zero_owner(&self) -> Option<NodeId> {
         None
     }
-    /// Whether this value may follow `previous`. Acceptors refuse a value that may not.
+    /// Whether this value may follow `previous`. Acceptors reject values that may not.
     ///
     /// # Errors
-    /// The broken rule, for the proposer.
+    /// Returns the rule that was violated, for the proposer.
     fn may_follow(&self, previous: &Self) -> Result<(), String>;
 }
 

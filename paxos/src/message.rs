@@ -1,8 +1,7 @@
 //! The messages between nodes, and the effects that a node returns to its caller.
 //!
-//! Each message names its instance and the hash of the previous decree, so it cannot be mistaken
-//! for a message of another instance or chain. Messages may be lost, duplicated, delayed and
-//! reordered.
+//! Each message carries its instance and the previous decree's hash, so it cannot be mistaken for a message from
+//! another instance or chain. Messages may be lost, duplicated, delayed and reordered.
 
 use crate::ballot::{Ballot, NodeId};
 use serde::{Deserialize, Serialize};
@@ -20,7 +19,7 @@ pub struct Vote<V> {
 /// `parent` is the hash of the decree before it. Variants are only added at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message<V> {
-    /// Phase 1, proposer to acceptors: promise to vote in no lower ballot.
+    /// Phase 1, proposer to acceptors: promise not to vote in a lower ballot.
     Prepare {
         /// Number of the instance.
         instance: u64,
@@ -40,8 +39,8 @@ pub enum Message<V> {
         /// The acceptor's latest vote, which has a lower ballot.
         vote: Option<Vote<V>>,
     },
-    /// Acceptor to proposer: a higher ballot is promised. The proposer then knows early that it
-    /// needs a higher ballot.
+    /// Acceptor to proposer: a higher ballot has been promised. This lets the proposer know early that it needs a
+    /// higher ballot.
     Refused {
         /// Number of the instance.
         instance: u64,
@@ -102,17 +101,17 @@ impl<V> Message<V> {
 
 /// What the caller must do, in this order: persist, send, act on `decided`.
 ///
-/// If `persist` is set, the caller stores the *current* [`crate::Node::durable`] in one atomic
-/// record. Only then it sends the messages and acts on `decided`. Effects without `persist` may
-/// overtake earlier ones that are still being stored.
+/// If `persist` is set, the caller stores the *current* [`crate::Node::durable`] in one atomic record, and only then
+/// sends the messages and acts on `decided`. Effects without `persist` may overtake earlier ones that are still being
+/// stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use = "a dropped effect is a promise made and not kept"]
 pub struct Effects<V> {
     /// Whether the durable state must be stored first.
     pub persist: bool,
-    /// Messages with their receivers. The node never sends to itself.
+    /// Messages and their recipients. The node never sends to itself.
     pub send: Vec<(NodeId, Message<V>)>,
-    /// Newly decided decrees, the oldest first.
+    /// Newly decided decrees, oldest first.
     pub decided: Vec<V>,
 }
 

@@ -1,18 +1,17 @@
 //! The node: acceptor, proposer and learner of the instance after the last decree that it knows.
 //!
-//! - **Which instance.** A node only takes part in the instance `last + 1`, under the parent's
-//!   hash, and only with senders that `last` lists. After the loss of its store, a node has an
-//!   incarnation that is not listed, so no quorum relies on what it forgot. A node answers a
-//!   message of a finished instance with its last decree. So it never needs votes that it has
+//! - **Which instance.** A node takes part only in instance `last + 1`, under the parent's hash, and only with senders
+//!   that `last` lists. A node that has lost its store has an unlisted incarnation, so no quorum relies on what it
+//!   forgot. A node answers messages for a finished instance with its last decree, so it never needs votes that it has
 //!   dropped.
-//! - **Store before sending.** Each Prepare, Promise, Accept and Accepted has `persist` set, also
-//!   when it is repeated: the record for the first one may still be on its way to the medium.
-//!   Refused and Fetch promise nothing. Decided reports a fact that other stores contain.
-//! - **Own answers.** A node counts its own promise and vote before they are stored. With a quorum
-//!   of two or more, the result needs the answer of another node. That node was only asked after
-//!   the record was stored. With a quorum of one, the stored record already has the new decree as
-//!   `last`. A crash before that record is stored loses the decree, but the decree was not sent to
-//!   any node. Such a node also stores its state before it repeats the decree (`decided_alone`).
+//! - **Store before sending.** Every Prepare, Promise, Accept and Accepted has `persist` set, even when it is repeated,
+//!   because the record for the first one may not have reached the medium yet. Refused and Fetch promise nothing, and
+//!   Decided reports a fact that other stores contain.
+//! - **Own answers.** A node counts its own promise and vote before they are stored. With a quorum of two or more, the
+//!   result depends on an answer from another node, which was asked only after the record was stored. With a quorum of
+//!   one, the stored record already has the new decree as `last`. A crash before that record is stored loses the
+//!   decree, but no other node has seen it yet. Such a node also stores its state before it repeats the decree
+//!   (`decided_alone`).
 //!
 //! A *decree* is a decided value. *Instance* k is the run of Paxos that decides decree k, and its *parent* is decree
 //! k-1. An *incarnation* is one lifetime of a node's store.
@@ -25,16 +24,14 @@ use crate::proposer::{Attempt, Phase};
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// One node. It makes the decisions. The caller stores its state, sends its messages and keeps the
-/// time.
+/// A Paxos node. It makes the decisions, while the caller stores its state, sends its messages and keeps time.
 #[derive(Clone, Debug)]
 pub struct Node<V> {
     node: NodeId,
     incarnation: u128,
     durable: Durable<V>,
     attempt: Option<Attempt<V>>,
-    /// Whether this node's vote alone decided `last`. Then `last` may be missing in all other
-    /// stores.
+    /// Whether this node's vote alone decided `last`, in which case no other store may have it.
     decided_alone: bool,
 }
 
@@ -60,12 +57,11 @@ impl fmt::Display for ProposeError {
 impl std::error::Error for ProposeError {}
 
 impl<V: Decree> Node<V> {
-    /// A node with its last stored state, or with [`Durable::after`] the first decree that it
-    /// knows.
+    /// Creates a node from its last stored state, or from [`Durable::after`] the first decree that it knows.
     ///
     /// # Panics
-    /// The state is inconsistent, so no node of this crate has stored it. The node could break a
-    /// promise with it.
+    /// Panics if the state is inconsistent. This crate never stores such a state, and it could make the node break a
+    /// promise.
     pub fn new(node: NodeId, incarnation: u128, durable: Durable<V>) -> Self {
         durable.assert_consistent();
         Self { node, incarnation, durable, attempt: None, decided_alone: false }
@@ -93,10 +89,10 @@ impl<V: Decree> Node<V> {
         self.is_listed(Sender { node: self.node, incarnation: self.incarnation })
     }
 
-    /// Starts an attempt with a ballot higher than all that the node has promised. It replaces the
-    /// node's current attempt. If another value has votes, the instance may decide that one. The
-    /// result is known when it appears in [`Effects::decided`]. Until then, `value` can still be
-    /// decided, even after errors, restarts and [`Node::abandon`].
+    /// Starts an attempt with a ballot higher than any the node has promised, replacing its current attempt. If another
+    /// value has votes, the instance may decide that one instead. The result is known once it appears in
+    /// [`Effects::decided`]. Until then, `value` can still be decided, even after errors, restarts and
+    /// [`Node::abandon`].
     ///
     /// # Errors
     /// See [`ProposeError`].
@@ -131,15 +127,15 @@ impl<V: Decree> Node<V> {
         Ok(if effects.is_none() { self.retransmit() } else { effects })
     }
 
-    /// The last decree can name one acceptor as the owner of round 0. The owner's first proposal is also its first
-    /// promise, which it stores before it sends the value. So it cannot use round 0 twice.
+    /// The last decree can designate one acceptor as the owner of round 0. The owner's first proposal is also its first
+    /// promise, which it stores before sending the value, so it cannot use round 0 twice.
     fn may_use_round_zero(&self) -> bool {
         let is_owner = self.durable.last.round_zero_owner() == Some(self.node);
         is_owner && self.durable.promised.is_none()
     }
 
-    /// Sends the current message again to all acceptors that have not answered. Call it every few
-    /// round trips while [`Node::proposing`] returns a ballot.
+    /// Resends the current message to all acceptors that have not answered. Call it every few round trips while
+    /// [`Node::proposing`] returns a ballot.
     pub fn retransmit(&mut self) -> Effects<V> {
         let Some(attempt) = &self.attempt else { return Effects::none() };
         let instance = self.durable.open_instance();
@@ -161,14 +157,14 @@ impl<V: Decree> Node<V> {
         self.attempt.as_ref().map(|attempt| &attempt.ballot)
     }
 
-    /// Stops the current attempt. Its value can still be decided, by votes that are on their way or
-    /// by another proposer that finds one of them.
+    /// Stops the current attempt. Its value can still be decided, by votes that are in flight or by another proposer
+    /// that finds one of them.
     pub fn abandon(&mut self) {
         self.attempt = None;
     }
 
-    /// The highest ballot that refused the current attempt, including the node's own acceptor. Wait
-    /// for a random time before the next attempt.
+    /// The highest ballot for which an acceptor, including the node's own, refused the current attempt. Wait for a
+    /// random time before the next attempt.
     pub fn refused_by(&self) -> Option<Ballot> {
         self.attempt.as_ref().and_then(|attempt| attempt.refused_by)
     }
@@ -189,12 +185,12 @@ impl<V: Decree> Node<V> {
             return self.tell_last(from);
         }
         if instance > open {
-            // The sender knows a decree that this node has missed. `false` says that no state must be stored first.
+            // The sender knows a decree that this node has missed. `false` means that no state has to be stored first.
             return send(from, Message::Fetch { above: self.durable.last.number() }, false);
         }
 
-        // Only the acceptors of the last decree take part, and only if both sides mean the same decree. A round above
-        // `MAX_ROUND` comes from a damaged message. Accepting it would leave no higher round for other attempts.
+        // Only the last decree's acceptors take part, and only if both sides agree on that decree. A round above
+        // `MAX_ROUND` comes from a corrupted message, and accepting it would leave no higher round for other attempts.
         let same_chain = parent == self.durable.last.hash();
         if !same_chain || !self.is_acceptor() || !self.may_send(from, &message) || ballot.round > MAX_ROUND {
             return Effects::none();
@@ -213,10 +209,9 @@ impl<V: Decree> Node<V> {
         }
     }
 
-    /// Learns a decided decree from any source. It may skip instances. A higher decree replaces the
-    /// last one, and the state of the older instance is dropped in the same record. The next decree
-    /// must name the last one as its parent. Otherwise it belongs to another chain and changes
-    /// nothing.
+    /// Learns a decided decree from any source, possibly skipping instances. A higher decree replaces the last one, and
+    /// the older instance's state is dropped in the same record. The immediately following decree must have the last
+    /// one as its parent, or it belongs to another chain and is ignored.
     pub fn learn(&mut self, value: V) -> Effects<V> {
         let last = &self.durable.last;
         let is_next = last.number().checked_add(1) == Some(value.number());
@@ -297,7 +292,7 @@ impl<V: Decree> Node<V> {
         Effects::none()
     }
 
-    /// Continues the current attempt as far as the counted answers allow.
+    /// Advances the current attempt as far as the answers so far allow.
     fn advance(&mut self) -> Effects<V> {
         let quorum = self.quorum();
         let Some(attempt) = &self.attempt else { return Effects::none() };

@@ -1,10 +1,8 @@
 //! The proposer: one attempt to have a value decided.
 //!
-//! When a quorum has promised, the proposer chooses the value for its ballot. It takes the value of
-//! the vote with the highest ballot among those promises, or its own value if there is no vote. If
-//! a lower ballot has decided a value or can still decide one, the latest vote in every quorum of
-//! promises is for that value. So the proposer chooses that value. This is rule P2c of Paxos Made
-//! Simple.
+//! Once a quorum has promised, the proposer chooses the value for its ballot: that of the highest-ballot vote among
+//! those promises, or its own if there is no vote. If a lower ballot has decided a value or still can, the latest vote
+//! in every quorum of promises is for that value, so the proposer chooses it. This is rule P2c of Paxos Made Simple.
 //!
 //! The attempt is not stored. After a crash, the node starts a new one with a higher ballot.
 
@@ -23,7 +21,7 @@ pub(crate) struct Attempt<V> {
     granted: BTreeSet<NodeId>,
     /// Acceptors that have refused in this phase.
     refused: BTreeSet<NodeId>,
-    /// The highest ballot that refused this attempt.
+    /// The highest ballot for which an acceptor refused this attempt.
     pub(crate) refused_by: Option<Ballot>,
 }
 
@@ -84,7 +82,7 @@ impl<V: Decree> Attempt<V> {
         }
     }
 
-    /// Begins phase 2. After this, the ballot cannot get another value.
+    /// Begins phase 2. From now on, the ballot's value is fixed.
     pub(crate) fn put_forward(&mut self, value: V) {
         let value_hash = value.hash();
         self.phase = Phase::Accept { value, value_hash };

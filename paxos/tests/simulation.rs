@@ -1,4 +1,4 @@
-//! Seeded runs of whole clusters under all faults that Paxos tolerates. A failure names its seed.
+//! Seeded runs of whole clusters under every fault that Paxos tolerates. A failure reports its seed.
 #![forbid(unsafe_code)]
 
 mod plan;

@@ -12,12 +12,11 @@
 //! are explained below. They decide the next view by Paxos. With n voters, a **majority** is
 //! ⌊n/2⌋ + 1.
 //!
-//! **Normal operation.** The primary puts commands (**ops**) into **entries** of its log and sends
-//! the entries to all members. An entry's **viewstamp** is its view and the number of its last op.
-//! A member acknowledges an entry when the entry is durable in its own log and that log matches the
-//! primary's. An entry is **committed** when in-sync members that are a majority of all voters hold
-//! it. The primary then executes it and answers the client. The other replicas execute it when they
-//! hear of the commit.
+//! **Normal operation.** The primary batches commands (**ops**) into log **entries** and sends them to all members. An
+//! entry's **viewstamp** is its view and the number of its last op. A member acknowledges an entry once it is durable
+//! in its own log and that log matches the primary's. An entry is **committed** when it is held by in-sync members that
+//! form a majority of all voters. The primary then executes it and answers the client, and the other replicas execute
+//! it when they learn of the commit.
 //!
 //! ```text
 //!   submit ─▶ primary: entry ─┬─▶ own log ───────────────┐
@@ -25,36 +24,34 @@
 //!                             └─▶ backup: log ─▶ ack ────┘
 //! ```
 //!
-//! **View change.** A backup that hears no healthy primary asks the others. If a majority agrees,
-//! it proposes the next view. Each member that learns of the view enters it, durably, and reports
-//! the last viewstamp of its log. The new primary waits for reports of a majority and fetches the
-//! log with the highest viewstamp. It then appends the **barrier**, which is the first entry of the
-//! view. It serves clients when the barrier is committed. Any two majorities share a member, so no
-//! committed entry is lost.
+//! **View change.** A backup that stops hearing from a healthy primary asks the others, and proposes the next view if a
+//! majority agrees. Each member that learns of the view enters it durably and reports its log's last viewstamp. The new
+//! primary waits for reports from a majority and fetches the log with the highest viewstamp. It then appends the
+//! **barrier**, the view's first entry, and serves clients once that is committed. Any two majorities share a member,
+//! so no committed entry is lost.
 //!
-//! **Members that were away.** A member that is down stays in sync. When it is back, it fetches the
-//! missing entries. If the primary's log does not have them, it fetches a snapshot. Only a new
-//! incarnation is first **syncing**: it does not count for commits until it has copied everything.
+//! **Members that were offline.** A member that is down stays in sync. When it comes back, it fetches the missing
+//! entries, or a snapshot if the primary's log no longer has them. Only a new incarnation starts out **syncing**: it
+//! does not count for commits until it has copied everything.
 //!
 //! **Restarts.** A member reads only its snapshot and the entries after it. It reads older entries
 //! when another member needs them (`replica/skipped.rs`).
 //!
-//! **Changes of the members.** An operator can add, remove and replace members while the cluster
-//! serves ([`Change`]). An added member is first a **learner**. It becomes a voter when it has
-//! caught up.
+//! **Membership changes.** An operator can add, remove and replace members while the cluster is serving ([`Change`]).
+//! An added member starts as a **learner**, and becomes a voter once it has caught up.
 //!
-//! **Durability.** Promises, votes and views are always on stable storage. [`Durability`] says
-//! where the log and the snapshots are. In the modes that keep them in memory, a member that loses
-//! its memory is a new incarnation. In the mode `ring`, a second host has a copy of that memory.
+//! **Durability.** Promises, votes and views are always on stable storage, while [`Durability`] determines where the
+//! log and the snapshots are kept. In the modes that keep them in memory, a member that loses its memory becomes a new
+//! incarnation. In `ring` mode, a second host has a copy of that memory.
 //!
 //! The protocol is Viewstamped Replication (Oki and Liskov, 1988; Liskov and Cowling, 2012), with
 //! views decided by Paxos as in Vertical Paxos (Lamport, Malkhi and Zhou, 2009).
 //!
 //! # Structure
 //!
-//! [`Replica`] is the protocol of one member as a plain struct, without I/O, clock and threads. It
-//! takes an [`Input`] and fills an [`Output`] with what to persist, to send and to answer. [`Node`]
-//! is a running member around it: store, threads and connections.
+//! [`Replica`] is one member's protocol logic as a plain struct, with no I/O, clock or threads. It takes an [`Input`]
+//! and fills an [`Output`] with what to persist, send and answer. [`Node`] wraps it in a running member, with a store,
+//! threads and connections.
 //!
 //! # Rules
 //!
@@ -63,8 +60,8 @@
 //!
 //! - **S1.** A store takes part only in the Paxos instance after its last view, and only if that
 //!   view lists its incarnation. (`paxos`, `replica/views.rs`)
-//! - **S2.** A member enters a view durably. After that it acknowledges, reports and accepts
-//!   nothing of an older view. (`replica/views.rs`)
+//! - **S2.** A member enters a view durably. After that, it acknowledges, reports and accepts nothing from an older
+//!   view. (`replica/views.rs`)
 //! - **S3.** An entry is committed when a majority of all voters have acknowledged it in this view.
 //!   Only in-sync members count towards it. The view's barrier must be committed, too. A member
 //!   acknowledges only what is durable and the same as in the primary's log. (`replica/rules.rs`)
@@ -90,28 +87,27 @@
 //!   of voters changes only after a view that has started. (`view.rs`, `replica/membership.rs`, `replica/leaving.rs`)
 //! - **S13.** A witness drops only entries that enough replicas hold to form a majority.
 //!   (`replica/rules.rs`, `replica/witness.rs`)
-//! - **S14.** In the mode `ring`, a member acknowledges only what its mirror also holds, and
-//!   restores its memory only from that mirror. It gives up its incarnation only when the mirror
-//!   refuses, or a primary serves without it. (`ring`, `shell/storage/mirror_copy.rs`)
-//! - **S15.** A primary is replaced only if it gives up, or if a majority has listened long enough
-//!   and hears no healthy primary. (`replica/suspicion.rs`)
+//! - **S14.** In `ring` mode, a member acknowledges only what its mirror also holds, and restores its memory only from
+//!   that mirror. It gives up its incarnation only when the mirror refuses, or a primary is serving without it.
+//!   (`ring`, `shell/storage/mirror_copy.rs`)
+//! - **S15.** A primary is replaced only if it steps down, or if a majority has listened for long enough without
+//!   hearing from a healthy primary. (`replica/suspicion.rs`)
 //!
 //! # Limits
 //!
-//! - If more than a minority of the stores are lost, the cluster waits forever. A program can
-//!   create a new one with [`make_restored_store`].
-//! - A member that starts from an older copy of its store has forgotten acknowledgements and votes.
-//!   It catches up with a serving primary. A view change before that can lose committed entries.
-//!   A member that knew of their commit reports that, see [`Handle::lost_commit`].
-//! - An even number of members tolerates no more failures than one member less.
+//! - If more than a minority of the stores are lost, the cluster waits forever. An application can create a new one
+//!   with [`make_restored_store`].
+//! - A member that starts from an older copy of its store has forgotten acknowledgements and votes. It catches up from
+//!   a serving primary, but a view change before then can lose committed entries. A member that knew they were
+//!   committed reports the loss; see [`Handle::lost_commit`].
+//! - An even number of members tolerates no more failures than one member fewer would.
 //! - A learner becomes a voter as soon as it has caught up. An operator can remove it, but cannot
 //!   delay it.
-//! - A member with a damaged log takes part in nothing, votes included, until the log is repaired.
-//!   If the other members lack the lost entries, it starts as a new incarnation when a majority
-//!   serves without it.
-//! - The only member of a cluster does not start with a damaged log.
-//! - A repaired log needs room for the damaged part until the next snapshots release it. If the
-//!   repaired log would fill more than half of the room, the member copies everything instead.
+//! - A member with a damaged log takes part in nothing, not even votes, until the log is repaired. If the other members
+//!   lack the lost entries, it starts as a new incarnation once a majority is serving without it.
+//! - A single-member cluster does not start with a damaged log.
+//! - A repaired log needs space for the damaged part until the next snapshots release it. If the repaired log would be
+//!   more than half full, the member copies everything instead.
 //! - A removed member stops when a majority of the others know of the removal. If it cannot reach
 //!   them for about two minutes, it stops and reports that its store must be kept.
 //! - A member that was removed while it was down can learn of the removal only from members that
@@ -121,10 +117,10 @@
 //! - The newest snapshot stays in memory for members that need it, and so does an older one while a
 //!   member fetches it.
 //! - A member that installs a snapshot does not answer until the state is restored.
-//! - If the last flushed entries are damaged, and neither a flush mark nor the file `flushed` proves
-//!   their flush, the member drops them. It is then like a member with an older copy of its store.
-//! - In the mode `ring`, a member that lost its memory waits without a limit while its mirror is silent
-//!   and no primary serves.
+//! - If the last flushed entries are damaged, and neither a flush proof nor the `flushed` file shows that they were
+//!   flushed, the member drops them. It is then like a member with an older copy of its store.
+//! - In `ring` mode, a member that has lost its memory waits indefinitely while its mirror is silent and no primary is
+//!   serving.
 //! - If a mirror dies and its host does not report it, the members that depend on it wait for 250 ms.
 #![forbid(unsafe_code)]
 
@@ -154,8 +150,8 @@ pub use shell::{
 
 pub use shell::{OldStore, read_old_store, store_before_restore, stored_view};
 
-/// For other shells: writing records to an [`nvm_log::Store`] on any medium, and reading the
-/// content of an opened store.
+/// For other shells: writing records to an [`nvm_log::Store`] on any medium, and reading the contents of an opened
+/// store.
 pub mod storage {
     pub use crate::core::{flush_note::FlushNote, ring::mirror_wait::MirrorWait};
 

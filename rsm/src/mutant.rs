@@ -1,16 +1,16 @@
 //! Injected bugs. Tests switch one of them on to prove that a checker would notice it.
 //!
-//! Most are in `core/replica/broken_rules.rs`, which replaces the central rules in tests and with the feature
-//! `mutants`. The switch belongs to the current thread, so tests on other threads are not affected.
+//! Most are in `core/replica/broken_rules.rs`, which replaces the central rules in tests and with the `mutants`
+//! feature. The switch is thread-local, so tests on other threads are not affected.
 
 bug_switch::injected_bugs! {
     /// An injected bug. The rules are those in the crate's documentation.
     pub enum Mutant {
-        /// S3: entries of older views are committed without a barrier.
+        /// S3: entries from older views are committed without a barrier.
         NoBarrier = "no-barrier",
-        /// S3: acknowledgements of syncing members count.
+        /// S3: acknowledgements from syncing members count.
         SyncingCounts = "syncing-counts",
-        /// S3: acknowledgements of learners count.
+        /// S3: acknowledgements from learners count.
         LearnerCounts = "learner-counts",
         /// S3: the primary commits what it holds itself.
         ExecutesAlone = "executes-alone",
@@ -30,10 +30,10 @@ bug_switch::injected_bugs! {
         /// S13: a new primary fetches only the log of a witness, which may have dropped what the
         /// primary lacks.
         WitnessLogAlone = "witness-log-alone",
-        /// S14: in the mode `ring`, a member acknowledges what its mirror does not hold yet.
+        /// S14: in `ring` mode, a member acknowledges what its mirror does not hold yet.
         RingUnguarded = "ring-unguarded",
-        /// The election timeout does not rise after pauses. This is the only switch in a function of the product,
-        /// because the fault campaign needs the bug in a real server, where no test code surrounds the replica.
+        /// The election timeout does not rise after pauses. This is the only switch in production code, because the
+        /// fault campaign needs the bug in a real server, where no test code wraps the replica.
         IgnoresPauses = "ignores-pauses",
     }
 }
@@ -43,8 +43,8 @@ thread_local! {
     static ASSERTS_INJECTED_BUGS: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
 }
 
-/// Lets an injected bug of this thread fail the replica's assertions. Otherwise they ignore it, so that the
-/// tests show whether their own checks notice its effects.
+/// Lets this thread's injected bug trip the replica's assertions. By default they ignore it, so that the tests show
+/// whether their own checks notice its effects.
 #[cfg(any(test, feature = "mutants"))]
 pub fn assert_injected_bugs() {
     ASSERTS_INJECTED_BUGS.set(true);

@@ -1,12 +1,11 @@
-//! The control record: all data that is replaced instead of appended, in one atomic write.
+//! The control record holds all data that is replaced rather than appended, and is written atomically.
 //!
-//! Two slots are written in turn, and the record with the higher sequence number counts. So a crash
-//! during a write leaves the other slot. Each slot has two copies that are not adjacent, so one bad
-//! page does no harm.
+//! Writes alternate between two slots, and the record with the higher sequence number wins, so a crash during a write
+//! leaves the other slot intact. Each slot has two non-adjacent copies, so it survives one bad page.
 //!
-//! If both copies of the newest record are damaged, the older slot would bring back a promise that
-//! was replaced. The flush marks prevent that: they contain the sequence number of the newest
-//! durable record. If only an older record is left, the store is damaged.
+//! If both copies of the newest record are damaged, falling back to the older slot would revive a superseded promise.
+//! To prevent that, flush proofs contain the sequence number of the newest durable record, and the store is reported as
+//! damaged if only an older record is left.
 
 use crate::core::layout::{
     CONTROL_BYTES, COUNT_END, Layout, checksum, id_at, is_possible_position, put, u32_at, u64_at,
@@ -15,12 +14,12 @@ use crate::core::snapshot::Stored;
 use crate::medium::{Medium, write_over};
 use crate::{Error, Part};
 
-/// Largest blob for [`crate::Store::set_control`] in bytes.
+/// Maximum size of a blob for [`crate::Store::set_control`], in bytes.
 pub const CONTROL_MAX_BYTES: usize = 16 << 10;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"CTL1");
 const HEADER: usize = 512;
-/// Most bridges that one log can have.
+/// Maximum number of bridges in a log.
 pub(crate) const BRIDGES_MAX: usize = 8;
 const HAS_BLOB: u32 = 1;
 const FLUSHES_MARKS: u32 = 2;
@@ -60,22 +59,21 @@ impl Head {
     }
 }
 
-/// A way around damage: after the position `from`, the log continues at `to`.
+/// A link that bypasses a damaged range: after position `from`, the log continues at `to`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Bridge {
     pub(crate) from: u64,
     pub(crate) to: u64,
-    /// Header checksum that the frame at `to` names as its predecessor's.
+    /// Header checksum that the frame at `to` expects its predecessor to have.
     pub(crate) previous: u32,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Record {
-    /// Number of records since the store was formatted.
+    /// Number of records written since the store was formatted.
     pub(crate) sequence: u64,
     pub(crate) cluster: [u8; 16],
-    /// Number of times that the store was opened. Frames from `opening_position` on have this
-    /// number.
+    /// Number of times the store has been opened. Frames from `opening_position` onwards carry this number.
     pub(crate) opening: u32,
     pub(crate) opening_position: u64,
     pub(crate) head: Head,
@@ -83,16 +81,16 @@ pub(crate) struct Record {
     pub(crate) durable_position: u64,
     /// Last op of the log at that time.
     pub(crate) durable_op: u64,
-    /// First and last op before the head that no snapshot contains. Zeros for none.
+    /// First and last of the ops before the head that no snapshot covers, or zeros if there are none.
     pub(crate) lost: (u64, u64),
     pub(crate) boot_id: [u8; 16],
     pub(crate) flushes_marks: bool,
     /// The snapshot in each area. The higher generation is the newer one.
     pub(crate) snapshots: [Option<Stored>; 2],
-    /// For the snapshot in each area, the position where reading the log may begin, because the
-    /// snapshot contains all earlier ops. The frames there are still verified.
+    /// For each area's snapshot, the position where log replay can start because the snapshot covers all earlier ops.
+    /// The frames there are still verified.
     pub(crate) starts: [Head; 2],
-    /// At most [`BRIDGES_MAX`], in the order of the log.
+    /// At most [`BRIDGES_MAX`], in log order.
     pub(crate) bridges: Vec<Bridge>,
     pub(crate) blob: Option<Vec<u8>>,
 }
@@ -156,8 +154,8 @@ impl Record {
         if record.has_possible_numbers() { Some(record) } else { None }
     }
 
-    /// Whether a store can have written these positions, ops and counters. A forged record can have a right checksum,
-    /// and later additions to its numbers must not overflow.
+    /// Whether a store could have written these positions, ops and counters. A forged record can have a valid checksum,
+    /// and later arithmetic on its numbers must not overflow.
     fn has_possible_numbers(&self) -> bool {
         let [start_a, start_b] = self.starts;
         let positions =
@@ -167,7 +165,7 @@ impl Record {
             return false;
         }
 
-        // Each op needs a number for the op after it.
+        // Adding 1 to an op number must not overflow.
         let ops = [self.head.op, self.durable_op, self.lost.0, self.lost.1, start_a.op, start_b.op];
         if ops.contains(&u64::MAX) {
             return false;
@@ -193,7 +191,7 @@ impl Record {
         stored.map_or((0, 0), |stored| (stored.meta.view, stored.meta.op))
     }
 
-    /// Writes both copies of the record to its slot. It counts after the next flush.
+    /// Writes both copies of the record to its slot. The record takes effect with the next flush.
     pub(crate) fn write(
         &self,
         medium: &mut impl Medium,
@@ -209,21 +207,21 @@ impl Record {
         Ok(())
     }
 
-    /// Reads all four copies, and returns the newest whole record.
+    /// Reads all four copies, and returns the newest intact record.
     ///
     /// # Errors
-    /// No copy is whole, both copies of one slot are unreadable, or the medium fails in another way.
+    /// Fails if no copy is intact, if both copies of one slot are unreadable, or on any other I/O error.
     pub(crate) fn read(medium: &impl Medium, layout: &Layout, salt: u64) -> Result<Record, Error> {
         let mut newest: Option<Record> = None;
         for slot in layout.controls {
             let copies = slot.map(|at| Record::read_copy(medium, salt, at));
-            // A slot without a readable copy may have held the newest record. No crash causes that.
+            // A slot with no readable copy may have held the newest record, and a crash alone cannot cause this.
             let has_readable_copy = copies.iter().any(Result::is_ok);
 
             for copy in copies {
                 let found = match copy {
                     Ok(Some(record)) => record,
-                    // The copy is damaged, or a crash has interrupted its write.
+                    // The copy is damaged, or a crash interrupted its write.
                     Ok(None) => continue,
                     Err(error) if has_readable_copy && error.is_unreadable() => continue,
                     Err(error) => return Err(error),
@@ -236,7 +234,7 @@ impl Record {
         newest.ok_or(Error::Damaged { part: Part::Control, detail: "no copy is intact" })
     }
 
-    /// Whether both copies of the record with this sequence number are whole.
+    /// Whether both copies of the record with this sequence number are intact.
     pub(crate) fn is_whole(medium: &impl Medium, layout: &Layout, salt: u64, sequence: u64) -> Result<bool, Error> {
         for at in layout.controls[(sequence & 1) as usize] {
             match Record::read_copy(medium, salt, at) {
@@ -248,7 +246,7 @@ impl Record {
         Ok(true)
     }
 
-    /// Reads the copy at this offset. Returns `None` if its bytes are not a whole record.
+    /// Reads the copy at this offset. Returns `None` if it is not an intact record.
     fn read_copy(medium: &impl Medium, salt: u64, at: u64) -> Result<Option<Record>, Error> {
         let reading = Error::io("reading the control record");
         let mut bytes = vec![0; HEADER];
@@ -263,7 +261,8 @@ impl Record {
     }
 }
 
-/// Decodes the bridges of a record. Their number is not stored: each bridge leads forward, and zeros follow the last.
+/// Decodes a record's bridges. No count is stored, because every bridge points forward and the last one is followed by
+/// zeros.
 fn decode_bridges(bytes: &[u8]) -> Vec<Bridge> {
     let mut bridges = Vec::new();
     for index in 0..BRIDGES_MAX {
@@ -278,7 +277,7 @@ fn decode_bridges(bytes: &[u8]) -> Vec<Bridge> {
     bridges
 }
 
-/// Writes consecutive numbers of 8 bytes, beginning at `offset`.
+/// Writes consecutive 8-byte numbers, starting at `offset`.
 fn put_words(into: &mut [u8], offset: usize, words: &[u64]) {
     for (index, word) in words.iter().enumerate() {
         put(into, offset + 8 * index, &word.to_le_bytes());

@@ -24,7 +24,7 @@ impl std::fmt::Display for Part {
     }
 }
 
-/// An error of this crate.
+/// The error type for this crate.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -46,10 +46,10 @@ pub enum Error {
     Locked {
         /// The directory.
         dir: PathBuf,
-        /// Id of the process that has the lock, if the system reports it.
+        /// Id of the process that holds the lock, if the system reports it.
         pid: Option<u32>,
     },
-    /// The `Shm` back end needs a file system in memory.
+    /// The `Shm` back end requires an in-memory file system.
     #[error("{} is not on tmpfs; choose a directory under /dev/shm, or use the file back end", dir.display())]
     NotTmpfs {
         /// The directory.
@@ -64,24 +64,23 @@ pub enum Error {
     /// The store was formatted for another back end.
     #[error("the data directory was formatted for the '{stored}' back end, not '{asked}'; open it with '{stored}'")]
     OtherBackend {
-        /// Back end of the store.
+        /// Back end that the store was formatted for.
         stored: Backend,
-        /// Back end in the options.
+        /// Back end requested in the options.
         asked: Backend,
     },
-    /// The store has a version of the format that this program cannot read.
+    /// The store uses a format version that this binary cannot read.
     #[error(
         "the data directory has format version {found}, but this binary reads version {known}; run the Plumeria \
          version that wrote it"
     )]
     Version {
-        /// Version of the store.
+        /// The store's format version.
         found: u32,
-        /// Version that this program reads.
+        /// Format version that this binary can read.
         known: u32,
     },
-    /// A part without which the store cannot be used is damaged. The promises in the store are
-    /// lost.
+    /// An essential part of the store is damaged, so the promises recorded in it are lost.
     #[error("the {part} is damaged ({detail}); move the directory away and start the member with an empty one")]
     Damaged {
         /// The damaged part.
@@ -89,13 +88,13 @@ pub enum Error {
         /// Description of the damage.
         detail: &'static str,
     },
-    /// The medium failed. The store refuses every later call. It does not repeat a failed flush,
-    /// because the kernel may have dropped the data and report success the next time.
+    /// The medium failed, and the store rejects all further calls. A failed flush is never retried, because the kernel
+    /// may have dropped the data and report success the next time.
     #[error("{doing} failed: {source}; {}", remedy(source))]
     Io {
         /// What the store was doing.
         doing: &'static str,
-        /// Error of the system.
+        /// The underlying system error.
         source: io::Error,
     },
     /// The file system has no room for a new store. The unfinished files were removed.
@@ -130,12 +129,12 @@ pub enum Error {
     TooLarge {
         /// Name of the part that is too large.
         what: &'static str,
-        /// Its size.
+        /// Its size in bytes.
         bytes: u64,
-        /// Its largest size.
+        /// Its maximum size in bytes.
         limit_bytes: u64,
     },
-    /// The log has damaged ops. It accepts no other change before they are repaired.
+    /// The log has damaged ops, and accepts no other changes until they are repaired.
     #[error("log entries {first_op} to {last_op} are damaged; nothing can be written until they are repaired")]
     Unrepaired {
         /// First op that may be missing.
@@ -143,10 +142,10 @@ pub enum Error {
         /// Last op of the log, as far as it is known.
         last_op: u64,
     },
-    /// The log buffer cannot have this size.
+    /// The requested log buffer size is invalid.
     #[error("the log cannot be {bytes} bytes long; choose a multiple of 4096 from 16384 to 68719476736")]
     RingSize {
-        /// The size in the options.
+        /// The requested size.
         bytes: u64,
     },
     /// The frame does not follow the last op, or it has no ops. Nothing was written.
@@ -159,20 +158,20 @@ pub enum Error {
         first_op: u64,
         /// Number of ops in the frame.
         count: u32,
-        /// Op that the frame names as its predecessor.
+        /// Op that the frame declares as its predecessor.
         previous_op: u64,
         /// Last op of the log.
         last_op: u64,
     },
-    /// No snapshot was begun, or the last one is finished. Nothing was written.
+    /// No snapshot is in progress: none was started, or the last one is finished. Nothing was written.
     #[error("no snapshot is in progress; nothing was written")]
     NoSnapshot,
-    /// The call does not allow this op. Nothing was written.
+    /// The op is outside the range that the call accepts. Nothing was written.
     #[error("cannot {doing} log position {op}, which is outside the range {low} to {high}; nothing was written")]
     OutOfRange {
-        /// What the call does.
+        /// What the call was trying to do.
         doing: &'static str,
-        /// The op.
+        /// The rejected op.
         op: u64,
         /// Lowest allowed op.
         low: u64,
@@ -182,7 +181,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether the only cause is a full file system.
+    /// Whether the error was caused only by a full file system.
     pub fn is_for_want_of_room(&self) -> bool {
         match self {
             Error::NoRoom { .. } | Error::NoSpace { .. } => true,
@@ -196,7 +195,7 @@ impl Error {
         move |source| Error::Io { doing, source }
     }
 
-    /// Whether the only cause is an unreadable range.
+    /// Whether the error was caused only by an unreadable range.
     pub(crate) fn is_unreadable(&self) -> bool {
         matches!(self, Error::Io { source, .. } if is_unreadable(source))
     }

@@ -1,40 +1,40 @@
-//! Flush marks: they prove how far the log and the control record were durable.
+//! Flush proofs, which record how far the log and the control record were durable.
 //!
-//! A tail that was never flushed looks like a damaged one: in both cases the checksum does not
-//! match. A flush mark tells them apart. It is written after each flush, or on a mapped medium
-//! after at most 16 flushes. The next flush makes it durable, so it needs no flush of its own. With
-//! [`crate::FlushMarkMode::Sync`] it is flushed at once. Two marks are written in turn, in
-//! different pages. At most one of them is not durable, so the other one is whole.
+//! A tail that was never flushed looks just like a damaged one, because the checksum is wrong in both cases. A flush
+//! proof tells them apart. One is written after each flush, or after at most 16 flushes on a mapped medium. It needs no
+//! flush of its own, since the next flush makes it durable, but with [`crate::FlushMarkMode::Sync`] it is flushed
+//! immediately. Writes alternate between two proofs in different pages. At most one of them is not yet durable, so the
+//! other is always intact.
 
 use crate::Error;
 use crate::core::layout::{Layout, checksum, is_possible_position, put, u32_at, u64_at};
 use crate::medium::{Medium, read_whole, write_over};
 
 const BYTES: usize = 64;
-/// Distinguishes a flush mark from a frame header, whose checksum has the same offset and length.
+/// Distinguishes a flush proof from a frame header, whose checksum has the same offset and length.
 const MARK: &[u8; 8] = b"WITNESS\n";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct FlushMark {
-    /// Number of marks since the store was formatted.
+    /// Number of proofs written since the store was formatted.
     pub(crate) sequence: u64,
     pub(crate) opening: u32,
     pub(crate) durable_position: u64,
     pub(crate) durable_op: u64,
     pub(crate) control_sequence: u64,
-    /// No frame is written beyond this position before a later mark is durable.
+    /// No frame is written beyond this position until a later proof is durable.
     pub(crate) reach: u64,
 }
 
-/// The two flush marks of a store.
+/// A store's two flush proofs.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct FlushMarks {
-    /// The newest whole mark, and the other one.
+    /// The newest intact proof, followed by the other one.
     found: [Option<FlushMark>; 2],
 }
 
 impl FlushMarks {
-    /// Reads both marks. A damaged or unreadable mark counts as missing.
+    /// Reads both proofs. A damaged or unreadable proof counts as missing.
     pub(crate) fn read(medium: &impl Medium, layout: &Layout, salt: u64) -> Result<FlushMarks, Error> {
         let mut found = [None; 2];
         for (mark, at) in found.iter_mut().zip(layout.flush_marks) {
@@ -45,18 +45,18 @@ impl FlushMarks {
             }
         }
 
-        // The newest mark comes first, and a missing one last.
+        // Sort the newest proof first, and a missing one last.
         found.sort_by_key(|mark: &Option<FlushMark>| std::cmp::Reverse(mark.map(|mark| mark.sequence)));
         Ok(FlushMarks { found })
     }
 
-    /// The newest whole mark.
+    /// The newest intact proof.
     pub(crate) fn newest(&self) -> Option<FlushMark> {
         self.found[0]
     }
 
-    /// Position beyond which no frame was written. Without two consecutive marks it is unknown,
-    /// because the durable mark may be missing. Then this returns `u64::MAX`.
+    /// Position beyond which no frame was written. Returns `u64::MAX` unless there are two consecutive proofs, because
+    /// the durable proof may be the missing one.
     pub(crate) fn reach(&self) -> u64 {
         match self.found {
             [Some(newest), Some(other)] if newest.sequence == other.sequence.wrapping_add(1) => {
@@ -68,7 +68,7 @@ impl FlushMarks {
 }
 
 impl FlushMark {
-    /// Returns `None` if the bytes are not a whole mark, or have numbers that no store can reach.
+    /// Returns `None` if the bytes are not an intact proof, or contain numbers that no store can reach.
     fn decode(salt: u64, bytes: &[u8; BYTES]) -> Option<FlushMark> {
         if u32_at(bytes, 0) != checksum(salt, &bytes[4..]) || &bytes[48..56] != MARK {
             return None;
@@ -85,13 +85,12 @@ impl FlushMark {
         if has_possible_positions && mark.durable_op < u64::MAX { Some(mark) } else { None }
     }
 
-    /// Position that frames may reach when this mark is durable. There is no limit before the first
-    /// mark.
+    /// How far frames may extend once this proof is durable. There is no limit before the first proof.
     pub(crate) fn reach_or_all(&self) -> u64 {
         if self.sequence == 0 { u64::MAX } else { self.reach }
     }
 
-    /// Writes the mark over the older one.
+    /// Overwrites the older proof with this one.
     pub(crate) fn write(&self, medium: &mut impl Medium, layout: &Layout, salt: u64) -> Result<(), Error> {
         let mut bytes = [0; BYTES];
         put(&mut bytes, 4, &self.opening.to_le_bytes());

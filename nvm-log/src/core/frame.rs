@@ -1,16 +1,15 @@
-//! Frames: a header of one cache line and a body, padded to a cache line.
+//! Frames. Each consists of a one-cache-line header and a body that is padded to a cache line boundary.
 //!
-//! The header's checksum covers the checksum of the body, the position, the opening number and the
-//! header checksum of the previous frame. So a reader recognizes a whole frame without a pointer
-//! elsewhere that confirms it. One flush makes a batch durable. The position counts all bytes since
-//! the store was formatted. So a frame of an earlier lap, which is one pass over the circular
-//! buffer, is never mistaken for one of the current lap.
+//! The header checksum covers the body's checksum, the position, the opening number and the previous frame's header
+//! checksum. A reader can therefore recognize an intact frame without a separate commit pointer, and a single flush
+//! makes a batch durable. The position counts all bytes since the store was formatted, so a frame from an earlier lap
+//! (one pass over the circular buffer) is never mistaken for a current one.
 
 use crate::core::layout::{Geometry, LINE, checksum, u32_at, u64_at};
 
 pub(crate) const HEADER: usize = LINE as usize;
 
-/// One batch of ops. A crash keeps all of it or nothing.
+/// A batch of ops. After a crash, either all of it survives or none of it does.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Frame {
     /// A number for the caller's own use.
@@ -19,8 +18,8 @@ pub struct Frame {
     pub view: u64,
     /// Number of the first op, at least 1.
     pub first_op: u64,
-    /// Number of ops, at least 1. A truncation within the frame lowers it and leaves the body
-    /// unchanged. The caller then uses the first `count` ops of the body.
+    /// Number of ops, at least 1. A truncation within the frame lowers the count but leaves the body unchanged, so the
+    /// caller must use only the first `count` ops of the body.
     pub count: u32,
     /// View and number of the op before the first one. The number is always `first_op - 1`.
     pub previous: (u64, u64),
@@ -57,7 +56,7 @@ pub(crate) struct Header {
     pub(crate) previous: u32,
     pub(crate) position: u64,
     pub(crate) opening: u32,
-    /// Distance from the durable end to this frame when the frame was made, in lines.
+    /// Distance from the durable end to this frame when it was created, in cache lines.
     pub(crate) durable_delta: u32,
     pub(crate) first_op: u64,
     pub(crate) view: u64,
@@ -68,8 +67,7 @@ impl Header {
     /// Encodes the header. Returns the checksum too, because the next frame contains it.
     #[inline]
     pub(crate) fn encode(&self, salt: u64) -> ([u8; HEADER], u32) {
-        // Builds whole words. The processor can then read them for the checksum without waiting for
-        // smaller writes.
+        // Build whole words, so that the CPU can load them for the checksum without stalling on narrower stores.
         let pair = |low: u32, high: u32| u64::from(low) | u64::from(high) << 32;
         let mut words = [
             pair(0, self.body_sum),
@@ -86,8 +84,8 @@ impl Header {
         (bytes_of(&words), sum)
     }
 
-    /// The header, if its checksum is right and its numbers are possible in this log buffer. The
-    /// body is not checked.
+    /// Returns the header if its checksum is valid and its numbers are possible in this log buffer. The body is not
+    /// checked.
     pub(crate) fn decode(salt: u64, geometry: Geometry, bytes: &[u8]) -> Option<Header> {
         let class = match bytes[12] {
             1 => Class::Batch,
@@ -115,8 +113,8 @@ impl Header {
         header.is_possible(geometry).then_some(header)
     }
 
-    /// Whether the writer can have made this header. A forged header can have a right checksum, and must not cause an
-    /// overflow or a read beyond the log buffer.
+    /// Whether the writer could have produced this header. A forged header can have a valid checksum, and must not
+    /// cause an overflow or a read beyond the log buffer.
     fn is_possible(&self, geometry: Geometry) -> bool {
         let ops_overflow = self.first_op.checked_add(u64::from(self.count)).is_none();
         let position_overflows = self.position.checked_add(geometry.log_bytes).is_none();
@@ -152,7 +150,7 @@ impl Header {
         }
     }
 
-    /// Position up to which the log was durable when the frame was made.
+    /// Position up to which the log was durable when the frame was created.
     pub(crate) fn durable_position(&self) -> u64 {
         self.position.saturating_sub(u64::from(self.durable_delta) * LINE)
     }

@@ -1,14 +1,12 @@
 //! The layout of the medium and the encoding of numbers. `FORMAT.md` describes them.
 //!
-//! Every number is little-endian and has a fixed offset. A length is only used after its checksum
-//! has been verified, and it is still compared with the size of the medium. So arbitrary bytes
-//! cannot cause a large allocation.
+//! Every number is little-endian and has a fixed offset. A length is used only after its checksum has been verified,
+//! and even then it is checked against the size of the medium, so arbitrary bytes cannot cause a large allocation.
 
 use crate::{Error, Options};
 
-/// Offsets of the parts before the log buffer. Each superblock and each flush mark has its own
-/// page, and the two copies of a control record share no page. So one damaged page never destroys
-/// both copies of a record.
+/// Offsets of the parts that precede the log buffer. Each superblock and flush proof has its own page, and the two
+/// copies of a control record share no page, so one damaged page never destroys both copies of a record.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Layout {
     /// Format version that the superblock stores. It identifies the layout.
@@ -21,7 +19,7 @@ pub(crate) struct Layout {
     pub(crate) end: u64,
 }
 
-/// The layout for pages of 4 KiB.
+/// The layout for 4 KiB pages.
 pub(crate) const NARROW: &Layout = &Layout {
     version: 2,
     superblocks: [0x0000, 0x1000],
@@ -37,31 +35,30 @@ pub(crate) const WIDE: &Layout = &Layout {
     controls: [[0x4_0000, 0x6_0000], [0x5_0000, 0x7_0000]],
     end: 0x8_0000,
 };
-/// Size of the smallest page in bytes. Each part outside the log buffer begins at such a page.
+/// Smallest page size in bytes. Every part outside the log buffer is aligned to it.
 pub(crate) const PAGE: u64 = 4096;
 /// Size of one copy of a control record in bytes.
 pub(crate) const CONTROL_BYTES: u64 = 0x5000;
-/// Size of a huge page in bytes. A log buffer of at least this size begins at this offset, so that
-/// huge pages can map it.
+/// Huge page size in bytes. A log buffer at least this large starts at this offset, so that it can be mapped with huge
+/// pages.
 pub(crate) const HUGE_PAGE: u64 = 2 << 20;
 /// Alignment of a frame in bytes: a cache line.
 pub(crate) const LINE: u64 = 64;
-/// Smallest log buffer in bytes. A frame in it has at most a quarter of this size: 4 KiB.
+/// Minimum log buffer size in bytes. It allows frames of up to a quarter of that, or 4 KiB.
 pub(crate) const LOG_MIN_BYTES: u64 = 16 << 10;
-/// Largest log buffer in bytes. A header stores the distance to the durable end in 32 bits, in
-/// lines.
+/// Maximum log buffer size in bytes. A header has 32 bits for the distance to the durable end, in cache lines.
 pub(crate) const LOG_MAX_BYTES: u64 = 64 << 30;
-/// Largest frame in bytes, for any log buffer. It limits the memory that reading one frame takes.
+/// Maximum frame size in bytes, whatever the buffer size. It bounds the memory needed to read a frame.
 pub(crate) const FRAME_MAX: u64 = 64 << 20;
-/// Upper limit of every counter and position. Sums of smaller numbers cannot overflow.
+/// Upper bound on every counter and position, so that adding them cannot overflow.
 pub(crate) const COUNT_END: u64 = 1 << 62;
 
 const _: () = assert!(NARROW.has_room_for_controls() && WIDE.has_room_for_controls());
 const _: () = assert!(LOG_MAX_BYTES / LINE <= u32::MAX as u64);
 
 impl Layout {
-    /// The layout of a new store on a host with this page size. Pages of 4 KiB get the narrow
-    /// layout, because version 0.1.3 and older cannot read the wide one.
+    /// The layout for a new store on a host with this page size. Hosts with 4 KiB pages use the narrow layout, because
+    /// versions up to 0.1.3 cannot read the wide one.
     pub(crate) fn for_pages(page_bytes: u64) -> &'static Layout {
         if page_bytes > PAGE { WIDE } else { NARROW }
     }
@@ -99,8 +96,8 @@ impl Geometry {
         possible.then_some(Geometry { layout, log_offset, log_bytes })
     }
 
-    /// Offset of a position on the medium. A position counts the bytes of the log since the store
-    /// was formatted. It never decreases.
+    /// Converts a position to an offset on the medium. A position counts the bytes logged since the store was
+    /// formatted, so it never decreases.
     pub(crate) fn offset(&self, position: u64) -> u64 {
         self.log_offset + position % self.log_bytes
     }
@@ -115,20 +112,19 @@ impl Geometry {
         self.log_offset + self.log_bytes
     }
 
-    /// Size of the largest frame in bytes: a quarter of the log buffer, so that padding at its end
-    /// cannot use up the room.
+    /// Maximum frame size in bytes. It is a quarter of the log buffer, so that padding at the end of the buffer cannot
+    /// use up the free space.
     pub(crate) fn frame_max(&self) -> u64 {
         (self.log_bytes / 4).min(FRAME_MAX)
     }
 }
 
-/// Whether a log can have reached this position.
+/// Whether a log could have reached this position.
 pub(crate) fn is_possible_position(position: u64) -> bool {
     position < COUNT_END && position.is_multiple_of(LINE)
 }
 
-/// A checksum that depends on the store's random salt, so that it does not match bytes of another
-/// store.
+/// A checksum that includes the store's random salt, so that data from another store fails to verify.
 pub(crate) fn checksum(salt: u64, bytes: &[u8]) -> u32 {
     checksum_on((salt ^ (salt >> 32)) as u32, bytes)
 }

@@ -1,18 +1,15 @@
-//! The writer of the log buffer: where the next frame goes, which frames are live, and which space
-//! may be overwritten.
+//! The log buffer's writer, which tracks where the next frame goes, which frames are live, and which space may be
+//! overwritten.
 //!
-//! - The tail never moves back. A truncation is a frame like any other. So between two openings
-//!   each position is written at most once, and a reader finds the frame that was written there, or
-//!   none.
-//! - A frame only overwrites space before the *durable* head. The space before a new head is free
-//!   after the control record with that head is durable.
-//! - Each frame contains the durable end: the position up to which the log was durable when the
-//!   frame was made. Frames of one flush can reach the medium in any order, so a whole frame after
-//!   a broken one does not always prove damage. It proves damage only if the broken frame lies
-//!   before the durable end that the whole frame contains.
+//! - The tail never moves back, because a truncation is a frame like any other. Each position is therefore written at
+//!   most once between two openings, and a reader finds either the frame written there or none.
+//! - A frame only overwrites space before the *durable* head. When the head advances, the space before it becomes free
+//!   only once the control record with the new head is durable.
+//! - Each frame contains the durable end, the position up to which the log was durable when the frame was created.
+//!   Frames in the same flush can reach the medium in any order, so an intact frame after a broken one proves damage
+//!   only if the broken frame lies before the intact frame's durable end.
 //!
-//! A *flush mark* proves that the log was flushed up to an offset. It is unrelated to the mark of a
-//! job.
+//! A *flush proof* records that the log was flushed up to an offset.
 
 use std::collections::VecDeque;
 
@@ -23,38 +20,36 @@ use crate::core::scanner::Stretch;
 use crate::medium::{Medium, write_over};
 use crate::{Error, Frame};
 
-/// Most bytes that are staged before they are written. It limits the buffer, and writes of this
-/// size use the full speed of a disk.
+/// Maximum number of bytes staged before a write. It bounds the staging buffer, and is large enough to write to a disk
+/// at full speed.
 const STAGED_MAX_BYTES: usize = 1 << 20;
 /// Space in bytes that batches leave free, so that a full log can still be truncated.
 const RESERVE_BYTES: u64 = 4 * LINE;
-/// Most bytes of frames that share one entry of the index. An entry for each small frame could be
-/// as large as the frame, and its cache miss would delay the fence that makes the frame durable.
+/// Maximum number of bytes of frames that share one index entry. With one entry per small frame, an entry could be as
+/// large as its frame, and its cache miss would delay the fence that makes the frame durable.
 const STRETCH_MAX_BYTES: u64 = 4096;
-/// For a small log buffer, the limit is the buffer's size divided by this number. Up to the limit,
-/// space can stay in use after all its ops are released.
+/// For a small log buffer, the limit is the buffer size divided by this number. Up to that much space can remain in use
+/// after all its ops have been released.
 const STRETCH_PART: u64 = 64;
 
-/// Consecutive frames between head and tail. The head only moves past all of them together.
+/// A run of consecutive frames between head and tail. The head moves past all of them at once.
 #[derive(Clone, Copy, Debug)]
 struct Entry {
     position: u64,
     end: u64,
-    /// Header checksum that the first frame names as its predecessor's. After a bridge, the
-    /// predecessor is a damaged frame.
+    /// Header checksum that the first frame expects its predecessor to have. After a bridge, the predecessor is a
+    /// damaged frame.
     previous: u32,
     /// Header checksum of the last frame.
     sum: u32,
     /// Highest live op in these frames.
     last_op: u64,
-    /// Whether the head may move behind these frames. It may not if a later frame drops ops of
-    /// these or earlier frames.
+    /// Whether the head may move past these frames. It may not if a later frame drops ops from these or earlier frames.
     is_boundary: bool,
     /// View and number of the log's last op after these frames.
     after: (u64, u64),
-    /// Lowest op at which the log ended before a batch or after a truncation of these frames. All
-    /// ops after it depend on these frames, because they may have truncated and appended them
-    /// again.
+    /// Lowest op at which the log ended before any batch, or after any truncation, among these frames. All later ops
+    /// depend on these frames, which may have truncated and re-appended them.
     lowest: u64,
 }
 
@@ -86,7 +81,7 @@ pub(crate) struct LogBuffer {
     last: (u64, u64),
     /// The index of the frames from the head to the tail.
     entries: VecDeque<Entry>,
-    /// The frames before this position were skipped by the opening. They share one entry, however many they are.
+    /// The frames before this position were skipped when the store was opened. They all share one entry.
     skipped_end: u64,
     live: VecDeque<Span>,
     staged: Vec<u8>,
@@ -113,7 +108,7 @@ impl LogBuffer {
         }
     }
 
-    /// Continues after frames that were not read, because a snapshot contains their ops.
+    /// Skips frames that need not be read because a snapshot covers their ops.
     pub(crate) fn skip_to(&mut self, start: Head) {
         assert!(self.entries.is_empty() && start.position >= self.tail, "reading begins at or after the head");
         let position = self.tail;
@@ -140,8 +135,7 @@ impl LogBuffer {
         self.previous = previous;
     }
 
-    /// Moves the tail to a later position, so that the space before it is not overwritten. The last
-    /// whole frame may end earlier.
+    /// Advances the tail, so that the space before it is not overwritten. The last intact frame may end earlier.
     pub(crate) fn stop_at(&mut self, tail: u64) {
         self.jump(tail, self.previous);
     }
@@ -253,7 +247,7 @@ impl LogBuffer {
         self.add_to_index(entry);
     }
 
-    /// Adds the entry of one frame. It is merged into the last entry if the two are adjacent and small, see
+    /// Adds a frame's entry to the index, merging it into the last entry if the two are adjacent and small. See
     /// [`STRETCH_MAX_BYTES`].
     #[inline]
     fn add_to_index(&mut self, entry: Entry) {
@@ -289,8 +283,8 @@ impl LogBuffer {
             }
             None => self.floor,
         };
-        // Stops at the first boundary that needs no change. No entry before it needs one, because
-        // an earlier truncation has already dropped its ops after `op`.
+        // Stop at the first boundary that needs no change. The entries before it need none either, because an earlier
+        // truncation has already dropped their ops after `op`.
         for entry in self.entries.iter_mut().rev() {
             if entry.is_boundary && entry.after.1 <= op && entry.last_op <= op {
                 break;
@@ -331,7 +325,7 @@ impl LogBuffer {
         Ok(length + if length > to_end { to_end } else { 0 })
     }
 
-    /// Appends a batch that was checked. It is copied once, into a buffer that is reused.
+    /// Appends a batch that has already been checked. It is copied once, into a reusable buffer.
     pub(crate) fn append(&mut self, medium: &mut impl Medium, frame: &Frame) -> Result<(), Error> {
         let to_end = self.geometry.bytes_to_end(self.tail);
         if length_of(frame.body.len()) > to_end {
@@ -385,8 +379,7 @@ impl LogBuffer {
         // Padding is written too: every byte below the durable end belongs to a frame of the log.
         self.staged.resize(self.staged.len() - HEADER - body.len() + header.length() as usize, 0);
         if !medium.gathers() {
-            // Writes before it updates the index, so that the memory can store the frame in the
-            // meantime.
+            // Write before updating the index, so that the memory can store the frame in the meantime.
             self.write_out(medium, header.position)?;
             self.accept(&header, sum);
             return Ok(());
@@ -398,7 +391,7 @@ impl LogBuffer {
         if at_end || self.staged.len() >= STAGED_MAX_BYTES { self.write_rest(medium) } else { Ok(()) }
     }
 
-    /// Writes the staged bytes at a position. A crash may keep or lose them before the next flush.
+    /// Writes the staged bytes at a position. Until the next flush, they may or may not survive a crash.
     fn write_out(&mut self, medium: &mut impl Medium, position: u64) -> Result<(), Error> {
         write_over(medium, self.geometry.offset(position), &self.staged).map_err(Error::io("writing the log"))?;
         self.staged.clear();
@@ -428,8 +421,8 @@ impl LogBuffer {
         Ok(())
     }
 
-    /// Moves the head forward as far as possible without losing an op after this one. The space
-    /// before the new head is free after that head is durable. Returns whether the head moved.
+    /// Advances the head as far as possible without losing any op after this one, and returns whether it moved. The
+    /// space before the new head becomes free once that head is durable.
     pub(crate) fn release(&mut self, op: u64) -> bool {
         let Some((index, head)) = self.head_after(op) else { return false };
         self.entries.drain(..=index);
@@ -446,8 +439,8 @@ impl LogBuffer {
         true
     }
 
-    /// The last position at which a log with all ops after this one can begin, and the index of the
-    /// entry before it.
+    /// The last position where the log can start and still contain all ops after this one, and the index of the entry
+    /// before it.
     fn head_after(&self, op: u64) -> Option<(usize, Head)> {
         let done = self.entries.iter().take_while(|entry| entry.last_op <= op);
         let (index, entry) = done.enumerate().filter(|(_, entry)| entry.is_boundary).last()?;
@@ -461,9 +454,8 @@ impl LogBuffer {
         self.head_after(op).map_or(self.head, |(_, head)| head)
     }
 
-    /// Removes all frames from a position on from the log, and keeps the ops up to `keep`. The next
-    /// frame is appended at the tail, but follows the last frame before the position. Returns the
-    /// bridge to that next frame.
+    /// Removes all frames from a position onwards, keeping the ops up to `keep`. The next frame is appended at the
+    /// tail, but is chained to the last frame before the position. Returns the bridge to that next frame.
     pub(crate) fn lead_around(&mut self, position: u64, keep: u64) -> Bridge {
         while self.entries.back().is_some_and(|entry| entry.position >= position) {
             self.entries.pop_back();
@@ -480,7 +472,7 @@ impl LogBuffer {
         Bridge { from, to: self.tail, previous }
     }
 
-    /// Drops the whole log. It continues after this op, at the tail.
+    /// Drops the whole log, which then resumes at the tail with the op after this one.
     pub(crate) fn drop_all(&mut self, view: u64, op: u64) {
         self.entries.clear();
         self.live.clear();
@@ -489,14 +481,14 @@ impl LogBuffer {
         self.floor = (view, op);
     }
 
-    /// The first durable entry that begins at a position or after it.
+    /// The first durable entry that starts at or after a position.
     pub(crate) fn stretch_at(&self, position: u64) -> Option<Stretch> {
         let index = self.entries.partition_point(|entry| entry.position < position);
         let entry = self.entries.get(index).filter(|entry| entry.end <= self.durable)?;
         Some(Stretch { position: entry.position, end: entry.end, previous: entry.previous, sum: entry.sum })
     }
 
-    /// The frames that the opening has skipped, unless they are released.
+    /// The frames that were skipped when the store was opened, unless they have been released.
     pub(crate) fn skipped_stretch(&self) -> Option<Stretch> {
         self.stretch_at(0).filter(|stretch| stretch.position < self.skipped_end)
     }
@@ -506,7 +498,7 @@ impl LogBuffer {
         self.entries.binary_search_by_key(&position, |entry| entry.position).is_ok()
     }
 
-    /// The last op that no frame from this position on contains or drops.
+    /// The last op that is neither contained nor dropped by any frame from this position onwards.
     pub(crate) fn lowest_from(&self, position: u64) -> u64 {
         let index = self.entries.partition_point(|entry| entry.position < position);
         let before = index.checked_sub(1).and_then(|index| self.entries.get(index));
@@ -514,7 +506,7 @@ impl LogBuffer {
         self.entries.range(index..).map(|entry| entry.lowest).fold(before, u64::min)
     }
 
-    /// The control record with the head is durable, so the space before the head is free.
+    /// Frees the space before the head, now that the control record with that head is durable.
     pub(crate) fn head_is_durable(&mut self) {
         self.durable_head = self.head.position;
     }

@@ -1,33 +1,31 @@
-//! Reads the log of a store and detects whether durable frames are missing.
+//! Reads a store's log and detects whether any durable frames are missing.
 //!
-//! The reader follows the chain of frames from the head to the first position without the next frame.
-//! That position is one of these:
+//! The reader follows the chain of frames from the head until it finds no next frame. There are these possibilities for
+//! that position:
 //!
-//! - Nothing was written there in this lap. It is the end of the log: [`Outcome::Clean`].
+//! - Nothing was written there in this lap, so it is the end of the log: [`Outcome::Clean`].
 //! - It has an incomplete tail that was never durable: [`Outcome::Torn`]. The tail is dropped.
-//! - It has an incomplete tail with whole frames further on, or it is unreadable:
-//!   [`Outcome::Uncertain`]. Either the medium wrote the frames out of order before the flush
-//!   ended, or the flush succeeded and a frame was damaged later.
+//! - It has an incomplete tail with intact frames further on, or it is unreadable: [`Outcome::Uncertain`]. Either the
+//!   medium wrote the frames out of order during an unfinished flush, or the flush succeeded and a frame was damaged
+//!   later.
 //! - It was durable: [`Outcome::Corrupt`].
 //!
-//! The control record, the flush mark and every whole header contain the durable end at the time
-//! when they were made. Each is written after a successful flush, so what it says is true.
+//! The control record, the flush proof and every intact header contain the durable end as of their creation. Each is
+//! written after a successful flush, so it can be trusted.
 //!
-//! **After damage** the reader continues at the next whole frame. That frame names the view and
-//! number of the op before it. So either no live op is missing, or the missing ops are known.
-//! Damage that lost no op gets a bridge. Examples are damaged padding, and damaged frames whose ops
-//! had been dropped. Damaged frames whose ops the snapshot contains are left out, together with all
-//! frames before them.
+//! **After damage**, the reader resumes at the next intact frame. That frame records the view and number of the op
+//! before it, so either no live op is missing or the missing ops are known. Damage that lost no op, such as damaged
+//! padding or damaged frames whose ops had been dropped, is bridged. Damaged frames whose ops are covered by the
+//! snapshot are left out, along with all earlier frames.
 //!
-//! A *bridge* is an entry of the control record that lets later openings jump over the damage. A
-//! *gap* is a damaged range that may have contained frames.
+//! A *bridge* is an entry in the control record that lets later openings jump over the damage. A *gap* is a damaged
+//! range that may have contained frames.
 //!
-//! **A dropped tail cannot return.** Before an opening ends, it writes a control record with a new
-//! opening number and the position of the tail. From that position on, only frames with the new
-//! number count.
+//! **A dropped tail cannot reappear.** Opening a store finishes by writing a control record with a new opening number
+//! and the tail position. From that position onwards, only frames with the new number are valid.
 //!
-//! **Reach.** The flush marks limit how far frames were written, so the reader looks no further for
-//! signs of damage. It needs both marks for that, because either can be the durable one.
+//! **Reach.** The flush proofs bound how far frames were written, so the reader looks no further for signs of damage.
+//! It needs both proofs for this, because either one can be the durable one.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -50,23 +48,22 @@ pub enum Outcome {
         /// Bytes from the end of the log to the last sign of the tail.
         dropped_bytes: u64,
     },
-    /// An incomplete tail was dropped, but it may have been durable and damaged later. Before you
-    /// vote on ops after the log's end, ask the other members for them.
+    /// An incomplete tail was dropped, but it may have been durable and damaged later. Before voting on ops past the
+    /// end of the log, ask the other members for them.
     Uncertain {
         /// Bytes from the end of the log to the last sign of the tail.
         dropped_bytes: u64,
     },
-    /// Durable ops are missing. Fetch the first missing op and all later ops from another member
-    /// and pass them to [`crate::Store::repair`], or replace the log with a snapshot
-    /// ([`crate::Store::install_snapshot`]). Until then the log accepts no other change, and every
-    /// opening reports the same. If a truncation is missing, ops before the first range may be
-    /// outdated. The repair compares views and refuses a log that does not fit.
+    /// Durable ops are missing. Fetch the first missing op and all later ops from another member and pass them to
+    /// [`crate::Store::repair`], or replace the log with a snapshot ([`crate::Store::install_snapshot`]). Until then,
+    /// the log accepts no other changes, and reopening it reports the same outcome. If a truncation is missing, ops
+    /// before the first range may be stale, so the repair compares views and rejects a log that does not match.
     Corrupt {
-        /// Ranges of ops that may be missing, in order. [`StoreContents::frames`] has the whole
-        /// frames before, between and after them.
+        /// Ranges of ops that may be missing, in order. [`StoreContents::frames`] holds the intact frames before,
+        /// between and after them.
         ranges: Vec<RangeInclusive<u64>>,
     },
-    /// The store was formatted and never written.
+    /// The store was formatted but has never been written to.
     Fresh,
 }
 
@@ -90,7 +87,7 @@ pub struct StoreContents {
     pub outcome: Outcome,
     /// The control blob, or `None` if it was never set.
     pub control: Option<Vec<u8>>,
-    /// The newest whole snapshot.
+    /// The newest intact snapshot.
     pub snapshot: Option<(SnapshotMeta, Vec<u8>)>,
     /// The first part of the log, if it was not read.
     pub skipped: Option<SkippedFrames>,
@@ -98,19 +95,18 @@ pub struct StoreContents {
     /// ranges of [`Outcome::Corrupt`] can be missing. The first frame may begin at or before the
     /// snapshot's op.
     pub frames: Vec<Frame>,
-    /// Last op of the log, or the last one before the damage if ops are missing. 0 if the log has
-    /// never had an op.
+    /// Last op of the log, or the last one before the damage if ops are missing. 0 if the log has never contained an
+    /// op.
     pub last_op: u64,
-    /// Last op of damaged frames that were left out because the snapshot contains their ops. The
-    /// log begins after it.
+    /// Last op of the damaged frames that were left out because the snapshot covers their ops. The log starts after it.
     pub left_behind_op: Option<u64>,
-    /// Whether a restart of the machine destroys the store.
+    /// Whether a reboot destroys the store.
     pub volatile: bool,
-    /// Time that the opening took, without waiting for the lock.
+    /// Time taken to open the store, excluding the wait for the lock.
     pub elapsed: Duration,
     /// Number of frames that were read, including those without live ops.
     pub scanned_frames: u64,
-    /// Bytes of those frames.
+    /// Total size of those frames in bytes.
     pub scanned_bytes: u64,
 }
 
@@ -124,9 +120,8 @@ pub(crate) struct Scan {
     pub(crate) proven: u64,
     /// Bridges over damage that lost no op.
     pub(crate) bridges: Vec<Bridge>,
-    /// Positions after the damage where the log can begin without losing an op that no snapshot
-    /// contains. The first position is the earliest one after the last gap, so it keeps the most
-    /// frames. The second position is the latest one.
+    /// Positions after the damage where the log can start while losing only ops that a snapshot covers. The first is
+    /// the earliest one after the last gap, so it keeps the most frames, and the second is the latest one.
     pub(crate) resume: [Option<Head>; 2],
 }
 
@@ -162,7 +157,7 @@ struct Reading<'a, M> {
     resume: [Option<Head>; 2],
 }
 
-/// Reads the log of a store. The log buffer is empty and is at the position where reading begins.
+/// Reads a store's log. The log buffer must be empty, and positioned where reading starts.
 pub(crate) fn scan<M: Medium>(
     medium: &M,
     salt: u64,
@@ -170,8 +165,8 @@ pub(crate) fn scan<M: Medium>(
     record: &Record,
     marks: &FlushMarks,
 ) -> Result<Scan, Error> {
-    // A mark of an earlier opening may describe a tail that was dropped later. Then the control
-    // record is newer.
+    // A proof from an earlier opening may describe a tail that was later dropped. In that case, the control record is
+    // newer.
     let mark = marks.newest().filter(|mark| mark.opening == record.opening).unwrap_or_default();
     let known = if record.durable_position >= mark.durable_position {
         DurableEnd { position: record.durable_position, op: record.durable_op }
@@ -190,7 +185,7 @@ pub(crate) fn scan<M: Medium>(
 }
 
 impl<M: Medium> Reading<'_, M> {
-    /// Reads the whole log, and classifies its end. `known` comes from the control record or a flush mark.
+    /// Reads the whole log and classifies its end. `known` comes from the control record or a flush proof.
     fn read(mut self, known: DurableEnd, reach: u64, record: &Record) -> Result<Scan, Error> {
         loop {
             self.follow()?;
@@ -229,7 +224,7 @@ impl<M: Medium> Reading<'_, M> {
         Ok(None)
     }
 
-    /// Follows the chain to the first position without the next frame.
+    /// Follows the chain until there is no next frame.
     fn follow(&mut self) -> Result<(), Error> {
         loop {
             while let Some(bridge) = self.scanner.bridge_at(self.log.tail()) {
@@ -253,8 +248,8 @@ impl<M: Medium> Reading<'_, M> {
         self.scanned_bytes += header.length();
     }
 
-    /// If the frame at `link` is a batch that follows an op of this log, returns that op. Its view
-    /// must be the one that the batch names.
+    /// If the frame at `link` is a batch that follows an op in this log, returns that op. Its view must match the one
+    /// recorded in the batch.
     fn follows_on(&mut self, link: Link) -> Result<Option<u64>, Error> {
         let Some((header, _, _)) = self.scanner.next(link)? else { return Ok(None) };
         let before = (header.previous_view, header.first_op.saturating_sub(1));
@@ -268,9 +263,8 @@ impl<M: Medium> Reading<'_, M> {
         self.jump(link)
     }
 
-    /// Continues after damage. The damaged frame may have been a truncation. The first batch after
-    /// it shows which ops were dropped. Every opening drops them again, because the bridge does not
-    /// name them.
+    /// Resumes after damage. The damaged frame may have been a truncation, in which case the first batch after it shows
+    /// which ops were dropped. The bridge does not record them, so they are dropped again on every opening.
     fn jump(&mut self, link: Link) -> Result<(), Error> {
         if let Some(last_op) = self.follows_on(link)? {
             cut(&mut self.frames, last_op);
@@ -280,10 +274,10 @@ impl<M: Medium> Reading<'_, M> {
         Ok(())
     }
 
-    /// Reads on after damage that lost ops, and returns a scan that names the missing ops. The log buffer keeps the
-    /// frames before the damage, and its tail moves behind everything that was durable.
+    /// Keeps reading after damage that lost ops, and returns a scan that lists the missing ops. The log buffer keeps
+    /// the frames before the damage, and its tail moves past everything that was durable.
     ///
-    /// `next` is the first whole frame after the damage. `covered_op` is the last op of the newest snapshot.
+    /// `next` is the first intact frame after the damage. `covered_op` is the last op of the newest snapshot.
     fn read_beyond_damage(
         mut self,
         mut next: Option<Link>,
@@ -309,7 +303,7 @@ impl<M: Medium> Reading<'_, M> {
             next = self.scanner.next_whole(end, durable, self.opening)?;
         }
 
-        // No batch follows the last gap and shows which ops it contained.
+        // No batch follows the last gap to show which ops it contained.
         if beyond.is_after_gap {
             let op_at_durable_end = if known.position == durable { Some(known.op) } else { None };
             beyond.lose_end(op_at_durable_end, known.op.max(signs.last_op), &mut self.frames);
@@ -321,7 +315,7 @@ impl<M: Medium> Reading<'_, M> {
         Ok(self.done(ending))
     }
 
-    /// Reads one chain of whole frames after damage that lost ops. Returns the position at which the chain ends.
+    /// Reads one chain of intact frames after damage that lost ops, and returns the position where the chain ends.
     fn follow_beyond_damage(
         &mut self,
         mut link: Link,
@@ -378,15 +372,16 @@ struct BeyondDamage {
     last_op: u64,
     /// Whether frames before the next one may be missing.
     is_after_gap: bool,
-    /// Op before the first batch after the last gap. That batch names the op's view. Earlier ops
-    /// may have been replaced by missing frames.
+    /// Op before the first batch after the last gap. That batch records the op's view, but earlier ops may have been
+    /// replaced by missing frames.
     verified_op: u64,
     missing: Vec<RangeInclusive<u64>>,
 }
 
 impl BeyondDamage {
-    /// Updates the missing ops for the next whole frame, and removes from `frames` the ops that it shows to be dropped.
-    /// The caller then applies the frame. Returns false, and changes nothing, if the frame cannot belong to this log.
+    /// Updates the missing ops for the next intact frame, and removes from `frames` any ops that it shows were dropped.
+    /// The caller then applies the frame. Returns false without changing anything if the frame cannot belong to this
+    /// log.
     fn admit(&mut self, header: &Header, frames: &mut Vec<Frame>) -> bool {
         if header.class == Class::Padding {
             return true;
@@ -402,8 +397,8 @@ impl BeyondDamage {
             // The ops in between were in the gap.
             self.missing.push(self.last_op + 1..=previous_op);
         } else if is_batch_after_gap && view_at(frames, self.floor, previous_op) != Some(header.previous_view) {
-            // The known op with this number is outdated. Missing frames dropped and replaced it.
-            // The floor is the op before the log, and cannot be dropped. In its place, the next op counts as missing.
+            // The op we know under this number is stale, because missing frames dropped and replaced it. The floor (the
+            // op before the log) cannot be dropped, so the op after it counts as missing instead.
             let outdated_op = previous_op.max(self.floor.1 + 1);
             self.cut(outdated_op - 1, frames);
             self.missing.push(outdated_op..=outdated_op);
@@ -412,7 +407,7 @@ impl BeyondDamage {
             self.cut(previous_op, frames);
         }
 
-        // Only a batch ends a gap, because a truncation does not name the view of the last op that it keeps.
+        // Only a batch closes a gap, because a truncation does not record the view of the last op that it keeps.
         if is_batch_after_gap {
             self.verified_op = previous_op;
             self.is_after_gap = false;
@@ -424,12 +419,12 @@ impl BeyondDamage {
         true
     }
 
-    /// Whether the op numbers of this batch or truncation fit the frames that were read before it.
+    /// Whether the op numbers of this batch or truncation are consistent with the frames read before it.
     fn can_be_next(&self, header: &Header) -> bool {
         if header.first_op <= self.floor.1 {
             return false;
         }
-        // The frames in a gap can have appended or dropped any number of ops.
+        // The frames in a gap may have appended or dropped any number of ops.
         if self.is_after_gap {
             return true;
         }
@@ -446,8 +441,8 @@ impl BeyondDamage {
         }
     }
 
-    /// Adds the missing ops at the end of the log, where no whole frame is left. `at_end` is the
-    /// last op at the durable end, if it is known. Otherwise that op is at most `highest_op`.
+    /// Adds the missing ops at the end of the log, where no intact frame is left. `at_end` is the last op at the
+    /// durable end, if known. Otherwise, that op is at most `highest_op`.
     fn lose_end(&mut self, at_end: Option<u64>, highest_op: u64, frames: &mut Vec<Frame>) {
         let end = at_end.unwrap_or(highest_op);
         if end > self.last_op {
@@ -484,8 +479,8 @@ fn view_at(frames: &[Frame], floor: (u64, u64), op: u64) -> Option<u64> {
     if op == floor_op { Some(floor_view) } else { None }
 }
 
-/// Classifies the end of a log that has all frames which are proven durable. If each flush mark is flushed at once, a
-/// tail without a mark was never reported as durable, so it is never uncertain.
+/// Classifies the end of a log that contains every frame known to be durable. If flush proofs are flushed immediately,
+/// a tail without a proof was never reported as durable, so it is never uncertain.
 fn ending(tail: u64, signs: &Signs, flushes_marks: bool) -> Ending {
     match signs.end - tail {
         0 => Ending::Clean,

@@ -1,4 +1,4 @@
-//! The format of a store and all decisions about it, on any medium.
+//! The store's format and logic, independent of the medium.
 
 pub(crate) mod control;
 pub(crate) mod error;

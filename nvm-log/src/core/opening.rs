@@ -1,8 +1,8 @@
-//! Opening a store: reads its contents and makes them durable before it reports them.
+//! Opens a store, reading its contents and making them durable before reporting them.
 //!
-//! Contents that were reported must still be there after the next crash. So everything that was
-//! read and that nothing proves durable is written again and flushed. Then a control record with
-//! the next opening number is written and flushed. New frames are written only after that.
+//! Reported contents must survive the next crash, so everything that was read and is not provably durable is rewritten
+//! and flushed. A control record with the next opening number is then written and flushed, and only after that can new
+//! frames be written.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -24,7 +24,7 @@ impl<M: Medium> Store<M> {
     /// durable.
     ///
     /// # Errors
-    /// The store is damaged beyond use, has another format, or cannot be read.
+    /// Fails if the store is damaged beyond use, has a different format, or cannot be read.
     pub fn open_on(mut media: Media<M>, options: &Options) -> Result<(Store<M>, StoreContents), Error> {
         let started_ns = media.store.clock_ns();
         let superblock = Superblock::read(&mut media.store)?;
@@ -43,12 +43,12 @@ impl<M: Medium> Store<M> {
         let mut record = Record::read(&media.store, geometry.layout, salt)?;
         let marks = FlushMarks::read(&media.store, geometry.layout, salt)?;
         let mark = marks.newest().unwrap_or_default();
-        // The mark proves that a later record was durable. An older one could bring back a promise that was replaced.
+        // The proof shows that a later record was durable. Using an older one could revive a superseded promise.
         if mark.control_sequence > record.sequence {
             return Err(Error::Damaged { part: Part::Control, detail: "the newest record is missing" });
         }
-        // The record may not be durable. It must be, before the next record overwrites the other
-        // slot. Writing it again also covers an earlier flush that failed (see `write_again`).
+        // The record may not be durable yet, but it must be before the next record overwrites the other slot. Rewriting
+        // it also makes up for an earlier failed flush (see `write_again`).
         record.write(&mut media.store, geometry.layout, salt, &mut Vec::new())?;
 
         let snapshot = read_snapshot(&media, salt, &mut record)?;
@@ -67,7 +67,8 @@ impl<M: Medium> Store<M> {
         record.bridges.extend(bridges);
         let store = Store::new(media, superblock, record, log);
         let mut store = Store { control_pending: true, mark, reach: 0, damage, ..store };
-        // A log that ends before the snapshot has no op that is still needed. It continues after the snapshot's op.
+        // A log that ends before the snapshot contains no op that is still needed, so it resumes after the snapshot's
+        // op.
         if let Some((meta, _)) = &snapshot
             && store.damage.is_none()
             && meta.op > store.log.last().1
@@ -106,14 +107,14 @@ impl<M: Medium> Store<M> {
         self.record.flushes_marks = options.witness == FlushMarkMode::Sync;
         self.log.begin_opening(self.record.opening);
         self.flush()?;
-        // The mark must be durable before frames use the reach that it allows.
+        // The proof must be durable before frames use the reach that it allows.
         self.media.store.flush().map_err(Error::io("flushing the flush mark"))?;
         self.reach = self.mark.reach;
         Ok(())
     }
 }
 
-/// Reads the log from the position that was stored with the newest snapshot, and also returns that position. `None` if
+/// Reads the log from the position stored with the newest snapshot, and also returns that position. Returns `None` if
 /// the whole log must be read instead.
 fn scan_from_index<M: Medium>(
     medium: &M,
@@ -122,7 +123,7 @@ fn scan_from_index<M: Medium>(
     marks: &FlushMarks,
     options: &Options,
 ) -> Result<Option<(Scan, Head)>, Error> {
-    // The reason for the second condition is below. Testing it here spares such a log a scan.
+    // The second condition is explained below. Checking it here saves a scan.
     if !options.skip_covered || !record.bridges.is_empty() {
         return Ok(None);
     }
@@ -131,10 +132,10 @@ fn scan_from_index<M: Medium>(
     log.skip_to(start);
     let scan = log_reader::scan(medium, superblock.salt, log, record, marks)?;
 
-    // A repair can have replaced the frames at the stored position. They are still whole, so they would lead to the
-    // repair as if to damage, and a bridge over that would cut the real log. Only a scan from the head can tell.
+    // A repair may have replaced the frames at the stored position. They are still intact, so following them would make
+    // the repair look like damage, and bridging that would cut the real log. Only a scan from the head can tell.
     let has_had_damage = is_corrupt(&scan) || !scan.bridges.is_empty();
-    // A caller that is short of space needs to know exactly what takes it.
+    // A caller that is short of space needs to know exactly what is using it.
     let is_half_full = scan.log.used_bytes() > superblock.geometry.log_bytes / 2;
     if has_had_damage || is_half_full {
         return Ok(None);
@@ -142,7 +143,8 @@ fn scan_from_index<M: Medium>(
     Ok(Some((scan, start)))
 }
 
-/// Reads the whole log. Damaged frames whose ops the snapshot contains are left out, with all frames before them.
+/// Reads the whole log. Damaged frames whose ops are covered by the snapshot are left out, along with all earlier
+/// frames.
 fn scan_from_head<M: Medium>(
     medium: &M,
     superblock: &Superblock,
@@ -155,8 +157,8 @@ fn scan_from_head<M: Medium>(
         return Ok(full_scan);
     }
 
-    // If the snapshot contains all damaged ops, the log can begin after the damage. The head that keeps the most
-    // frames comes first, because other members may have lost them.
+    // If the snapshot covers all damaged ops, the log can start after the damage. Try the head that keeps the most
+    // frames first, because other members may have lost them.
     let [earliest, latest] = full_scan.resume;
     for head in [earliest, start_after_snapshot(record, superblock), latest].into_iter().flatten() {
         let scan = log_reader::scan(medium, salt, LogBuffer::new(geometry, salt, head), record, marks)?;
@@ -175,13 +177,14 @@ fn is_corrupt(scan: &Scan) -> bool {
     matches!(scan.ending, Ending::Corrupt(..))
 }
 
-/// Whether the log has the last op of the newest snapshot with another view. It then does not continue that snapshot.
+/// Whether the log has a different view for the newest snapshot's last op, which means that it does not continue that
+/// snapshot.
 fn contradicts_snapshot(log: &LogBuffer, record: &Record) -> bool {
     let (view, op) = record.covered();
     log.viewstamp_at(op).is_some_and(|in_log| in_log != (view, op))
 }
 
-/// Where the newest snapshot lets reading begin, if that position is in the live part of the log.
+/// Where the newest snapshot allows reading to start, if that position is in the live part of the log.
 fn start_after_snapshot(record: &Record, superblock: &Superblock) -> Option<Head> {
     let start = record.starts[record.newest_snapshot()?];
     let beyond_head = start.position.checked_sub(record.head.position)?;
@@ -193,8 +196,8 @@ fn is_fresh(record: &Record, log: &LogBuffer, ending: &Ending) -> bool {
     unused && record.blob.is_none() && record.snapshots == [None, None] && record.lost == (0, 0)
 }
 
-/// Reads the newest whole snapshot that the log continues, and forgets damaged ones. If no such
-/// snapshot exists, the ops before the head are lost.
+/// Reads the newest intact snapshot that the log continues from, and discards damaged ones. If there is none, the ops
+/// before the head are lost.
 fn read_snapshot<M: Medium>(
     media: &Media<M>,
     salt: u64,
@@ -216,7 +219,7 @@ fn read_snapshot<M: Medium>(
     Ok(None)
 }
 
-/// The condition to report. Damage is found again at every opening until it is repaired.
+/// The outcome to report. Damage is reported on every opening until it is repaired.
 fn outcome(ending: &Ending, lost: (u64, u64), was_fresh: bool) -> Outcome {
     let mut ranges: Vec<RangeInclusive<u64>> = Vec::new();
     if lost != (0, 0) {

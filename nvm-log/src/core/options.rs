@@ -5,12 +5,11 @@ use std::fmt;
 /// The kind of medium.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Backend {
-    /// Ordinary files, written with `pwrite` and flushed with `fdatasync`. The store survives a
-    /// loss of power if the file system does.
+    /// Ordinary files, written with `pwrite` and flushed with `fdatasync`. The store survives power loss if the file
+    /// system does.
     #[default]
     File,
-    /// Files on tmpfs, mapped into memory. The store survives the end of the process, but not a
-    /// restart of the machine.
+    /// Memory-mapped files on tmpfs. The store survives process exit, but not a reboot.
     Shm,
 }
 
@@ -40,33 +39,31 @@ impl fmt::Display for Backend {
     }
 }
 
-/// When a flush mark becomes durable. The mark shows whether an incomplete tail of the log was ever
-/// durable.
+/// When a flush proof becomes durable. The proof shows whether an incomplete tail of the log was ever durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum FlushMarkMode {
-    /// With the next flush, at no cost. If the frames of the last flush before a loss of power are
-    /// damaged, they can look as if they had never been flushed.
+    /// With the next flush, at no extra cost. If the frames of the last flush before a power loss are damaged, they can
+    /// look as if they had never been flushed.
     #[default]
     Lazy,
-    /// At once, with an additional flush of the medium each time. Damage is always recognized.
+    /// Immediately, at the cost of an extra flush each time. Damage is always detected.
     Sync,
 }
 
 /// How to format or open a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// Back end of the store. A store must be opened with the back end for which it was formatted.
+    /// The store's back end. A store must be opened with the back end it was formatted for.
     pub backend: Backend,
     /// Size of the log buffer in bytes: a multiple of 4096 from 16 KiB to 64 GiB. Used only for
     /// formatting.
     pub ring_bytes: u64,
-    /// When flush marks become durable.
+    /// When flush proofs become durable.
     pub witness: FlushMarkMode,
-    /// Whether the file back end maps a file on persistent memory. Otherwise it writes the file
-    /// like any other.
+    /// Whether the file back end maps a file that is on persistent memory, instead of writing it like any other file.
     pub may_map: bool,
-    /// Whether an opening leaves the frames that the newest snapshot contains unread, see
-    /// [`crate::SkippedFrames`]. It still reads a log that is damaged, repaired or more than half full.
+    /// Whether opening the store skips the frames covered by the newest snapshot (see [`crate::SkippedFrames`]). A log
+    /// that is damaged, repaired or more than half full is still read in full.
     pub skip_covered: bool,
 }
 

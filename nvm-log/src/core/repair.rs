@@ -1,8 +1,8 @@
-//! Repair of a damaged log, from another member or from memory.
+//! Repairs a damaged log, from another member or from memory.
 //!
-//! A crash during the repair leaves the damaged log or the repaired one. The repair is appended at
-//! the tail, where no frame leads to it. After it is durable, one control record adds the bridge to
-//! it. Before that record is durable, the damage and all whole frames after it are unchanged.
+//! A crash during a repair leaves either the damaged log or the repaired one. The repair is appended at the tail, where
+//! no frame links to it, and once it is durable, a single control record adds a bridge to it. Until that record is
+//! durable, the damage and all intact frames after it are unchanged.
 
 use crate::core::control::BRIDGES_MAX;
 use crate::core::layout::LINE;
@@ -10,15 +10,15 @@ use crate::core::log_reader::Ending;
 use crate::medium::Medium;
 use crate::{Error, Frame, Store};
 
-/// Damage that an open store has found and that is not repaired.
+/// Damage that an open store has detected but that has not been repaired yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Damage {
     /// First op that may be missing.
     pub(crate) first_op: u64,
     /// Last op of the log, as far as it is known.
     pub(crate) last_op: u64,
-    /// Position of the first damaged frame. `None` if the opening found the damage. The damage then
-    /// begins after the last frame in the log buffer's index.
+    /// Position of the first damaged frame. `None` if the damage was found while opening the store, in which case it
+    /// starts after the last frame in the log buffer's index.
     pub(crate) position: Option<u64>,
 }
 
@@ -31,18 +31,18 @@ impl Damage {
 }
 
 impl<M: Medium> Store<M> {
-    /// Replaces the log from the first damaged op on with these frames. They contain the missing
-    /// ops and all later ones. The result is durable on return. A crash before that leaves the
-    /// damaged log unchanged. An empty `suffix` ends the log before the damage.
+    /// Replaces the log from the first damaged op onwards with these frames, which contain the missing ops and all
+    /// later ones. The result is durable on return, and a crash before then leaves the damaged log unchanged. An empty
+    /// `suffix` truncates the log before the damage.
     ///
     /// # Errors
     /// - [`Error::OutOfRange`]: there is no damage, or the frames begin after its first op, or
     ///   before the log.
-    /// - [`Error::NotContiguous`]: the frames have a gap, or do not follow the log by op and view.
-    ///   In the second case earlier ops are outdated as well: begin with an earlier op.
+    /// - [`Error::NotContiguous`]: the frames have a gap, or do not follow the log by op and view. In the second case,
+    ///   earlier ops are stale too, so retry from an earlier op.
     /// - [`Error::Full`]: the log buffer has no room for the repair. Install a snapshot instead.
     ///
-    /// After each of these errors the log is unchanged.
+    /// None of these errors changes the log.
     pub fn repair(&mut self, suffix: &[Frame]) -> Result<(), Error> {
         self.check()?;
         let (damage, keep, need_bytes) = self.check_repair(suffix)?;
@@ -53,7 +53,7 @@ impl<M: Medium> Store<M> {
         let appended = self.append_repair(keep, suffix);
         self.poison_on_io(appended)?;
 
-        // The new bridge also leads around all bridges that begin at or after its start.
+        // The new bridge also bypasses all bridges that begin at or after its start.
         self.record.bridges.retain(|older| older.from < bridge.from);
         self.record.bridges.push(bridge);
         self.damage = None;
@@ -68,8 +68,8 @@ impl<M: Medium> Store<M> {
         suffix.iter().try_for_each(|frame| self.log.append(&mut self.media.store, frame))
     }
 
-    /// Checks that `suffix` can replace the damaged part of the log, with the errors of [`Store::repair`]. Returns the
-    /// damage, the last op to keep, and the bytes that the repair needs.
+    /// Checks that `suffix` can replace the damaged part of the log, failing with the same errors as [`Store::repair`].
+    /// Returns the damage, the last op to keep, and the bytes that the repair needs.
     fn check_repair(&self, suffix: &[Frame]) -> Result<(Damage, u64, u64), Error> {
         let (_, op_before_log) = self.log.floor();
         let low = op_before_log + 1;
@@ -95,8 +95,8 @@ impl<M: Medium> Store<M> {
         Ok((damage, keep, need_bytes))
     }
 
-    /// The unrepaired damage, with the first op that depends on the damaged frames. A truncation after the damage was
-    /// found can have lowered that op.
+    /// The unrepaired damage, with the first op that depends on the damaged frames. A truncation since the damage was
+    /// found may have lowered that op.
     fn current_damage(&self) -> Option<Damage> {
         let mut damage = self.damage?;
         if let Some(position) = damage.position {
@@ -105,10 +105,10 @@ impl<M: Medium> Store<M> {
         Some(damage)
     }
 
-    /// Checks that the frames follow the op with the view and number `last`, and each other. Returns the bytes that
-    /// appending them needs.
+    /// Checks that the frames are contiguous and follow the op whose view and number are `last`. Returns the bytes
+    /// needed to append them.
     fn check_suffix(&self, mut last: (u64, u64), suffix: &[Frame]) -> Result<u64, Error> {
-        // The repair may begin with a truncation, whose frame has one line.
+        // The repair may begin with a truncation, whose frame takes one cache line.
         let mut tail = self.log.tail() + LINE;
         for frame in suffix {
             let Frame { first_op, count, previous, .. } = *frame;

@@ -1,9 +1,9 @@
-//! Reads frames from the log buffer: the next one of a chain, the next whole one after damage, and
-//! signs of an incomplete tail.
+//! Reads frames from the log buffer: the next frame in a chain, the next intact frame after damage, and signs of an
+//! incomplete tail.
 //!
-//! Every byte before the durable end was written by frames of the log, including padding. So a
-//! whole frame there that names its own position belongs to the log. Only frames after the durable
-//! end can be remains of a dropped tail.
+//! Every byte before the durable end was written as part of one of the log's frames, including padding, so an intact
+//! frame there that records its own position belongs to the log. Only frames after the durable end can be left over
+//! from a dropped tail.
 
 use crate::Error;
 use crate::core::control::{Bridge, Record};
@@ -11,7 +11,7 @@ use crate::core::frame::{Class, HEADER, Header};
 use crate::core::layout::{Geometry, LINE, checksum, u32_at, u64_at};
 use crate::medium::{Medium, read_whole, read_with_gaps, write_over};
 
-/// Bytes read at once. They fit into a processor's cache.
+/// Number of bytes read at a time, small enough to fit in the CPU cache.
 const WINDOW_BYTES: u64 = 256 << 10;
 
 pub(crate) struct Scanner<'a, M> {
@@ -19,7 +19,7 @@ pub(crate) struct Scanner<'a, M> {
     record: &'a Record,
     salt: u64,
     geometry: Geometry,
-    /// Position of the head. The log ends at most one length of the buffer after it.
+    /// Position of the head. The log ends at most one buffer length after it.
     start: u64,
 }
 
@@ -33,7 +33,7 @@ pub(crate) struct Link {
     pub(crate) opening: u32,
 }
 
-/// Consecutive frames that were whole when they were written or read.
+/// Consecutive frames that were intact when they were written or read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stretch {
     pub(crate) position: u64,
@@ -56,21 +56,20 @@ impl Stretch {
     }
 }
 
-/// A whole frame: its header, the header's checksum and the body.
+/// An intact frame: its header, the header's checksum and the body.
 pub(crate) type Whole<'b> = (Header, u32, &'b [u8]);
 
-/// Signs of frames after the end of the chain: whole frame headers, and bytes that are damaged or
-/// unreadable.
+/// Signs of frames after the end of the chain: intact frame headers, and damaged or unreadable bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Signs {
-    /// Position up to which there are such headers or bytes. Without any, the end of the chain.
+    /// Position up to which such headers or bytes were found, or the end of the chain if there are none.
     pub(crate) end: u64,
-    /// Whether more than one frame was written after the chain. A whole header further on or an
-    /// unreadable range shows that.
+    /// Whether more than one frame was written after the chain, as shown by an intact header further on or an
+    /// unreadable range.
     pub(crate) has_later: bool,
-    /// Highest durable end that a header contains.
+    /// Highest durable end found in any header.
     pub(crate) durable: u64,
-    /// Highest op that a header names.
+    /// Highest op found in any header.
     pub(crate) last_op: u64,
 }
 
@@ -81,7 +80,7 @@ impl<'a, M: Medium> Scanner<'a, M> {
         Scanner { window: Window::new(medium, geometry, reach), record, salt, geometry, start }
     }
 
-    /// Position after which nothing was written: one length of the buffer after the head.
+    /// Position after which nothing was written: one buffer length after the head.
     pub(crate) fn end(&self) -> u64 {
         self.start + self.geometry.log_bytes
     }
@@ -109,7 +108,7 @@ impl<'a, M: Medium> Scanner<'a, M> {
         }
     }
 
-    /// The next frame of a chain, if it is whole.
+    /// The next frame of a chain, if it is intact.
     pub(crate) fn next(&mut self, link: Link) -> Result<Option<Whole<'_>>, Error> {
         if link.position >= self.end() {
             return Ok(None);
@@ -122,7 +121,7 @@ impl<'a, M: Medium> Scanner<'a, M> {
         self.with_body(header, sum)
     }
 
-    /// Follows a chain to the first frame at or after a position. `None` if a frame before that is not whole.
+    /// Follows a chain to the first frame at or after a position. Returns `None` if an earlier frame is not intact.
     pub(crate) fn follow(&mut self, mut link: Link, until: u64) -> Result<Option<Link>, Error> {
         while link.position < until {
             let Some((header, sum, _)) = self.next(link)? else { return Ok(None) };
@@ -131,8 +130,7 @@ impl<'a, M: Medium> Scanner<'a, M> {
         Ok(Some(link))
     }
 
-    /// The first whole frame between two positions. It must have this opening number or a later
-    /// one.
+    /// The first intact frame between two positions that has this opening number or a later one.
     pub(crate) fn next_whole(&mut self, after: u64, before: u64, opening: u32) -> Result<Option<Link>, Error> {
         let mut position = after + LINE;
         while position < before.min(self.end()) {
@@ -157,8 +155,8 @@ impl<'a, M: Medium> Scanner<'a, M> {
         Ok(is_whole.then_some((header, sum, body)))
     }
 
-    /// Looks for signs of further frames between `tail`, where a chain ends, and the last position that can have been
-    /// written. The reader uses them to tell the end of the log from an interrupted write and from damage.
+    /// Looks for signs of more frames between `tail`, where a chain ends, and the last position that could have been
+    /// written. The reader uses them to distinguish the end of the log from an interrupted write or damage.
     pub(crate) fn signs(&mut self, tail: u64, reach: u64) -> Result<Signs, Error> {
         let mut signs = Signs { end: tail, ..Signs::default() };
         let end = self.end().min(reach.max(tail + LINE));
@@ -167,7 +165,7 @@ impl<'a, M: Medium> Scanner<'a, M> {
             return Ok(signs);
         }
 
-        // The next frame would begin at the tail, so that line counts even without a whole header.
+        // The next frame would begin at the tail, so that line counts even without an intact header.
         if self.resembles_new_header(tail)? {
             signs.end = tail + LINE;
         }
@@ -217,8 +215,7 @@ impl<'a, M: Medium> Scanner<'a, M> {
     }
 }
 
-/// A buffer with a part of the log. No frame crosses the end of the log buffer, so each read is
-/// contiguous.
+/// A buffered part of the log. No frame crosses the end of the log buffer, so each read is contiguous.
 struct Window<'a, M> {
     medium: &'a M,
     geometry: Geometry,
@@ -242,13 +239,13 @@ impl<'a, M: Medium> Window<'a, M> {
         Ok(&self.buffer[at..at + len as usize])
     }
 
-    /// Whether the medium can read a line. The buffer has zeros in place of an unreadable one.
+    /// Whether the medium can read a line. The buffer contains zeros in place of an unreadable line.
     fn is_readable(&self, position: u64) -> Result<bool, Error> {
         let mut line = [0; LINE as usize];
         read_whole(self.medium, self.geometry.offset(position), &mut line).map_err(Error::io("reading the log"))
     }
 
-    /// Whole lines from a position on, at least one and as many as are buffered.
+    /// Complete lines starting at a position: as many as are buffered, but at least one.
     fn lines(&mut self, position: u64, before: u64) -> Result<&[u8], Error> {
         self.bytes(position, LINE)?;
         let len = (self.start + self.len).min(before) - position;
@@ -269,10 +266,9 @@ impl<'a, M: Medium> Window<'a, M> {
     }
 }
 
-/// Writes the bytes between two positions again. After a failed flush, the kernel's copy can be
-/// newer than the disk and marked as clean. Only a new write makes the next flush write it. The
-/// bytes were readable a moment ago. If one is unreadable now, this fails, because zeros must not
-/// replace it.
+/// Rewrites the bytes between two positions. After a failed flush, the kernel's copy can be newer than the disk but
+/// marked clean, and only a new write makes the next flush pick it up. The bytes were readable a moment ago, but if one
+/// is unreadable now, this fails rather than replacing it with zeros.
 pub(crate) fn write_again(medium: &mut impl Medium, geometry: Geometry, from: u64, to: u64) -> Result<(), Error> {
     let mut position = from;
     let mut buffer = Vec::new();

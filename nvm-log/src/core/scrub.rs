@@ -1,19 +1,19 @@
-//! The background scrub: reads durable data piece by piece and reports damage while other members
-//! still have the data.
+//! The background scrub, which reads durable data incrementally so that damage is reported while other members still
+//! have the data.
 //!
-//! A *round* checks the log, the newest snapshot, the control records, the newest flush mark and the superblock. Data
-//! that is written during a round may be left to the next one, so that a round ends however busy the store is.
+//! A *round* checks the log, the newest snapshot, the control records, the newest flush proof and the superblock. Data
+//! written during a round may be left for the next one, so that a round finishes however busy the store is.
 //!
 //! A round consists of steps. The store *plans* a step by copying the checksums that it expects. *Checking* the plan
-//! reads the media but does not need the store, so another thread can do it while the store is written. The store then
-//! *concludes* the step from the report. Only one step is in progress at a time.
+//! reads the media but does not need the store, so another thread can do it while the store is being written to. The
+//! store then *concludes* the step using the report. Only one step is in progress at a time.
 //!
 //! # Invariant
 //!
 //! A mismatch is a finding only if the store relied on those bytes both when it planned the step and when it concluded
-//! it. The store never changes bytes that it relies on, and never goes back to data that it has given up, because log
-//! positions, snapshot generations and sequence numbers do not repeat during a step. So a read that races with a write
-//! cannot cause a finding.
+//! it. The store never changes bytes that it relies on, and never returns to data that it has discarded, because log
+//! positions, snapshot generations and sequence numbers do not repeat during a step. A read that races with a write
+//! therefore cannot cause a finding.
 
 use std::ops::RangeInclusive;
 
@@ -29,27 +29,27 @@ use crate::{Error, Store};
 /// Durable data that is damaged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finding {
-    /// Frames of the log. Pass these ops and all later ones to [`Store::repair`], or write a
-    /// snapshot and release the ops. Frames that the opening has skipped can only be released.
+    /// Frames of the log. Pass these ops and all later ones to [`Store::repair`], or write a snapshot and release the
+    /// ops. Frames that were skipped when the store was opened can only be released.
     Log {
         /// The ops that depend on the damaged frames.
         ops: RangeInclusive<u64>,
     },
-    /// The newest snapshot. Write the same or a later one. The new snapshot overwrites the damaged
-    /// one if the older snapshot can serve until then.
+    /// The newest snapshot. Write the same snapshot again, or a later one. The new snapshot overwrites the damaged one
+    /// if the older snapshot is usable in the meantime.
     Snapshot {
         /// Op of the snapshot.
         op: u64,
     },
-    /// A copy of one of the last two control records is damaged, or the newest flush mark is. The
-    /// next flush writes a new record and a new mark.
+    /// A copy of one of the last two control records, or the newest flush proof. The next flush writes a new record and
+    /// a new proof.
     Control,
-    /// A copy of the superblock. The scrub has already written it again.
+    /// A copy of the superblock. The scrub has already rewritten it.
     Superblock,
 }
 
 impl Finding {
-    /// Whether the repair of this finding also repairs the other one. A second repair would find nothing to do.
+    /// Whether repairing this finding also repairs the other one, leaving nothing for a second repair to do.
     fn covers(&self, other: &Finding) -> bool {
         match (self, other) {
             (Finding::Log { ops }, Finding::Log { ops: others }) => ops.start() <= others.start(),
@@ -59,7 +59,7 @@ impl Finding {
     }
 }
 
-/// The result of one call of [`Store::scrub`].
+/// The result of one call to [`Store::scrub`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Scrubbed {
     /// Bytes that were read.
@@ -75,7 +75,7 @@ pub struct Scrubbed {
 pub(crate) enum Cursor {
     #[default]
     NewRound,
-    /// At this frame among those that the opening has skipped. They share one entry of the index, which can be far too
+    /// At this frame among those skipped when the store was opened. They share one index entry, which can be far too
     /// long for one step.
     Skipped { link: Link },
     /// At the first frame from `position` on. `end` was the durable end of the log when the round began.
@@ -113,7 +113,7 @@ enum Work {
     },
 }
 
-/// What one step has read. The store may have overwritten the data meanwhile, so a mismatch is not yet a finding.
+/// What one step has read. The store may have overwritten the data in the meantime, so a mismatch is not yet a finding.
 #[derive(Debug, Default)]
 pub struct ScrubReport {
     bytes: u64,
@@ -139,12 +139,12 @@ enum Mismatch {
 }
 
 impl<M: Medium> Store<M> {
-    /// Reads and verifies about this many bytes of the log, then of the newest snapshot, but at
-    /// least one entry or chunk. At the end of a round it also verifies the control record and the
-    /// superblock. It uses [`Medium::read`], which reads a file through the page cache.
+    /// Reads and verifies about this many bytes (but at least one entry or chunk), first from the log and then from the
+    /// newest snapshot. At the end of a round, it also verifies the control record and the superblock. It uses
+    /// [`Medium::read`], which reads files through the page cache.
     ///
     /// # Errors
-    /// The medium failed. Damage is not an error, but a [`Finding`].
+    /// Fails if the medium fails. Damage is reported as a [`Finding`], not as an error.
     pub fn scrub(&mut self, budget_bytes: u64) -> Result<Scrubbed, Error> {
         self.check()?;
         let report = self.plan_scrub(budget_bytes).check(&self.media);
@@ -162,7 +162,7 @@ impl<M: Medium> Store<M> {
         Plan { superblock: self.superblock, record: self.record.clone(), mark_sequence: self.mark.sequence, work }
     }
 
-    /// Plans a step at the start of the log. `paused_at` is where the last step has ended within the skipped frames.
+    /// Plans a step at the start of the log. `paused_at` is where the last step stopped within the skipped frames.
     fn plan_start(&self, paused_at: Option<Link>, budget_bytes: u64) -> Work {
         let end = self.log.durable();
         match self.log.skipped_stretch() {
@@ -188,10 +188,10 @@ impl<M: Medium> Store<M> {
         Work::Log { stretches, next: Cursor::Log { position, end } }
     }
 
-    /// Concludes the step that was planned last, and returns its findings.
+    /// Concludes the most recently planned step, and returns its findings.
     ///
     /// # Errors
-    /// As [`Store::scrub`].
+    /// Same as [`Store::scrub`].
     pub fn conclude_scrub(&mut self, report: Result<ScrubReport, Error>) -> Result<Scrubbed, Error> {
         self.check()?;
         let ScrubReport { bytes, mut mismatches, next } = self.poison_on_io(report)?;
@@ -226,7 +226,7 @@ impl<M: Medium> Store<M> {
             Mismatch::Log { position } => {
                 let first_op = self.log.lowest_from(position) + 1;
                 let last_op = self.last_op().max(first_op);
-                // A repair replaces everything from the first damage on.
+                // A repair replaces everything from the first damage onwards.
                 let position = Some(position);
                 if self.damage.is_none_or(|known| known.position > position) {
                     self.damage = Some(Damage { first_op, last_op, position });
@@ -243,16 +243,16 @@ impl<M: Medium> Store<M> {
             }
             Mismatch::Superblock { offset } => {
                 self.superblock.write_copy(&mut self.media.store, offset)?;
-                // An idle store has no other flush that would take the copy to the device.
+                // In an idle store, no other flush would get the copy onto the device.
                 self.media.store.flush().map_err(Error::io("flushing the superblock"))?;
                 Ok(Finding::Superblock)
             }
         }
     }
 
-    /// Forgets the damaged snapshot if the older one can serve. Then the next snapshot overwrites
-    /// the damaged one, and not the only whole one. If a snapshot is being written, nothing
-    /// changes, because that snapshot already overwrites the older one.
+    /// Discards the damaged snapshot if the older one is usable, so that the next snapshot overwrites the damaged one
+    /// rather than the only intact one. Does nothing while a snapshot is being written, because that one is already
+    /// overwriting the older one.
     fn fall_back_from(&mut self, area: usize) {
         let other = self.record.snapshots[1 - area];
         if self.unfinished.is_none() && other.is_some_and(|other| other.meta.op >= self.log.head().op) {
@@ -283,7 +283,7 @@ impl Plan {
         Ok(report)
     }
 
-    /// Checks a part of the skipped frames. Returns where to continue, unless they have ended or are damaged.
+    /// Checks some of the skipped frames. Returns where to continue, unless it reached their end or found damage.
     fn check_skipped(
         &self,
         medium: &impl Medium,
@@ -347,13 +347,13 @@ impl Plan {
         let layout = self.superblock.geometry.layout;
         let salt = self.superblock.salt;
 
-        // Without a mark, damage to the last frames would look like an incomplete tail.
+        // Without a flush proof, damage to the last frames would look like an incomplete tail.
         let mark = FlushMarks::read(medium, layout, salt)?.newest().unwrap_or_default();
         if mark.sequence != self.mark_sequence {
             report.mismatches.push(Mismatch::FlushMark { sequence: self.mark_sequence });
         }
 
-        // The previous record is verified too. If its slot became unreadable as a whole, the next opening would fail.
+        // Verify the previous record too, because the store could not be reopened if its entire slot became unreadable.
         let newest_sequence = self.record.sequence;
         for sequence in [newest_sequence, newest_sequence.saturating_sub(1)] {
             if !Record::is_whole(medium, layout, salt, sequence)? {

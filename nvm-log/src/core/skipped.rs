@@ -1,7 +1,8 @@
-//! The frames that an opening has not read, because the newest snapshot contains their ops.
+//! The frames that were skipped when the store was opened, because the newest snapshot covers their ops.
 //!
-//! Reading them later needs only the medium and not the store, so another thread can do it while the store is written.
-//! If the store has released and overwritten them meanwhile, they look damaged, because each frame names its position.
+//! Reading them later needs only the medium, not the store, so another thread can do it while the store is being
+//! written to. If the store has released and overwritten them in the meantime, they look damaged, because each frame
+//! records its position.
 
 use crate::core::control::{Head, Record};
 use crate::core::frame::Class;
@@ -11,14 +12,14 @@ use crate::core::superblock::Superblock;
 use crate::medium::Medium;
 use crate::{Error, Frame};
 
-/// The part of the log before [`crate::StoreContents::frames`], see [`crate::Options::skip_covered`]. It has not been
-/// verified, and it takes space until an op at or after its end is released.
+/// The part of the log before [`crate::StoreContents::frames`] (see [`crate::Options::skip_covered`]). It has not been
+/// verified, and it takes up space until an op at or after its end is released.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SkippedFrames {
     pub(crate) superblock: Superblock,
-    /// The control record that the opening found. The frames begin at its head.
+    /// The control record found when the store was opened. The frames begin at its head.
     pub(crate) record: Record,
-    /// Where the opening began to read.
+    /// Where reading started when the store was opened.
     pub(crate) end: Head,
 }
 
@@ -28,22 +29,22 @@ impl SkippedFrames {
         (self.record.head.view, self.record.head.op)
     }
 
-    /// The space that they take in the log buffer, in bytes.
+    /// The space they take up in the log buffer, in bytes.
     pub fn bytes(&self) -> u64 {
         self.end.position - self.record.head.position
     }
 
-    /// Reads and verifies the live frames from the store's main medium. The result has no gaps, and ends where the
-    /// opening began to read. So if ops are damaged, it has only the frames after them.
+    /// Reads and verifies the live frames from the store's main medium. The result has no gaps and ends where reading
+    /// started when the store was opened, so if any ops are damaged, it contains only the frames after them.
     ///
     /// # Errors
-    /// The medium failed in another way than by an unreadable range.
+    /// Fails on any I/O error other than an unreadable range.
     pub fn read(&self, medium: &impl Medium) -> Result<Vec<Frame>, Error> {
         let mut frames = self.whole_frames(medium)?;
         cut(&mut frames, self.end.op);
 
-        // A damaged frame can be a truncation, so a whole frame before it can be outdated. A frame counts only if the
-        // next one names its view and op.
+        // A damaged frame may have been a truncation, so an intact frame before it may be stale. A frame is valid only
+        // if the next one refers to its view and op.
         let mut named = (self.end.view, self.end.op);
         let mut first = frames.len();
         while first > 0 && (frames[first - 1].view, frames[first - 1].last_op()) == named {
@@ -53,7 +54,7 @@ impl SkippedFrames {
         Ok(frames.split_off(first))
     }
 
-    /// All whole batches, without the ops that later whole frames drop.
+    /// All intact batches, minus the ops that later intact frames drop.
     fn whole_frames(&self, medium: &impl Medium) -> Result<Vec<Frame>, Error> {
         let Superblock { salt, geometry, .. } = self.superblock;
         let head = self.record.head;

@@ -1,17 +1,16 @@
 //! Snapshot areas. Each has a header, the data, and a checksum for each chunk of the data.
 //!
-//! Two areas are used in turn. A new snapshot goes to the area that does not have the newest one.
-//! Its data is written in parts, and frames and control records can be written between them. The
-//! header and the checksums are written last, because the size is not known before. Then the area
-//! is flushed. The snapshot counts after a control record that names it is durable. That record
-//! contains the checksum of header and checksums. So an incomplete area is never used, neither as
-//! the new snapshot nor as the one that it overwrites.
+//! Snapshots alternate between two areas, so a new one never overwrites the newest. Its data is written in parts, and
+//! frames and control records can be written in between. The header and checksums are written last, because the size is
+//! not known until then, and the area is then flushed. The snapshot takes effect once a control record that refers to
+//! it is durable. That record contains a checksum of the header and the chunk checksums, so an incomplete area is never
+//! mistaken for the new snapshot or for the one being overwritten.
 //!
-//! Each part is flushed at once. That is not necessary for safety. It keeps the last flush short,
+//! Each part is flushed immediately. This is not needed for safety, but it keeps the final flush short, which matters
 //! because frames wait for it.
 //!
-//! The *control record* has all data of the store that is replaced instead of appended, in one atomic write. The
-//! *control blob* is the caller's own data in that record.
+//! The *control record* holds all of the store's data that is replaced rather than appended, and is written atomically.
+//! The *control blob* is the caller's own data in that record.
 
 use std::io;
 
@@ -21,7 +20,7 @@ use crate::core::store::check_blob;
 use crate::medium::{Medium, read_whole, write_over};
 use crate::{Error, SnapshotMeta, Store};
 
-/// Bytes under one checksum.
+/// Number of bytes covered by one checksum.
 const CHUNK_BYTES: u64 = 64 << 10;
 const MAGIC: u32 = u32::from_le_bytes(*b"SNP2");
 const HEADER: usize = 64;
@@ -75,7 +74,7 @@ fn header(generation: u64, meta: SnapshotMeta, bytes: u64) -> Vec<u8> {
     header
 }
 
-/// A snapshot that is being written. If it is dropped, its bytes in the area have no meaning.
+/// A snapshot that is being written. If it is dropped, the bytes it wrote to the area are garbage.
 #[derive(Debug)]
 pub(crate) struct Unfinished {
     pub(crate) meta: SnapshotMeta,
@@ -136,8 +135,8 @@ impl Unfinished {
         }
     }
 
-    /// Grows the area by half its size, so that the size seldom changes. If there is no room for
-    /// that, it grows by the necessary amount.
+    /// Grows the area by half, so that it rarely needs resizing, or by just the required amount if there is no room for
+    /// that.
     fn reserve(area: &mut impl Medium, end: u64) -> io::Result<()> {
         let size = area.size();
         if size >= end {
@@ -147,7 +146,7 @@ impl Unfinished {
     }
 
     fn flush(&self, area: &mut impl Medium) -> Result<(), Error> {
-        // Some file systems report only at the flush that they are full.
+        // Some file systems do not report that they are full until the flush.
         area.flush().map_err(|source| self.failed(source))
     }
 
@@ -157,17 +156,16 @@ impl Unfinished {
 }
 
 impl<M: Medium> Store<M> {
-    /// Begins a snapshot of the state after the op in `meta`. An unfinished one is forgotten. The
-    /// store can be used normally between the parts of a snapshot.
+    /// Begins a snapshot of the state after the op in `meta`, discarding any unfinished one. The store can be used
+    /// normally between the parts of a snapshot.
     ///
     /// # Errors
-    /// The store has stopped.
+    /// Fails if the store has stopped.
     pub fn begin_snapshot(&mut self, meta: SnapshotMeta) -> Result<(), Error> {
         self.check()?;
         let generation =
             1 + self.newest().and_then(|area| self.record.snapshots[area]).map_or(0, |stored| stored.generation);
-        // If this snapshot is given up, the space that an earlier unfinished one added to the area
-        // is freed too.
+        // If this snapshot is abandoned, the space that an earlier unfinished one added to the area is freed too.
         let area_bytes = match &self.unfinished {
             Some(before) => before.area_bytes,
             None => self.media.areas[self.spare()].size(),
@@ -179,9 +177,8 @@ impl<M: Medium> Store<M> {
     /// Writes and flushes the next part of the snapshot.
     ///
     /// # Errors
-    /// - [`Error::NoSpace`]: the previous snapshot is still in place. This one is forgotten and
-    ///   must be begun again.
-    /// - [`Error::NoSnapshot`]: no snapshot was begun.
+    /// - [`Error::NoSpace`]: the previous snapshot is still in place. This one is discarded and must be restarted.
+    /// - [`Error::NoSnapshot`]: no snapshot is in progress.
     pub fn append_snapshot(&mut self, data: &[u8]) -> Result<(), Error> {
         self.check()?;
         let spare = self.spare();
@@ -191,8 +188,7 @@ impl<M: Medium> Store<M> {
         self.give_up_without_room(area_bytes, written)
     }
 
-    /// Reserves room for a snapshot of this size beside the newest one. The next finished snapshot
-    /// uses it.
+    /// Reserves room for a snapshot of this size alongside the newest one. The next finished snapshot uses it.
     ///
     /// # Errors
     /// [`Error::NoSpace`]: nothing has changed.
@@ -200,21 +196,20 @@ impl<M: Medium> Store<M> {
         self.check()?;
         let spare = self.spare();
         let reserved = reserve(&mut self.media.areas[spare], bytes);
-        // If the unfinished snapshot is given up, the reserved room must remain.
+        // The reserved room must remain even if the unfinished snapshot is abandoned.
         if let Some(unfinished) = &mut self.unfinished {
             unfinished.area_bytes = self.media.areas[spare].size();
         }
         self.poison_on_io(reserved)
     }
 
-    /// The snapshot that was begun and not finished, and the size of its data so far.
+    /// The snapshot in progress, and the size of its data so far.
     pub fn unfinished_snapshot(&self) -> Option<(SnapshotMeta, u64)> {
         self.unfinished.as_ref().map(|unfinished| (unfinished.meta, unfinished.bytes))
     }
 
-    /// Finishes the snapshot that was begun and makes it the newest one. Durable on return,
-    /// together with all pending changes. The log is unchanged, unless it ends before the
-    /// snapshot's op. Then it continues after that op.
+    /// Finishes the snapshot in progress and makes it the newest one. It is durable on return, along with all pending
+    /// changes. The log is unchanged unless it ends before the snapshot's op, in which case it resumes after that op.
     ///
     /// # Errors
     /// [`Error::NoSpace`], [`Error::OutOfRange`] or [`Error::NoSnapshot`]: the previous snapshot is
@@ -223,12 +218,12 @@ impl<M: Medium> Store<M> {
         self.switch_snapshot(true, None)
     }
 
-    /// Finishes a snapshot that came from another member. In the same atomic record it replaces the
-    /// control blob, and drops the log unless `keep_suffix` is set. Durable on return. The log is
-    /// also dropped if it ends before the snapshot's op. Dropping the log ends its damage.
+    /// Finishes a snapshot that came from another member. The same atomic record replaces the control blob and, unless
+    /// `keep_suffix` is set, drops the log. The result is durable on return. The log is also dropped if it ends before
+    /// the snapshot's op. Dropping the log clears any damage in it.
     ///
     /// # Errors
-    /// As [`Store::finish_snapshot`].
+    /// Same as [`Store::finish_snapshot`].
     pub fn install_snapshot(&mut self, keep_suffix: bool, control: &[u8]) -> Result<(), Error> {
         check_blob(control)?;
         self.switch_snapshot(keep_suffix, Some(control))
@@ -237,19 +232,19 @@ impl<M: Medium> Store<M> {
     /// Begins, writes and finishes a small snapshot.
     ///
     /// # Errors
-    /// As [`Store::finish_snapshot`].
+    /// Same as [`Store::finish_snapshot`].
     pub fn write_snapshot(&mut self, meta: SnapshotMeta, data: &[u8]) -> Result<(), Error> {
         self.begin_snapshot(meta)?;
         self.append_snapshot(data)?;
         self.finish_snapshot()
     }
 
-    /// Completes the unfinished snapshot, and flushes a control record that names it as the newest one. The same record
-    /// has the blob `control`, if there is one. It drops the log, unless `keep_suffix` is set and the log reaches the
+    /// Completes the unfinished snapshot, and flushes a control record that makes it the newest one. The same record
+    /// holds the `control` blob, if given, and drops the log unless `keep_suffix` is set and the log reaches the
     /// snapshot's op.
     fn switch_snapshot(&mut self, keep_suffix: bool, control: Option<&[u8]>) -> Result<(), Error> {
-        // Both checks refuse a store that has stopped after an I/O error. `check_whole` also refuses a log that has
-        // lost ops, because such a log accepts only a snapshot that replaces it.
+        // Both checks fail if the store has stopped after an I/O error. `check_whole` also fails if the log has lost
+        // ops, because such a log accepts only a snapshot that replaces it.
         if keep_suffix {
             self.check_whole()?
         } else {
@@ -259,7 +254,8 @@ impl<M: Medium> Store<M> {
         let meta = unfinished.meta;
         let keeps_log = keep_suffix && meta.op <= self.last_op();
 
-        // A kept log must continue the snapshot without a gap, and the snapshot must not be older than the newest one.
+        // If the log is kept, it must continue the snapshot without a gap, and the snapshot must not be older than the
+        // newest one.
         let op_before_log = self.log.head().op;
         let newest_snapshot_op = self.snapshot().map_or(0, |newest| newest.op);
         let low = op_before_log.max(newest_snapshot_op);
@@ -269,13 +265,13 @@ impl<M: Medium> Store<M> {
             return Err(Error::OutOfRange { doing: "take a snapshot at", op: meta.op, low, high: u64::MAX - 1 });
         }
 
-        // The area must be durable before a control record names it.
+        // The area must be durable before a control record refers to it.
         let spare = self.spare();
         let area_bytes = unfinished.area_bytes;
         let written = unfinished.finish(&mut self.media.areas[spare]);
         let stored = self.give_up_without_room(area_bytes, written)?;
 
-        // When the store is opened, reading the log can begin at `starts`, because the snapshot has all earlier ops.
+        // When the store is opened, log replay can start at `starts`, because the snapshot covers all earlier ops.
         self.record.snapshots[spare] = Some(stored);
         self.record.starts[spare] = self.log.start_after(meta.op);
         if !keeps_log {
@@ -283,8 +279,8 @@ impl<M: Medium> Store<M> {
             self.record.starts[spare] = self.log.head();
             self.damage = None;
         }
-        // `lost` is the range of ops before the head that no snapshot contains, with zeros for none. The new snapshot
-        // contains all of them.
+        // `lost` is the range of ops before the head that no snapshot covers, or zeros if there are none. The new
+        // snapshot covers all of them.
         self.record.lost = (0, 0);
         // Both arms set `control_pending`, without which the flush would not write the changed record.
         match control {
@@ -294,8 +290,8 @@ impl<M: Medium> Store<M> {
         self.flush()
     }
 
-    /// If the file system is full, all data of the snapshot since its last flush is in doubt. Then
-    /// this forgets the snapshot and frees the space that it added to the area.
+    /// If the file system is full, everything written to the snapshot since its last flush is in doubt, so this
+    /// discards the snapshot and frees the space that it added to the area.
     fn give_up_without_room<T>(&mut self, area_bytes: u64, written: Result<T, Error>) -> Result<T, Error> {
         if let Err(Error::NoSpace { .. }) = &written {
             self.unfinished = None;
@@ -318,7 +314,7 @@ impl<M: Medium> Store<M> {
     /// The newest snapshot. `None` if it is damaged or no snapshot exists.
     ///
     /// # Errors
-    /// The medium failed.
+    /// Fails if the medium fails.
     pub fn read_snapshot(&self) -> Result<Option<(SnapshotMeta, Vec<u8>)>, Error> {
         let Some(area) = self.newest() else { return Ok(None) };
         let Some(stored) = self.record.snapshots[area] else { return Ok(None) };
@@ -338,17 +334,17 @@ fn reserve(area: &mut impl Medium, bytes: u64) -> Result<(), Error> {
     area.resize(end).map_err(|source| failed(bytes, source))
 }
 
-/// Turns an error of the medium into that of a snapshot.
+/// Converts an I/O error from the medium into a snapshot error.
 fn failed(bytes: u64, source: io::Error) -> Error {
     if is_full(&source) { Error::NoSpace { bytes } } else { Error::Io { doing: "writing the snapshot", source } }
 }
 
-/// Number of chunks of this much data.
+/// Number of chunks needed for this much data.
 pub(crate) fn chunks(bytes: u64) -> u64 {
     bytes.div_ceil(CHUNK_BYTES)
 }
 
-/// Header and checksums of a snapshot, if they are unchanged.
+/// A snapshot's header and checksums, if they are intact.
 fn manifest(area: &impl Medium, salt: u64, stored: &Stored) -> Result<Option<Vec<u8>>, Error> {
     let count = chunks(stored.bytes);
     let at = sums_offset(stored.bytes).and_then(|at| Some((at, at.checked_add(4 * count)?)));
@@ -363,13 +359,13 @@ fn manifest(area: &impl Medium, salt: u64, stored: &Stored) -> Result<Option<Vec
     Ok(is_whole.then_some(manifest))
 }
 
-/// Reads a part of an area. Returns false if it is unreadable.
+/// Reads part of an area. Returns false if it is unreadable.
 fn is_read(area: &impl Medium, offset: u64, into: &mut [u8]) -> Result<bool, Error> {
     read_whole(area, offset, into).map_err(Error::io("reading the snapshot"))
 }
 
-/// Verifies one part of a snapshot: header and checksums at index 0, then one chunk for each index.
-/// Returns the number of bytes read, and whether they are unchanged.
+/// Verifies one part of a snapshot: index 0 is the header and checksums, and each later index is one chunk. Returns the
+/// number of bytes read and whether they are intact.
 pub(crate) fn check(
     area: &impl Medium,
     salt: u64,
@@ -394,7 +390,7 @@ pub(crate) fn check(
 pub(crate) fn read(area: &impl Medium, salt: u64, stored: &Stored) -> Result<Option<Vec<u8>>, Error> {
     let Some(manifest) = manifest(area, salt, stored)? else { return Ok(None) };
     let mut data = vec![0; stored.bytes as usize];
-    // Verifies each chunk directly after reading it, while it is in the processor's cache.
+    // Verify each chunk right after reading it, while it is still in the CPU cache.
     for (index, chunk) in data.chunks_mut(CHUNK_BYTES as usize).enumerate() {
         let is_read = is_read(area, DATA + index as u64 * CHUNK_BYTES, chunk)?;
         if !is_read || checksum(salt, chunk) != u32_at(&manifest, HEADER + 4 * index) {

@@ -1,7 +1,7 @@
-//! Counters of an open store.
+//! Counters for an open store.
 
-/// One of this many flushes of a mapped medium is timed. Reading the clock takes half as long as
-/// such a flush.
+/// On a mapped medium, only one in this many flushes is timed, because reading the clock takes half as long as the
+/// flush.
 const MEMORY_SAMPLE: u64 = 64;
 
 /// Counters since the store was opened.
@@ -11,9 +11,9 @@ pub struct Statistics {
     pub appends: u64,
     /// Bytes of those batches in the log buffer, with headers and padding.
     pub appended_bytes: u64,
-    /// Number of calls of [`crate::Store::flush`], including those with nothing to do.
+    /// Number of calls to [`crate::Store::flush`], including those with nothing to do.
     pub flushes: u64,
-    /// Number of timed flushes: all on a file, one of 64 on a mapped medium.
+    /// Number of timed flushes: all of them on a file, and one in 64 on a mapped medium.
     pub timed_flushes: u64,
     /// Total time of the timed flushes in ns.
     pub flush_sum_ns: u64,

@@ -1,11 +1,11 @@
 //! The store: log, control record and snapshots, and the order in which they become durable.
 //!
-//! A flush makes the frames durable first and the control record second. If both are pending, there
-//! is a flush of the medium between them. So a control record is never durable without the frames
-//! that were appended before it, and everything that it says about the log is true.
+//! A flush makes the frames durable first and the control record second, flushing the medium in between if both are
+//! pending. A control record is therefore never durable without the frames appended before it, and everything it says
+//! about the log is true.
 //!
-//! A *flush mark* records how far the log was durable, so that an opening can tell damage from an
-//! interrupted write. Its *reach* is the position up to which further frames may be written.
+//! A *flush proof* records how far the log was durable, so that damage can be told from an interrupted write when the
+//! store is opened. Its *reach* is the position up to which further frames may be written.
 
 use crate::core::control::{CONTROL_MAX_BYTES, Record};
 use crate::core::flush_mark::FlushMark;
@@ -20,12 +20,12 @@ use crate::core::superblock::{Identity, Superblock};
 use crate::medium::{Guarantee, Media, Medium};
 use crate::{Error, FlushMarkMode, Frame, Native, Options, ScrubFiles};
 
-/// Distance in bytes from the tail to the reach of a flush mark, for a large log buffer. An opening
-/// reads that far beyond the end of the log.
+/// Distance in bytes from the tail to a flush proof's reach, for a large log buffer. Opening a store reads that far
+/// beyond the end of the log.
 const REACH_MAX_BYTES: u64 = 4 << 20;
 /// For a small log buffer, the distance is the buffer's size divided by this number.
 const REACH_PART: u64 = 8;
-/// Most flushes of a mapped medium between two flush marks. Writing a mark costs as much as a small
+/// Maximum number of flushes between two flush proofs on a mapped medium. Writing a proof costs as much as a small
 /// frame.
 const MEMORY_FLUSHES_PER_MARK: u64 = 16;
 
@@ -39,9 +39,9 @@ pub struct Store<M: Medium = Native> {
     pub(crate) record: Record,
     pub(crate) control_pending: bool,
     pub(crate) mark: FlushMark,
-    /// Number of flushes since the last flush mark.
+    /// Number of flushes since the last flush proof.
     pub(crate) unmarked_flushes: u64,
-    /// Position beyond which no frame may be written before another flush mark is durable.
+    /// Position beyond which no frame may be written until another flush proof is durable.
     pub(crate) reach: u64,
     pub(crate) log: LogBuffer,
     /// A snapshot that is being written to the spare area.
@@ -56,11 +56,11 @@ pub struct Store<M: Medium = Native> {
 }
 
 impl<M: Medium> Store<M> {
-    /// Makes a new store on media whose contents are not needed. `salt` must be a number that no
-    /// other store has, so that remains of an earlier store on the media are not used.
+    /// Creates a new store, overwriting whatever is on the media. `salt` must be unique to this store, so that
+    /// leftovers from an earlier store on the same media are ignored.
     ///
     /// # Errors
-    /// The size of the log buffer is not allowed, or the medium failed.
+    /// Fails if the log buffer size is invalid or the medium fails.
     pub fn format_on(mut media: Media<M>, options: &Options, identity: Identity, salt: u64) -> Result<Store<M>, Error> {
         let geometry = Geometry::of_options(options, media.store.page_bytes())?;
         if media.store.size() != geometry.medium_bytes() {
@@ -103,8 +103,8 @@ impl<M: Medium> Store<M> {
         }
     }
 
-    /// Appends a batch. The next flush makes it durable. Before that, a crash keeps or loses it as
-    /// a whole, and keeps it only together with all earlier batches.
+    /// Appends a batch, which becomes durable with the next flush. If there is a crash before then, the batch survives
+    /// entirely or not at all, and only if all earlier batches survive too.
     ///
     /// # Errors
     /// [`Error::Full`], [`Error::TooLarge`] or [`Error::NotContiguous`]: nothing was written.
@@ -137,9 +137,8 @@ impl<M: Medium> Store<M> {
         Ok(())
     }
 
-    /// Drops every op after this one. It cannot drop ops that the newest snapshot contains or that
-    /// are before the log. Like a batch, this becomes durable with the next flush and keeps its
-    /// position in the order of the calls.
+    /// Drops every op after this one. It cannot drop ops that the newest snapshot covers or that precede the log. Like
+    /// a batch, the truncation becomes durable with the next flush, in call order.
     ///
     /// # Errors
     /// [`Error::OutOfRange`] or [`Error::Full`]: nothing was written.
@@ -158,7 +157,7 @@ impl<M: Medium> Store<M> {
         self.poison_on_io(result)
     }
 
-    /// Replaces the control blob. The next flush makes it durable as a whole.
+    /// Replaces the control blob. The next flush makes it durable atomically.
     ///
     /// # Errors
     /// [`Error::TooLarge`]: the blob has more than [`CONTROL_MAX_BYTES`].
@@ -179,7 +178,7 @@ impl<M: Medium> Store<M> {
     /// Sets the cluster's id. The next flush makes it durable.
     ///
     /// # Errors
-    /// The store has stopped.
+    /// Fails if the store has stopped.
     pub fn set_cluster(&mut self, cluster: [u8; 16]) -> Result<(), Error> {
         self.check()?;
         self.record.cluster = cluster;
@@ -206,7 +205,7 @@ impl<M: Medium> Store<M> {
     /// Makes everything since the last flush durable: first the frames, then the control record.
     ///
     /// # Errors
-    /// The medium failed. Everything pending is in doubt, and the store refuses every later call.
+    /// Fails if the medium fails. Everything pending is then in doubt, and the store rejects all further calls.
     #[inline]
     pub fn flush(&mut self) -> Result<(), Error> {
         self.check()?;
@@ -218,7 +217,7 @@ impl<M: Medium> Store<M> {
         self.poison_on_io(result)
     }
 
-    /// Makes the frames durable, then the control record, and then writes a flush mark if one is due.
+    /// Makes the frames durable, then the control record, and then writes a flush proof if one is due.
     fn flush_in_order(&mut self) -> Result<(), Error> {
         let has_new_control = self.control_pending;
         if !self.log.is_dirty() && !has_new_control {
@@ -230,17 +229,17 @@ impl<M: Medium> Store<M> {
             self.flush_control()?;
         }
 
-        // The flush has made the previous mark durable.
+        // The flush has made the previous proof durable.
         self.reach = self.mark.reach_or_all();
         self.unmarked_flushes += 1;
-        // A new control record always gets a mark, by which an opening notices the loss of that record.
+        // A new control record always gets a proof, so that its loss is detected when the store is opened.
         if has_new_control || self.is_mark_due() {
             self.store_mark(self.log.tail())?;
         }
         Ok(())
     }
 
-    /// Writes and flushes the control record. That frees the space and the bridges before the head that it names.
+    /// Writes and flushes the control record, which frees the space and the bridges before its head.
     fn flush_control(&mut self) -> Result<(), Error> {
         self.store_control()?;
         self.media.store.flush().map_err(Error::io("flushing the control record"))?;
@@ -251,7 +250,7 @@ impl<M: Medium> Store<M> {
         Ok(())
     }
 
-    /// Whether a flush of frames needs a flush mark. Only a mapped medium with [`FlushMarkMode::Lazy`] skips marks.
+    /// Whether flushing frames needs a flush proof. Only a mapped medium with [`FlushMarkMode::Lazy`] skips proofs.
     #[inline]
     fn is_mark_due(&self) -> bool {
         self.record.flushes_marks || !self.is_mapped() || self.unmarked_flushes >= MEMORY_FLUSHES_PER_MARK
@@ -275,7 +274,7 @@ impl<M: Medium> Store<M> {
         self.damage.filter(|damage| damage.position.is_none()).map_or(self.last_op(), |damage| damage.last_op)
     }
 
-    /// Writes a flush mark that lets frames reach some distance beyond a position.
+    /// Writes a flush proof that lets frames reach some distance beyond a position.
     fn store_mark(&mut self, position: u64) -> Result<(), Error> {
         self.unmarked_flushes = 0;
         self.mark = FlushMark {
@@ -294,11 +293,11 @@ impl<M: Medium> Store<M> {
         Ok(())
     }
 
-    /// Flushes, and then writes and flushes both flush marks. So the next opening can tell damage
-    /// from an incomplete tail, even if one of the marks is damaged later.
+    /// Flushes, and then writes and flushes both flush proofs, so that the next opening can tell damage from an
+    /// incomplete tail even if one of the proofs is damaged later.
     ///
     /// # Errors
-    /// The medium failed.
+    /// Fails if the medium fails.
     pub fn close(mut self) -> Result<(), Error> {
         self.flush()?;
         for _ in 0..2 {
@@ -312,7 +311,7 @@ impl<M: Medium> Store<M> {
         if self.poisoned { Err(Error::Poisoned) } else { Ok(()) }
     }
 
-    /// Refuses changes of a damaged log, except its repair.
+    /// Rejects any change to a damaged log other than its repair.
     pub(crate) fn check_whole(&self) -> Result<(), Error> {
         self.check()?;
         match self.damage {
@@ -344,7 +343,7 @@ impl<M: Medium> Store<M> {
         Identity { cluster: self.record.cluster, ..self.superblock.identity }
     }
 
-    /// Last op of the log, durable or not. 0 before the first.
+    /// Last op of the log, durable or not, or 0 if there has been none.
     pub fn last_op(&self) -> u64 {
         self.log.last().1
     }
@@ -380,25 +379,24 @@ impl<M: Medium> Store<M> {
         self.superblock.geometry.log_bytes
     }
 
-    /// Largest body of a frame in bytes.
+    /// Maximum size of a frame body in bytes.
     pub fn body_max_bytes(&self) -> u64 {
         self.superblock.geometry.frame_max() - LINE
     }
 
-    /// Whether a restart of the machine destroys the store.
+    /// Whether a reboot destroys the store.
     pub fn is_volatile(&self) -> bool {
         self.media.store.guarantee() == Guarantee::Volatile
     }
 
-    /// Counters since the store was opened, and the use of the log buffer.
+    /// Counters since the store was opened, and log buffer usage.
     pub fn statistics(&self) -> Statistics {
         let ring_used_bytes = self.log.used_bytes();
         let ring_bytes = self.log_bytes();
         Statistics { ring_used_bytes, ring_bytes, ..self.counters }
     }
 
-    /// Whether the store is mapped into memory. An append with a flush then takes less time than
-    /// waking another thread.
+    /// Whether the store is memory-mapped, in which case appending and flushing is faster than waking another thread.
     pub fn is_mapped(&self) -> bool {
         !self.media.store.gathers()
     }

@@ -7,7 +7,7 @@ use crate::medium::{Medium, read_whole, write_over};
 use crate::{Backend, Error, Part};
 
 const MAGIC: &[u8; 8] = b"NVM-LOG\n";
-/// Number of bytes under the checksum.
+/// Number of bytes covered by the checksum.
 const BYTES: usize = 256;
 
 /// The owner of a store. This crate does not interpret the numbers.
@@ -17,7 +17,7 @@ pub struct Identity {
     pub cluster: [u8; 16],
     /// Id of the member in the cluster.
     pub member: u64,
-    /// Id of this lifetime of the member's store. Each new store has another one.
+    /// Identifies this incarnation of the member's store. Every new store has a different one.
     pub incarnation: [u8; 16],
 }
 
@@ -73,11 +73,11 @@ impl Superblock {
         write_over(medium, at, &self.encode()).map_err(Error::io("writing the superblock"))
     }
 
-    /// Reads the first whole copy, and repairs a damaged copy from the other.
+    /// Reads the first intact copy, and repairs a damaged copy from the other.
     ///
     /// # Errors
-    /// The file is too short, the medium fails, or no copy is whole. In the last case, the error names the most
-    /// specific cause: an unknown version of the format, then an unreadable page, then damage.
+    /// Fails if the file is too short, the medium fails, or no copy is intact. In the last case, the error gives the
+    /// most specific cause: an unknown format version, then an unreadable page, then damage.
     pub(crate) fn read(medium: &mut impl Medium) -> Result<Superblock, Error> {
         if medium.size() < NARROW.end {
             return Err(damaged("the file is too short"));
@@ -85,14 +85,14 @@ impl Superblock {
 
         let mut read_error = None;
         let mut version_error = None;
-        // The offset of the second copy depends on the layout, which only a superblock names. So this tries both.
+        // The second copy's offset depends on the layout, which only the superblock records, so try both layouts.
         for layout in [NARROW, WIDE] {
             let mut copies = [None; 2];
             for (copy, at) in copies.iter_mut().zip(layout.superblocks) {
                 let mut page = [0; BYTES];
                 match medium.read(at, &mut page).map_err(Error::io("reading the superblock")) {
                     Ok(()) => {}
-                    // The other copy may still be whole.
+                    // The other copy may still be intact.
                     Err(error) if error.is_unreadable() => read_error = Some(error),
                     Err(error) => return Err(error),
                 }
@@ -122,7 +122,7 @@ impl Superblock {
         Ok(())
     }
 
-    /// Refuses a volatile store from an earlier boot, because it may be incomplete.
+    /// Rejects a volatile store from an earlier boot, because it may be incomplete.
     pub(crate) fn check_boot(&self, now: [u8; 16]) -> Result<(), Error> {
         let known = now != [0; 16] && self.boot_id != [0; 16];
         let other = self.backend == Backend::Shm && known && self.boot_id != now;
@@ -137,7 +137,7 @@ impl Superblock {
     }
 }
 
-/// The version of the format, if the page begins like a superblock and this program cannot read that version.
+/// The format version, if the page looks like a superblock of a version that this binary cannot read.
 fn unknown_version(page: &[u8; BYTES]) -> Option<u32> {
     let version = u32_at(page, 8);
     let is_known = [NARROW.version, WIDE.version].contains(&version);

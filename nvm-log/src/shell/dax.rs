@@ -1,10 +1,9 @@
 //! The `Dax` medium: persistent memory, mapped with `MAP_SYNC` through a file system. A flush is
 //! one fence.
 //!
-//! The kernel grants `MAP_SYNC` only if the mapping is the medium itself. It also makes a page's
-//! offset in the file durable before the page can be written. So a flush only has to write the
-//! processor's caches back, and not even that if the caches survive a loss of power. The kernel
-//! reports that for each region of persistent memory.
+//! The kernel grants `MAP_SYNC` only if the mapping is the medium itself, and it makes a page's offset in the file
+//! durable before the page can be written. A flush therefore only has to write back the CPU caches, and not even that
+//! if the caches survive power loss, which the kernel reports for each region of persistent memory.
 
 use std::fs::File;
 use std::io;
@@ -22,8 +21,8 @@ pub struct Persistent;
 pub type DaxMedium = MappedMedium<Persistent>;
 
 impl DaxMedium {
-    /// Maps the whole file, whose blocks must all be allocated. Returns the file if it is not on
-    /// directly mapped persistent memory.
+    /// Maps the whole file, whose blocks must all be allocated. Hands the file back if it is not on directly mapped
+    /// persistent memory.
     pub fn new(file: File) -> io::Result<Result<DaxMedium, File>> {
         if cfg!(not(target_arch = "x86_64")) {
             return Ok(Err(file));

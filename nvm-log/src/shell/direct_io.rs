@@ -25,11 +25,11 @@ use crate::shell::mapping::page_bytes;
 const IOCB_CMD_PREAD: u16 = 0;
 const ONE_REQUEST: c_long = 1;
 
-/// Reads one range at a time. Do not keep it while it is idle: the kernel takes tens of milliseconds to free its
-/// context, and a process that is killed closes its sockets only after that, which would delay a failover.
+/// Reads one range at a time. Do not keep an idle reader around: the kernel takes tens of milliseconds to free its
+/// context, and a killed process closes its sockets only after that, which would delay a failover.
 #[derive(Default)]
 pub(crate) struct DirectReader {
-    /// The kernel's `aio_context_t`, from the first read on.
+    /// The kernel's `aio_context_t`, created by the first read.
     context: Cell<Option<c_ulong>>,
 }
 
@@ -64,8 +64,8 @@ struct Completion {
 const _: () = assert!(size_of::<Request>() == 64 && size_of::<Completion>() == 32);
 
 impl DirectReader {
-    /// Reads exactly these bytes, which need not be aligned. It changes the flags of `file` during the call, so nobody
-    /// else may use that open file.
+    /// Reads exactly these bytes, which need not be aligned. The call temporarily changes the flags of `file`, so
+    /// nothing else may use that open file.
     pub(crate) fn read(&self, file: &File, offset: u64, into: &mut [u8]) -> io::Result<()> {
         // Direct I/O needs an aligned offset, length and buffer, and the buffer must not take part in a fork.
         let skipped = offset % page_bytes();
@@ -98,10 +98,10 @@ impl DirectReader {
             ..Request::default()
         };
         let requests = [&raw mut request];
-        // SAFETY: the request is valid, and its buffer is neither used nor freed until the read has ended.
+        // SAFETY: the request is valid, and its buffer is neither used nor freed until the read has completed.
         check(unsafe { libc::syscall(libc::SYS_io_submit, context, ONE_REQUEST, requests.as_ptr()) })?;
 
-        // If the wait fails, the read may still be in progress, and must end before its buffer is freed.
+        // If the wait fails, the read may still be in progress, and it must finish before its buffer is freed.
         let result = wait_for_completion(context).inspect_err(|_| self.destroy_context())?.result;
         usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result as i32))
     }
@@ -117,7 +117,7 @@ impl DirectReader {
         Ok(context)
     }
 
-    /// Returns when no read is in progress.
+    /// Blocks until no read is in progress.
     fn destroy_context(&self) {
         if let Some(context) = self.context.take() {
             // SAFETY: this value owned the context, and no longer refers to it.

@@ -1,12 +1,11 @@
 //! A store in a directory: the files `store`, `snapshot-a` and `snapshot-b`, and the lock.
 //!
-//! Formatting writes the whole file `store.new` and renames it at the end. So a crash leaves a
-//! directory without a store, and the next attempt starts again. Each process that formats locks
-//! `store.new`, and each process that opens a store locks `store`. The rename keeps the lock,
-//! because it is the same file.
+//! Formatting writes the whole file as `store.new` and renames it at the end, so a crash leaves a directory without a
+//! store, and the next attempt starts over. A process locks `store.new` to format a store, and `store` to open one. The
+//! lock survives the rename, because it is the same file.
 //!
-//! A name is durable only after a flush of the directory that contains it. This also applies to the
-//! name of a new directory.
+//! A file name is durable only once the directory that contains it has been flushed. The same goes for the name of a
+//! new directory.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
@@ -33,11 +32,10 @@ const UNFINISHED: &str = "store.new";
 const AREAS: [&str; 2] = ["snapshot-a", "snapshot-b"];
 
 impl Store<Native> {
-    /// Makes a new store in a directory, and the directory if it does not exist.
+    /// Creates a new store in a directory, creating the directory too if necessary.
     ///
     /// # Errors
-    /// The directory contains a store or parts of one ([`Error::Exists`]), or the files cannot be
-    /// written.
+    /// Fails if the directory contains a store or parts of one ([`Error::Exists`]), or if the files cannot be written.
     pub fn format(dir: &Path, options: &Options, identity: Identity) -> Result<Store, Error> {
         let geometry = Geometry::of_options(options, page_bytes())?;
         let media = create(dir, options, geometry.medium_bytes())?;
@@ -49,7 +47,7 @@ impl Store<Native> {
     /// Opens the store in a directory and reads its contents.
     ///
     /// # Errors
-    /// There is no store, another process uses it, or it cannot be read.
+    /// Fails if there is no store, another process is using it, or it cannot be read.
     pub fn open(dir: &Path, options: &Options) -> Result<(Store, StoreContents), Error> {
         let (mut store, contents) = Store::open_on(open(dir, options)?, options)?;
         store.scrub_files = Some(ScrubFiles::open(dir).map_err(Error::io("opening the data directory"))?);
@@ -61,10 +59,10 @@ impl Store<Native> {
         [STORE, AREAS[0], AREAS[1]].map(|name| dir.join(name))
     }
 
-    /// Reads the contents of a store of any back end. Needs no right to write, and changes no file.
+    /// Reads the contents of a store of any back end. Needs no write permission, and modifies no file.
     ///
     /// # Errors
-    /// There is no store, another process uses it, or it cannot be read.
+    /// Fails if there is no store, another process is using it, or it cannot be read.
     pub fn read(dir: &Path) -> Result<StoreContents, Error> {
         let reading = Error::io("opening the data directory");
         let open = |name: &str| match File::open(dir.join(name)) {
@@ -91,11 +89,11 @@ impl Store<Native> {
         Ok(Record::read(&medium, superblock.geometry.layout, superblock.salt)?.blob)
     }
 
-    /// Moves a closed store into the empty directory `to` of the same file system. After a crash, one of the two
-    /// directories has the whole store, and `from` never has a store with missing files.
+    /// Moves a closed store into the empty directory `to` on the same file system. After a crash, one of the two
+    /// directories holds the complete store, and `from` never holds a store with missing files.
     ///
     /// # Errors
-    /// The store is missing or open, or the file system has no hard links.
+    /// Fails if the store is missing or open, or if the file system does not support hard links.
     pub fn set_aside(from: &Path, to: &Path) -> Result<(), Error> {
         let moving = Error::io("moving the store");
         let file = store_file(from)?.ok_or_else(|| Error::NotFound { dir: from.to_owned() })?;
@@ -111,21 +109,21 @@ impl Store<Native> {
         Ok(())
     }
 
-    /// Removes the store in a directory, whole or damaged, of any back end. Does nothing if the
-    /// directory has no store.
+    /// Removes the store in a directory, whatever its back end and even if it is damaged. Does nothing if the directory
+    /// has no store.
     ///
     /// # Errors
-    /// The store is open ([`Error::Locked`]), or a file cannot be removed.
+    /// Fails if the store is open ([`Error::Locked`]), or if a file cannot be removed.
     pub fn remove(dir: &Path) -> Result<(), Error> {
         remove(dir)
     }
 
-    /// Moves a closed store to another directory of the same file system. If root calls this, the
-    /// owner of that directory gets the files. After a crash, `to` has the whole store, no data of
-    /// it, or parts that [`Store::format`] refuses to overwrite.
+    /// Moves a closed store to another directory on the same file system. When run as root, it makes that directory's
+    /// owner the owner of the files. After a crash, `to` holds the complete store, none of its data, or parts that
+    /// [`Store::format`] refuses to overwrite.
     ///
     /// # Errors
-    /// `to` contains a store or parts of one ([`Error::Exists`]), or a file cannot be moved.
+    /// Fails if `to` contains a store or parts of one ([`Error::Exists`]), or if a file cannot be moved.
     pub fn relocate(from: &Path, to: &Path) -> Result<(), Error> {
         let moving = Error::io("moving the store");
         refuse_if_occupied(to)?;
@@ -154,8 +152,8 @@ fn flush_directory(dir: &Path) -> Result<(), Error> {
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(Error::io("flushing the directory"))
 }
 
-/// Creates a directory with its missing ancestors, and makes their names durable. The name of `dir`
-/// is flushed even if it exists, because an interrupted attempt or an operator may have just made it.
+/// Creates a directory and any missing ancestors, and makes their names durable. The name of `dir` is flushed even if
+/// it already exists, because an interrupted attempt or an operator may have just created it.
 fn create_directory(dir: &Path, mut flush: impl FnMut(&Path) -> Result<(), Error>) -> Result<(), Error> {
     let preparing = Error::io("preparing the store");
     let dir = std::path::absolute(dir).map_err(&preparing)?;
@@ -163,8 +161,8 @@ fn create_directory(dir: &Path, mut flush: impl FnMut(&Path) -> Result<(), Error
     fs::create_dir_all(&dir).map_err(&preparing)?;
     for parent in dir.ancestors().skip(1).take(missing.max(1)) {
         match flush(parent) {
-            // The parent of a directory that was prepared for this process may be unreadable, or on
-            // a read-only file system without flushes.
+            // If the directory was prepared for this process, its parent may be unreadable, or on a read-only file
+            // system that does not support flushes.
             Err(Error::Io { source, .. }) if missing == 0 || source.kind() == io::ErrorKind::PermissionDenied => {
                 tracing::debug!(parent = %parent.display(), %source, "cannot flush the parent directory");
             }
@@ -174,7 +172,7 @@ fn create_directory(dir: &Path, mut flush: impl FnMut(&Path) -> Result<(), Error
     Ok(())
 }
 
-/// The files of a new store of this size, locked and filled with zeros.
+/// Creates the files for a new store of this size, locked and filled with zeros.
 fn create(dir: &Path, options: &Options, size: u64) -> Result<Media<Native>, Error> {
     let preparing = Error::io("preparing the store");
     refuse_if_occupied(dir)?;
@@ -185,7 +183,7 @@ fn create(dir: &Path, options: &Options, size: u64) -> Result<Media<Native>, Err
     let file =
         OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path).map_err(&preparing)?;
     lock(dir, &file)?;
-    // The previous owner of the lock may have finished its store. Then `file` is that store.
+    // The previous lock holder may have finished formatting, in which case `file` is now its store.
     refuse_if_occupied(dir)?;
     if !is_at_path(&file, &path) {
         return Err(Error::Exists { dir: dir.to_owned() });
@@ -196,13 +194,13 @@ fn create(dir: &Path, options: &Options, size: u64) -> Result<Media<Native>, Err
         return Err(Error::NotTmpfs { dir: dir.to_owned() });
     }
 
-    // The file can have the remains of an interrupted attempt.
+    // The file may contain leftovers from an interrupted attempt.
     let written = file.set_len(0).and_then(|()| write_zeros(&file, size)).and_then(|()| file.sync_all());
     written.map_err(|source| give_up(dir, &path, size, source))?;
     media(dir, file, options)
 }
 
-/// Whether the path still names this open file. Returns false if that cannot be determined.
+/// Whether the path still refers to this open file. Returns false if that cannot be determined.
 fn is_at_path(file: &File, path: &Path) -> bool {
     let Ok(named) = fs::metadata(path) else { return false };
     let Ok(opened) = file.metadata() else { return false };
@@ -230,8 +228,8 @@ fn write_zeros(file: &File, size: u64) -> io::Result<()> {
     let zeros = vec![0; 1 << 20];
     let mut offset = 0;
     while offset < size {
-        // Linux caches a large write as one unit, and examines the whole unit when a part of it is
-        // flushed. Each flush writes a mark into the first MiB, so that part gets small units.
+        // Linux caches a large write as one unit, and examines the whole unit when part of it is flushed. Every flush
+        // writes a flush proof to the first MiB, so that part is written in small units.
         let step = if offset < zeros.len() as u64 { PAGE } else { zeros.len() as u64 };
         let len = (size - offset).min(step);
         file.write_all_at(&zeros[..len as usize], offset)?;
@@ -268,8 +266,7 @@ fn open(dir: &Path, options: &Options) -> Result<Media<Native>, Error> {
     Ok(media)
 }
 
-/// Removes the files of a store. `store` is the last one, so that after a crash the store can still
-/// be locked and removed.
+/// Removes a store's files. `store` goes last, so that the store can still be locked and removed after a crash.
 fn remove(dir: &Path) -> Result<(), Error> {
     let file = store_file(dir)?;
     if let Some(file) = &file {

@@ -24,7 +24,7 @@ pub struct FileMedium {
 }
 
 impl FileMedium {
-    /// Uses the file as it is. On a file system in memory the medium is volatile.
+    /// Uses the file as it is. On an in-memory file system, the medium is volatile.
     pub fn new(file: File) -> io::Result<FileMedium> {
         let size = file.metadata()?.len();
         let guarantee = if is_in_memory(&file)? { Guarantee::Volatile } else { Guarantee::Durable };
@@ -37,7 +37,7 @@ impl Medium for FileMedium {
         self.size
     }
 
-    /// Allocates the blocks of a larger file at once, if the file system supports that.
+    /// When the file grows, allocates its blocks immediately if the file system supports that.
     fn resize(&mut self, size: u64) -> io::Result<()> {
         if size > self.size {
             match allocate(&self.file, self.size, size - self.size) {

@@ -1,5 +1,4 @@
-//! The common part of media that are mapped into memory. A flush is one fence, without a system
-//! call.
+//! Code shared by the memory-mapped media. A flush is a single fence, with no system call.
 
 use std::io;
 use std::marker::PhantomData;

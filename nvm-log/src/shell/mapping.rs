@@ -1,11 +1,10 @@
-//! A file mapped into memory. Writes bypass the processor's caches, and a fence makes them durable.
+//! A memory-mapped file. Writes bypass the CPU caches, and a fence makes them durable.
 //!
 //! This file and `direct_io.rs` are the only ones in the crate with `unsafe` code.
 //!
-//! **Memory safety.** The mapped memory is only accessed by copies within checked bounds. No
-//! reference to it exists, so another process may change the file at any time. If a page
-//! disappears, because the file was shortened or the medium failed, the kernel raises SIGBUS. The
-//! handler prints a message and ends the process, because the store is unusable.
+//! **Memory safety.** The mapped memory is accessed only through bounds-checked copies. No reference to it exists, so
+//! another process may change the file at any time. If a page disappears because the file was truncated or the medium
+//! failed, the kernel raises SIGBUS. The store is then unusable, so the handler prints a message and exits.
 //!
 //! **Durability.** Each write bypasses the caches or is followed by a write-back of every cache
 //! line that it touched. [`Mapping::fence`] orders these write-backs before the caller reports
@@ -26,10 +25,9 @@ use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
 use crate::core::layout::PAGE;
 use crate::shell::platform::MAP_SYNC;
 
-/// Exit code after the loss of a mapped store: `EX_IOERR` of `sysexits.h`.
+/// Exit code when a mapped store is lost: `EX_IOERR` from `sysexits.h`.
 const EXIT_CODE: i32 = 74;
-/// Number of mappings whose loss prints a message. The loss of any other ends the process without
-/// one.
+/// Number of mappings whose loss prints a message. Losing any other mapping kills the process silently.
 const LOSS_MESSAGES_MAX: usize = 64;
 
 /// Size of this host's memory pages in bytes. The kernel reads and writes files in such pages.
@@ -38,12 +36,12 @@ pub(crate) fn page_bytes() -> u64 {
     u64::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).unwrap_or(PAGE)
 }
 
-/// How stored bytes leave the processor's caches.
+/// How stored bytes leave the CPU caches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WriteBack {
-    /// They stay there: the caches survive a loss of power (eADR).
+    /// They stay there, because the caches survive power loss (eADR).
     Nothing,
-    /// Aligned words of 16 bytes bypass the caches. The instruction writes back all other bytes.
+    /// Aligned 16-byte words bypass the caches, and the instruction writes back all other bytes.
     NonTemporal(FlushInstruction),
 }
 
@@ -60,7 +58,7 @@ pub(crate) enum FlushInstruction {
 }
 
 impl WriteBack {
-    /// The cheapest way on this processor if its caches are lost with the power.
+    /// The cheapest method on this processor, assuming that its caches do not survive power loss.
     pub(crate) fn of_this_processor() -> WriteBack {
         WriteBack::NonTemporal(arch::flush_instruction())
     }
@@ -112,16 +110,14 @@ pub(crate) struct Mapping {
     _file: File,
 }
 
-// SAFETY: within the process only this value accesses the memory, and the memory belongs to no
-// thread.
+// SAFETY: within the process, only this value accesses the memory, and the memory is not tied to a thread.
 unsafe impl Send for Mapping {}
 
 impl Mapping {
-    /// Maps the whole file. All its blocks must be allocated. Otherwise a write to a full file
-    /// system ends the process.
+    /// Maps the whole file. All its blocks must be allocated, or a write to a full file system would kill the process.
     pub(crate) fn of_tmpfs(file: File, write_back: WriteBack) -> io::Result<Mapping> {
-        // `populate` avoids a page fault at each first access, which would cost more than the
-        // access.
+        // `populate` avoids a page fault on the first access to each page, which would cost more than the access
+        // itself.
         let region = Region::Ordinary(MmapOptions::new().populate().map_raw(&file)?);
         Mapping::new(file, region, write_back)
     }
@@ -187,8 +183,7 @@ impl Mapping {
 
 impl Drop for Mapping {
     fn drop(&mut self) {
-        // This comes before the region is unmapped, because another mapping may then get its
-        // addresses.
+        // Do this before the region is unmapped, because another mapping may then reuse its addresses.
         if let Some(message) = self.loss_message {
             message.start.store(0, Ordering::Release);
         }
@@ -204,9 +199,9 @@ mod arch {
 
     use super::FlushInstruction;
 
-    /// Bytes of a cache line.
+    /// Size of a cache line in bytes.
     const LINE: usize = 64;
-    /// Bytes of one non-temporal store.
+    /// Size of one non-temporal store in bytes.
     const WORD: usize = 16;
 
     pub(super) fn flush_instruction() -> FlushInstruction {
@@ -219,7 +214,7 @@ mod arch {
         }
     }
 
-    /// Stores aligned words around the caches, and writes the other bytes back after storing them.
+    /// Stores aligned words without going through the caches, and writes back the other bytes after storing them.
     ///
     /// # Safety
     /// `to` must be valid for writes of that many bytes, and no reference may cover them.
@@ -289,8 +284,8 @@ mod arch {
     }
 }
 
-/// Other architectures have no cache instructions here. This is enough for memory that only has to
-/// survive the process.
+/// No cache instructions are used on other architectures, which is fine for memory that only has to outlive the
+/// process.
 #[cfg(not(target_arch = "x86_64"))]
 mod arch {
     use super::FlushInstruction;
@@ -364,8 +359,8 @@ fn install() {
     }
 }
 
-/// Prints the message of the lost mapping and ends the process. Uses only atomic loads and two
-/// system calls, as a signal handler must.
+/// Prints the lost mapping's message and exits. Uses only atomic loads and two system calls, so that it is safe in a
+/// signal handler.
 extern "C" fn on_sigbus(_: libc::c_int, info: *mut libc::siginfo_t, _: *mut c_void) {
     // SAFETY: the kernel passes a valid `info`. A message's text is set before its start and never
     // freed.
@@ -379,7 +374,7 @@ extern "C" fn on_sigbus(_: libc::c_int, info: *mut libc::siginfo_t, _: *mut c_vo
                 libc::_exit(EXIT_CODE);
             }
         }
-        // No message for this address. The instruction runs again and ends the process as without a
+        // There is no message for this address. The instruction runs again and kills the process, as if there were no
         // handler.
         libc::signal(libc::SIGBUS, libc::SIG_DFL);
     }
@@ -393,7 +388,7 @@ mod tests {
 
     const LEN: usize = 8192;
 
-    /// Calls `check` with a mapped file of zeros, for each way to map it and to write it back.
+    /// Calls `check` with a zero-filled mapped file, for each way of mapping it and writing it back.
     fn for_each_mapping(check: impl Fn(Mapping, File)) {
         let ways =
             [WriteBack::Nothing, WriteBack::of_this_processor(), WriteBack::NonTemporal(FlushInstruction::Clflush)];

@@ -1,6 +1,6 @@
-//! The code that depends on the operating system.
+//! Platform-specific code.
 //!
-//! `--cfg plumeria_portable` selects the fallback for macOS on Linux, too.
+//! `--cfg plumeria_portable` selects the macOS fallback on Linux too.
 //!
 //! Flushes need no code here. On macOS, `fsync` leaves data in the drive's cache, so the standard
 //! library uses `F_FULLFSYNC` for `sync_data` and `sync_all`.
@@ -44,7 +44,7 @@ mod linux {
         u128::from_str_radix(&digits, 16).map_or([0; 16], u128::to_be_bytes)
     }
 
-    /// Whether the processor's caches survive a loss of power, as the kernel reports for this memory.
+    /// Whether the CPU caches survive power loss, according to the kernel's report for this memory.
     pub(crate) fn keeps_caches(file: &File) -> bool {
         let domain = || {
             let device = file.metadata().ok()?.dev();
@@ -78,7 +78,7 @@ mod portable {
 
     pub(crate) const MAP_SYNC: Option<rustix::mm::MapFlags> = None;
 
-    /// Reads through the page cache. `F_NOCACHE` of macOS would not help, because it still returns cached pages.
+    /// Reads through the page cache. macOS's `F_NOCACHE` would not help, because it still returns cached pages.
     #[derive(Default)]
     pub(crate) struct DirectReader {}
 

@@ -1,4 +1,4 @@
-//! A medium that never changes its file. An opening writes to its medium, so the writes stay in memory.
+//! A medium that never modifies its file. Opening a store writes to its medium, so those writes are kept in memory.
 
 use std::fs::File;
 use std::io;
@@ -6,11 +6,11 @@ use std::os::unix::fs::FileExt;
 
 use crate::medium::{Guarantee, Medium};
 
-/// A file that is open for reading, with the changes of this process.
+/// A read-only file, overlaid with this process's changes.
 pub(crate) struct ReadOnly {
     /// `None` for a missing file, which counts as empty.
     file: Option<File>,
-    /// Length of the part of the file that counts, in bytes.
+    /// Length in bytes of the part of the file that is still visible.
     file_bytes: u64,
     size: u64,
     /// Offset and bytes of each write, oldest first.

@@ -1,4 +1,4 @@
-//! A step of the scrub that reads the device, and that can run on any thread while the store is in use.
+//! A scrub step that reads from the device, and can run on any thread while the store is in use.
 //!
 //! The page cache keeps a good copy of whatever the store has written, so a read through it would hide damage until the
 //! next reboot, when that copy is gone.
@@ -51,7 +51,7 @@ impl ScrubStep {
     /// Reads and compares the data. A failing disk can make this take minutes.
     ///
     /// # Errors
-    /// The medium failed in another way than by an unreadable range.
+    /// Fails on any I/O error other than an unreadable range.
     pub fn run(self) -> Result<ScrubReport, Error> {
         let reader = DirectReader::default();
         let [store, area_a, area_b] = self.sources.map(|source| Device { source, reader: &reader });
@@ -64,7 +64,7 @@ impl ScrubStep {
 struct Source {
     file: Arc<File>,
     size: u64,
-    /// Whether the page cache stands between the file and its medium.
+    /// Whether reads of the file go through the page cache.
     is_cached: bool,
 }
 

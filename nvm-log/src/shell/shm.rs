@@ -1,8 +1,8 @@
-//! The `Shm` medium: a mapped file on tmpfs. A write goes to memory and a flush is a fence, without
-//! system calls. The contents survive the end of the process, but not a restart of the machine.
+//! The `Shm` medium: a mapped file on tmpfs. A write goes to memory and a flush is a fence, so neither needs a system
+//! call. The contents survive process exit, but not a reboot.
 //!
-//! The medium uses the cache instructions of persistent memory, although tmpfs does not need them.
-//! So measurements on tmpfs show what the log costs on persistent memory.
+//! The medium uses the same cache instructions as persistent memory, even though tmpfs does not need them, so that
+//! benchmarks on tmpfs show what the log costs on persistent memory.
 
 use std::fs::File;
 use std::io;
@@ -11,7 +11,7 @@ use crate::medium::Guarantee;
 use crate::shell::mapped::MappedMedium;
 use crate::shell::mapping::{Mapping, WriteBack};
 
-/// Memory of the machine.
+/// Ordinary RAM.
 #[derive(Debug)]
 pub struct Tmpfs;
 
@@ -19,8 +19,7 @@ pub struct Tmpfs;
 pub type ShmMedium = MappedMedium<Tmpfs>;
 
 impl ShmMedium {
-    /// Maps the whole file. All its blocks must be allocated. Otherwise a write to a full tmpfs
-    /// ends the process.
+    /// Maps the whole file. All its blocks must be allocated, or a write to a full tmpfs would kill the process.
     pub fn new(file: File) -> io::Result<ShmMedium> {
         let mapping = Mapping::of_tmpfs(file, WriteBack::of_this_processor())?;
         Ok(MappedMedium::of(mapping, Guarantee::Volatile, "shm"))

@@ -1,5 +1,5 @@
-//! Unreadable pages of simulated media. They behave as for a file: a write of a part of such a page
-//! fails, because the system has to read the rest first. Writing the whole page makes it readable.
+//! Unreadable pages on simulated media. As with a real file, a partial write to such a page fails, because the system
+//! has to read the rest first. Writing the whole page makes it readable again.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -15,7 +15,7 @@ pub(crate) struct BadPages {
 }
 
 impl BadPages {
-    /// No page is unreadable. A page has `unit_bytes`, rounded up to a multiple of 4 KiB.
+    /// Starts with no unreadable pages. The page size is `unit_bytes`, rounded up to a multiple of 4 KiB.
     pub(crate) fn new(unit_bytes: usize) -> BadPages {
         BadPages { page_bytes: unit_bytes.max(1).next_multiple_of(PAGE as usize), bad: BTreeSet::new() }
     }
@@ -34,8 +34,8 @@ impl BadPages {
         if is_bad { Err(unreadable()) } else { Ok(()) }
     }
 
-    /// Records a write to the medium `which`. Pages that it covers completely become readable. Fails without a change
-    /// if it covers only a part of an unreadable page.
+    /// Records a write to medium `which`, making the pages that it fully covers readable. Fails without changing
+    /// anything if it covers only part of an unreadable page.
     pub(crate) fn write(&mut self, which: usize, range: &Range<usize>) -> io::Result<()> {
         if self.is_empty() {
             return Ok(());

@@ -1,13 +1,13 @@
 //! The `Sim` medium, for tests. It remembers every write and flush, so that a test can simulate a
 //! crash at any moment with any part of the unflushed data.
 //!
-//! A workload runs once. Then [`SimDisk::crash_at`] returns the durable data after a given number
-//! of events, and the unflushed *pieces*: each write since the last flush of its medium, cut into
-//! units. [`CrashPoint::image`] keeps the pieces that the test chooses, in the order in which they
-//! were written. So a unit that was written twice can have its old, its first or its second value.
+//! A workload runs once. [`SimDisk::crash_at`] then returns the durable data after a given number of events, along with
+//! the unflushed *pieces*: each write since its medium was last flushed, cut into units. [`CrashPoint::image`] keeps
+//! the pieces that the test chooses, in write order, so a unit that was written twice can end up with its old, first or
+//! second value.
 //!
-//! A long run cannot keep its whole history. [`SimDisk::forgetful`] only keeps unflushed data. Such
-//! a disk can only crash at the current moment ([`SimDisk::lose_power`]) and continues after that.
+//! A long run cannot keep its whole history, so [`SimDisk::forgetful`] keeps only unflushed data. Such a disk can crash
+//! only at the current moment ([`SimDisk::lose_power`]), and carries on afterwards.
 
 use std::io;
 use std::ops::Range;
@@ -47,11 +47,11 @@ struct Journal {
 
 #[derive(Clone, Copy, Debug)]
 struct Failure {
-    /// Number of writes, resizes and flushes that still succeed.
+    /// Number of writes, resizes and flushes that will still succeed.
     operations_left: usize,
-    /// Error of all later ones.
+    /// The error that all later ones fail with.
     kind: io::ErrorKind,
-    /// Bytes of the first failed write that are written nevertheless.
+    /// Number of bytes of the first failed write that are written anyway.
     kept_bytes: usize,
 }
 
@@ -106,8 +106,8 @@ impl SimDisk {
         disk
     }
 
-    /// A copy of the media, with their flushed and unflushed data. In contrast, a clone is another
-    /// handle to the same media.
+    /// A deep copy of the media, with their flushed and unflushed data. A clone, in contrast, is another handle to the
+    /// same media.
     pub fn duplicate(&self) -> SimDisk {
         SimDisk { journal: Arc::new(Mutex::new(lock(&self.journal).clone())) }
     }
@@ -124,7 +124,7 @@ impl SimDisk {
         lock(&self.journal).events.len()
     }
 
-    /// The first contents of the media, and all events since.
+    /// The initial contents of the media, and all events since.
     #[cfg(test)]
     pub(crate) fn history(&self) -> (Images, Vec<Event>) {
         let journal = lock(&self.journal);
@@ -141,8 +141,8 @@ impl SimDisk {
         lock(&self.journal).flushes_left = Some(flushes);
     }
 
-    /// Lets this many more writes, resizes and flushes succeed. All later ones fail with this
-    /// error. The first `kept_bytes` bytes of the first failed write are written nevertheless.
+    /// Lets this many more writes, resizes and flushes succeed, and fails all later ones with this error. The first
+    /// `kept_bytes` bytes of the first failed write are written anyway.
     pub fn fail_after(&self, operations_left: usize, kind: io::ErrorKind, kept_bytes: usize) {
         lock(&self.journal).failure = Some(Failure { operations_left, kind, kept_bytes });
     }
@@ -163,7 +163,7 @@ impl SimDisk {
         lock(&self.journal).is_full
     }
 
-    /// Whether the log should gather frames into one write, as for a file. The default is true.
+    /// Sets whether the log should coalesce frames into one write, as it does for a file. The default is true.
     pub fn set_gathers(&self, gathers: bool) {
         lock(&self.journal).gathers = gathers;
     }
@@ -173,7 +173,7 @@ impl SimDisk {
         lock(&self.journal).visible[which].len()
     }
 
-    /// Ends all failures. Returns whether something had failed or would have failed next.
+    /// Clears all injected failures. Returns whether anything had failed or was about to.
     pub fn clear_failures(&self) -> bool {
         let mut journal = lock(&self.journal);
         journal.flushes_left = None;
@@ -185,11 +185,10 @@ impl SimDisk {
         lock(&self.journal).boot_id = boot_id;
     }
 
-    /// Changes bytes of a medium, in flushed and unflushed data. 0 is the store, 1 and 2 are the
-    /// areas.
+    /// Modifies bytes on a medium, in both flushed and unflushed data. 0 is the store, 1 and 2 are the areas.
     ///
     /// # Panics
-    /// The medium does not exist or is smaller.
+    /// Panics if the medium does not exist or is too small.
     pub fn damage(&self, which: usize, range: Range<usize>, change: impl Fn(&mut [u8])) {
         let journal = &mut *lock(&self.journal);
         change(&mut journal.visible[which][range.clone()]);
@@ -198,11 +197,11 @@ impl SimDisk {
         }
     }
 
-    /// Makes the pages of these bytes unreadable. Reading such a page or writing a part of it fails
-    /// until the whole page is written. 0 is the store, 1 and 2 are the areas.
+    /// Makes the pages containing these bytes unreadable. Reads and partial writes of such a page fail until the whole
+    /// page is written. 0 is the store, 1 and 2 are the areas.
     ///
     /// # Panics
-    /// The medium does not exist.
+    /// Panics if the medium does not exist.
     pub fn make_unreadable(&self, which: usize, range: Range<usize>) {
         let size = self.size(which);
         let range = lock(&self.journal).bad_pages.widened(&range, size);
@@ -210,7 +209,7 @@ impl SimDisk {
         lock(&self.journal).bad_pages.add(which, &range);
     }
 
-    /// Number of pieces that a loss of power can keep or lose.
+    /// Number of pieces that may or may not survive a power loss.
     pub fn unflushed_pieces(&self) -> usize {
         let journal = lock(&self.journal);
         let cut = |event: &Event| match event {
@@ -221,7 +220,7 @@ impl SimDisk {
         journal.events.iter().map(cut).sum()
     }
 
-    /// Simulates a loss of power. An unflushed piece remains only if `keep` returns true for it.
+    /// Simulates a power loss. An unflushed piece survives only if `keep` returns true for it.
     pub fn lose_power(&self, mut keep: impl FnMut(usize) -> bool) {
         let journal = &mut *lock(&self.journal);
         let mut point = CrashPoint { durable: Images::default(), pieces: Vec::new() };
@@ -369,7 +368,7 @@ impl Medium for Sim {
             return Err(io::ErrorKind::StorageFull.into());
         }
         match journal.admit() {
-            // A full disk does not keep a medium from shrinking.
+            // A medium can still shrink when the disk is full.
             Err(error) if error.kind() == io::ErrorKind::StorageFull && !is_growth => {}
             admitted => admitted?,
         }

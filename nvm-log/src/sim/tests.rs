@@ -1,8 +1,8 @@
-//! Tests of the simulated media themselves.
+//! Tests for the simulated media themselves.
 
 use super::*;
 
-/// Writes, flushes and resizes all media, with unflushed data at the end.
+/// Writes, flushes and resizes all media, leaving some data unflushed at the end.
 fn work(disk: &SimDisk) {
     let Media { mut store, areas: [mut a, _] } = disk.media();
     let fill = |medium: &mut Sim, offset: u64, byte: u8| medium.write(offset, &[byte; 20]).expect("within");

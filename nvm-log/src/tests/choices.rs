@@ -1,13 +1,13 @@
-//! The choice of the unflushed pieces that a simulated crash keeps.
+//! Chooses which unflushed pieces survive a simulated crash.
 
 use crate::sim::Event;
 
-/// Number of choices that are tried at one moment.
+/// How many choices to try at each crash point.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Choices {
-    /// Most pieces for which every subset is tried.
+    /// Maximum number of pieces for which every subset is tried.
     pub(super) exhaustive_pieces: usize,
-    /// Most lines for which every subset of whole lines is tried.
+    /// Maximum number of lines for which every subset of whole lines is tried.
     pub(super) exhaustive_lines: usize,
     /// Number of lines at each end for which every subset of words is tried, with patterns of the
     /// other lines.
@@ -18,10 +18,10 @@ pub(super) struct Choices {
 }
 
 impl Choices {
-    /// For the short run, and for the tests of injected bugs.
+    /// For the short run, and for the injected-bug tests.
     pub(super) const FEW: Choices =
         Choices { exhaustive_pieces: 9, exhaustive_lines: 4, header_lines: 0, random: 64, seed: 1 };
-    /// For crashes during an opening, of which there are many.
+    /// For crashes while opening a store, of which there are many.
     pub(super) const FEWEST: Choices =
         Choices { exhaustive_pieces: 4, exhaustive_lines: 0, header_lines: 0, random: 9, seed: 3 };
     /// For the first round of the search for unknown bugs.
@@ -94,7 +94,7 @@ fn regular<E>(count: usize, visit: &mut impl FnMut(&[bool]) -> Result<(), E>) ->
     Ok(())
 }
 
-/// The pieces of each line.
+/// Groups the pieces by line.
 fn lines(pieces: &[Event]) -> Vec<std::ops::Range<usize>> {
     let line_of = |piece: &Event| match piece {
         Event::Store { which, offset, .. } => (*which, offset / 64),

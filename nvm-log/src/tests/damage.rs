@@ -1,5 +1,5 @@
-//! Damaged copies of a whole store. An opening must return the exact contents, refuse the store, or
-//! name the missing ops.
+//! Tests on damaged copies of an intact store. Opening one must return the exact contents, reject the store, or report
+//! the missing ops.
 
 use std::assert_matches;
 
@@ -30,7 +30,7 @@ pub(super) fn every_flip() -> Result<(), String> {
     if flips(&steps, |_| true)? > 100 { Ok(()) } else { Err("damage was hardly ever seen".into()) }
 }
 
-/// Flips one bit in each line of a log that has passed the end of its buffer and has padding there.
+/// Flips one bit in each line of a log that has wrapped around, with padding at the end of its buffer.
 pub(super) fn a_flip_in_every_line_of_a_log_with_padding() -> Result<(), String> {
     let long = Step::Append(1, 1800);
     let steps = [
@@ -51,7 +51,7 @@ pub(super) fn a_flip_in_every_line_of_a_log_with_padding() -> Result<(), String>
     if flips(&steps, |at| at % LINE as usize == 0)? > 50 { Ok(()) } else { Err("damage was hardly ever seen".into()) }
 }
 
-/// Damages one byte at a time in a closed store. Returns how often an opening named missing ops.
+/// Damages one byte at a time in a closed store. Returns how often opening it reported missing ops.
 fn flips(steps: &[Step], hits: impl Fn(usize) -> bool) -> Result<u64, String> {
     let oracle = Oracle::of(Tearing::Sectors(512), &options(), steps)?;
     let whole = oracle.media.images();
@@ -66,8 +66,8 @@ fn flips(steps: &[Step], hits: impl Fn(usize) -> bool) -> Result<u64, String> {
     if verdicts.refused == 0 { Ok(verdicts.repaired) } else { Err("a single bit closes a store".into()) }
 }
 
-/// A durable frame is lost, together with the flush mark that allowed the next frames. Only frames
-/// beyond the reach of the other mark show the damage.
+/// A durable frame is lost, along with the flush proof that allowed the next frames. Only frames beyond the other
+/// proof's reach reveal the damage.
 pub(super) fn a_lost_flush_mark_hides_no_damage() -> Result<(), String> {
     use Step::{Append, Flush};
     let mut run = Run::format(Tearing::Lines, &options());
@@ -83,8 +83,8 @@ pub(super) fn a_lost_flush_mark_hides_no_damage() -> Result<(), String> {
     }
 }
 
-/// A flush mark and a frame header have their checksums in the same place, over the same number of
-/// bytes. A header that was used as a mark would name a control record that never existed.
+/// A flush proof and a frame header have their checksums in the same place, over the same number of bytes. A header
+/// mistaken for a proof would refer to a control record that never existed.
 #[test]
 fn a_frame_header_is_not_accepted_as_a_flush_mark() {
     use Step::{Append, Control, Flush};
@@ -98,8 +98,8 @@ fn a_frame_header_is_not_accepted_as_a_flush_mark() {
     }
 }
 
-/// If both copies of a control slot are unreadable, the store must not open. The record in them may
-/// have been the newest durable one, and an older promise must not return.
+/// If both copies of a control slot are unreadable, the store must not open, because they may have held the newest
+/// durable record, and an older promise must not be revived.
 #[test]
 fn a_store_opens_with_one_readable_copy_of_each_control_slot_but_not_without() {
     use Step::{Append, Control, Flush};

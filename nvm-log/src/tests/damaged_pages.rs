@@ -1,5 +1,5 @@
-//! Damage of whole pages, as on disks and in memory: pages that are lost, unreadable, swapped or
-//! outdated, and writes that were reported as done but never happened.
+//! Whole-page damage, as happens on disks and in memory: lost, unreadable, swapped or stale pages, and writes that were
+//! acknowledged but never happened.
 
 use super::oracle::{Oracle, Verdict, Verdicts};
 use super::run::Step::{self, *};
@@ -9,10 +9,10 @@ use super::{LOG_BYTES, options};
 use crate::Options;
 use crate::sim::{Event, Images};
 
-/// A medium and the number of a page there.
+/// A medium, and a page number in it.
 type Place = (usize, usize);
 
-/// Fills the log buffer more than once, with snapshots of several pages.
+/// Fills the log buffer more than once, with multi-page snapshots.
 fn workload() -> Vec<Step> {
     let mut steps = Vec::new();
     for round in 0..18 {
@@ -71,7 +71,7 @@ fn every_unreadable_page(oracle: &Oracle) -> Result<Verdicts, String> {
     Ok(verdicts)
 }
 
-/// Swaps any two pages.
+/// Swaps every pair of pages.
 fn every_two_pages_swapped(oracle: &Oracle) -> Result<Verdicts, String> {
     let page_bytes = oracle.media.page_bytes();
     let images = oracle.media.images();
@@ -123,7 +123,7 @@ fn every_older_page(oracle: &Oracle) -> Result<Verdicts, String> {
     Ok(verdicts)
 }
 
-/// Leaves out each write in turn, although a flush after it succeeded.
+/// Drops each write in turn, even though a later flush succeeded.
 fn every_lost_write(oracle: &Oracle) -> Result<Verdicts, String> {
     let mut verdicts = Verdicts::default();
     let (base, events) = &oracle.history;
@@ -142,7 +142,7 @@ fn every_lost_write(oracle: &Oracle) -> Result<Verdicts, String> {
 
 type Damage = fn(&Oracle) -> Result<Verdicts, String>;
 
-/// A store opens with any of this damage, because it has two copies of everything that it needs.
+/// A store still opens with any of this damage, because it keeps two copies of everything it needs.
 const ALL: [(&str, Damage); 5] = [
     ("a page lost", every_page_lost),
     ("an unreadable page", every_unreadable_page),

@@ -1,5 +1,5 @@
-//! Each decoder gets bytes with a right checksum and random numbers. It must refuse them, or return
-//! a value that is the same after encoding and decoding.
+//! Feeds each decoder random numbers with a valid checksum. It must either reject them, or return a value that survives
+//! an encode/decode round trip.
 
 use std::cell::RefCell;
 
@@ -31,7 +31,7 @@ fn store_with(at: u64, bytes: &[u8]) -> UndoMedia {
     UndoMedia::new(images)
 }
 
-/// Random bytes, mostly zeros, because a decoder refuses nearly all other numbers.
+/// Random bytes, mostly zeros, because the decoders reject almost all other numbers.
 fn sparse(len: usize, random: &mut Random) -> Vec<u8> {
     (0..len).map(|_| if random.one_in(6) { random.number() as u8 } else { 0 }).collect()
 }
@@ -61,7 +61,7 @@ fn control(random: &mut Random) -> bool {
     let blob_len = (bytes.len() - 512) as u32;
     put(&mut bytes, 0, b"CTL1");
     put(&mut bytes, 16, &blob_len.to_le_bytes());
-    // Positions are multiples of a line, and not too high.
+    // Positions must be line-aligned and not too large.
     for at in [48, 56, 88, 232, 264].into_iter().chain((296..488).step_by(8)).filter(|_| !random.one_in(40)) {
         bytes[at] &= 0xc0;
         bytes[at + 7] = 0;
@@ -102,7 +102,7 @@ fn frame(random: &mut Random) -> bool {
     true
 }
 
-/// An area with random bytes, and a forged control record that names a snapshot there.
+/// An area of random bytes, and a forged control record that refers to a snapshot in it.
 fn area(random: &mut Random) -> bool {
     let size = random.index(4 * PAGE as usize);
     let area = UndoMedia::new([Vec::new(), sparse(size, random), Vec::new()]);

@@ -1,10 +1,9 @@
-//! Simulates a crash at every event of a workload, for each choice of unflushed pieces that
-//! survive. After some of these crashes it simulates a second one during the opening, and a second
-//! workload with more crashes.
+//! Simulates a crash at every event of a workload, for each choice of surviving unflushed pieces. Some of these crashes
+//! are followed by a second one while the store is being opened, and by a second workload with more crashes.
 //!
-//! The workload runs once and its writes and flushes are recorded. For each image, the durable data
-//! and the kept pieces are applied to the media, the store is opened, and the model judges its
-//! contents. Then the changes are undone.
+//! The workload runs once, and its writes and flushes are recorded. For each image, the durable data and the surviving
+//! pieces are applied to the media, the store is opened, its contents are checked against the model, and the changes
+//! are undone.
 
 use super::choices::Choices;
 use super::model::{Model, Progress};
@@ -19,11 +18,11 @@ use crate::{Store, StoreContents};
 pub(super) struct Search {
     pub(super) tearing: Tearing,
     pub(super) choices: Choices,
-    /// One of this many images is also tested with second crashes and a second workload.
+    /// One in this many images is also tested with second crashes and a second workload.
     pub(super) deep_every: u64,
 }
 
-/// Number of opened images.
+/// Number of images opened.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Count {
     pub(super) images: u64,
@@ -68,7 +67,7 @@ pub(super) fn apply_kept(media: &UndoMedia, pieces: &[Event], keep: &[bool]) {
     pieces.iter().zip(keep).filter(|(_, keep)| **keep).for_each(|(piece, _)| media.apply(piece));
 }
 
-/// Tries every crash of a workload.
+/// Tries every possible crash in a workload.
 pub(super) fn crash_everywhere(search: Search, steps: &[Step], then: &[Step]) -> Result<Count, String> {
     let mut run = Run::format(search.tearing, &options());
     run.steps(steps)?;
@@ -131,8 +130,8 @@ fn open(media: &UndoMedia) -> Result<StoreContents, String> {
     Store::open_on(media.media(), &options()).map(|(_, found)| found).map_err(text)
 }
 
-/// An opening with `skip_covered` must return the same contents. It may skip only frames that the
-/// snapshot covers, and those must still be readable after it.
+/// Opening the store with `skip_covered` must return the same contents. It may skip only frames that the snapshot
+/// covers, and those must still be readable afterwards.
 fn skips_what_the_snapshot_covers(media: &UndoMedia, whole: &StoreContents) -> Result<(), String> {
     let mark = media.mark();
     let opened = skipped::open(media.media());
@@ -155,8 +154,7 @@ fn skips_what_the_snapshot_covers(media: &UndoMedia, whole: &StoreContents) -> R
     }
 }
 
-/// Opens the store, with a crash at each event of the opening, and then runs another workload with
-/// crashes.
+/// Opens the store, crashing at each event along the way, and then runs another workload with crashes.
 fn life_after(
     search: Search,
     media: &UndoMedia,
@@ -182,7 +180,7 @@ fn life_after(
             count.second_crashes += 1;
             let mark = media.mark();
             apply_kept(media, pieces, keep);
-            // The contents may change until an opening has returned them.
+            // The contents may change until a successful open has returned them.
             let again = open(media);
             media.go_back(mark);
             let again = again.map_err(|why| format!("second opening, event {at}: {why}"))?;
@@ -207,8 +205,8 @@ fn second_life(search: Search, mut next: Run, then: &[Step], count: &mut Count) 
     let media = UndoMedia::new(base);
     let model: &Model = &next.model;
     walk(&media, search.tearing.unit_bytes(), &events, |at, pieces| {
-        // A crash during the opening may complete a record that was incomplete. That is allowed,
-        // because no contents were reported yet.
+        // A crash while opening may complete a partly written record. That is allowed, because no contents have been
+        // reported yet.
         if at < next.opened {
             return Ok(());
         }
@@ -226,8 +224,7 @@ fn second_life(search: Search, mut next: Run, then: &[Step], count: &mut Count) 
     })
 }
 
-/// The process ends after frames were written and before they were flushed. The next process still
-/// sees them.
+/// The process exits after writing frames but before flushing them, so the next process still sees them.
 pub(super) fn unflushed_then_reopened(search: Search) -> Result<Count, String> {
     let mut run = Run::format(search.tearing, &options());
     run.steps(&[Step::Append(1, 30), Step::Flush, Step::Append(1, 90), Step::Append(2, 90)])?;

@@ -1,5 +1,4 @@
-//! Bytes that no store wrote: random ones, and parts of a whole store with other numbers and right
-//! checksums.
+//! Bytes that no store wrote: random ones, and parts of an intact store with altered numbers and valid checksums.
 
 use test_size::Random;
 
@@ -7,7 +6,7 @@ use crate::core::frame::{HEADER, Header};
 use crate::core::layout::{Geometry, LINE, NARROW, checksum, put, u32_at, u64_at};
 use crate::sim::Images;
 
-/// A replacement for a number: a near one, a limit, or a random one.
+/// A replacement for a number: a nearby value, a limit, or a random value.
 pub(super) fn replacement(random: &mut Random, number: u64) -> u64 {
     match random.index(9) {
         0 => 0,
@@ -72,7 +71,7 @@ impl Part {
         }
     }
 
-    /// Writes a number into every part of this kind, with right checksums.
+    /// Writes a number into every part of this kind, with valid checksums.
     pub(super) fn put_everywhere(self, store: &mut [u8], salt: u64, geometry: Geometry, at: usize, number: u64) {
         for place in self.places(store, salt, geometry) {
             put(store, place + at, &number.to_le_bytes());

@@ -1,9 +1,8 @@
-//! Stores with random damage and random numbers, seed after seed, for some seconds.
-//! `NVM_LOG_FUZZ_SECONDS` sets another time. A failure names its seed, and `NVM_LOG_FUZZ_SEED` runs
-//! only that one.
+//! Fuzzes stores with random damage and random numbers for a few seconds, or for `NVM_LOG_FUZZ_SECONDS`. A failure
+//! reports its seed, and `NVM_LOG_FUZZ_SEED` runs just that one.
 //!
-//! Damage of one range must not lose data without a report. Forged bytes with right checksums may
-//! be accepted. They must not cause a panic or take more memory than there are bytes.
+//! Damage to a single range must not lose data silently. Forged bytes with valid checksums may be accepted, but must
+//! not cause a panic or an allocation larger than the input.
 
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -22,9 +21,9 @@ use crate::core::layout::{Geometry, NARROW, PAGE};
 use crate::sim::{Event, Images};
 use crate::{FlushMarkMode, Frame, Options, SnapshotMeta, Store};
 
-/// Time for each of these tests.
+/// How long each of these tests runs.
 const SECONDS: u64 = 2;
-/// Least number of seeds, also on a slow machine.
+/// Minimum number of seeds, even on a slow machine.
 pub(super) const SEEDS_MIN: u64 = 400;
 /// Time limit for one seed, which normally takes less than a millisecond.
 const SEED_MAX: Duration = Duration::from_secs(120);
@@ -33,7 +32,7 @@ fn from_environment(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|number| number.parse().ok())
 }
 
-/// Tries one seed after the other until the time is over. Returns their number.
+/// Tries seeds until time runs out, and returns how many it tried.
 pub(super) fn for_a_while(case: impl Fn(&mut Random) -> Result<(), String>) -> u64 {
     let only = from_environment("NVM_LOG_FUZZ_SEED");
     let end = Instant::now() + Duration::from_secs(from_environment("NVM_LOG_FUZZ_SECONDS").unwrap_or(SECONDS));
@@ -57,7 +56,7 @@ pub(super) fn for_a_while(case: impl Fn(&mut Random) -> Result<(), String>) -> u
     }
 }
 
-/// Ends the process if one seed takes too long, so that an endless loop is reported with its seed.
+/// Terminates the process if one seed takes too long, so that an infinite loop is reported with its seed.
 fn watchdog() -> Sender<u64> {
     let (alive, seeds) = channel();
     std::thread::spawn(move || {
@@ -139,8 +138,7 @@ fn forged_bytes_never_cause_a_panic() {
     );
 }
 
-/// Without the checks in the decoders, each of these forgeries causes a panic during or after an
-/// opening.
+/// Without the checks in the decoders, each of these forgeries causes a panic while or after the store is opened.
 #[test]
 fn forged_counters_and_positions_beyond_their_limit_are_refused() {
     let images = oracles().map(|oracle| oracle.media.images());

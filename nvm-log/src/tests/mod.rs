@@ -1,4 +1,4 @@
-//! Simulated crashes at every event of a workload, with every part of the unflushed data, compared
+//! Simulates crashes at every event of a workload, with every subset of the unflushed data, and compares the result
 //! with a model. Injected bugs prove that the comparison can fail.
 
 #![expect(clippy::single_range_in_vec_init, reason = "an outcome lists the damaged ranges")]
@@ -34,8 +34,8 @@ use run::{Step, Tearing};
 use workloads::again;
 
 const LOG_BYTES: u64 = 16 << 10;
-/// Least number of crash images that the search for unknown bugs opens in the long run.
-/// `NVM_LOG_CRASH_IMAGES` sets another number. Ten million images take about 100 s on one core.
+/// Minimum number of crash images that the long run opens in its search for unknown bugs. `NVM_LOG_CRASH_IMAGES`
+/// overrides it. Ten million images take about 100 s on one core.
 const IMAGES: u64 = 2_000_000;
 
 fn identity() -> Identity {
@@ -79,8 +79,8 @@ fn a_store_that_does_not_flush_its_log_or_its_snapshots_is_caught() {
     assert!(crash_without_flushes(search, &workloads::snapshots(), &[1, 2]).is_err(), "the snapshots");
 }
 
-/// Tries each workload on each kind of medium: first all crash images where they are few enough,
-/// then random ones.
+/// Tries each workload on each kind of medium: first exhaustively, where there are few enough crash images, and then
+/// with random ones.
 #[test]
 fn every_crash_leaves_a_valid_store() {
     let wanted = std::env::var("NVM_LOG_CRASH_IMAGES")

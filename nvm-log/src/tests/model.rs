@@ -1,8 +1,7 @@
 //! The expected contents of a store, step by step, for the crash tests.
 //!
-//! Some calls are certainly durable. Later calls were only requested. A crash may keep none of
-//! them, the first few, or all. The same is true of control records. So the model keeps the log
-//! after each call.
+//! Some calls are known to be durable, while later ones have only been requested. A crash may keep none of those, the
+//! first few, or all, so the model keeps the log after each call. The same goes for control records.
 
 use std::rc::Rc;
 
@@ -13,7 +12,7 @@ use crate::{Frame, Outcome, SnapshotMeta, StoreContents};
 pub(super) enum LogOp {
     Append(Frame),
     Truncate(u64),
-    /// The log continues after this op, if the control record with this index counts.
+    /// The log resumes after this op, if the control record with this index takes effect.
     Drop(u64, usize),
 }
 
@@ -87,7 +86,7 @@ impl Log {
     }
 }
 
-/// The end of a step: the number of events, what is certainly durable, and what was requested.
+/// The end of a step: the number of events, what is known to be durable, and what was requested.
 type Mark = (usize, Progress, Progress);
 
 #[derive(Clone, Debug)]
@@ -149,7 +148,7 @@ impl Model {
         self.mark(0, true);
     }
 
-    /// Least and most that a crash after this many events may leave.
+    /// Lower and upper bounds on what survives a crash after this many events.
     pub(super) fn bounds(&self, events: usize) -> (Progress, Progress) {
         // Data that an earlier process had not written is not in the model and cannot be on the
         // medium.
@@ -163,7 +162,7 @@ impl Model {
         (possible(acked), possible(asked))
     }
 
-    /// Checks that a crash can have left these contents. Returns the matching state.
+    /// Checks that a crash could have left these contents, and returns the matching state.
     pub(super) fn explain(&self, found: &StoreContents, (low, high): (Progress, Progress)) -> Result<Progress, String> {
         if matches!(found.outcome, Outcome::Corrupt { .. }) {
             return Err(format!("a crash was taken for damage: {:?}", found.outcome));
@@ -194,8 +193,7 @@ impl Model {
         ))
     }
 
-    /// Whether each drop of the log counts if and only if the control record that belongs to it
-    /// counts.
+    /// Whether each drop of the log took effect if and only if its control record did.
     fn drops_agree(&self, log_ops: usize, record: usize) -> bool {
         self.log_ops.iter().enumerate().all(|(index, log_op)| match log_op {
             LogOp::Drop(_, dropper) => (log_ops > index) == (record >= *dropper),

@@ -1,9 +1,8 @@
-//! The contents of a whole store, and the checks of a damaged copy of it.
+//! Records the contents of an intact store, and checks damaged copies against them.
 //!
-//! An opening may return the exact contents, refuse the store, or name missing ops. If it names
-//! none, everything must be there, also after more work and more openings. If it names some,
-//! everything else must be there, and the log of another member must repair it. Anything else is a
-//! silent loss.
+//! Opening a copy may return the exact contents, reject the store, or report missing ops. If it reports none,
+//! everything must be there, even after more work and more openings. If it reports some, everything else must be there,
+//! and another member's log must be able to repair it. Anything else is silent data loss.
 
 use super::run::{Run, Step, Tearing, text};
 use super::undo_media::{UndoMedia, UndoMedium};
@@ -13,7 +12,7 @@ use crate::{Error, Finding, Frame, Options, Outcome, SnapshotMeta, Store, StoreC
 
 /// Number of ops that are appended after harmless damage.
 const LATER_OPS: u8 = 3;
-/// Approximate number of places to which the head of the log then moves.
+/// Approximate number of positions that the log's head is then moved to.
 const LATER_HEADS: usize = 3;
 
 type Snapshot = (SnapshotMeta, Vec<u8>);
@@ -23,9 +22,9 @@ type Snapshot = (SnapshotMeta, Vec<u8>);
 pub(super) enum Verdict {
     /// The contents are exact.
     Exact,
-    /// The store does not open and reports that it is damaged.
+    /// The store fails to open, and reports that it is damaged.
     Refused,
-    /// Missing ops were named, and the log of another member repaired them.
+    /// Missing ops were reported, and were repaired from another member's log.
     Repaired,
 }
 
@@ -55,7 +54,7 @@ pub(super) struct Oracle {
     whole: StoreContents,
     /// All snapshots, the newest last.
     snapshots: Vec<Snapshot>,
-    /// An injected bug: an opening reports a clean log, whatever it has found.
+    /// An injected bug: opening the store reports a clean log, whatever it found.
     pub(super) hides_damage: bool,
 }
 
@@ -122,7 +121,7 @@ impl Oracle {
         Ok(Verdict::Exact)
     }
 
-    /// Checks what must be right even if ops are missing.
+    /// Checks what must hold even if ops are missing.
     fn check_promises(&self, found: &StoreContents) -> Result<(), String> {
         if (found.identity, &found.control) != (self.whole.identity, &self.whole.control) {
             return Err("another identity or control blob".into());
@@ -133,9 +132,8 @@ impl Oracle {
         }
     }
 
-    /// Each op after the snapshot must be unchanged or named. If ops are named, earlier ops may be
-    /// outdated, because the frame that dropped them can be missing. The repair must notice that by
-    /// their views.
+    /// Each op after the snapshot must be unchanged or reported missing. If any are reported, earlier ops may be stale,
+    /// because the frame that dropped them may be missing. The repair must detect that from their views.
     fn check_ops(&self, found: &StoreContents, first_named: u64) -> Result<(), String> {
         let is_named = first_named < u64::MAX;
         let missing = ops_of(&self.whole.frames)
@@ -150,8 +148,8 @@ impl Oracle {
         }
     }
 
-    /// Without named ops, the log must have its old end. Frames may be missing only if the snapshot
-    /// contains their ops, and only if that was requested or reported.
+    /// If no ops were reported missing, the log must end where it did before. Frames may be missing only if the
+    /// snapshot covers their ops, and only if that was requested or reported.
     fn check_all_is_there(&self, found: &StoreContents) -> Result<(), String> {
         let gone = self.whole.frames.len().checked_sub(found.frames.len()).ok_or("more frames than there were")?;
         let same = self.whole.frames[gone..] == found.frames && self.whole.last_op == found.last_op;
@@ -165,15 +163,15 @@ impl Oracle {
         }
     }
 
-    /// Whatever is left of the skipped frames must be the ones directly before the others.
+    /// Any skipped frames that remain must be the ones immediately before the others.
     fn check_skipped(&self, found: &StoreContents) -> Result<(), String> {
         let before = &self.whole.frames[..self.whole.frames.len() - found.frames.len()];
         let skipped = skipped::read(found, &self.media.media())?;
         if before.ends_with(&skipped) { Ok(()) } else { Err("other skipped frames".into()) }
     }
 
-    /// Repairs the store with the log of another member, or with its state if the log does not fit.
-    /// Then everything must be there.
+    /// Repairs the store from another member's log, or from its state if the log does not fit. Afterwards, everything
+    /// must be there.
     fn repair(&self, mut store: Store<UndoMedium>, first_named: u64) -> Result<(), String> {
         if store.damage.is_some() && !self.repair_log(&mut store, first_named)? {
             let last = self.whole.frames.last().map_or((0, self.whole.last_op), |frame| (frame.view, frame.last_op()));
@@ -209,8 +207,8 @@ impl Oracle {
         Ok(false)
     }
 
-    /// After harmless damage the store must keep working: with more ops, and with later heads of
-    /// the log, it opens with the same contents.
+    /// After harmless damage, the store must keep working: it reopens with the same contents after more ops are
+    /// appended, and after the log's head advances.
     fn lives_on(&self, store: Store<UndoMedium>, found: StoreContents) -> Result<(), String> {
         let mut store = store;
         let mut frames = found.frames;

@@ -1,4 +1,4 @@
-//! The outcome of an opening for each kind of incomplete tail, and the calls that a store refuses.
+//! The outcome of opening a store with each kind of incomplete tail, and the calls that a store rejects.
 
 use std::assert_matches;
 use std::io::ErrorKind;
@@ -29,7 +29,7 @@ fn a_damaged_durable_frame_is_reported_at_every_opening_until_it_is_repaired() {
     assert_eq!((settled.outcome, settled.last_op), (Outcome::Clean, 5));
 }
 
-/// An unflushed frame that is incomplete. If `later` is set, a whole frame follows it.
+/// An incomplete, unflushed frame. If `later` is set, an intact frame follows it.
 fn torn(options: &Options, later: bool) -> (StoreContents, Images) {
     let disk = SimDisk::new(64, Images::default());
     let mut store = Store::format_on(disk.media(), options, identity(), SALT).expect("simulated media have room");
@@ -154,8 +154,8 @@ fn a_frame_with_a_gap_or_above_the_size_limit_is_refused() {
     store.append(&Frame { body: vec![0; store.body_max_bytes() as usize], ..good }).expect("the medium is sound");
 }
 
-/// Some file systems report only at a flush that they are full. The data since the previous flush
-/// is then lost.
+/// Some file systems do not report that they are full until a flush, and the data since the previous flush is then
+/// lost.
 #[test]
 fn a_snapshot_without_room_is_forgotten_and_frees_its_space() {
     let disk = SimDisk::new(512, Images::default());
@@ -176,8 +176,7 @@ fn a_snapshot_without_room_is_forgotten_and_frees_its_space() {
         let parts = (0..3).try_for_each(|part| store.append_snapshot(&[part; 9000]));
         match parts.and_then(|()| store.finish_snapshot()) {
             Err(Error::NoSpace { .. }) => assert_eq!((store.unfinished_snapshot(), sizes()), (None, before)),
-            // The snapshot is in its area, but the control record that names it could not be
-            // written.
+            // The snapshot is in its area, but the control record that refers to it could not be written.
             Err(Error::Io { .. }) => break,
             other => panic!("{other:?}"),
         }

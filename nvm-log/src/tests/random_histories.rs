@@ -1,6 +1,5 @@
-//! Random histories of one store that is damaged in several places again and again. Each opening
-//! must return all appended ops, or name the missing ones. The end of the log must be right or be
-//! one of the missing ops.
+//! Random histories of a store that is repeatedly damaged in several places. Each opening must return all appended ops
+//! or report the missing ones, and the end of the log must be either correct or one of the missing ops.
 
 use std::cell::Cell;
 
@@ -14,7 +13,7 @@ use crate::core::layout::LINE;
 use crate::sim::{Sim, SimDisk};
 use crate::{Error, Frame, Options, Outcome, SnapshotMeta, Store, StoreContents};
 
-/// Rounds of one history. Each one ends with damage.
+/// Number of rounds in a history. Each one ends with damage.
 const LIVES: usize = 4;
 
 /// A store and its expected contents.
@@ -22,7 +21,7 @@ struct History {
     disk: SimDisk,
     store: Store<Sim>,
     log: Vec<Frame>,
-    /// Grows with each truncation, so that a view and an op identify one frame.
+    /// Increases with each truncation, so that a view and an op identify one frame.
     view: u64,
     /// View and op of the newest snapshot.
     snapshot: (u64, u64),
@@ -103,8 +102,8 @@ impl History {
         Ok(found)
     }
 
-    /// Checks that the contents are the expected log after the snapshot, or that missing ops are
-    /// named. Returns the first and the last missing op.
+    /// Checks that the contents match the expected log after the snapshot, or that missing ops are reported. Returns
+    /// the first and last missing op.
     fn judge(&self, found: &StoreContents) -> Result<Option<(u64, u64)>, String> {
         let named = match &found.outcome {
             Outcome::Corrupt { ranges } => Some((*ranges[0].start(), *ranges[ranges.len() - 1].end())),

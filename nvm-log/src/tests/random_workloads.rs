@@ -31,8 +31,8 @@ proptest! {
         let mut run = Run::format(Tearing::Lines, &options());
         for (steps, when, seed) in lives {
             run.steps(&steps).map_err(TestCaseError::fail)?;
-            // A crash during an opening may complete a record that was incomplete. That is allowed,
-            // because no contents were reported yet.
+            // A crash while opening may complete a partly written record. That is allowed, because no contents have
+            // been reported yet.
             let events = run.opened + when.index(run.disk.events() + 1 - run.opened);
             let point = run.disk.crash_at(events);
             let mut state = seed;

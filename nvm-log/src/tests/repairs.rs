@@ -1,5 +1,5 @@
-//! Repair of a damaged log: whole frames are returned, missing ops are named, and a crash during
-//! the repair leaves the damaged log or the repaired one.
+//! Tests for log repair: intact frames are returned, missing ops are reported, and a crash during a repair leaves
+//! either the damaged log or the repaired one.
 
 use std::assert_matches;
 use std::ops::RangeInclusive;
@@ -15,7 +15,7 @@ use crate::{Error, Finding, Frame, Options, Outcome, SnapshotMeta, Store, StoreC
 /// Offset of the log buffer in these tests.
 pub(super) const LOG_OFFSET: usize = 0x1_8000;
 
-/// A closed store, and its frames as another member has them.
+/// A closed store, and another member's copy of its frames.
 fn closed(tearing: Tearing, steps: &[Step]) -> Result<(Images, Vec<Frame>), String> {
     let mut run = Run::format(tearing, &options());
     run.steps(steps)?;
@@ -36,7 +36,7 @@ fn ranges(found: &StoreContents) -> &[RangeInclusive<u64>] {
     }
 }
 
-/// The frames that another member sends: its log from an op on.
+/// The frames that another member sends: its log from an op onwards.
 fn from(frames: &[Frame], op: u64) -> Vec<Frame> {
     frames.iter().filter(|frame| frame.first_op >= op).cloned().collect()
 }
@@ -94,8 +94,8 @@ fn crash_in_repair(media: &UndoMedia, tearing: Tearing, frames: &[Frame], count:
         return Err(format!("missing frames are not reported: {:?}", found.outcome));
     }
     let before = media.images();
-    // The other member's frames do not begin at every op, and ops before the first missing one may
-    // be outdated. Then the repair begins earlier.
+    // The repair has to start earlier if none of the other member's frames begins at this op, or if ops before the
+    // first missing one are stale.
     let (result, events) = media.recording(|| {
         let attempts = (1..=first)
             .rev()
@@ -137,8 +137,7 @@ fn a_lost_line_keeps_all_other_frames_and_its_repair_is_atomic() {
     }
 }
 
-/// The repair replaces the place where the snapshot lets reading begin. Later openings must not use
-/// that place.
+/// The repair replaces the snapshot's start position, so later openings must not start reading there.
 pub(super) fn a_start_behind_a_bridge_is_not_used() -> Result<(), String> {
     use Step::{Append, Flush, Snapshot};
     let steps = [Append(1, 30), Append(2, 30), Flush, Snapshot(3), Append(1, 30), Append(1, 30), Flush];
@@ -151,8 +150,7 @@ pub(super) fn a_start_behind_a_bridge_is_not_used() -> Result<(), String> {
     if found.outcome != (Outcome::Corrupt { ranges: vec![2..=4] }) {
         return Err(format!("{:?}", found.outcome));
     }
-    // One batch begins before that place and ends after it, so no frame there follows the
-    // snapshot's op.
+    // One batch spans that position, so no frame there follows the snapshot's op.
     let repaired = [frames[0].clone(), Frame { count: 4, ..frames[1].clone() }];
     store.repair(&repaired[1..]).map_err(text)?;
     store.close().map_err(text)?;
@@ -219,15 +217,14 @@ pub(super) fn new() -> (SimDisk, Store<Sim>) {
     (disk, store)
 }
 
-/// Appends a frame of one line.
+/// Appends a one-line frame.
 fn append(store: &mut Store<Sim>, view: u64, first_op: u64) -> Frame {
     let frame = Frame { view, first_op, count: 1, previous: store.last_viewstamp(), ..Frame::default() };
     store.append(&frame).expect("the medium is sound");
     frame
 }
 
-/// Small frames share an entry of the index, so the place where the snapshot lets reading begin can
-/// lie before the damage.
+/// Small frames share an index entry, so the snapshot's start position can lie before the damage.
 #[test]
 fn damage_to_ops_in_the_snapshot_loses_no_later_op() {
     for damaged in 1..=3 {
@@ -265,8 +262,8 @@ fn a_damaged_last_op_is_harmless_if_the_snapshot_contains_it() {
     assert_eq!((found.outcome, found.frames), (Outcome::Clean, vec![next]));
 }
 
-/// Small frames share an entry of the index. If one of them is a damaged truncation, the ops that
-/// it dropped are missing, even if later frames of the entry appended them again.
+/// Small frames share an index entry. If one of them is a damaged truncation, the ops that it dropped count as missing,
+/// even if later frames in the entry appended them again.
 #[test]
 fn a_damaged_truncation_is_repaired_from_the_first_dropped_op() {
     let (disk, mut store) = new();

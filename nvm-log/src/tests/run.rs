@@ -5,12 +5,12 @@ use super::model::{LogOp, Model};
 use crate::sim::{Images, Sim, SimDisk};
 use crate::{Error, Frame, Options, SnapshotMeta, Store};
 
-/// Salt of the checksums in these tests.
+/// Checksum salt for these tests.
 pub(super) const SALT: u64 = 0x5a17;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Step {
-    /// Number of ops in the frame, and bytes of its body.
+    /// Number of ops in the frame, and the size of its body in bytes.
     Append(u32, usize),
     /// Number of ops to drop.
     Truncate(u64),
@@ -24,14 +24,14 @@ pub(super) enum Step {
     Finish(u64),
     /// Distance of the snapshot's op from the last op, and whether the end of the log is kept.
     Install(u64, bool),
-    /// The process ends and starts again. The machine continues.
+    /// The process exits and restarts, without a reboot.
     Reopen,
 }
 
-/// The units that a crash keeps or loses, and whether the log gathers frames.
+/// The units that a crash keeps or loses, and whether the log coalesces frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Tearing {
-    /// Memory: independent words of 8 bytes.
+    /// Memory with independent 8-byte words.
     Words,
     /// Memory that keeps whole lines.
     Lines,

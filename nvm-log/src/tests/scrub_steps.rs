@@ -1,4 +1,4 @@
-//! Steps of the scrub on real files, while the store is written.
+//! Runs scrub steps on real files while the store is being written to.
 
 use std::path::Path;
 

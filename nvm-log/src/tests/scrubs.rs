@@ -1,5 +1,5 @@
-//! The scrub of an open store finds damage, and writing the data again repairs it. The damage is a
-//! flipped bit or an unreadable page.
+//! Tests that scrubbing an open store finds damage (a flipped bit or an unreadable page), and that rewriting the data
+//! repairs it.
 
 use super::options;
 use super::run::{Run, Step, Tearing};
@@ -98,7 +98,7 @@ fn a_damaged_live_log_is_repaired_from_memory() {
     assert_eq!((found.outcome, found.last_op, &found.frames[1..]), (Outcome::Clean, 6, &suffix[..]));
 }
 
-/// Only the flush mark shows that the last frame was durable.
+/// Only the flush proof shows that the last frame was durable.
 #[test]
 fn a_scrub_replaces_damaged_flush_marks() {
     use Step::{Append, Flush};
@@ -115,7 +115,7 @@ fn a_scrub_replaces_damaged_flush_marks() {
     assert_eq!(found.outcome, Outcome::Corrupt { ranges: vec![2..=2] });
 }
 
-/// The unreadable pages include both copies of the superblock, which the open store still knows.
+/// The unreadable pages include both copies of the superblock, which the open store still has in memory.
 #[test]
 fn an_open_store_continues_with_unreadable_pages_and_overwrites_them() {
     use Step::{Append, Flush, Reopen};

@@ -1,5 +1,5 @@
-//! Openings that begin at the position of the snapshot, and the frames that they skip. `enumerator.rs`, `oracle.rs` and
-//! `random_histories.rs` also make such openings, after generated crashes and damage.
+//! Tests for opening a store at the snapshot's position, and for the frames that this skips. `enumerator.rs`,
+//! `oracle.rs` and `random_histories.rs` also open stores this way, after generated crashes and damage.
 
 use super::repairs::LOG_OFFSET;
 use super::run::{Run, Step, Tearing, text};
@@ -8,7 +8,7 @@ use crate::medium::{Media, Medium};
 use crate::sim::{Sim, SimDisk};
 use crate::{Finding, Frame, Options, Outcome, SnapshotMeta, Store, StoreContents};
 
-/// Bytes of each frame in these tests. No two of them share an entry of the index.
+/// Size of each frame in these tests. No two of them share an index entry.
 const FRAME_BYTES: usize = 256;
 const APPEND: Step = Step::Append(1, FRAME_BYTES - 64);
 const RELEASE_NOTHING: u64 = u64::MAX;
@@ -17,7 +17,7 @@ pub(super) fn open<M: Medium>(media: Media<M>) -> Result<(Store<M>, StoreContent
     Store::open_on(media, &Options { skip_covered: true, ..options() }).map_err(text)
 }
 
-/// The frames that an opening has skipped.
+/// The frames that were skipped when the store was opened.
 pub(super) fn read(found: &StoreContents, media: &Media<impl Medium>) -> Result<Vec<Frame>, String> {
     found.skipped.as_ref().map_or(Ok(Vec::new()), |skipped| skipped.read(&media.store).map_err(text))
 }
@@ -50,7 +50,7 @@ fn skipped_and_read(disk: &SimDisk) -> (Vec<u64>, Vec<u64>) {
     (ops(&read(&found, &disk.media()).expect("sound media")), ops(&found.frames))
 }
 
-/// The findings of one round, which must keep to the budget of each step.
+/// The findings of one round, in which every step must stay within its budget.
 fn scrub_in_steps(store: &mut Store<Sim>) -> Vec<Finding> {
     let budget_bytes = 2 * FRAME_BYTES as u64;
     let mut findings = Vec::new();
@@ -116,7 +116,7 @@ fn a_log_that_is_more_than_half_full_is_read_completely() {
     assert_eq!(skipped_and_read(&filled(&[half], 1).disk).1.len(), half + 1);
 }
 
-/// The frames that a repair has replaced are still whole, and the snapshot's position can be among them.
+/// Frames that a repair has replaced are still intact, and the snapshot's position can be among them.
 #[test]
 fn an_opening_after_a_repair_leaves_the_whole_log_readable() {
     for damaged in 1..=6 {

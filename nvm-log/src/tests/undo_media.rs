@@ -1,5 +1,4 @@
-//! Simulated media whose changes can be undone. So a test can open a crash image without a copy of
-//! the media.
+//! Simulated media whose changes can be undone, so that a test can open a crash image without copying the media.
 
 use std::cell::RefCell;
 use std::io;
@@ -36,7 +35,7 @@ pub(super) struct UndoMedium {
     which: usize,
 }
 
-/// A moment to which the media can return.
+/// A point in time that the media can be rolled back to.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Mark(usize);
 
@@ -70,7 +69,7 @@ impl UndoMedia {
         Mark(self.state.borrow().undo.len())
     }
 
-    /// Undoes all changes since the mark.
+    /// Undoes all changes since the savepoint.
     pub(super) fn go_back(&self, mark: Mark) {
         let state = &mut *self.state.borrow_mut();
         while state.undo.len() > mark.0 {
@@ -86,7 +85,7 @@ impl UndoMedia {
         }
     }
 
-    /// Makes the pages of these bytes unreadable until they are overwritten.
+    /// Makes the pages containing these bytes unreadable until they are overwritten.
     pub(super) fn make_unreadable(&self, which: usize, range: Range<usize>) {
         let state = &mut *self.state.borrow_mut();
         let range = state.bad_pages.widened(&range, state.images[which].len());
@@ -124,7 +123,7 @@ impl State {
         let kept = size.min(end).saturating_sub(offset);
         self.undo.push((which, offset.min(size), kept, size));
         self.old.extend_from_slice(&image[offset.min(size)..offset.min(size) + kept]);
-        // A crash can keep a write and lose the growth of the medium before it.
+        // A crash can keep a write but lose the earlier resize that made room for it.
         if size < end {
             image.resize(end, 0);
         }

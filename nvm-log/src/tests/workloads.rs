@@ -48,7 +48,7 @@ pub(super) fn truncations() -> Vec<Step> {
     ]
 }
 
-/// Snapshots in parts with all other calls between them. Two of them are never finished.
+/// Snapshots written in parts, interleaved with all other calls. Two of them are never finished.
 pub(super) fn snapshots_in_parts() -> Vec<Step> {
     vec![
         Append(2, 40),
@@ -178,7 +178,7 @@ pub(super) fn process_crashes() -> Vec<Step> {
     ]
 }
 
-/// Three frames with one flush, so that a crash can keep any part of them.
+/// Three frames in one flush, so that a crash can keep any part of them.
 pub(super) fn equal_frames() -> Vec<Step> {
     vec![Append(1, 64), Flush, Append(1, 64), Append(1, 64), Append(1, 64), Flush]
 }

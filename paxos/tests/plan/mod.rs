@@ -1,4 +1,4 @@
-//! The decree of the tests: a list of acceptors and a tag.
+//! The decree type used in tests: a list of acceptors and a tag.
 #![allow(dead_code, unreachable_pub, missing_docs, reason = "each test target uses its part of this")]
 
 use paxos::{Decree, NodeId};
@@ -52,7 +52,7 @@ impl Decree for Plan {
     fn quorum(&self) -> usize {
         self.acceptors.len() / 2 + 1
     }
-    /// The tags 1, 4, 7 and so on name one.
+    /// Only tags 1, 4, 7 and so on designate an owner.
     fn round_zero_owner(&self) -> Option<NodeId> {
         self.acceptors.first().map(|&(node, _)| node).filter(|_| self.tag % 3 == 1)
     }

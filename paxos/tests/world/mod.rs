@@ -1,10 +1,9 @@
 //! A simulated cluster. Its stores are slow, and its network loses, duplicates, delays and reorders
 //! messages.
 //!
-//! Records that must be stored wait in a queue with their messages. Other messages overtake them. A
-//! crash loses the queue, but its first record may have been stored without its messages having
-//! been sent. A lost store is replaced by an empty one with a new incarnation. From time to time a
-//! decree lists the new incarnations.
+//! Records that must be stored wait in a queue with their messages, and other messages overtake them. A crash loses the
+//! queue, although its first record may have been stored without its messages being sent. A lost store is replaced by
+//! an empty one with a new incarnation, and every so often a decree lists the new incarnations.
 #![allow(dead_code, unreachable_pub, missing_docs, reason = "each test target uses its part of this")]
 
 use crate::plan::{FORBIDDEN_TAG, Plan};
@@ -13,11 +12,11 @@ use rand::{RngExt, SeedableRng};
 use rand_pcg::Pcg32;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Steps of a run before all faults end. Most runs decide several instances in them.
+/// Number of steps in a run before all faults stop. That is enough for most runs to decide several instances.
 const STEPS: usize = 150;
-/// Most messages on their way. If there are more, random ones are lost.
+/// Maximum number of messages in flight. Beyond that, random ones are dropped.
 const NETWORK_MAX: usize = 60;
-/// Steps in which a cluster without faults must decide the next instance.
+/// Number of steps within which a fault-free cluster must decide the next instance.
 const HEALING_STEPS: usize = 400;
 
 struct Record {
@@ -116,14 +115,14 @@ pub struct World {
     decided: BTreeMap<u64, Plan>,
     values: BTreeMap<(u64, Ballot), Plan>,
     next_tag: u64,
-    /// A node without any connection.
+    /// A node that is cut off from all others.
     cut_off: Option<NodeId>,
     last_voter: Option<usize>,
     healing: bool,
     pub seen: Seen,
 }
 
-/// Runs one seed. An error is a broken invariant.
+/// Runs one seed. An error means that an invariant was violated.
 pub fn run(seed: u64, nodes: u64, bug: Option<Bug>) -> Result<Seen, String> {
     let mut world = World::new(seed, nodes, bug);
     for _ in 0..STEPS {
@@ -197,8 +196,8 @@ impl World {
         } else if chosen(restart) {
             self.restart(peer)
         } else {
-            // The worst loss is that of a vote that was not counted yet. So the simulation prefers
-            // the node that voted last.
+            // Losing a vote that has not been counted yet is the worst case, so the simulation favours the node that
+            // voted last.
             let worst = self.last_voter.filter(|_| self.rng.random_bool(0.5));
             self.lose_store(worst.unwrap_or(peer))
         }
@@ -379,8 +378,7 @@ impl World {
         Ok(())
     }
 
-    /// Replaces a store. The new one starts with a decided decree, but not always with the last
-    /// one.
+    /// Replaces a store. The new one starts with a decided decree, but not always the latest.
     fn lose_store(&mut self, index: usize) -> Result<(), String> {
         let back = if self.rng.random_bool(0.7) { 0 } else { self.rng.random_range(0..self.decided.len()) };
         let told = self.decided.values().rev().nth(back).expect("it is less than their number").clone();
@@ -399,8 +397,8 @@ impl World {
         self.propose_in_ignorance()
     }
 
-    /// Lets a node without a vote propose at once. It does not know of a vote that an acceptor has
-    /// forgotten, so it would propose another value.
+    /// Makes a node that has not voted propose immediately. It cannot know about a vote that an acceptor has forgotten,
+    /// so it would propose a different value.
     fn propose_in_ignorance(&mut self) -> Result<(), String> {
         let ignorant = self.peers.iter().position(|peer| {
             peer.node.as_ref().is_some_and(|node| node.is_acceptor() && node.durable().vote.is_none())
@@ -408,8 +406,7 @@ impl World {
         ignorant.map_or(Ok(()), |peer| self.propose(peer))
     }
 
-    /// Ends all faults and starts an attempt. The next instance must be decided, unless too many
-    /// stores were lost.
+    /// Stops all faults and starts an attempt. The next instance must be decided, unless too many stores were lost.
     fn heal(&mut self) -> Result<(), String> {
         let (_, newest) = self.decided.last_key_value().expect("the first decree is decided");
         let newest = newest.clone();

@@ -1,9 +1,9 @@
-//! The command `certs`: creates a CA and certificates for members and clients, for mutual TLS.
+//! The `certs` command, which creates a CA and the member and client certificates for mutual TLS.
 //!
-//! The command creates all its files or none. No file is overwritten, and only the owner can read
-//! the keys. If only one of the CA's two files exists, the command fails and creates no new CA.
-//! Members that trust the old CA would refuse certificates from a new one. Each certificate is verified
-//! against the CA's certificate before a file is written.
+//! The command creates all of its files or none. It never overwrites a file, and only the owner can read the keys. If
+//! only one of the CA's two files exists, it fails instead of creating a new CA, because members that trust the old CA
+//! would reject certificates from a new one. Each certificate is verified against the CA's certificate before any file
+//! is written.
 
 use std::fs;
 use std::io;
@@ -20,9 +20,9 @@ use crate::{Program, path};
 
 /// Name of the CA's files, without their extensions.
 const AUTHORITY_STEM: &str = "ca";
-/// Largest accepted file of a CA, which needs a few KiB.
+/// Maximum size of a CA file, which needs only a few KiB.
 const PEM_MAX_BYTES: u64 = 1 << 20;
-/// Longest name of a client. It must fit into the name of a file.
+/// Maximum length of a client name, which must fit in a file name.
 const NAME_MAX_BYTES: usize = 200;
 
 /// Flags of the command that creates certificates.
@@ -46,7 +46,7 @@ pub struct CertsFlags {
 }
 
 impl Program {
-    /// Creates certificates, and prints the names of their files.
+    /// Creates certificates, and prints their file names.
     pub fn create_certificates(&self, flags: &CertsFlags) -> ExitCode {
         match write_all(flags) {
             Ok(lines) => self.print(&lines),
@@ -55,10 +55,10 @@ impl Program {
     }
 }
 
-/// Checks the name of a client, which is a URI or a DNS name. A client must not be named like a member.
+/// Validates a client name, which is a URI or a DNS name. A client must not be named like a member.
 ///
 /// # Errors
-/// What to write instead.
+/// Returns a message that says what to write instead.
 pub fn client_name(text: &str) -> Result<String, String> {
     let is_too_long = text.len() > NAME_MAX_BYTES;
     if let Some((scheme, rest)) = text.split_once(':') {
@@ -73,7 +73,7 @@ pub fn client_name(text: &str) -> Result<String, String> {
     if is_too_long || !text.split('.').all(is_dns_label) {
         return Err("use lower-case letters, digits, '-' and '.', as in a host name, or a URI".into());
     }
-    // The files of a client have its name, and lie beside those of the CA and the members.
+    // A client's files are named after it, and sit next to the CA's and the members' files.
     if text == AUTHORITY_STEM || text.starts_with("member") {
         return Err("'ca' and names that begin with 'member' are reserved".into());
     }
@@ -85,12 +85,12 @@ fn is_uri(scheme: &str, rest: &str) -> bool {
     let is_scheme = scheme.starts_with(|c: char| c.is_ascii_alphabetic())
         && scheme.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c));
     let is_printable = rest.bytes().all(|byte| byte.is_ascii_graphic());
-    // `host:7101`, `host:7101/` and `scheme://` have the form of a URI, but are mistakes as names of a client.
+    // `host:7101`, `host:7101/` and `scheme://` look like URIs, but as client names they are mistakes.
     let is_port_or_empty = rest.chars().all(|c| c == '/' || c.is_ascii_digit());
     is_scheme && is_printable && !is_port_or_empty
 }
 
-/// Whether this can stand between the dots of a DNS name in lower case.
+/// Whether this is a valid label of a lowercase DNS name.
 fn is_dns_label(label: &str) -> bool {
     (1..=63).contains(&label.len())
         && label.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-')
@@ -99,17 +99,17 @@ fn is_dns_label(label: &str) -> bool {
 }
 
 impl Holder {
-    /// Name of its files, without their extensions. Only that of a URI contains '_'.
+    /// The name of its files, without the extension. It contains '_' only for a URI.
     pub fn file_stem(&self) -> String {
         self.stem().replace("://", "_").replace(|c: char| !c.is_ascii_alphanumeric() && !"-.".contains(c), "_")
     }
 }
 
 impl Authority {
-    /// Reads the CA in a directory. `None` if it has neither file of a CA.
+    /// Reads the CA in a directory. Returns `None` if neither of the CA's files exists.
     ///
     /// # Errors
-    /// One line with the cause and the remedy.
+    /// Returns a one-line message with the cause and the remedy.
     pub fn read(dir: &Path) -> Result<Option<Authority>, String> {
         let (certificate, key) = pair(dir, AUTHORITY_STEM);
         let (missing, found) = match (certificate.exists(), key.exists()) {
@@ -132,7 +132,7 @@ impl Authority {
     /// Issues a certificate, and checks it as the members will.
     ///
     /// # Errors
-    /// One line with the cause and the remedy.
+    /// Returns a one-line message with the cause and the remedy.
     pub fn issue_verified(&self, holder: &Holder, days: u32) -> Result<Issued, String> {
         let issued = self.issue(holder, SystemTime::now() + days * DAY);
         let issued = issued.map_err(|error| format!("{}: {error}", holder.stem()))?;
@@ -169,7 +169,7 @@ fn write_all(flags: &CertsFlags) -> Result<String, String> {
         }
     }
 
-    // The files get their paths only when all are written, so that an error leaves none of them.
+    // Move the files into place only once all have been written, so that an error leaves none behind.
     let mut pending = Vec::new();
     let mut lines = String::new();
     let authority = if let Some(authority) = Authority::read(dir)? {
@@ -210,7 +210,7 @@ fn write_pair(
     Ok(certificate)
 }
 
-/// Gives each file its path. After an error, removes those that have it already.
+/// Moves each file into place. After an error, removes those that were already moved.
 fn create_all(files: Vec<(NewFile, PathBuf)>) -> Result<(), String> {
     let mut created = Vec::new();
     for (file, path) in files {
@@ -298,7 +298,7 @@ mod tests {
         }
     }
 
-    /// Replaces the CA's certificate by one for the same key that ends in this year.
+    /// Replaces the CA's certificate with one for the same key that expires in this year.
     fn end_authority_in(dir: &Path, year: i32) {
         let key = rcgen::KeyPair::from_pem(&fs::read_to_string(dir.join("ca.key")).expect("read")).expect("a key");
         let mut params = crate::certificates::authority_params();

@@ -1,6 +1,6 @@
 //! Certificates for members and clients, and the CA that issues them.
 //!
-//! The certificates have the names and uses that [`wire::Tls`] requires.
+//! The certificates have the names and key usages that [`wire::Tls`] requires.
 
 use std::time::{Duration, SystemTime};
 
@@ -9,10 +9,10 @@ use rcgen::{
 };
 
 pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
-/// Days for which a new CA is valid.
+/// Validity of a new CA, in days.
 const AUTHORITY_DAYS: u32 = 3650;
-/// Certificates are valid from this long before they are issued, for hosts whose clocks are behind. It covers
-/// a clock in the wrong time zone.
+/// Certificates are backdated by this much for hosts whose clocks are behind, which is enough for a clock in the wrong
+/// time zone.
 const CLOCK_DIFFERENCE_MAX: Duration = DAY;
 /// Name of every CA. Two CAs differ only by their keys.
 const AUTHORITY_NAME: &str = "Plumeria CA";
@@ -45,7 +45,7 @@ impl Authority {
     /// Creates a new authority with a new key.
     ///
     /// # Errors
-    /// No key can be generated.
+    /// Fails if a key cannot be generated.
     pub fn new() -> Result<Authority, rcgen::Error> {
         let params = authority_params();
         let key = KeyPair::generate()?;
@@ -57,7 +57,7 @@ impl Authority {
     /// Restores an authority from its [`Authority::issued`].
     ///
     /// # Errors
-    /// The key is not in PEM.
+    /// Fails if the key is not in PEM format.
     pub fn again(issued: Issued) -> Result<Authority, rcgen::Error> {
         let key = KeyPair::from_pem(&issued.key)?;
         Ok(Authority { issuer: Issuer::new(authority_params(), key), issued })
@@ -71,7 +71,7 @@ impl Authority {
     /// Issues a certificate that is valid until the given time.
     ///
     /// # Errors
-    /// The name is not possible in a certificate.
+    /// Fails if the name is not valid in a certificate.
     pub fn issue(&self, holder: &Holder, until: SystemTime) -> Result<Issued, rcgen::Error> {
         let mut params = CertificateParams::new(holder.names())?;
         if let Holder::Client(uri) = holder
@@ -93,7 +93,7 @@ impl Authority {
 }
 
 impl Holder {
-    /// Returns the name of its files, without their extensions.
+    /// Returns the name of its files, without the extension.
     pub fn stem(&self) -> String {
         match self {
             Holder::Member(member, _) => format!("member-{member}"),

@@ -1,16 +1,16 @@
-//! The listening sockets: reads the hello of each connection, and accepts or refuses it.
+//! The listening sockets, which read each connection's hello and then accept or reject it.
 //!
-//! Why it is right: the number of connections is limited from the moment they are accepted. A
-//! caller has [`HELLO_TIMEOUT`] for its hello, and for each of its two messages in a TLS handshake.
-//! With TLS, nothing is read before the certificate is checked. Some connections are reserved for
-//! members, so clients cannot use up all of them. If the task of a connection panics, it ends only
-//! that connection: tarpc, for example, panics at a deadline that overflows. All connections
-//! end with the replica.
+//! Connections count towards the limit from the moment they are accepted. A caller has [`HELLO_TIMEOUT`] to send its
+//! hello, and each of its two messages in a TLS handshake. With TLS, nothing is read until the certificate has been
+//! verified. Some connections are reserved for members, so clients cannot use them all up. A panic in a connection's
+//! task closes only that connection, which matters because tarpc, for example, panics on a deadline that overflows. All
+//! connections close when the replica stops.
 //!
-//! **Spare connections give way to all others.** A member declines them and closes them well before any limit refuses
-//! a connection. Their dials never displace another connection, so the clients do not take turns at dropping each other.
+//! **Spare connections give way to all others.** A member declines and closes them well before any limit causes a
+//! connection to be rejected. Dialling one never displaces another connection, so clients do not take turns evicting
+//! each other.
 //!
-//! The *hello* is the caller's first frame, which names its role and its cluster.
+//! The *hello* is the caller's first frame, which states its role and its cluster.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -29,43 +29,40 @@ use crate::status::MemberWatch;
 use crate::telemetry::metrics::{Connected, Peer};
 use crate::{ConnectionCounters, Member, NetworkThreads, TurnedAway};
 
-/// Most client connections, if the limit on open files is higher. Each takes about 20 KiB of memory.
+/// Maximum number of client connections, if the open file limit allows that many. Each uses about 20 KiB of memory.
 const CLIENT_CONNECTIONS_MAX: usize = 250_000;
-/// Connections beyond that limit: for members, and for telling clients that the member is full.
+/// Extra connections beyond that limit, for members and for telling clients that the member is full.
 const CONNECTIONS_ABOVE: usize = 256;
-/// File descriptors that are not accepted connections: store, listener, runtime, links to other
+/// File descriptors reserved for everything but accepted connections: the store, listener, runtime, and links to other
 /// members.
 const DESCRIPTORS_RESERVED: usize = 64;
-/// Sixteenths of the limit on client connections up to which a member takes spare connections.
+/// A member accepts spare connections up to this many sixteenths of its client connection limit.
 const SPARES_TAKEN_SIXTEENTHS: usize = 12;
-/// Sixteenths above which it closes spare connections, until it is back at [`SPARES_TAKEN_SIXTEENTHS`]. The lowest
-/// limit that refuses other connections is that of [`forwarded_max`], at 14.
+/// Above this many sixteenths, it closes spare connections until it is back at [`SPARES_TAKEN_SIXTEENTHS`]. The lowest
+/// limit at which other connections are rejected is [`forwarded_max`], at 14.
 const SPARES_KEPT_SIXTEENTHS: usize = 13;
-/// The same for a caller that has not shown a certificate yet, and so may be a stranger.
+/// The same threshold for a caller that has not presented a certificate yet, and so may be untrusted.
 const SPARES_KEPT_FROM_STRANGERS_SIXTEENTHS: usize = 14;
-/// Longest time for which a member with a stuck replica thread holds a welcome. A client starts further dials while it
-/// waits for one, but pauses after a refusal. No client waits longer.
+/// How long a member with a stuck replica thread may hold back a welcome. A client keeps dialling while it waits for
+/// one, but pauses after a rejection. No client waits longer than this.
 pub const STUCK_WELCOME_MAX: Duration = Duration::from_secs(10);
-/// Most connections that are accepted before other tasks run. When all clients reconnect, the
-/// requests of a group can share one flush. A larger group would delay the messages of members.
+/// Maximum number of connections accepted before yielding to other tasks. When all clients reconnect, the requests from
+/// one group can share a flush, but a larger group would delay messages from other members.
 const ACCEPTS_AT_ONCE: u64 = 8;
-/// The same with TLS. Clients then wait in the queue of handshakes, and a member must not wait behind them in the
-/// system's queue.
+/// The same with TLS. Clients then wait in the handshake queue, and a member must not be stuck behind them in the
+/// kernel's accept queue.
 const TLS_ACCEPTS_AT_ONCE: u64 = 64;
-/// Pause after the system refused to accept a connection, for example because no file descriptor is
-/// left.
+/// How long to pause after failing to accept a connection, for example for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Shortest time between two log lines about refused connections. Strangers must not fill
-/// the disk.
+/// Minimum interval between log lines about rejected connections, so that untrusted callers cannot fill the disk.
 const REFUSAL_LINE_MIN: Duration = Duration::from_secs(1);
 
-/// What a program does with the connections of its clients.
+/// How an application handles its clients' connections.
 pub trait Clients: Send + Sync + 'static {
-    /// Decides whether to accept a connection. It is called after the checks that concern all
-    /// programs.
+    /// Decides whether to accept a connection. It is called after the checks that are common to all applications.
     ///
     /// # Errors
-    /// The reason for the metrics, and one line for the client.
+    /// Returns the reason for the metrics, and a one-line message for the client.
     fn check(&self, _connection: &Connection) -> Result<(), (TurnedAway, String)> {
         Ok(())
     }
@@ -80,18 +77,18 @@ pub trait Clients: Send + Sync + 'static {
         false
     }
 
-    /// Closes up to this number of connections that their clients keep only for a failover, because the member is
-    /// getting full. Returns how many it has closed.
+    /// Closes up to this many connections that clients keep only for a failover, because the member is getting full.
+    /// Returns how many it closed.
     fn close_spares(&self, _most: usize) -> usize {
         0
     }
 
-    /// Reads the program's own credentials again: all of them, or only changed files. It is called
-    /// every two seconds, and with `all` on SIGHUP.
+    /// Reloads the application's own credentials, either all of them or only the files that changed. It is called every
+    /// two seconds, and with `all` on SIGHUP.
     fn refresh(&self, _all: bool) {}
 }
 
-/// What all connections share.
+/// State shared by all connections.
 pub(crate) struct Edge<C> {
     handle: Handle,
     watch: Arc<MemberWatch>,
@@ -100,7 +97,7 @@ pub(crate) struct Edge<C> {
     clients: Arc<C>,
     /// Open connections.
     open: AtomicUsize,
-    /// When a refusal was last logged.
+    /// When a rejection was last logged.
     last_refusal: Mutex<Option<Instant>>,
     /// See [`clients_max`].
     clients_max: usize,
@@ -116,21 +113,20 @@ impl<C> Drop for CountedConnection<C> {
     }
 }
 
-/// The most client connections that a member accepts in this process. It follows the limit on open files.
+/// The maximum number of client connections that a member in this process accepts. It depends on the open file limit.
 pub fn connections_max() -> usize {
     clients_max(getrlimit(Resource::Nofile).current)
 }
 
-/// The limit on client connections for a process with this limit on file descriptors (`None`:
-/// unlimited). It leaves enough for the connections of members in both directions, and for telling
-/// clients that the member is full.
+/// The client connection limit for a process with this file descriptor limit (`None` means unlimited). It leaves enough
+/// descriptors for connections to and from other members, and for telling clients that the member is full.
 fn clients_max(descriptors: Option<u64>) -> usize {
     let descriptors = descriptors.and_then(|descriptors| usize::try_from(descriptors).ok()).unwrap_or(usize::MAX);
     let left = descriptors.saturating_sub(CONNECTIONS_ABOVE + DESCRIPTORS_RESERVED);
     left.max(descriptors / 2).min(CLIENT_CONNECTIONS_MAX)
 }
 
-/// The socket at which a connection has arrived.
+/// The socket on which a connection arrived.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Port {
     Own,
@@ -138,8 +134,7 @@ enum Port {
     Forwarding,
 }
 
-/// Accepts connections until the replica ends or the task is dropped. Both also end the
-/// connections.
+/// Accepts connections until the replica stops or the task is dropped. Either one also closes the connections.
 pub(crate) async fn accept_all<C: Clients>(own: Listener, forwarding: Option<Listener>, edge: Arc<Edge<C>>) {
     tokio::select! {
         () = edge.watch.follow(&edge.handle) => {}
@@ -149,10 +144,10 @@ pub(crate) async fn accept_all<C: Clients>(own: Listener, forwarding: Option<Lis
     }
 }
 
-/// Accepts the connections of one socket, and starts a task for each. Dropping the future ends these tasks.
+/// Accepts connections on one socket, and spawns a task for each. Dropping the future aborts these tasks.
 async fn accept<C: Clients>(listener: &Listener, port: Port, edge: &Arc<Edge<C>>) {
     let mut connections = JoinSet::new();
-    // Members connect only to the own port, so only that may use their reserve.
+    // Members connect only to the main port, so only that port may use their reserved connections.
     let open_max = match port {
         Port::Own => edge.clients_max + CONNECTIONS_ABOVE,
         Port::Forwarding => edge.clients_max,
@@ -187,8 +182,9 @@ async fn accept<C: Clients>(listener: &Listener, port: Port, edge: &Arc<Edge<C>>
     }
 }
 
-/// Serves one connection until it ends. At the forwarding port, it relays the connection to the primary if it can.
-/// Otherwise it does the TLS handshake and reads the hello. Then it serves a member or a client, or refuses the caller.
+/// Serves one connection until it closes. On the forwarding port, it relays the connection to the primary if it can.
+/// Otherwise, it performs the TLS handshake and reads the hello, and then serves a member or client, or rejects the
+/// caller.
 ///
 /// `runtime` is the network thread of this task. The connection counts towards that thread's load until `runtime` is
 /// dropped.
@@ -219,8 +215,8 @@ async fn serve<C: Clients>(
     edge.make_room(SPARES_KEPT_FROM_STRANGERS_SIXTEENTHS).await;
 
     if let Some(problem) = connection.balancer_mistake() {
-        // A misconfigured load balancer sends HTTP or the PROXY protocol. The log names that mistake. Such a connection
-        // always fails: here, in the TLS handshake, or at the hello.
+        // A misconfigured load balancer sends HTTP or the PROXY protocol, so log that mistake. Such a connection always
+        // fails, either here, in the TLS handshake, or at the hello.
         if edge.may_log_refusal() {
             tracing::warn!(
                 peer,
@@ -228,8 +224,8 @@ async fn serve<C: Clients>(
                 "refused a connection that uses the wrong protocol; check the settings of the client or load balancer"
             );
         }
-        // A real client follows a PROXY header, so it gets a refusal, which an HTTP caller could not read. With TLS,
-        // the client gets the alert of the handshake instead.
+        // Behind a PROXY header is a real client, so send it a rejection, which an HTTP caller could not read. With
+        // TLS, the client gets the handshake alert instead.
         let sends_proxy_protocol = problem == wire::balancer::NO_PROXY;
         if sends_proxy_protocol && edge.tls.is_none() {
             edge.counters.turned_away(TurnedAway::Malformed);
@@ -239,19 +235,19 @@ async fn serve<C: Clients>(
         // A connection is forwarded at most once, and not at all if it asks for this member.
         if wanted.is_none() {
             edge.make_room(SPARES_KEPT_SIXTEENTHS).await;
-            // `None` means that the relay has ended, or that there was no room for it. The future is boxed, so that the
-            // tasks of other connections do not have the memory of a relay.
+            // `None` means that the relay has finished, or that there was no room for it. The future is boxed so that
+            // other connections' tasks do not pay for a relay's memory.
             let Some(unsent) = Box::pin(edge.forward(connection)).await else { return };
             connection = unsent;
         }
-        // This member answers itself, but treats the connection as forwarded anyway. So a member is refused below, and
-        // a client gets no addresses of members, which it may be unable to reach.
+        // This member answers the caller itself, but still treats the connection as forwarded. As a result, a member is
+        // rejected below, and a client is not given member addresses that it may be unable to reach.
         connection.set_forwarded();
     }
 
     let queue = edge.handshake_queue();
     if let Some(tls) = &edge.tls {
-        // Boxed, so that the task does not keep the memory of the handshake.
+        // Boxed, so that the task does not hold on to the handshake's memory.
         connection = match Box::pin(connection.secured_in_turn(tls, queue)).await {
             Ok(Some(connection)) => connection,
             Ok(None) => return tracing::debug!(%peer, "a client abandoned its handshake"),
@@ -278,16 +274,16 @@ async fn serve<C: Clients>(
 
     // The home runtime serves the members, so that a reconnect storm does not delay their messages.
     drop(runtime);
-    // Dropping a `JoinSet` aborts its task, so that task cannot outlive this one. Its result is ignored,
-    // because a panic must end only this connection.
+    // Dropping a `JoinSet` aborts its task, so that task cannot outlive this one. Its result is ignored, because a
+    // panic must affect only this connection.
     let mut at_home = JoinSet::new();
     let shared = Arc::clone(edge);
     at_home.spawn_on(async move { shared.serve_member(connection, hello).await }, edge.network.home());
     drop(at_home.join_next().await);
 }
 
-/// Reads the mark with which another member begins a forwarded connection, and returns the members that the caller
-/// wants. The message itself stays unread.
+/// Reads the marker that another member sends at the start of a forwarded connection, and returns the members that the
+/// caller wants. The message itself is left unread.
 async fn wait_for_first_message(connection: &mut Connection) -> Result<Option<Wanted>, HelloError> {
     connection.read_mark().await?;
     connection.peek_wanted().await
@@ -308,27 +304,27 @@ impl<C: Clients> Edge<C> {
         }
     }
 
-    /// Counts a further connection, unless `open_max` are open.
+    /// Counts another connection, unless `open_max` are already open.
     fn count_connection(self: &Arc<Self>, open_max: usize) -> Option<CountedConnection<C>> {
         let open_before = self.open.fetch_add(1, Ordering::Relaxed);
-        // Beyond the limit, the drop of this value takes the count back.
+        // If the limit is exceeded, dropping this value undoes the increment.
         let counted = CountedConnection(Arc::clone(self));
         if open_before < open_max { Some(counted) } else { None }
     }
 
-    /// Records a caller that is silent or has gone.
+    /// Records a caller that stayed silent or disconnected.
     fn on_no_first_message(&self, peer: &str, error: &HelloError) {
         match error {
             HelloError::Timeout if self.tls.is_some() => {
                 self.refused_by_tls(peer, &format!("no TLS handshake within {}", wire::readable(HELLO_TIMEOUT)));
             }
             HelloError::Timeout => self.counters.turned_away(TurnedAway::Silent),
-            // A load balancer checks a port in this way.
+            // This is how load balancers probe a port.
             error => tracing::debug!(%peer, %error, "no hello"),
         }
     }
 
-    /// Why this member does not take a spare connection, which is one that asks for particular members.
+    /// Why this member declines a spare connection (one that asks for particular members).
     fn reason_to_decline(&self, wanted: Option<Wanted>, port: Port) -> Option<String> {
         let wanted = wanted?;
         let member = self.handle.member();
@@ -345,7 +341,7 @@ impl<C: Clients> Edge<C> {
         None
     }
 
-    /// Closes spare connections if the member has more connections than this part of its limit.
+    /// Closes spare connections if the member's connections exceed this fraction of its limit.
     async fn make_room(&self, kept_sixteenths: usize) {
         let open = self.open.load(Ordering::Relaxed);
         if open <= self.sixteenths(kept_sixteenths) {
@@ -359,7 +355,7 @@ impl<C: Clients> Edge<C> {
         tokio::task::yield_now().await;
     }
 
-    /// A part of the limit on client connections.
+    /// A fraction of the client connection limit.
     fn sixteenths(&self, count: usize) -> usize {
         self.clients_max * count / 16
     }
@@ -376,13 +372,13 @@ impl<C: Clients> Edge<C> {
         }
     }
 
-    /// The queue in which a new client waits for its TLS handshake. A client beyond the limit gets none. It is refused
-    /// without a wait, because it has one of the connections that are reserved for members.
+    /// The queue in which a new client waits for its TLS handshake. A client over the limit skips the queue and is
+    /// rejected right away, because it is using one of the connections reserved for members.
     fn handshake_queue(&self) -> Option<&HandshakeQueue> {
         if self.open.load(Ordering::Relaxed) <= self.clients_max { Some(&self.counters.handshakes) } else { None }
     }
 
-    /// Handles a caller without a valid hello. Only one that speaks this protocol gets a refusal.
+    /// Handles a caller without a valid hello. A rejection is sent only if the caller speaks this protocol.
     async fn on_hello_error(&self, connection: &mut Connection, peer: &str, error: HelloError) {
         match error {
             HelloError::Version { theirs } => {
@@ -410,10 +406,10 @@ impl<C: Clients> Edge<C> {
         tracing::debug!(%peer, %error, "no hello");
     }
 
-    /// Counts and logs a refusal, and sends the line `refused` to the caller.
+    /// Counts and logs a rejection, and sends the message `refused` to the caller.
     async fn refuse(&self, connection: &mut Connection, peer: &str, reason: TurnedAway, refused: String) {
         self.counters.turned_away(reason);
-        // On a backup, nothing else shows that it could not take over the primary's clients.
+        // On a backup, this is the only sign that it could not take over the primary's clients.
         if matches!(reason, TurnedAway::Full) && self.may_log_refusal() {
             tracing::warn!(%peer, connections_max = self.clients_max, "refused a client, because the \
                 connection limit has been reached; raise the limit on open files, and max-connections if it is set");
@@ -423,7 +419,7 @@ impl<C: Clients> Edge<C> {
         drop(connection.welcome(&Welcome::Refused(refused)).await);
     }
 
-    /// Forwards a connection until it ends, or gives it back if this member must answer it.
+    /// Forwards a connection until it closes, or hands it back if this member must answer it.
     async fn forward(self: &Arc<Self>, connection: Connection) -> Option<Connection> {
         let Some(primary) = Primary::of(&self.handle) else { return Some(connection) };
         // A forwarded connection has two sockets, and the second one is counted here.
@@ -451,7 +447,7 @@ impl<C: Clients> Edge<C> {
         primary.forward(connection, &self.handle, report).await
     }
 
-    /// This member's cluster; 0 while it does not know one.
+    /// This member's cluster, or 0 if it does not know it yet.
     fn cluster(&self) -> u128 {
         self.handle.status().view.as_ref().map_or(0, |view| view.cluster.0)
     }
@@ -491,7 +487,7 @@ impl<C: Clients> Edge<C> {
         }
     }
 
-    /// Whether to accept a client's connection. If not, one line for the client says why.
+    /// Whether to accept a client's connection. If not, returns a one-line reason for the client.
     fn check(&self, connection: &Connection, hello: &Hello) -> Result<(), (TurnedAway, String)> {
         let member = self.handle.member();
         let cluster = self.cluster();
@@ -514,7 +510,7 @@ impl<C: Clients> Edge<C> {
         self.clients.check(connection)
     }
 
-    /// Welcomes a client and serves it until the connection ends, or refuses it.
+    /// Welcomes a client and serves it until the connection closes, or rejects it.
     async fn serve_client(&self, mut connection: Connection, peer: &str, hello: &Hello) {
         let running = tokio::select! {
             biased;

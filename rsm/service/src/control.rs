@@ -1,7 +1,6 @@
-//! A socket on which tests set break points. It exists only in a program that is built for tests.
+//! A socket through which tests set break points. It exists only in test builds.
 //!
-//! A request is one line: `arm NAME` or `clear`, which also ends a partition. The answer is `ok` or
-//! an error.
+//! A request is one line: `arm NAME`, or `clear`, which also heals a partition. The response is `ok` or an error.
 
 use std::io;
 
@@ -9,7 +8,7 @@ use rsm::{BreakPoint, Handle};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use wire::{Connection, Endpoint, Listener};
 
-/// Returns the usual timers, with the further silence that a test allows in `PLUMERIA_TEST_SILENCE_MS`.
+/// Returns the usual timers, plus any extra silence that a test allows through `PLUMERIA_TEST_SILENCE_MS`.
 pub(crate) fn timing() -> rsm::Timing {
     let more_ms = std::env::var("PLUMERIA_TEST_SILENCE_MS").map_or(0, |ms| ms.parse::<u64>().expect("a number"));
     let mut timing = rsm::Timing::default();
@@ -19,7 +18,7 @@ pub(crate) fn timing() -> rsm::Timing {
     timing
 }
 
-/// Starts to listen.
+/// Starts listening.
 pub(crate) async fn start(endpoint: &Endpoint, handle: Handle) -> io::Result<()> {
     let listener = Listener::bind(endpoint).await?;
     drop(tokio::spawn(async move {

@@ -1,8 +1,8 @@
-//! Reads the certificates again while the member runs, and the other files with which the program
-//! checks its clients.
+//! Reloads the certificates while the member is running, along with any other files that the application uses to check
+//! its clients.
 //!
-//! New files are used only if they are complete and correct (see [`wire::Tls`]). It does no harm to
-//! read a file before it is complete, because it is read again soon.
+//! New files are used only if they are complete and valid (see [`wire::Tls`]). Reading a partly written file is
+//! harmless, because it is soon read again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use wire::Tls;
 
 use crate::Clients;
 
-/// Time between two checks of the files.
+/// Interval between checks of the files.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// Reads changed files again, and all files on SIGHUP.
+/// Reloads files when they change, and all files on SIGHUP.
 pub(crate) fn watch_files<C: Clients>(tls: Option<Tls>, clients: Arc<C>) -> impl Future<Output = ()> + Send {
     let hang_up = signal(SignalKind::hangup());
     let mut hang_up = hang_up

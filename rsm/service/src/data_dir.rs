@@ -1,4 +1,4 @@
-//! The directory of a command like `dev`.
+//! The data directory for commands like `dev`.
 
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::Program;
 
-/// A directory. If it is a temporary one, it is removed when this value is dropped.
+/// A directory, which is removed on drop if it is temporary.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
-    /// Flag with which the user chooses another directory.
+    /// The flag that selects a different directory.
     flag: &'static str,
     program: Program,
     is_temporary: bool,
@@ -28,10 +28,10 @@ impl Drop for DataDir {
 }
 
 impl DataDir {
-    /// Returns the directory that the user has given, or creates a temporary one.
+    /// Returns the directory that the user specified, or creates a temporary one.
     ///
     /// # Errors
-    /// One line with the cause, and with the `flag` with which to choose another directory.
+    /// Returns a one-line message with the cause and the `flag` that selects a different directory.
     pub fn new(program: &Program, flag: &'static str, given: Option<&Path>) -> Result<DataDir, String> {
         let problem =
             |path: &Path, error: io::Error| format!("cannot use {}: {error}; choose another {flag}", path.display());

@@ -1,8 +1,8 @@
-//! Stops the processes that the shell of `--exec` has started.
+//! Stops the processes started by the `--exec` shell.
 //!
-//! A shell passes no signal on. It cannot have a process group of its own either, because its commands could then not
-//! read from the terminal. So this module finds them in `/proc`. Other systems than Linux lack that, and only the shell
-//! is stopped there.
+//! A shell does not forward signals, and it cannot be given its own process group, because its commands could then not
+//! read from the terminal. This module therefore finds the processes in `/proc`. That exists only on Linux, so on other
+//! systems only the shell is stopped.
 
 use std::fs;
 use std::time::Duration;
@@ -11,16 +11,16 @@ use daemon::procfs::Stat;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::{Instant, sleep};
 
-/// Time between two checks whether the processes have ended.
+/// How often to check whether the processes have exited.
 const POLL: Duration = Duration::from_millis(20);
 
-/// The descendants of a shell in its process group. A process with a group of its own, such as the command of
-/// `lockctl run`, is left to its parent, which would otherwise signal it a second time.
+/// A shell's descendants within its process group. A process with its own group, such as the command of `lockctl run`,
+/// is left to its parent, which would otherwise signal it a second time.
 #[derive(Debug)]
 pub(crate) struct Descendants(Vec<Pid>);
 
 impl Descendants {
-    /// Call this while the shell runs, because its children get another parent when it ends.
+    /// Call this while the shell is running, because its children are reparented when it exits.
     pub(crate) fn of(shell: Pid) -> Self {
         let Some(group) = group_of_running(shell) else { return Descendants(Vec::new()) };
         let mut found = Vec::new();
@@ -36,7 +36,7 @@ impl Descendants {
         Descendants(found)
     }
 
-    /// Sends SIGTERM, and SIGKILL to the processes that still run after `timeout`.
+    /// Sends SIGTERM, and then SIGKILL to any processes still running after `timeout`.
     pub(crate) async fn stop(mut self, timeout: Duration) {
         self.signal(Signal::TERM);
         let deadline = Instant::now() + timeout;
@@ -66,7 +66,7 @@ fn children(parent: Pid) -> Vec<Pid> {
     children
 }
 
-/// The number of a process's group. `None` if the process has ended.
+/// The process group id, or `None` if the process has exited.
 fn group_of_running(process: Pid) -> Option<i32> {
     let stat = Stat::read(process)?;
     if matches!(stat.state, 'Z' | 'X') { None } else { Some(stat.group) }

@@ -1,7 +1,7 @@
-//! The end of a member's certificate.
+//! Expiry of a member's certificate.
 //!
-//! Open connections outlive their certificates. So a member with an expired certificate serves
-//! until a connection breaks, and nothing else would show the fault before that.
+//! Open connections outlive their certificates, so a member with an expired certificate keeps serving until a
+//! connection breaks, and nothing else would reveal the problem before then.
 
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant, SystemTime};
@@ -10,27 +10,26 @@ use wire::Tls;
 
 use crate::certificates::DAY;
 
-/// Longest time before the end at which warnings begin. `contrib/prometheus/alerts.yaml` has the same
-/// rule.
+/// Warnings begin at most this long before expiry. `contrib/prometheus/alerts.yaml` uses the same rule.
 const NOTICE_MAX: Duration = DAY.saturating_mul(30);
-/// Warnings begin no earlier than in the last quarter of the validity. Tools that renew
-/// certificates automatically do so before that.
+/// Warnings begin no earlier than the last quarter of the validity period, because automatic renewal tools act before
+/// then.
 const NOTICE_PART: u32 = 4;
-/// Time between two equal warnings.
+/// Interval between repeats of the same warning.
 const WARNING_INTERVAL: Duration = DAY;
-/// Time between two checks of the clock.
+/// Interval between checks of the clock.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Checks that other members accept the certificate. They ignore the end of the root CA.
+/// Checks that other members will accept the certificate. They ignore the root CA's expiry.
 ///
 /// # Errors
-/// One line says that it has expired.
+/// Returns a one-line message if it has expired.
 pub(crate) fn check(tls: &Tls) -> Result<(), String> {
     let end = tls.end_without_authority();
     if SystemTime::now() <= end { Ok(()) } else { Err(expired(end, false)) }
 }
 
-/// Logs a warning each day while the certificate is near its end or has expired.
+/// Logs a daily warning while the certificate is about to expire or has expired.
 pub(crate) async fn warn_in_advance(tls: Tls) {
     let mut logged: Option<(String, Instant)> = None;
     loop {

@@ -1,10 +1,10 @@
-//! The port `forward-listen`, at which each member leads to the primary.
+//! The `forward-listen` port, on which every member relays connections to the primary.
 //!
 //! **A client of this port is never left with a former primary.** The member forwards a connection only to the primary
-//! that it hears, and closes it when another one serves. Without a primary, it answers the client itself. No safety
-//! rule depends on this choice, because the member at the other end checks its own role.
+//! that it is hearing from, and closes it when another one takes over. Without a primary, it answers the client itself.
+//! No safety rule depends on this choice, because the member at the other end checks its own role.
 //!
-//! **A connection is forwarded at most once**, because a member never forwards one that has the mark.
+//! **A connection is forwarded at most once**, because a member never forwards one that carries the forwarding marker.
 //!
 //! A client's spare connection asks for particular members ([`wire::Wanted`]), and is never forwarded.
 
@@ -13,16 +13,16 @@ use std::time::Duration;
 use rsm::{Handle, MemberId};
 use wire::{Connection, Endpoint, forwarding};
 
-/// Longest wait for the primary's host. A client gives up its own dial after this time.
+/// Timeout for connecting to the primary's host. A client abandons its own dial after the same time.
 const CONNECT_TIMEOUT: Duration = wire::route::DIAL_TIMEOUT_MAX;
 
-/// The most connections that a member with this limit on connections forwards. Each has two sockets. An eighth of the
-/// limit stays free for the clients that ask this member itself.
+/// The maximum number of connections that a member with this connection limit forwards. Each uses two sockets, and an
+/// eighth of the limit stays free for clients that connect to this member itself.
 pub fn forwarded_max(connections_max: usize) -> usize {
     (connections_max - connections_max / 8) / 2
 }
 
-/// Another member that serves as the primary.
+/// Another member that is the active primary.
 pub(crate) struct Primary {
     member: MemberId,
     address: Endpoint,
@@ -43,7 +43,7 @@ impl Primary {
         Some(Primary { member: view.primary, address })
     }
 
-    /// Forwards the connection until it ends. Gives it back if the primary cannot be reached, and says why.
+    /// Forwards the connection until it closes. If the primary cannot be reached, hands it back along with the reason.
     pub(crate) async fn forward(
         self,
         client: Connection,
@@ -52,7 +52,7 @@ impl Primary {
     ) -> Option<Connection> {
         let mut primary = handle.last_serving_primary();
         let mut replaced = std::pin::pin!(async {
-            // An error means that this member has ended.
+            // An error means that this member has stopped.
             drop(primary.wait_for(|primary| primary.is_some_and(|primary| primary != self.member)).await);
         });
         let connected = tokio::select! {

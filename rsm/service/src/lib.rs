@@ -1,12 +1,12 @@
-//! Runs a replicated state machine as a program. This crate has everything around the state machine
-//! that does not depend on what it stores.
+//! Runs a replicated state machine as a server. This crate provides everything around the state machine that does not
+//! depend on what it stores.
 //!
-//! A program supplies:
+//! An application supplies:
 //!
-//! - its names ([`Program`]), which appear in messages, help texts, variables and metrics,
-//! - its table of settings ([`settings!`]), if it has more than the [`CommonSettings`],
+//! - its names ([`Program`]), which appear in messages, help texts, environment variables and metrics,
+//! - its settings table ([`settings!`]), if it needs more than the [`CommonSettings`],
 //! - its state machine ([`rsm::Application`]),
-//! - what serves the connections of its clients ([`Clients`]), for example with [`serve_calls`],
+//! - a handler for client connections ([`Clients`]), which can use [`serve_calls`],
 //! - its own metrics, if it has any ([`Families`]).
 //!
 //! ```text
@@ -19,13 +19,13 @@
 //!                └── clients ──▶ Clients
 //! ```
 //!
-//! `tests/counter/program.rs` is a complete program.
+//! `tests/counter/program.rs` is a complete example.
 //!
 //! # Limits
 //!
 //! - Without TLS, connections are neither encrypted nor authenticated. A member then listens only
 //!   on loopback, unless the operator passes `--insecure-listen-anywhere`.
-//! - The number of connections is limited for the whole member, not for each client.
+//! - The connection limit applies to the whole member, not to each client.
 //! - Members and clients share one runtime thread. Many client requests or TLS handshakes at once
 //!   can delay heartbeats.
 #![forbid(unsafe_code)]

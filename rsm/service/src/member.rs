@@ -1,9 +1,8 @@
 //! One member: its sockets, its replica, and the tasks around them.
 //!
-//! The address is bound before the store is opened, so a second process with the same address never
-//! touches the store. Requests are answered when the store is open. When the member stops, the
-//! replica first hands over, if it is the primary, and closes its store. Requests that have begun
-//! are still answered meanwhile.
+//! The address is bound before the store is opened, so a second process with the same address never touches the store.
+//! Requests are answered once the store is open. When the member stops, the replica first hands over if it is the
+//! primary, and then closes its store. Requests already in progress are still answered in the meantime.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -30,8 +29,7 @@ pub struct MemberSettings {
     pub node: NodeSettings,
     /// Address to listen on.
     pub listen: Endpoint,
-    /// Allows connections from other hosts without TLS: without encryption and without
-    /// authentication.
+    /// Allows connections from other hosts without TLS, and therefore without encryption or authentication.
     pub listen_anywhere: bool,
     /// Address for `GET /metrics`, `/healthz` and `/readyz`, which need no authentication.
     pub metrics_listen: Option<Endpoint>,
@@ -44,8 +42,7 @@ pub struct MemberSettings {
     pub test_control: Option<Endpoint>,
 }
 
-/// Why a member does not start. Its display is one line that says what to do. No data was
-/// overwritten.
+/// Why a member failed to start. It displays as a one-line message that says what to do. No data was overwritten.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
     /// The address cannot be bound.
@@ -65,7 +62,7 @@ pub enum ServeError {
         /// The address.
         address: SocketAddr,
     },
-    /// The replica does not start.
+    /// The replica failed to start.
     #[error("{0}")]
     Start(#[from] StartError),
     /// The system cannot start a thread.
@@ -74,11 +71,11 @@ pub enum ServeError {
 }
 
 impl ServeError {
-    /// Returns whether the same start can succeed later without a change of the configuration.
+    /// Returns whether retrying later could succeed without a configuration change.
     pub fn is_temporary(&self) -> bool {
         match self {
             ServeError::Start(error) => error.is_disk_full(),
-            // A name server or an address may come late. The look-up of a name has no error number.
+            // A name server or an address may come up late. Name lookup failures have no error number.
             ServeError::Listen { error, .. } => match error.kind() {
                 io::ErrorKind::AddrNotAvailable => true,
                 io::ErrorKind::InvalidInput | io::ErrorKind::AlreadyExists => false,
@@ -95,11 +92,10 @@ impl ServeError {
 }
 
 impl MemberSettings {
-    /// Checks a numeric address for clients before it is bound. The address of a name is known only after
-    /// binding it.
+    /// Checks a numeric client address before it is bound. A host name's address is known only after binding.
     ///
     /// # Errors
-    /// The member would not start.
+    /// Fails if the member would not start with this address.
     pub fn check_listen(&self, listen: &Endpoint) -> Result<(), ServeError> {
         match listen {
             Endpoint::Tcp(text) => {
@@ -115,8 +111,8 @@ impl MemberSettings {
     }
 }
 
-/// A running member. Use it within the runtime in which it was started. Dropping it ends the member
-/// like a crash.
+/// A running member. Use it within the runtime in which it was started. Dropping it stops the member as if it had
+/// crashed.
 #[derive(Debug)]
 pub struct Member {
     handle: Handle,
@@ -129,9 +125,9 @@ pub struct Member {
 }
 
 impl Member {
-    /// Binds the addresses, opens the store, and starts the member in the current runtime. When the
-    /// store is open, `clients` creates the value that serves the connections of clients. At
-    /// `forward_listen`, this member relays clients to the primary.
+    /// Binds the addresses, opens the store, and starts the member in the current runtime. Once the store is open,
+    /// `clients` creates the handler for client connections. On `forward_listen`, this member relays clients to the
+    /// primary.
     ///
     /// # Errors
     /// See [`ServeError`].
@@ -169,7 +165,7 @@ impl Member {
             tracing::warn!("{warning}");
         }
 
-        // The probe answers requests for metrics and health. It gets the handle of the replica when the store is open.
+        // The probe answers metrics and health requests. It is given the replica's handle once the store is open.
         let watch = MemberWatch::start(node_settings.durability);
         let counters = Arc::new(ConnectionCounters::default());
         let probe = Arc::new(Probe {
@@ -226,31 +222,31 @@ impl Member {
         &self.watch
     }
 
-    /// Returns the counters of connections.
+    /// Returns the connection counters.
     pub fn counters(&self) -> &Arc<ConnectionCounters> {
         &self.counters
     }
 
-    /// Serves clients on this number of further threads. It has an effect only within the function `clients`
-    /// of [`Member::start`].
+    /// Serves clients on this many additional threads. It takes effect only when called from the `clients` function of
+    /// [`Member::start`].
     ///
     /// # Errors
-    /// The system cannot start a thread.
+    /// Fails if the system cannot start a thread.
     pub fn start_network_threads(&mut self, count: usize) -> Result<NetworkThreads, ServeError> {
         self.network = NetworkThreads::start(count).map_err(ServeError::Thread)?;
         tracing::info!(count, "network threads started");
         Ok(self.network.clone())
     }
 
-    /// Runs a task that ends with the member.
+    /// Spawns a task that stops with the member.
     pub fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
         self.tasks.spawn(task);
     }
 
-    /// Waits until the member has ended by itself.
+    /// Waits until the member stops on its own.
     ///
     /// # Errors
-    /// The member cannot continue. One line says why.
+    /// Returns a one-line reason if the member cannot continue.
     pub async fn wait(&self) -> Result<(), String> {
         self.node.wait().await
     }
@@ -268,7 +264,8 @@ async fn open_store(
     application: impl Application,
 ) -> Result<(StoreFiles, Node, Handle), StartError> {
     let links = runtime::Handle::current();
-    // On a thread of its own: opening a large store takes long, and the member answers health checks meanwhile.
+    // Use a separate thread, because opening a large store is slow and the member must answer health checks in the
+    // meantime.
     let opening = tokio::task::spawn_blocking(move || {
         let files = settings.store_files();
         let (node, handle) = Node::start(settings, application, links)?;
@@ -322,16 +319,16 @@ pub(crate) fn list_warning(members: &[(MemberId, Endpoint, Kind)]) -> Option<Str
     })
 }
 
-/// Returns a warning if other hosts cannot reach a member: because of a wildcard address in the
-/// member list, or because this member's host name stands for a loopback address on its own host.
-/// Debian and Ubuntu write such a line into /etc/hosts.
+/// Returns a warning if other hosts cannot reach a member, either because the member list has a wildcard address, or
+/// because this member's host name resolves to a loopback address on its own host. Debian and Ubuntu put such a line in
+/// /etc/hosts.
 fn reach_warning(listen: &Endpoint, bound: SocketAddr, members: &[(MemberId, Endpoint, Kind)]) -> Option<String> {
     if let Some(warning) = list_warning(members) {
         return Some(warning);
     }
 
     let own = host(listen)?;
-    // With a numeric address or "localhost", loopback is intended. An IPv6 address stands in brackets.
+    // With a numeric address or "localhost", loopback is intentional. IPv6 addresses are in brackets.
     let is_name = own.parse::<IpAddr>().is_err() && !own.starts_with('[') && own != "localhost";
     let has_other_hosts = members.iter().any(|(_, endpoint, _)| host(endpoint).is_some_and(|other| other != own));
     if is_name && bound.ip().is_loopback() && has_other_hosts {

@@ -1,8 +1,8 @@
-//! The threads that serve the connections of clients.
+//! The threads that serve client connections.
 //!
-//! The member's own runtime serves the other members and the first few connections. So the request of a lone
-//! client wakes no further thread. Each other connection goes to the network thread that has the fewest, and
-//! stays there. A large number of clients then does not delay the messages of members.
+//! The member's own runtime serves the other members and the first few connections, so a lone client's request does not
+//! have to wake another thread. Every other connection goes to the network thread with the fewest connections and stays
+//! there, so that a large number of clients does not delay messages between members.
 //!
 //! Each thread has its own single-threaded runtime, because a call needs less CPU time when its tasks do not move
 //! between threads.
@@ -16,28 +16,28 @@ use tokio::sync::oneshot;
 
 use crate::program::single_threaded;
 
-/// Most connections that the member's own runtime takes if there are network threads.
+/// Maximum number of connections on the member's own runtime when there are network threads.
 const HOME_CONNECTIONS: usize = 12;
 
-/// The runtimes of a member. Clones share them, and the threads end with the last clone.
+/// A member's runtimes. Clones share them, and the threads exit when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub struct NetworkThreads(Arc<Runtimes>);
 
 #[derive(Debug)]
 struct Runtimes {
-    /// Each connection has a reference to its runtime, so the count of references is the load.
+    /// Each connection holds a reference to its runtime, so the reference count measures the load.
     home: Arc<Handle>,
-    /// A thread ends when its sender is dropped.
+    /// A thread exits when its sender is dropped.
     others: Vec<(Arc<Handle>, oneshot::Sender<()>)>,
 }
 
 impl NetworkThreads {
-    /// Starts this number of threads beside the current runtime.
+    /// Starts this many threads in addition to the current runtime.
     pub(crate) fn start(count: usize) -> io::Result<Self> {
         let start = |_| {
             let (end, ended) = oneshot::channel();
             let (started, handle) = std::sync::mpsc::channel();
-            // The thread makes its runtime itself, because a task must not drop one.
+            // The thread builds its own runtime, because a runtime must not be dropped from within a task.
             std::thread::Builder::new().name("network".into()).spawn(move || match single_threaded() {
                 Ok(runtime) => drop(started.send(Ok(runtime.handle().clone())).map(|()| runtime.block_on(ended))),
                 Err(error) => drop(started.send(Err(error))),
@@ -58,7 +58,7 @@ impl NetworkThreads {
         Arc::ptr_eq(runtime, &self.0.home)
     }
 
-    /// The runtime for a new connection. It counts the connection until the result is dropped.
+    /// Picks the runtime for a new connection, which counts towards its load until the result is dropped.
     pub(crate) fn choose(&self) -> Arc<Handle> {
         let Runtimes { home, others } = &*self.0;
         if connections(home) < HOME_CONNECTIONS {
@@ -68,7 +68,7 @@ impl NetworkThreads {
         Arc::clone(least_used.unwrap_or(home))
     }
 
-    /// Returns when the caller's thread and each thread with connections has polled its sockets once.
+    /// Waits until the caller's thread and every thread with connections have polled their sockets once.
     pub async fn turn(&self) {
         let used = self.0.others.iter().filter(|(runtime, _)| connections(runtime) > 0);
         let turns: Vec<_> = used.map(|(runtime, _)| runtime.spawn(tokio::task::yield_now())).collect();

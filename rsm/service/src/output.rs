@@ -1,20 +1,19 @@
-//! Output of a program, and its exit status.
+//! An application's output and exit status.
 //!
-//! In a program that logs or runs other processes, output never blocks; see [`daemon::output`].
+//! In an application that logs or runs other processes, output never blocks; see [`daemon::output`].
 
 use std::io::{ErrorKind, Write};
 use std::process::ExitCode;
 
 use crate::Program;
 
-/// The member or a write has failed. A service manager may start the program again.
+/// The member or a write failed. A service manager may restart the process.
 pub const EXIT_FAULT: u8 = 1;
-/// The command line, the configuration or the store is wrong, or the member was removed. A restart
-/// does not help.
+/// The command line, the configuration or the store is invalid, or the member was removed. Restarting will not help.
 pub const EXIT_USAGE: u8 = 2;
 
 impl Program {
-    /// Prints text on stdout and returns the program's exit status.
+    /// Prints text to stdout and returns the exit status for the process.
     pub fn print(&self, text: &str) -> ExitCode {
         if daemon::output::is_started() {
             daemon::output::stdout(text);
@@ -23,14 +22,14 @@ impl Program {
         self.printed(std::io::stdout().write_all(text.as_bytes()))
     }
 
-    /// Prints text on stdout, for a program that goes on with its work even if that fails.
+    /// Prints text to stdout, for a process that carries on even if that fails.
     pub fn announce(&self, text: &str) {
         let _status = self.print(text);
     }
 
-    /// Returns the exit status of a program that has printed to stdout with this result.
+    /// Returns the exit status for a process whose write to stdout had this result.
     ///
-    /// A closed pipe is no error: its reader, for example `head`, has read enough.
+    /// A closed pipe is not an error, because it only means that its reader, such as `head`, has read enough.
     pub fn printed(&self, result: std::io::Result<()>) -> ExitCode {
         match result.and_then(|()| std::io::stdout().flush()) {
             Err(error) if error.kind() != ErrorKind::BrokenPipe => {
@@ -41,19 +40,19 @@ impl Program {
         }
     }
 
-    /// Prints one line about an error on stderr and returns [`EXIT_USAGE`].
+    /// Prints a one-line error to stderr and returns [`EXIT_USAGE`].
     pub fn complain(&self, line: &str) -> ExitCode {
         self.warn(line);
         ExitCode::from(EXIT_USAGE)
     }
 
-    /// Prints one line on stderr with the program's name, and without the parts that can be secrets.
+    /// Prints a line to stderr with the application's name, hiding any parts that could be secrets.
     pub fn warn(&self, line: &str) {
         say(&format!("{}: {}", self.name, wire::secret::hide_in(line)));
     }
 }
 
-/// Prints one line on stderr. If stderr is closed, there is no other place for the line.
+/// Prints a line to stderr. If stderr is closed, there is nowhere else to put it.
 pub fn say(line: &str) {
     daemon::output::stderr(format!("{line}\n"));
 }

@@ -1,15 +1,15 @@
-//! Free ports of this host, for commands like `dev`.
+//! Finds free ports on this host, for commands like `dev`.
 
 use std::io;
 use std::net::TcpListener;
 
 use wire::Endpoint;
 
-/// Binds `count` ports from `first` on, or any free ones if `first` is 0. They stay bound until the
-/// result is dropped.
+/// Binds `count` ports starting at `first`, or any free ones if `first` is 0. They stay bound until the result is
+/// dropped.
 ///
 /// # Errors
-/// One line says which port cannot be used, and names the `flag` with which to choose others.
+/// Returns a one-line message with the port that cannot be used and the `flag` that selects others.
 pub fn free_ports(flag: &str, first: u16, count: u16) -> Result<Vec<TcpListener>, String> {
     if first.checked_add(count - 1).is_none() {
         return Err(format!("{count} ports starting at {first} would exceed 65535; choose a lower {flag}"));
@@ -29,7 +29,7 @@ pub fn free_ports(flag: &str, first: u16, count: u16) -> Result<Vec<TcpListener>
 /// Returns the addresses of these ports.
 ///
 /// # Errors
-/// The system does not tell an address.
+/// Fails if the system does not report an address.
 pub fn endpoints(ports: &[TcpListener]) -> Result<Vec<Endpoint>, String> {
     let endpoint = |listener: &TcpListener| {
         let address = listener.local_addr().map_err(|error| error.to_string())?;

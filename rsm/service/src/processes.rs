@@ -1,7 +1,7 @@
 //! Processes that a command like `dev` runs on this host.
 //!
-//! They run the same program as in production, each with its own log. This process only starts,
-//! watches and stops them. If it dies, the system sends them a signal.
+//! They run the same binary as in production, each with its own log. This process only starts, watches and stops them.
+//! If it dies, the system sends them a signal.
 
 use std::ffi::OsString;
 use std::io;
@@ -21,10 +21,9 @@ use crate::descendants::Descendants;
 use crate::service_manager::SOCKET_VARIABLE;
 use crate::{DataDir, Program, StopSignals, say};
 
-/// Name of the variable with the process id of the parent. The processes must not outlive it.
+/// The environment variable that holds the parent's process id. The processes must not outlive their parent.
 const PARENT: &str = "PARENT";
-/// Names of variables that are meant for one member. They are removed, because all members would
-/// inherit them.
+/// Environment variables that are meant for a single member. They are removed, because all members would inherit them.
 const OF_ONE_MEMBER: [&str; 11] = [
     "CONFIG",
     "LISTEN",
@@ -38,25 +37,25 @@ const OF_ONE_MEMBER: [&str; 11] = [
     "NO_BOOTSTRAP",
     "BOOTSTRAP_CODE",
 ];
-/// Longest wait for a process to end after SIGTERM. After that, it is killed.
+/// How long a process has to exit after SIGTERM before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause before a dead process is restarted.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
-/// Processes that end when this process ends.
+/// Child processes that exit when this process does.
 #[derive(Debug)]
 pub struct Processes {
-    /// The program of this process.
+    /// The application that this process is running.
     own: Program,
     /// Directory for their logs.
     dir: PathBuf,
-    /// Flag with which the user chooses another directory.
+    /// The flag that selects a different directory.
     flag: &'static str,
     /// Whether the directory is removed when this process exits.
     is_temporary: bool,
     processes: Vec<Process>,
-    /// Handles SIGCHLD. Otherwise the kernel discards the exit status of the processes if the
-    /// caller of this program ignores SIGCHLD.
+    /// Handles SIGCHLD. Without this, the kernel would discard the children's exit statuses if this process's parent
+    /// ignores SIGCHLD.
     _children: SignalStream,
 }
 
@@ -77,10 +76,10 @@ enum Event {
 }
 
 impl Processes {
-    /// Starts without processes. Their logs will be in this directory.
+    /// Starts with no processes. Their logs will go in this directory.
     ///
     /// # Errors
-    /// One line says why signals cannot be handled.
+    /// Returns a one-line reason if signals cannot be handled.
     pub fn new(dir: &DataDir) -> Result<Self, String> {
         daemon::output::start();
         let children =
@@ -95,12 +94,12 @@ impl Processes {
         })
     }
 
-    /// Starts a process that runs `program` from the file of this process. If `program` is not the
-    /// program of this process, the file must contain both. It must choose one by the name with
-    /// which it is started. `name` is for messages, for example "member 1".
+    /// Starts a process that runs `program` from the current executable. If `program` is not the one this process is
+    /// running, the executable must contain both, and choose between them by the name it is invoked with. `name` is for
+    /// messages, for example "member 1".
     ///
     /// # Errors
-    /// One line says why the process cannot be started.
+    /// Returns a one-line reason if the process cannot be started.
     pub fn start(&mut self, program: &Program, name: &str, arguments: Vec<String>) -> Result<(), String> {
         self.processes.push(Process { name: name.to_owned(), program: *program, arguments, child: None });
         self.spawn(self.processes.len() - 1)
@@ -140,10 +139,10 @@ impl Processes {
         self.dir.join(format!("{}.log", self.processes[index].name.replace(' ', "-")))
     }
 
-    /// Checks that all processes still run. Call it while they do not serve yet.
+    /// Checks that all processes are still running. Call it while waiting for them to start serving.
     ///
     /// # Errors
-    /// One line says which process has ended, and how.
+    /// Returns a one-line message that says which process exited, and how.
     pub fn check(&mut self) -> Result<(), String> {
         let mut processes = self.processes.iter_mut().enumerate();
         let ended = processes.find_map(|(index, process)| match process.child.as_mut()?.try_wait() {
@@ -156,7 +155,7 @@ impl Processes {
         Err(format!("{} {how} before it was ready: {last}", self.processes[index].name))
     }
 
-    /// Tells the reader of a fatal error how to get at the logs, which a temporary directory takes with it.
+    /// Advice on getting at the logs after a fatal error, since they are deleted along with a temporary directory.
     pub fn advice_on_logs(&self) -> String {
         if self.is_temporary {
             format!("to keep the logs, run it again with {} DIR", self.flag)
@@ -165,7 +164,7 @@ impl Processes {
         }
     }
 
-    /// Returns the shell command that starts a process again. The first process has index 0.
+    /// Returns the shell command that restarts a process. The first process has index 0.
     pub fn command_line(&self, index: usize) -> String {
         let Process { program, arguments, .. } = &self.processes[index];
         let file = std::env::current_exe().map_or_else(|_| program.name.into(), |path| path.display().to_string());
@@ -174,11 +173,11 @@ impl Processes {
         if *program == self.own { command } else { format!("(exec -a {} {command})", program.name) }
     }
 
-    /// Watches the processes until a signal arrives or the command of `--exec` ends. Reports each
-    /// process that dies, and restarts it if `restart` is set.
+    /// Watches the processes until a signal arrives or the `--exec` command exits. Reports each process that dies, and
+    /// restarts it if `restart` is set.
     ///
     /// # Errors
-    /// One line says what cannot be started.
+    /// Returns a one-line message that says what could not be started.
     pub async fn watch(
         &mut self,
         signals: &mut StopSignals,
@@ -194,7 +193,7 @@ impl Processes {
                 (index, how) = self.next_death() => Event::Died(index, how),
             };
             match event {
-                // Without a command, a signal is the normal end.
+                // Without a command, a signal is the normal way to stop.
                 Event::Signal(status) => {
                     let Some(mut exec) = exec else { return Ok(ExitCode::SUCCESS) };
                     stop_shell(&mut exec).await;
@@ -206,7 +205,7 @@ impl Processes {
         }
     }
 
-    /// Waits for the next process that ends. Returns its index, and how it ended.
+    /// Waits for the next process to exit, and returns its index and how it exited.
     pub async fn next_death(&mut self) -> (usize, String) {
         let waits = self.processes.iter_mut().enumerate().filter_map(|(index, process)| {
             let child = process.child.as_mut()?;
@@ -221,7 +220,7 @@ impl Processes {
     /// Reports the result of [`Processes::next_death`], and restarts the process if `restart` is set.
     ///
     /// # Errors
-    /// One line says why the process cannot be started.
+    /// Returns a one-line reason if the process cannot be started.
     pub async fn on_death(&mut self, index: usize, how: &str, restart: bool) -> Result<(), String> {
         self.processes[index].child = None;
         let name = &self.processes[index].name;
@@ -234,17 +233,17 @@ impl Processes {
         Ok(())
     }
 
-    /// Kills a process, unless it has ended. The first process has index 0.
+    /// Kills a process, unless it has already exited. The first process has index 0.
     pub async fn kill(&mut self, index: usize) {
         if let Some(mut child) = self.processes[index].child.take() {
             drop(child.kill().await);
         }
     }
 
-    /// Starts a process again, unless it runs.
+    /// Restarts a process, unless it is running.
     ///
     /// # Errors
-    /// One line says why the process cannot be started.
+    /// Returns a one-line reason if the process cannot be started.
     pub fn start_again(&mut self, index: usize) -> Result<(), String> {
         let runs = self.processes[index].child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)));
         if runs { Ok(()) } else { self.spawn(index) }
@@ -260,8 +259,8 @@ impl Processes {
         self.stop_from(0).await;
     }
 
-    /// Stops the processes from this index on. Use it for processes that need the earlier ones to
-    /// end properly.
+    /// Stops the processes from this index onwards. Use it for processes that need the earlier ones in order to shut
+    /// down cleanly.
     pub async fn stop_from(&mut self, first: usize) {
         let children = self.processes.iter_mut().skip(first).filter_map(|process| process.child.take());
         let stops = children.map(|mut child| async move { stop_child(&mut child).await });
@@ -270,13 +269,13 @@ impl Processes {
 }
 
 impl Program {
-    /// Returns whether [`Processes`] has started this process, as it does for a development cluster.
+    /// Returns whether this process was started by [`Processes`], as in a development cluster.
     pub fn has_parent(&self) -> bool {
         std::env::var_os(self.variable(PARENT)).is_some()
     }
 
-    /// Makes the system end this process when its parent dies, if [`Processes`] started it. Returns
-    /// false if the parent is already dead.
+    /// If [`Processes`] started this process, makes the system terminate it when its parent dies. Returns false if the
+    /// parent is already dead.
     pub fn stay_with_parent(&self) -> bool {
         let parent = std::env::var(self.variable(PARENT)).ok().and_then(|parent| parent.parse::<i32>().ok());
         let Some(parent) = parent else { return true };
@@ -287,7 +286,7 @@ impl Program {
     }
 }
 
-/// Returns a shell that runs this command and finds the programs beside this one.
+/// Returns a shell that runs this command and can find the binaries next to this one.
 pub fn shell(command: &str) -> Command {
     let mut shell = Command::new("sh");
     shell.arg("-c").arg(command);
@@ -297,31 +296,31 @@ pub fn shell(command: &str) -> Command {
     shell
 }
 
-/// Returns the directory of this program, which usually contains the other programs too.
+/// Returns this binary's directory, which usually contains the other binaries too.
 pub fn own_directory() -> Option<PathBuf> {
     std::env::current_exe().ok()?.parent().map(Path::to_path_buf)
 }
 
-/// Returns a PATH with which a shell finds the programs beside this one.
+/// Returns a PATH that lets a shell find the binaries next to this one.
 fn path_with_own_directory() -> Option<OsString> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::join_paths(own_directory().into_iter().chain(std::env::split_paths(&path))).ok()
 }
 
-/// Stops the shell of `--exec` and its commands, while the cluster still serves and so accepts their releases.
+/// Stops the `--exec` shell and its commands while the cluster is still up to accept their releases.
 async fn stop_shell(shell: &mut Child) {
     let Some(pid) = pid_of(shell) else { return };
     let commands = Descendants::of(pid);
-    // The shell gets its signal first, so that it starts no further command.
+    // Signal the shell first, so that it starts no more commands.
     futures::future::join(stop_child(shell), commands.stop(STOP_TIMEOUT)).await;
 }
 
-/// `None` if the child has ended and was reaped.
+/// `None` if the child has exited and been reaped.
 fn pid_of(child: &Child) -> Option<Pid> {
     Pid::from_raw(child.id()?.try_into().ok()?)
 }
 
-/// Asks the process to end, and kills it after [`STOP_TIMEOUT`].
+/// Asks the process to exit, and kills it after [`STOP_TIMEOUT`].
 async fn stop_child(child: &mut Child) {
     // The process may already be gone.
     if let Some(pid) = pid_of(child) {
@@ -352,13 +351,13 @@ fn how_it_ended(status: ExitStatus) -> String {
     }
 }
 
-/// Returns the exit status that a shell would have for the same end.
+/// Converts an exit status to the code that a shell would report for it.
 fn exit_of(status: ExitStatus) -> ExitCode {
     let code = status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0));
     ExitCode::from(u8::try_from(code).unwrap_or(u8::MAX))
 }
 
-/// Quotes the text as one word for a shell.
+/// Quotes the text as a single shell word.
 fn quoted(text: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_=./:,+@%".contains(c);
     if !text.is_empty() && text.chars().all(plain) {

@@ -1,7 +1,7 @@
-//! The names under which users see a program, and its command line.
+//! An application's user-visible names, and its command line.
 //!
-//! Help texts of [`CommonSettings`](crate::CommonSettings) and [`CertsFlags`](crate::CertsFlags) contain
-//! names of [`Program`]'s fields in braces. [`Program::command`] replaces them by the values.
+//! The help texts of [`CommonSettings`](crate::CommonSettings) and [`CertsFlags`](crate::CertsFlags) contain
+//! [`Program`]'s field names in braces, which [`Program::command`] replaces with their values.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -9,18 +9,18 @@ use std::process::ExitCode;
 use clap::builder::{Resettable, StyledStr};
 use clap::{Command, CommandFactory, Parser};
 
-/// The names of a program that runs members.
+/// The names used by an application that runs members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Program {
     /// Name in messages, for example `lock-server`.
     pub name: &'static str,
-    /// Its crates, as the variable `RUST_LOG` names them. The first one contains the program.
+    /// Its crates, as they are written in `RUST_LOG`. The first is the application's own.
     pub crates: &'static [&'static str],
-    /// Beginning of the names of its variables, for example `LOCK_SERVER`.
+    /// Prefix of its environment variables, for example `LOCK_SERVER`.
     pub variables: &'static str,
-    /// Beginning of the names of its metrics, for example `plumeria`.
+    /// Prefix of its metric names, for example `plumeria`.
     pub metrics: &'static str,
-    /// Default name of a cluster.
+    /// Default cluster name.
     pub cluster: &'static str,
     /// What its members store, in the plural, for help texts.
     pub contents: &'static str,
@@ -29,12 +29,12 @@ pub struct Program {
 }
 
 impl Program {
-    /// Returns the name of a variable.
+    /// Returns an environment variable's full name.
     pub fn variable(&self, name: &str) -> String {
         format!("{}_{name}", self.variables)
     }
 
-    /// Returns the definition of a command line with this program's names in its texts.
+    /// Returns a command-line definition with this application's names filled into its texts.
     pub fn command<F: CommandFactory>(&self) -> Command {
         self.named(F::command())
     }
@@ -61,7 +61,7 @@ impl Program {
     /// one line about the error.
     ///
     /// # Errors
-    /// Help or an error was printed. The program must end with this exit status.
+    /// If help or an error was printed, returns the status that the process must exit with.
     pub fn parse<F: Parser>(&self, arguments: impl Iterator<Item = OsString>) -> Result<F, ExitCode> {
         self.try_parse(arguments).map_err(|error| match error.use_stderr() {
             false => self.printed(error.print()),
@@ -74,35 +74,35 @@ impl Program {
         F::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut self.command::<F>()))
     }
 
-    /// Returns the first paragraph of an error of clap, with its tip, on one line.
+    /// Returns the first paragraph of a clap error, with its tip, on one line.
     fn one_line(&self, text: &str) -> String {
         let text = ["\n\nUsage:", "\n\nFor more"].iter().fold(text, |text, end| text.split(end).next().unwrap_or(text));
         let text = text.strip_prefix("error: ").unwrap_or(text).replace("\n\n", "; ");
         format!("{} (see {} --help)", text.split_whitespace().collect::<Vec<_>>().join(" "), self.name)
     }
 
-    /// Runs the work of the program on one thread, and returns its exit status.
+    /// Runs the application's work on one thread, and returns its exit status.
     pub fn run(&self, work: impl Future<Output = ExitCode>) -> ExitCode {
         let runtime = match single_threaded() {
             Ok(runtime) => runtime,
             Err(error) => return self.complain(&format!("cannot start the async runtime: {error}")),
         };
         let status = runtime.block_on(work);
-        // Does not wait for look-ups of names, which may take long.
+        // Do not wait for name lookups, which can be slow.
         runtime.shutdown_background();
         daemon::output::flush();
         status
     }
 }
 
-/// A runtime for one thread of a member.
+/// A runtime for one of a member's threads.
 pub(crate) fn single_threaded() -> std::io::Result<tokio::runtime::Runtime> {
-    // Tasks that the replica thread wakes have replies. By default, the runtime would run 30 other
-    // tasks for each of them.
+    // Tasks woken by the replica thread have replies to send. By default, the runtime would run 30 other tasks for each
+    // of them.
     tokio::runtime::Builder::new_current_thread().global_queue_interval(2).enable_all().build()
 }
 
-/// A program for the tests of this crate.
+/// An application for this crate's tests.
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
@@ -125,7 +125,7 @@ pub(crate) mod tests {
         pub(crate) serve: CommonSettings,
     }
 
-    /// Parses the flags of a member.
+    /// Parses a member's flags.
     pub(crate) fn flags(arguments: &[&str]) -> Result<CommonSettings, clap::Error> {
         let arguments = ["counter"].iter().chain(arguments).map(OsString::from);
         PROGRAM.try_parse::<Flags>(arguments).map(|flags| flags.serve)

@@ -1,15 +1,14 @@
 //! Which other members can be reached, for status, metrics and alerts.
 //!
-//! A view lists the members that count for commits, and a member that dies stays in it. So the view
-//! alone cannot tell an operator that a member is gone. This module decides it from what arrives at
-//! this member. Another member is unreachable if, for [`UNREACHABLE_AFTER`],
+//! A view lists the members that count for commits, and a member that dies stays in it, so the view alone cannot tell
+//! an operator that a member is gone. This module infers that from the traffic that this member receives. Another
+//! member is unreachable if, for [`UNREACHABLE_AFTER`],
 //!
 //! - its store had no connection to this member, or
 //! - this member is primary, waited for an acknowledgement from the other one, and received none.
 //!
-//! The second rule finds a process that hangs and a network that drops packets. It works only while
-//! ops are executed, which is the case whenever a client has a session. The replication protocol
-//! does not use any of this.
+//! The second rule detects a hung process or a network that drops packets. It works only while ops are being executed,
+//! which is whenever a client has a session. The replication protocol does not use any of this.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,10 +19,10 @@ use rsm::{Incarnation, MemberId};
 /// takes.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(10);
 
-/// A member's store. A member that lost its store comes back with another one.
+/// A member's store. A member that has lost its store comes back with a different one.
 type Store = (MemberId, Incarnation);
 
-/// What arrived from the other members. Times count from when this member started.
+/// What has been received from the other members. Times are relative to when this member started.
 #[derive(Debug, Default)]
 pub(crate) struct Reachability {
     connections: BTreeMap<Store, Connections>,
@@ -42,7 +41,7 @@ struct Connections {
 struct OwedAck {
     /// Last op that it has acknowledged.
     acked_op: u64,
-    /// Since when that has not changed.
+    /// When that op last changed.
     since: Duration,
 }
 
@@ -58,13 +57,12 @@ impl Reachability {
             connections.open = connections.open.saturating_sub(1);
             connections.closed = now;
         }
-        // A store without an entry counts as unreachable, too. So the entries of stores that were
-        // replaced can be removed.
+        // A store without an entry also counts as unreachable, so the entries of replaced stores can be removed.
         self.connections.retain(|_, other| other.open > 0 || now.saturating_sub(other.closed) < UNREACHABLE_AFTER);
     }
 
-    /// Notes which op each other member has acknowledged last. `acked_ops` is empty if this member
-    /// is not the primary.
+    /// Records the last op that each other member has acknowledged. `acked_ops` is empty if this member is not the
+    /// primary.
     pub(crate) fn acknowledged(&mut self, now: Duration, last_op: u64, acked_ops: &BTreeMap<MemberId, u64>) {
         let owed = acked_ops.iter().filter(|(_, acked_op)| **acked_op < last_op).map(|(&member, &acked_op)| {
             let before = self.owed.get(&member).filter(|before| before.acked_op == acked_op);
@@ -73,8 +71,7 @@ impl Reachability {
         self.owed = owed.collect();
     }
 
-    /// Whether the store's process can be reached. True during the first [`UNREACHABLE_AFTER`]
-    /// after a start.
+    /// Whether the store's process can be reached. Always true for the first [`UNREACHABLE_AFTER`] after startup.
     pub(crate) fn is_reachable(&self, now: Duration, store: Store) -> bool {
         let is_recent = |since: Duration| now.saturating_sub(since) < UNREACHABLE_AFTER;
         let is_connected = match self.connections.get(&store) {

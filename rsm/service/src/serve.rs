@@ -1,11 +1,10 @@
 //! Runs one member until it is stopped or cannot continue.
 //!
-//! If a start fails because of a fault that can disappear by itself, the process does not end, but
-//! repeats the start. Such faults are a name server or an address that comes late at boot, and a
-//! full disk. An address in use can become free, too. But it ends the process with [`EXIT_FAULT`], so that
-//! a second process of one member does not wait to take over. Any other fault at the start ends the process
-//! with [`EXIT_USAGE`], after which a service manager must not restart it. A member that was removed or
-//! replaced ends in the same way.
+//! If startup fails because of a fault that may clear by itself, such as a full disk, or a name server or address that
+//! comes up late during boot, the process retries instead of exiting. An address in use can become free too, but the
+//! process exits with [`EXIT_FAULT`], so that a second process for the same member does not wait around to take over.
+//! On any other startup fault, it exits with [`EXIT_USAGE`], after which a service manager must not restart it. A
+//! member that was removed or replaced exits the same way.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -27,25 +26,25 @@ use crate::telemetry::spans::Spans;
 use crate::telemetry::variables::Variables;
 use crate::{EXIT_FAULT, EXIT_USAGE, Member, MemberSettings, Program, ServeError, StopSignals};
 
-/// Pause before the next attempt to start.
+/// Delay between startup attempts.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// Longest time for which a fault that can disappear by itself holds up the host's boot. One that lasts longer, such as
-/// a full disk, probably needs an operator.
+/// The longest that a transient fault may hold up the host's boot. One that lasts longer, such as a full disk, probably
+/// needs an operator.
 const BOOT_DELAY_MAX: Duration = Duration::from_secs(60);
-/// Time between two log lines about attempts that fail.
+/// Interval between log lines about failed attempts.
 const RETRY_LINE_INTERVAL: Duration = Duration::from_secs(60);
-/// Pause between two checks of the member's status.
+/// Interval between checks of the member's status.
 const STATUS_INTERVAL: Duration = Duration::from_millis(200);
-/// Time after which the log says that the member does not serve. A start or a change of the primary
-/// is usually faster.
+/// How long to wait before logging that the member is not serving. Startup or a change of primary is usually faster
+/// than this.
 const NOT_SERVING_MIN: Duration = Duration::from_secs(10);
 /// The same for a member without a cluster. Its operator is probably watching, and has a command to run.
 const WITHOUT_CLUSTER_MIN: Duration = Duration::from_secs(2);
 
 impl Program {
-    /// Starts logging, then runs a member until a signal stops it or it cannot continue. Returns
-    /// the exit status of the process. `start` starts the member with these settings, but not while
-    /// `obstacle` returns a line for the operator.
+    /// Starts logging, then runs a member until a signal stops it or it cannot continue, and returns the process's exit
+    /// status. `start` starts the member with these settings, but is not called while `obstacle` returns a message for
+    /// the operator.
     pub async fn serve(
         &self,
         settings: &MemberSettings,
@@ -63,9 +62,9 @@ impl Program {
         status
     }
 
-    /// Starts the member, and runs it until a signal stops it or it ends by itself. Keeps the service manager informed.
-    /// Returns the exit status, which tells the service manager whether to restart the process.
-    /// The start is delayed while `obstacle` returns a reason.
+    /// Starts the member and runs it until a signal stops it or it stops on its own, keeping the service manager
+    /// informed. Returns the exit status, which tells the service manager whether to restart the process. Startup is
+    /// delayed while `obstacle` returns a reason.
     async fn run_member(
         &self,
         settings: &MemberSettings,
@@ -78,13 +77,13 @@ impl Program {
         daemon::http::raise_file_limit();
         warn_if_public(&settings.node.data_dir);
 
-        // Only this user may read the store. Clients of other users may need a Unix socket, so `open_socket` gives that
-        // the permissions of the original umask.
+        // Only this user may read the store. Clients running as other users may need the Unix socket, so `open_socket`
+        // sets its permissions from the original umask.
         let umask = make_new_files_private();
         let member = tokio::select! {
             started = repeat(&manager, obstacle, start) => match started {
                 Ok(member) => member,
-                // The address can become free, so the status allows a restart.
+                // The address may become free, so exit with a status that allows a restart.
                 Err(error) if error.is_address_in_use() => {
                     let line = error.to_string();
                     manager.failed(&line);
@@ -106,7 +105,7 @@ impl Program {
         }
         manager.ready();
 
-        // The three reporters never end. `None` stands for a signal to stop.
+        // The three reporters never return. `None` means that a stop signal arrived.
         let ended = tokio::select! {
             ended = member.wait() => Some(ended),
             never = manager.report(member.handle()) => match never {},
@@ -120,7 +119,7 @@ impl Program {
                 manager.stopping();
                 tokio::select! {
                     () = member.stop() => ExitCode::SUCCESS,
-                    // A second signal ends the process at once.
+                    // A second signal makes the process exit immediately.
                     _ = signals.next() => ExitCode::from(EXIT_FAULT),
                 }
             }
@@ -165,9 +164,10 @@ impl Program {
     }
 }
 
-/// Starts the member. Repeats this as long as the fault can disappear by itself.
+/// Starts the member, retrying as long as the fault may clear by itself.
 ///
-/// A member that waits for an operator reports that it is ready, because the rest of the boot would wait for it, too.
+/// A member that is waiting for an operator reports that it is ready, because it would otherwise hold up the rest of
+/// the boot.
 async fn repeat<T>(
     manager: &ServiceManager,
     mut obstacle: impl AsyncFnMut() -> Option<String>,
@@ -177,7 +177,7 @@ async fn repeat<T>(
     let release_boot = async {
         needs_operator.notified().await;
         manager.ready();
-        // The watchdog runs from now on, also while a later attempt opens a large store.
+        // The watchdog is running from now on, even while a later attempt opens a large store.
         manager.feed_watchdog().await
     };
 
@@ -210,7 +210,7 @@ async fn repeat<T>(
     }
 }
 
-/// Gives access to a local socket to the users that the operator's umask allows.
+/// Makes a local socket accessible to the users that the operator's umask allows.
 fn open_socket(listen: &Endpoint, umask: u32) {
     if let Endpoint::Unix(path) = listen {
         let mode = 0o777 & !umask;
@@ -224,7 +224,7 @@ fn open_socket(listen: &Endpoint, umask: u32) {
     }
 }
 
-/// Logs the member's address, role and view when it serves, and each change of these.
+/// Logs the member's address, role and view once it is serving, and whenever they change.
 async fn log_changes(handle: &Handle, listen: &Endpoint) -> ! {
     let mut logged = String::new();
     let mut served_at = Instant::now();

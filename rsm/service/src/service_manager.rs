@@ -1,9 +1,7 @@
-//! Reports the state of the member to the service manager: systemd, or another one with the same
-//! protocol.
+//! Reports the member's state to systemd, or to another service manager that speaks the same protocol.
 //!
-//! Each report is one datagram to the socket that the environment names. The member never waits for
-//! the service manager. A datagram is lost if the socket has no room, and nothing is sent without a
-//! socket.
+//! Each report is one datagram, sent to the socket given in the environment, if there is one. The member never waits
+//! for the service manager, so a datagram is dropped if the socket is full.
 //!
 //! | report | when |
 //! |---|---|
@@ -20,29 +18,29 @@ use rsm::Handle;
 
 use crate::telemetry::metrics::{SILENT_MAX, status_text};
 
-/// Variable with the socket's path, or with @ and a name in the abstract namespace.
+/// Environment variable with the socket's path, or with @ and a name in the abstract namespace.
 pub(crate) const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
-/// Variable with the longest allowed pause between two signs of life, in µs. After a longer pause,
-/// the service manager kills the process.
+/// Environment variable with the longest allowed gap between watchdog pings, in µs. After a longer gap, the service
+/// manager kills the process.
 const WATCHDOG_VARIABLE: &str = "WATCHDOG_USEC";
-/// Variable with the id of the process that must give the signs of life.
+/// Environment variable with the id of the process that must send the watchdog pings.
 const WATCHED_VARIABLE: &str = "WATCHDOG_PID";
-/// Longest pause between two checks of the member's status.
+/// Maximum interval between checks of the member's status.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Additional start time that a member requests while it cannot start yet. It must be longer than
-/// the pause between two attempts.
+/// Extra startup time that a member requests while it cannot start yet. It must be longer than the delay between
+/// attempts.
 const START_EXTENSION: Duration = Duration::from_secs(60);
 
 /// The connection to the service manager, if there is one.
 #[derive(Debug)]
 pub(crate) struct ServiceManager {
     socket: Option<UnixDatagram>,
-    /// Pause between two signs of life: half of the longest allowed pause.
+    /// Interval between watchdog pings: half the longest allowed gap.
     sign_of_life: Option<Duration>,
 }
 
 impl ServiceManager {
-    /// Connects to the service manager that the environment names.
+    /// Connects to the service manager given in the environment.
     pub(crate) fn from_environment() -> Self {
         let mut socket = None;
         if let Ok(name) = std::env::var(SOCKET_VARIABLE) {
@@ -58,18 +56,18 @@ impl ServiceManager {
         ServiceManager { socket, sign_of_life: watchdog_timeout().map(|timeout| timeout / 2) }
     }
 
-    /// Reports that the member listens and has opened its store, or that the boot must not wait for that.
+    /// Reports that the member is listening and has opened its store, or that the boot should not wait for that.
     pub(crate) fn ready(&self) {
         self.send("READY=1");
     }
 
-    /// Reports why the member cannot start yet, and asks for more time. The script `install` that
-    /// `lock-server setup` writes recognizes the first words.
+    /// Reports why the member cannot start yet, and asks for more time. The `install` script that `lock-server setup`
+    /// writes matches on the first words.
     pub(crate) fn waiting(&self, line: &str) {
         self.send(&format!("EXTEND_TIMEOUT_USEC={}\nSTATUS=waiting to start: {line}", START_EXTENSION.as_micros()));
     }
 
-    /// Gives signs of life while the member has no replica thread yet.
+    /// Pings the watchdog until the member has a replica thread.
     pub(crate) async fn feed_watchdog(&self) -> ! {
         if let Some(interval) = self.sign_of_life {
             loop {
@@ -80,18 +78,17 @@ impl ServiceManager {
         std::future::pending().await
     }
 
-    /// Reports that the member stops on request.
+    /// Reports that the member is stopping on request.
     pub(crate) fn stopping(&self) {
         self.send("STOPPING=1\nSTATUS=stopping");
     }
 
-    /// Reports why the member has ended.
+    /// Reports why the member has stopped.
     pub(crate) fn failed(&self, line: &str) {
         self.send(&format!("STATUS={line}"));
     }
 
-    /// Reports each change of the member's status. Gives signs of life while the replica thread is
-    /// alive.
+    /// Reports each change in the member's status, and pings the watchdog while the replica thread is alive.
     pub(crate) async fn report(&self, handle: &Handle) -> ! {
         let mut reported = String::new();
         loop {
@@ -120,10 +117,10 @@ impl ServiceManager {
     }
 }
 
-/// Longest allowed pause between two signs of life. `None` if the service manager expects none from this process.
+/// Longest allowed gap between watchdog pings, or `None` if the service manager expects none from this process.
 fn watchdog_timeout() -> Option<Duration> {
     let number = |variable| std::env::var(variable).ok()?.parse::<u64>().ok();
-    // This process can have inherited the variables from the one that is watched.
+    // This process may have inherited the variables from the one that is being watched.
     if let Some(watched) = number(WATCHED_VARIABLE)
         && watched != u64::from(std::process::id())
     {

@@ -1,10 +1,10 @@
-//! The signals that stop a program, and the one that must not.
+//! The signals that stop the process, and the one that must not.
 
 use std::process::ExitCode;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// SIGTERM and SIGINT. Once this value is created, they do not end the process by themselves.
+/// SIGTERM and SIGINT. Once this value is created, they no longer terminate the process by themselves.
 #[derive(Debug)]
 pub struct StopSignals {
     terminate: Signal,
@@ -12,16 +12,15 @@ pub struct StopSignals {
 }
 
 impl StopSignals {
-    /// Handles the signals from now on.
+    /// Installs the signal handlers.
     ///
     /// # Errors
-    /// One line says why they cannot be handled.
+    /// Returns a one-line reason if the signals cannot be handled.
     pub fn new() -> Result<Self, String> {
         Ok(StopSignals { terminate: handled(SignalKind::terminate())?, interrupt: handled(SignalKind::interrupt())? })
     }
 
-    /// Waits for a signal. Returns the exit status that a shell shows for a process that the signal
-    /// has ended.
+    /// Waits for a signal, and returns the exit status that a shell reports for a process killed by it.
     pub async fn next(&mut self) -> ExitCode {
         let kind = tokio::select! {
             _ = self.terminate.recv() => SignalKind::terminate(),

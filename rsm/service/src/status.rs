@@ -11,26 +11,27 @@ use wire::status::{MemberStatus, Role, ViewMember, ViewSummary};
 
 use crate::reachability::Reachability;
 
-/// Time between two checks of what the other members have acknowledged.
+/// Interval between checks of what the other members have acknowledged.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
-/// The replica thread begins a round every few milliseconds. Without one for this time, it is *stuck*. This is the
-/// longest election timeout, so the others have replaced a stuck primary, however slow its CPU or disk usually is.
+/// The replica thread starts a round every few milliseconds, and is *stuck* if it has started none for this long. This
+/// is the longest election timeout, so by then the others have replaced a stuck primary, however slow its CPU or disk
+/// usually is.
 pub const STUCK_AFTER: Duration = Duration::from_secs(2);
-/// Time in which the replica thread begins its next round after the whole process was paused.
+/// Time allowed for the replica thread to start its next round after the whole process was paused.
 const WAKING_TIME: Duration = Duration::from_millis(250);
-/// Time between two looks at a stuck replica thread.
+/// Polling interval for a stuck replica thread.
 const STUCK_POLL: Duration = Duration::from_millis(10);
 
-/// Watches which other members can be reached, and reports the status of this one.
+/// Tracks which other members are reachable, and reports this member's status.
 #[derive(Debug)]
 pub struct MemberWatch {
     /// Name of the durability mode.
     mode: String,
     started: Instant,
     core: Mutex<Reachability>,
-    /// One line for the operator while a file of the store is deleted or replaced.
+    /// A warning for the operator while one of the store's files is deleted or replaced.
     unlinked: Mutex<Option<String>>,
-    /// Lets only one of the tasks that wait for a stuck replica thread poll it.
+    /// Ensures that only one of the tasks waiting for a stuck replica thread polls it.
     polling: tokio::sync::Mutex<()>,
 }
 
@@ -71,14 +72,14 @@ impl MemberWatch {
         *self.unlinked.lock() = line;
     }
 
-    /// The member that sent this hello is connected until the result is dropped.
+    /// Counts the member that sent this hello as connected until the result is dropped.
     pub(crate) fn connected(self: &Arc<Self>, hello: &Hello) -> MemberConnection {
         let store = (MemberId(hello.sender), Incarnation(hello.secret));
         self.core.lock().connected(store);
         MemberConnection { watch: Arc::clone(self), store }
     }
 
-    /// Follows the acknowledgements of the other members, and logs a stuck replica thread, until the task is dropped.
+    /// Tracks the other members' acknowledgements, and logs a stuck replica thread, until the task is dropped.
     pub(crate) async fn follow(&self, handle: &Handle) {
         loop {
             if let Err(problem) = self.check_not_stuck(handle, WAKING_TIME).await {
@@ -92,8 +93,8 @@ impl MemberWatch {
         }
     }
 
-    /// Returns at once unless the replica thread is stuck. Everything that such a member knows about the cluster may be
-    /// outdated.
+    /// Returns immediately unless the replica thread is stuck, in which case everything that the member knows about the
+    /// cluster may be stale.
     pub async fn wait_while_stuck(&self, handle: &Handle) {
         if is_stuck(handle) {
             let _turn = self.polling.lock().await;
@@ -106,14 +107,13 @@ impl MemberWatch {
     /// Waits at most `limit` for a stuck replica thread.
     ///
     /// # Errors
-    /// One line if it is still stuck.
+    /// Returns a one-line message if it is still stuck.
     pub(crate) async fn check_not_stuck(&self, handle: &Handle, limit: Duration) -> Result<(), String> {
         drop(tokio::time::timeout(limit, self.wait_while_stuck(handle)).await);
         why_stuck(handle).map_or(Ok(()), Err)
     }
 
-    /// Returns what this member knows about itself and the cluster. The data is at most some
-    /// milliseconds old.
+    /// Returns what this member knows about itself and the cluster. The data is at most a few milliseconds old.
     pub fn status(&self, handle: &Handle) -> MemberStatus {
         let status = handle.status();
         let unreachable = self.unreachable(handle, &status);
@@ -134,12 +134,12 @@ impl MemberWatch {
         }
     }
 
-    /// Lines for the operator: why the member does not serve, and what else needs attention.
+    /// Messages for the operator: why the member is not serving, and what else needs attention.
     fn problems(&self, handle: &Handle, status: &Status) -> Vec<String> {
         let mut problems = Vec::new();
         problems.extend(status.waits_for.clone());
 
-        // A backup that serves leaves this report to its primary.
+        // A serving backup leaves this report to its primary.
         let reports_outdated_members = status.is_primary || !status.serving;
         if reports_outdated_members && let Some(view) = &status.view {
             problems.extend(view.slots.iter().filter_map(|slot| handle.why_outdated(slot.member)));
@@ -183,7 +183,7 @@ fn is_stuck(handle: &Handle) -> bool {
     handle.silent_for() >= STUCK_AFTER
 }
 
-/// One line for the operator while the replica thread is stuck.
+/// A message for the operator while the replica thread is stuck.
 pub(crate) fn why_stuck(handle: &Handle) -> Option<String> {
     is_stuck(handle).then(|| {
         let member = handle.member();
@@ -215,8 +215,7 @@ fn listed_role(slot: &Slot) -> Role {
     }
 }
 
-/// Summary of the view. A member that died stays in the view. The summary shows it as unreachable
-/// and not in sync.
+/// Summarizes the view. A dead member stays in the view, but the summary shows it as unreachable and not in sync.
 fn summary(view: &View, unreachable: &BTreeSet<MemberId>) -> ViewSummary {
     let mut in_sync = Vec::new();
     let mut members = Vec::with_capacity(view.slots.len());

@@ -1,7 +1,7 @@
-//! Notices that the files of the open store were deleted or replaced.
+//! Detects when the open store's files are deleted or replaced.
 //!
-//! A member keeps its files open, so it works on without them, and loses its data when it stops. It
-//! continues to serve, because the running members may have the only copies of the state.
+//! A member keeps its files open, so it carries on without them but loses its data when it stops. It keeps serving,
+//! because the running members may hold the only copies of the state.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -12,23 +12,23 @@ use rsm::{Handle, Identity};
 
 use crate::status::MemberWatch;
 
-/// Time between two checks of the files.
+/// Interval between checks of the files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// Checks in a row that must find a change before it is reported. One check can fall between the member's own
-/// replacement of its store and its new identity.
+/// Number of consecutive checks that must see a change before it is reported. A single check can run after the member
+/// has replaced its own store but before it has its new identity.
 const CHECKS_BEFORE_REPORT: u32 = 2;
 
-/// The files of a store at one moment.
+/// A store's files at one point in time.
 pub(crate) struct StoreFiles {
-    /// A member replaces a store that it cannot repair, and then takes another identity.
+    /// A member replaces a store that it cannot repair, and then takes on a new identity.
     owner: Identity,
     paths: Vec<PathBuf>,
-    /// Device and inode of each file. `None` if its path leads to no file.
+    /// Device and inode of each file, or `None` if there is no file at its path.
     ids: Vec<Option<(u64, u64)>>,
 }
 
 impl StoreFiles {
-    /// Reads which files the paths lead to. This can block.
+    /// Looks up which files the paths refer to. This can block.
     pub(crate) fn new(owner: Identity, paths: Vec<PathBuf>) -> Self {
         let id = |path| std::fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
         StoreFiles { owner, ids: paths.iter().map(id).collect(), paths }
@@ -61,7 +61,7 @@ impl StoreFiles {
             if checks_with_change < CHECKS_BEFORE_REPORT {
                 continue;
             }
-            // The log gets the line once. The status shows it for as long as the change lasts.
+            // The warning is logged once, but appears in the status for as long as the change lasts.
             let line = warning(path, &handle);
             if checks_with_change == CHECKS_BEFORE_REPORT {
                 tracing::error!("{line}");
@@ -70,14 +70,14 @@ impl StoreFiles {
         }
     }
 
-    /// The first path that leads to another file in `later`, or to none.
+    /// The first path that refers to a different file in `later`, or to none.
     fn first_changed(&self, later: &StoreFiles) -> Option<&Path> {
         let index = self.ids.iter().zip(&later.ids).position(|(opened, now)| opened != now)?;
         Some(&self.paths[index])
     }
 }
 
-/// The line for the operator about a file that is gone.
+/// The operator's warning about a file that is gone.
 fn warning(path: &Path, handle: &Handle) -> String {
     let survives_restart = handle.status().view.as_ref().is_some_and(|view| view.tolerated_failures() > 0);
     let next = if survives_restart {

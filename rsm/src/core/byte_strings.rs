@@ -1,5 +1,5 @@
-//! Fast serialization of byte strings. The bytes are the same as if postcard serialized each string
-//! as a sequence of numbers, but this takes only a fraction of the time.
+//! Fast serialization of byte strings. The output is the same as if postcard serialized each string as a sequence of
+//! numbers, but takes only a fraction of the time.
 
 use std::fmt;
 

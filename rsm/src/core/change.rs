@@ -1,29 +1,28 @@
-//! Changes of the members that an operator asks for (S12).
+//! Membership changes requested by an operator (S12).
 //!
-//! A change is made completely by one decided view, or not at all. If an operator repeats a change
-//! that was made, it is refused, so repeating is safe. The exception is [`Change::Replace`], which the
-//! core cannot tell from the loss of the new store. [`Handle::change`](crate::Handle::change) knows
-//! whether that store is running, and does not pass such a repetition on.
+//! A change is made entirely by one decided view, or not at all. Repeating a change that was already made is rejected,
+//! so retries are safe. The exception is [`Change::Replace`], where the core cannot tell a retry from the loss of the
+//! new store. [`Handle::change`](crate::Handle::change) knows whether that store is running, and does not pass such a
+//! retry on.
 
 use crate::core::limits::ADDRESS_MAX_BYTES;
 use crate::{Kind, MemberId};
 
-/// A change of one member.
+/// A change to one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Adds a member. It starts as a learner, which has no vote. Start its process with an empty
-    /// store and a configuration that names running members. When it has caught up, it becomes a
-    /// voter.
+    /// Adds a member. It starts as a learner, which has no vote, and becomes a voter once it has caught up. Start its
+    /// process with an empty store and a configuration that lists running members.
     Add {
-        /// A number that no member has.
+        /// A member number that is not in use.
         member: MemberId,
         /// The address at which it will listen.
         address: String,
         /// What it stores.
         kind: Kind,
     },
-    /// Removes a member for good. Unless it was a learner, the number of voters falls by one. If it
-    /// is the primary, it first hands over to another member. Then ask the new primary again.
+    /// Removes a member permanently, which leaves one voter fewer unless it was a learner. If it is the primary, it
+    /// first hands over to another member, and the request must be repeated on the new primary.
     Remove {
         /// The member to remove.
         member: MemberId,
@@ -39,7 +38,7 @@ pub enum Change {
 }
 
 impl Change {
-    /// The member that changes.
+    /// The member being changed.
     pub fn member(&self) -> MemberId {
         match self {
             Change::Add { member, .. } | Change::Remove { member } | Change::Replace { member, .. } => *member,
@@ -68,10 +67,10 @@ pub enum ChangeError {
         /// The primary's address, if known.
         hint: Option<String>,
     },
-    /// The change was not made, because no primary serves at this moment.
+    /// The change was not made, because there is currently no active primary.
     #[error("a view change is under way")]
     ViewChanging,
-    /// The change was refused, with the reason in one line.
+    /// The change was rejected, with a one-line reason.
     #[error("{0}")]
     Refused(String),
     /// The change was proposed, but the primary changed or the decision took too long. The change

@@ -1,4 +1,4 @@
-//! Which clocks of the members differ. No decision of the protocol depends on it.
+//! Determines which members' clocks differ. No protocol decision depends on this.
 //!
 //! **Two clocks differ only if their measurements prove it.** Otherwise they agree. A member is *outvoted* if
 //! the clocks of a majority of the voters agree with each other, and each of them differs from its own.
@@ -6,10 +6,10 @@
 
 use crate::{MemberId, View};
 
-/// Greatest difference between two clocks that agree, in µs. `contrib/prometheus/alerts.yaml` has the same limit.
+/// Maximum difference between two clocks that agree, in µs. `contrib/prometheus/alerts.yaml` has the same limit.
 const TOLERANCE_US: i128 = 2_000_000;
 
-/// Bounds for the time by which a clock is ahead of this member's, in µs.
+/// Bounds on how far a clock is ahead of this member's, in µs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Offset {
     pub(crate) min_us: i128,
@@ -19,7 +19,7 @@ pub(crate) struct Offset {
 impl Offset {
     const OWN: Offset = Offset { min_us: 0, max_us: 0 };
 
-    /// The smallest difference to the offset `other_us` that the bounds allow. It is 0 if `other_us` is within the
+    /// The smallest difference from the offset `other_us` that the bounds allow. It is 0 if `other_us` is within the
     /// bounds, and negative if this clock is behind.
     fn ahead_of(self, other_us: i128) -> i128 {
         other_us.clamp(self.min_us, self.max_us) - other_us
@@ -30,17 +30,17 @@ impl Offset {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClockComparison {
-    /// Time by which the majority is ahead of this member, in µs. `None` unless this member is outvoted.
+    /// How far the majority is ahead of this member, in µs. `None` unless this member is outvoted.
     pub correction_us: Option<i128>,
     /// A member of that majority that can be primary.
     pub successor: Option<MemberId>,
-    /// Proved time by which each measured clock is ahead of this member's corrected clock, in µs.
+    /// How far each measured clock is provably ahead of this member's corrected clock, in µs.
     pub differences_us: Vec<(MemberId, i128)>,
 }
 
 impl ClockComparison {
-    /// Compares the clocks of a view from the position of the member `own`. `offset_of` returns the measurement of
-    /// another member's clock. A member without a measurement is left out.
+    /// Compares a view's clocks from the perspective of member `own`. `offset_of` returns the measurement of another
+    /// member's clock. Members without a measurement are left out.
     pub(crate) fn new(view: &View, own: MemberId, offset_of: impl Fn(MemberId) -> Option<Offset>) -> Self {
         let mut clocks = Vec::new();
         for slot in &view.slots {
@@ -52,7 +52,7 @@ impl ClockComparison {
         }
 
         let majority = outvoting_majority(view, &clocks);
-        // The greatest lower bound is the latest time that a clock of the majority has certainly reached.
+        // The greatest lower bound is the latest time that some clock in the majority is known to have reached.
         let correction_us = majority.iter().map(|(_, offset)| offset.min_us).max();
         let successor = majority.iter().map(|(member, _)| *member).find(|member| view.is_in_sync_replica(*member));
 
@@ -66,7 +66,7 @@ impl ClockComparison {
         self.differences_us.iter().any(|(other, us)| *other == member && us.abs() > TOLERANCE_US)
     }
 
-    /// A line for the operator about each clock that differs.
+    /// A message for the operator about each clock that differs.
     pub fn problems(&self) -> impl Iterator<Item = String> {
         let reference = if self.correction_us.is_some() { "the majority's" } else { "the primary's" };
         self.differences_us.iter().filter(|(_, us)| us.abs() > TOLERANCE_US).map(move |(member, us)| {

@@ -15,8 +15,8 @@ pub struct Identity {
 
 /// The control record: view 1 of a new cluster, promises, votes and the last decided view.
 ///
-/// It is always replaced as a whole. So when a member learns a view, one write enters the view (S2)
-/// and drops the promises for the instance that decided it (S1).
+/// It is always replaced as a whole, so when a member learns a view, a single write both enters the view (S2) and drops
+/// the promises for the instance that decided it (S1).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Control {
     /// The proposed view 1 of a new cluster, until it is decided (S10).
@@ -31,7 +31,7 @@ impl Control {
         Control { founding: None, config: view.map(paxos::Durable::after) }
     }
 
-    /// The record with this decided view, if that is later. Older promises have no meaning then.
+    /// The record with this decided view, if it is newer. Older promises are then meaningless.
     #[must_use]
     pub fn at_view(self, view: Option<&View>) -> Control {
         let known = self.config.as_ref().map_or(0, |config| config.last.number);

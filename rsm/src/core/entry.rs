@@ -1,4 +1,4 @@
-//! Entries of the log.
+//! Log entries.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,8 +6,8 @@ use crate::Viewstamp;
 
 /// A batch of ops, or the barrier of a view.
 ///
-/// Two entries with the same viewstamp are the same, because a primary assigns each op number of
-/// its view once (S8). So two logs that share a viewstamp are the same up to it.
+/// Two entries with the same viewstamp are identical, because a primary assigns each op number in its view only once
+/// (S8). Two logs that share a viewstamp are therefore identical up to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     /// The view that ordered the entry, and the number of its *last* op.
@@ -45,8 +45,7 @@ impl Entry {
         }
     }
 
-    /// Whether the entry's numbers fit together. Entries from peers and media are checked with
-    /// this.
+    /// Whether the entry's numbers are consistent. Used to validate entries from peers and media.
     pub fn is_sound(&self) -> bool {
         let ops = self.op_count() as u64;
         ops > 0

@@ -1,13 +1,13 @@
-//! Evidence outside of a store for how far its log was flushed.
+//! Evidence, kept outside the store, of how far its log was flushed.
 //!
-//! Without its flush mark, a damaged end of the log looks like a write that a crash has interrupted. **A member whose
+//! Without its flush proof, a damaged log tail looks like a write that was interrupted by a crash. **A member whose
 //! note shows that this incarnation had flushed more counts as damaged** (S10).
 //!
-//! A crash alone never causes that. The note names an entry only after its flush. A member drops an entry only in a
-//! later view than the entry's, and enters that view durably first (S2). The note is not needed then, because the
-//! control record of that view proves the earlier flushes. So each older note stays true, and a note needs no flush.
+//! A crash alone never causes that. The note records an entry only after it is flushed, and a member drops an entry
+//! only in a later view than the entry's, which it enters durably first (S2). By then the note is not needed, because
+//! that view's control record proves the earlier flushes. Older notes therefore stay true, and a note needs no flush.
 //!
-//! A commit is no such evidence, because two backups can commit an entry before the primary has flushed it.
+//! A commit does not count as such evidence, because two backups can commit an entry before the primary has flushed it.
 
 use serde::{Deserialize, Serialize};
 
@@ -22,23 +22,23 @@ pub struct FlushNote {
 }
 
 impl FlushNote {
-    /// Shortest time between two writes of the note, in µs.
+    /// Minimum interval between writes of the note, in µs.
     pub const INTERVAL: Micros = 100_000;
 
-    /// The note for this moment. `None` if no entry is durable.
+    /// The current note, or `None` if no entry is durable.
     pub fn of(replica: &Replica<impl StateMachine>) -> Option<FlushNote> {
         let incarnation = replica.identity().incarnation;
         let entry = replica.stored();
         (entry.op > 0).then_some(FlushNote { incarnation, entry })
     }
 
-    /// The first and the last flushed op that the end of this store's log lacks.
+    /// The first and last flushed op that are missing from the end of this store's log.
     pub(crate) fn lost_ops(self, stored: &StoredState) -> Option<(u64, u64)> {
         let view = stored.control.config.as_ref().map_or(0, |config| config.last.number);
         let snapshot = stored.snapshot.as_ref().map(|image| image.viewstamp);
         let last = stored.entries.last().map(|entry| entry.viewstamp).max(snapshot).unwrap_or_default();
         let applies = self.incarnation == stored.identity.incarnation && view <= self.entry.view;
-        // If a truncation is lost too, the log can have more ops than the noted one.
+        // If a truncation was lost too, the log can extend beyond the noted op.
         let ops = (last.op.saturating_add(1).min(self.entry.op), last.op.max(self.entry.op));
         (applies && last < self.entry).then_some(ops)
     }

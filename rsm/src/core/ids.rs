@@ -24,8 +24,7 @@ pub struct ClusterId(pub u128);
 /// The position of an entry in the log: the view that ordered it, and the number of its last op.
 /// Viewstamps are ordered by view, then by op.
 ///
-/// Op numbers continue through all views without gaps. The default, (0, 0), is the viewstamp before the
-/// first entry.
+/// Op numbers run consecutively across all views. The default, (0, 0), is the viewstamp before the first entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Viewstamp {
     /// The number of the view.
@@ -37,9 +36,10 @@ pub struct Viewstamp {
 impl Incarnation {
     /// Stands for a store that does not exist yet. No member sends messages under it.
     pub const NONE: Incarnation = Incarnation(0);
-    /// Like [`Incarnation::NONE`], for a member that may still have a store of the cluster before a restore.
+    /// Like [`Incarnation::NONE`], for a member that may still have a store from before the cluster was restored.
     pub const BEFORE_RESTORE: Incarnation = Incarnation(1 << 127);
-    /// Most member lists that a placeholder describes. Its other 64 bits distinguish it from a random incarnation.
+    /// Maximum number of member lists that a placeholder describes. Its other 64 bits distinguish it from a random
+    /// incarnation.
     pub const RESTORE_LISTS_MAX: usize = 8;
 
     /// Like [`Incarnation::BEFORE_RESTORE`], with one byte for each member list of the restore. The application
@@ -53,7 +53,7 @@ impl Incarnation {
         u64::try_from(self.0 ^ Self::BEFORE_RESTORE.0).ok().map(u64::to_le_bytes)
     }
 
-    /// Whether a slot with this incarnation waits for its first store.
+    /// Whether a slot with this incarnation is waiting for its first store.
     pub(crate) fn is_placeholder(self) -> bool {
         self == Incarnation::NONE || self.restore_lists().is_some()
     }

@@ -1,8 +1,8 @@
-//! Snapshots in memory.
+//! In-memory snapshots.
 //!
-//! A snapshot consists of parts that never change, so the store, a member that is behind and the
-//! next snapshot can share them without a copy. The digest depends only on the bytes, not on how
-//! they are divided. So two members with the same state have the same digest.
+//! A snapshot consists of immutable parts, so the store, a lagging member and the next snapshot can share them without
+//! copying. The digest depends only on the bytes, not on how they are divided, so two members with the same state have
+//! the same digest.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -20,8 +20,7 @@ pub struct SnapshotImage {
 }
 
 impl SnapshotImage {
-    /// A snapshot without bytes. A witness stores such a snapshot to mark how far it has dropped
-    /// its log.
+    /// An empty snapshot. A witness stores one to record how much of its log it has dropped.
     pub fn new(viewstamp: Viewstamp) -> Self {
         SnapshotImage { viewstamp, ..SnapshotImage::default() }
     }
@@ -54,7 +53,7 @@ impl SnapshotImage {
         self.digest.finish()
     }
 
-    /// The bytes from an offset on, in pieces. Empty beyond the end.
+    /// The bytes from an offset onwards, in pieces. Empty if the offset is past the end.
     pub fn from(&self, offset: u64) -> impl Iterator<Item = &[u8]> {
         let first = self.parts.partition_point(|(end, _)| *end <= offset);
         self.parts[first..].iter().map(move |(end, part)| {
@@ -79,8 +78,8 @@ impl SnapshotImage {
             && let Some((end, part)) = self.parts.last_mut()
         {
             match Arc::get_mut(part) {
-                // After a restart, the whole state is one part, which may have gigabytes. Freeing
-                // it in one step would take too long.
+                // After a restart, the whole state is one part, which may be gigabytes in size. Freeing it in one step
+                // would take too long.
                 Some(part) if part.len() > left => {
                     part.truncate(part.len() - left);
                     part.shrink_to_fit();
@@ -106,9 +105,8 @@ impl PartialEq for SnapshotImage {
 
 impl Eq for SnapshotImage {}
 
-/// A hash of bytes that arrive in pieces. It mixes in words of eight bytes, then the length. If one
-/// word differs, the hash always differs. If several words differ, the hash is the same with a
-/// probability of 2^-64.
+/// An incremental hash, which mixes in eight-byte words and then the length. If one word differs, the hash always
+/// differs. If several do, it collides with a probability of 2^-64.
 #[derive(Clone, Copy, Debug, Default)]
 struct Digest {
     state: u64,

@@ -1,7 +1,7 @@
 //! Inputs and outputs of a [`crate::Replica`].
 //!
-//! The order of [`Output`]'s fields is a contract: persist, then send, then answer. Each message
-//! names the record that must be durable before it is sent.
+//! The order of [`Output`]'s fields is a contract: persist, then send, then answer. Each message specifies the record
+//! that must be durable before it is sent.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,8 +15,8 @@ use crate::{
 /// between members.
 pub type Micros = u64;
 
-/// The number of a record, in the order in which the replica asked for the records. The first is 1,
-/// and 0 means "none".
+/// A record's sequence number, in the order in which the replica requested the records. The first is 1, and 0 means
+/// "none".
 pub type RecordNumber = u64;
 
 /// Identifies a submitted command until it is answered. The caller chooses it.
@@ -42,7 +42,7 @@ pub enum Input {
         tag: Tag,
         /// The command for the state machine.
         command: Vec<u8>,
-        /// Executes the command before those that wait. For ticks of the service.
+        /// Whether the command jumps the queue. Used for the service's ticks.
         urgent: bool,
     },
     /// All records up to this one are durable.
@@ -50,15 +50,15 @@ pub enum Input {
         /// The last of these records.
         token: RecordNumber,
     },
-    /// The process of a member is gone: its host has reset or refused a connection.
+    /// A member's process is gone: its host has reset or refused a connection.
     Unreachable {
         /// The member.
         member: MemberId,
-        /// The store that the process named when it connected. `None` if no process listens at the
-        /// listed address.
+        /// The store that the process announced when it connected, or `None` if nothing is listening at the listed
+        /// address.
         incarnation: Option<Incarnation>,
     },
-    /// Another member shall become primary, for example because this one is about to stop.
+    /// Another member should become primary, for example because this one is about to stop.
     HandOver {
         /// The next primary. `None` chooses the member with the longest log.
         to: Option<MemberId>,
@@ -68,7 +68,7 @@ pub enum Input {
         /// The member acknowledges nothing above this viewstamp. `None` if no mirror is needed.
         upto: Option<Viewstamp>,
     },
-    /// An operator changes the members (S12). Answered in [`Output::changes`].
+    /// An operator requests a membership change (S12). Answered in [`Output::changes`].
     Change {
         /// Returned with the answer.
         tag: Tag,
@@ -88,15 +88,15 @@ pub enum Input {
     },
     /// The shell has read the skipped entries, see [`Output::needs_skipped`].
     SkippedRead {
-        /// The entries, ascending. If some are damaged, only those after the damage.
+        /// The entries in ascending order. If some are damaged, only those after the damage.
         entries: Vec<Entry>,
     },
 }
 
-/// Damage to the store of a running member.
+/// Damage to a running member's store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Damage {
-    /// Entries from this op on.
+    /// Entries from this op onwards.
     Log {
         /// The first damaged op.
         op: u64,
@@ -110,24 +110,21 @@ pub enum Damage {
 pub struct Output {
     /// Records to make durable, in this order. Their numbers continue those of the previous output.
     pub persist: Vec<Record>,
-    /// Messages to send, each when its record is durable. Messages with `after` 0 may overtake
-    /// others.
+    /// Messages to send, each once its record is durable. Messages whose `after` is 0 may overtake others.
     pub send: Vec<Send>,
     /// Answers to submitted commands.
     pub answers: Vec<(Tag, Result<Vec<u8>, Rejection>)>,
-    /// Answers to changes of the members, with the number of the view that made the change.
+    /// Answers to membership changes, with the number of the view that made the change.
     pub changes: Vec<(Tag, Result<u64, ChangeError>)>,
-    /// Whether this member has started (`true`) or stopped (`false`) to serve. `None` if that has
-    /// not changed. The shell tells the application of a stop before it reports the executed ops,
-    /// and of a start after them.
+    /// Whether this member has started (`true`) or stopped (`false`) serving, or `None` if that has not changed. The
+    /// shell notifies the application of a stop before it reports the executed ops, and of a start after them.
     pub serving: Option<bool>,
-    /// Another member needs the entries of [`StoredState::skipped`]. The shell must read them, unless it has begun to,
-    /// and must not delay other inputs meanwhile. It answers with [`Input::SkippedRead`], even if reading fails.
+    /// Another member needs the entries in [`StoredState::skipped`]. The shell must start reading them if it has not
+    /// already, without delaying other inputs. It answers with [`Input::SkippedRead`], even if reading fails.
     pub needs_skipped: bool,
     /// The number of executed ops.
     pub executed_ops: u64,
-    /// The member cannot continue. The shell must stop the process with this line, and carry out
-    /// nothing else of this output.
+    /// The member cannot continue. The shell must exit with this message, and ignore the rest of this output.
     pub fault: Option<String>,
     /// The fault is that the cluster has lost entries that this member has executed. The shell must keep the member
     /// stopped, because a restart would replace their only copy.
@@ -147,8 +144,8 @@ pub enum Record {
         /// The last op that stays.
         op: u64,
     },
-    /// A part of a snapshot of this member's state. It has no effect before the whole snapshot is
-    /// stored. A new part with offset 0 replaces an unfinished snapshot.
+    /// Part of a snapshot of this member's state. It has no effect until the whole snapshot is stored. A new part with
+    /// offset 0 replaces an unfinished snapshot.
     SnapshotPart {
         /// The snapshot's last entry.
         viewstamp: Viewstamp,
@@ -157,17 +154,17 @@ pub enum Record {
         /// The bytes of the part.
         bytes: Arc<Vec<u8>>,
     },
-    /// The complete snapshot. At least its last part was not stored as a `SnapshotPart` before.
-    /// When this record is durable, the entries up to `release` are not needed. A witness stores an
-    /// empty snapshot, which marks how far it has dropped its log.
+    /// The complete snapshot, of which at least the last part has not been stored as a `SnapshotPart`. Once this record
+    /// is durable, the entries up to `release` are no longer needed. A witness stores an empty snapshot, which records
+    /// how much of its log it has dropped.
     Snapshot {
         /// The snapshot.
         image: Arc<SnapshotImage>,
         /// The log is released up to this op.
         release: u64,
     },
-    /// Replaces the state by a snapshot from another member. The same atomic step removes the log.
-    /// If the log holds the snapshot's last entry, the entries after it stay.
+    /// Replaces the state with a snapshot from another member, and removes the log in the same atomic step. If the log
+    /// holds the snapshot's last entry, the entries after it are kept.
     Install {
         /// The snapshot.
         image: Arc<SnapshotImage>,
@@ -189,7 +186,7 @@ pub enum Record {
         /// The snapshot's size in bytes.
         bytes: u64,
     },
-    /// Stores entries again that are damaged on the medium.
+    /// Rewrites entries that are damaged on the medium.
     Repair {
         /// The entries, up to the end of the log.
         entries: Vec<Arc<Entry>>,
@@ -201,7 +198,7 @@ pub enum Record {
 pub struct Send {
     /// The receiver.
     pub to: MemberId,
-    /// The message is sent when this record is durable.
+    /// The message is sent once this record is durable.
     pub after: RecordNumber,
     /// The message.
     pub message: Message,
@@ -216,10 +213,10 @@ pub enum Rejection {
         /// The primary's address, if known.
         hint: Option<String>,
     },
-    /// The command was not executed, because no primary serves at this moment.
+    /// The command was not executed, because there is currently no active primary.
     #[error("a view change is under way")]
     ViewChanging,
-    /// The command was not executed, because too many others wait.
+    /// The command was not executed, because too many others are waiting.
     #[error("too many requests are pending")]
     Busy,
     /// This member stopped being primary after it had logged the command. The command may or may
@@ -241,8 +238,7 @@ pub struct StoredState {
     pub skipped: Option<Skipped>,
     /// The log from op 1, or from an entry that the snapshot covers. Ascending and without gaps.
     pub entries: Vec<Entry>,
-    /// Bytes of the log's room that are lost for a while, because a repair could not overwrite the
-    /// damaged part.
+    /// Bytes of log space that are temporarily unusable, because a repair could not overwrite the damaged part.
     pub dead_bytes: u64,
 }
 
@@ -251,46 +247,46 @@ pub struct StoredState {
 pub struct Skipped {
     /// The viewstamp before the first of them.
     pub previous: Viewstamp,
-    /// The room that they take in the log, in bytes.
+    /// The space they take up in the log, in bytes.
     pub bytes: u64,
 }
 
-/// Settings of a replica.
+/// A replica's settings.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The configuration for creating a cluster. Later the view says who is a member.
+    /// The configuration for creating a cluster. After that, the view defines the membership.
     pub founding: Bootstrap,
     /// The address of this member, for views that list it.
     pub address: String,
     /// The timers.
     pub timing: Timing,
-    /// A snapshot is taken when the log has grown by this many bytes, or by the size of the last
-    /// snapshot if that is larger. The maximum is a sixth of the log's room.
+    /// A snapshot is taken when the log has grown by this many bytes, or by the size of the last snapshot if that is
+    /// larger, up to a sixth of the log's capacity.
     pub snapshot_every_bytes: usize,
-    /// The log's room in bytes. Above three quarters, only urgent commands are accepted until a
-    /// snapshot frees some.
+    /// The log's capacity in bytes. Once it is three quarters full, only urgent commands are accepted until a snapshot
+    /// frees some space.
     pub log_capacity_bytes: usize,
 }
 
-/// Timers, in µs. They influence delays, not safety. Timeouts for flushes and for the steps of a view
-/// change start at these values, and grow with slow disks and links. `suspect`, `step_down` and `stall`
-/// also grow after members have paused.
+/// Timers, in µs. They affect delays, but not safety. Timeouts for flushes and for the steps of a view change start at
+/// these values, and grow with slow disks and links. `suspect`, `step_down` and `stall` also grow after members have
+/// paused.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// Time between two ticks of the shell.
+    /// Interval between the shell's ticks.
     pub tick: Micros,
-    /// Time between two heartbeats.
+    /// Interval between heartbeats.
     pub heartbeat: Micros,
-    /// After this silence the primary is suspected.
+    /// The primary is suspected after being silent for this long.
     pub suspect: Micros,
-    /// Delay for each rank of a candidate. A member that wants to propose a view waits for its rank
-    /// times this delay, and for a random time.
+    /// Delay per candidate rank. A member that wants to propose a view waits for its rank times this delay, plus a
+    /// random time.
     pub rank_delay: Micros,
-    /// A primary gives up after this time without contact to a majority.
+    /// A primary steps down after this long without contact with a majority.
     pub step_down: Micros,
-    /// A primary that has work and makes no progress for this time is suspected, and gives up.
+    /// A primary that has work but makes no progress for this long is suspected, and steps down.
     pub stall: Micros,
-    /// Unanswered messages are repeated after this time.
+    /// Unanswered messages are resent after this long.
     pub retransmit: Micros,
 }
 
@@ -315,12 +311,12 @@ pub struct Status {
     pub identity: Identity,
     /// The last decided view that the member knows.
     pub view: Option<View>,
-    /// The member is primary and its barrier is committed, or it is a backup that hears a healthy
+    /// The member is the primary and its barrier is committed, or it is a backup that is hearing from a healthy
     /// primary.
     pub serving: bool,
-    /// The member is primary of `view` and has not given up.
+    /// The member is the primary of `view` and has not stepped down.
     pub is_primary: bool,
-    /// `view` does not list the store any more. The member stops when the others know that view.
+    /// `view` no longer lists the store. The member stops once the others know that view.
     pub is_leaving: bool,
     /// The last executed op.
     pub executed_op: u64,
@@ -332,10 +328,10 @@ pub struct Status {
     pub last: Viewstamp,
     /// The size of the log in bytes.
     pub log_bytes: usize,
-    /// The log's room in bytes, see [`Settings::log_capacity_bytes`].
+    /// The log's capacity in bytes. See [`Settings::log_capacity_bytes`].
     pub log_capacity_bytes: usize,
     /// The last op that each other member has acknowledged in this view. Only on a primary.
     pub acknowledged: BTreeMap<MemberId, u64>,
-    /// What the member waits for if it does not serve, in one line.
+    /// What the member is waiting for if it is not serving, in one line.
     pub waits_for: Option<String>,
 }

@@ -1,8 +1,8 @@
-//! The log in memory: the entries after some viewstamp, in order.
+//! The in-memory log: the entries after some viewstamp, in order.
 //!
-//! An entry is appended only if its `previous` is the last viewstamp of the log. So two logs that
-//! share a viewstamp are the same up to it (see [`Entry`]). The *base* is the viewstamp before the
-//! first entry. Everything up to the base is committed and part of a snapshot.
+//! An entry is appended only if its `previous` is the log's last viewstamp, so two logs that share a viewstamp are
+//! identical up to it (see [`Entry`]). The *base* is the viewstamp before the first entry. Everything up to the base is
+//! committed and covered by a snapshot.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -24,7 +24,7 @@ pub(crate) struct Log {
     released: u64,
 }
 
-/// An entry, and the total size of it and all entries added before it, in bytes.
+/// An entry, and the cumulative size in bytes of all entries added up to and including it.
 #[derive(Clone)]
 struct Held {
     entry: Arc<Entry>,
@@ -47,8 +47,8 @@ impl Log {
         self.entries.back().map_or(self.base, |held| held.entry.viewstamp)
     }
 
-    /// Approximate room that the log takes on the medium, in bytes. It includes truncated entries,
-    /// because their room is free only when the entries before them are released.
+    /// Approximate space that the log takes up on the medium, in bytes. It includes truncated entries, because their
+    /// space is freed only when the entries before them are released.
     pub(crate) fn bytes(&self) -> usize {
         usize::try_from(self.end - self.start).unwrap_or(usize::MAX)
     }
@@ -132,7 +132,7 @@ impl Log {
 
     /// Adds entries before the first one. The last of them must end at the base.
     pub(crate) fn prepend(&mut self, entries: Vec<Entry>) {
-        // Sizes are totals from the start, so all later ones grow.
+        // Sizes are cumulative, so all later ones grow.
         let added_bytes: u64 = entries.iter().map(|entry| entry.size_bytes() as u64).sum();
         for held in &mut self.entries {
             held.end += added_bytes;
@@ -178,7 +178,7 @@ impl Log {
         }
     }
 
-    /// Frees the entries up to an op at once.
+    /// Frees the entries up to an op immediately.
     pub(crate) fn drop_prefix(&mut self, op: u64) {
         self.release(op);
         self.drop_released(usize::MAX);

@@ -1,4 +1,4 @@
-//! Messages between members. A message may be lost, duplicated, delayed and overtaken.
+//! Messages between members. They may be lost, duplicated, delayed and reordered.
 //!
 //! A message about a view has an effect only while the receiver is in that view. A receiver in an
 //! older view asks the sender for its last decided view. A receiver in a newer view sends that
@@ -51,7 +51,7 @@ pub enum Message {
         /// What it stores.
         kind: Kind,
     },
-    /// The answer to a `Join` that is refused. The sender may accept the store later.
+    /// The answer to a rejected `Join`. The sender may accept the store later.
     JoinRefused {
         /// The reason in one line, for the operator.
         reason: String,
@@ -71,7 +71,7 @@ pub enum Message {
     Ack {
         /// The view.
         view: u64,
-        /// The sender's log is durable up to here, and the same as the primary's (S3).
+        /// The sender's log is durable and matches the primary's up to here (S3).
         verified: Viewstamp,
         /// The last executed op, and the hash of the state after it.
         executed: (u64, u64),
@@ -94,7 +94,7 @@ pub enum Message {
         /// The primary's health.
         health: Health,
     },
-    /// The primary has given up this view.
+    /// The primary has stepped down from this view.
     StepDown {
         /// The view.
         view: u64,
@@ -108,7 +108,7 @@ pub enum Message {
     PreVoteAnswer {
         /// The view.
         view: u64,
-        /// The sender has listened for long enough and heard no healthy primary.
+        /// The sender has listened for long enough without hearing from a healthy primary.
         yes: bool,
         /// The last viewstamp of the sender's log.
         last: Viewstamp,
@@ -218,13 +218,12 @@ pub enum Message {
         upto: Option<Viewstamp>,
         /// The viewstamp before the first entry.
         previous: Viewstamp,
-        /// The entries in order, at most up to `upto`. Empty if the sender's log does not hold that
-        /// viewstamp.
+        /// The entries in order, going no further than `upto`. Empty if the sender's log does not hold that viewstamp.
         entries: Vec<Arc<Entry>>,
-        /// The sender serves as primary, and has contact to a majority without the receiver.
+        /// The sender is the active primary, and is in contact with a majority that excludes the receiver.
         serves: bool,
     },
-    /// For the mode `ring`. The replica does not handle it.
+    /// For `ring` mode. The replica does not handle it.
     Ring(RingMessage),
 }
 
@@ -254,13 +253,12 @@ impl Message {
     }
 }
 
-/// The health of a primary, as it reports it to the others.
+/// A primary's health, as it reports it to the others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Health {
-    /// Time since the last contact to a majority, in ms, without the time allowed for slow disks, slow
-    /// links and pauses.
+    /// Time since the last contact with a majority, in ms, minus the allowance for slow disks, slow links and pauses.
     pub quorum_contact_ms: u64,
-    /// Time since the last progress, in ms, without the time allowed for these. 0 if nothing waits.
+    /// Time since the last progress, in ms, minus the same allowance. 0 if nothing is waiting.
     pub stalled_ms: u64,
     /// The barrier is committed.
     pub serving: bool,
@@ -271,7 +269,7 @@ pub struct Health {
 pub struct Bootstrap {
     /// The cluster's name.
     pub name: String,
-    /// Number, address and kind of each member, ascending by number.
+    /// Each member's number, address and kind, sorted by number.
     pub members: Vec<(MemberId, String, Kind)>,
     /// The durability mode.
     pub mode: String,

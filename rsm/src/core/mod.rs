@@ -1,4 +1,4 @@
-//! The protocol as plain data and decisions, without I/O, clocks, threads and random numbers.
+//! The protocol as plain data and logic, with no I/O, clocks, threads or randomness.
 
 pub(crate) mod byte_strings;
 pub(crate) mod change;

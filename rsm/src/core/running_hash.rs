@@ -1,14 +1,11 @@
-//! The running hash: a hash of all executed ops and their replies. Members compare it to find a
-//! member that differs.
+//! The running hash of all executed ops and their replies. Members compare it to detect one that has diverged.
 //!
-//! Each step is a bijection of the 64-bit state for a given input word (exclusive or,
-//! multiplication by an odd number, exclusive or with a shift of itself). So two members that
-//! differed once stay different if their input is equal. Only a second difference could cancel the
-//! first, with a probability of 2^-64. The hash detects faults, not attacks.
+//! Each step is a bijection of the 64-bit state for a given input word (XOR, multiplication by an odd number, XOR with
+//! a shift of itself), so two members that differed once stay different as long as their input is equal. Only a second
+//! difference could cancel out the first, with a probability of 2^-64. The hash detects faults, not attacks.
 //!
-//! The function is written here because its values are part of snapshots and are compared between
-//! releases. Hash crates do not guarantee the same values in all versions, and a checksum of 32
-//! bits is too short for the life of a cluster.
+//! The function is implemented here because its values are stored in snapshots and compared across versions. Hash
+//! crates do not guarantee stable values, and a 32-bit checksum is too short for the lifetime of a cluster.
 
 /// 2^64 divided by the golden ratio, rounded to an odd number. Spreads each input bit over the high
 /// half.
@@ -86,6 +83,6 @@ mod tests {
         }
     }
 
-    /// Changing this value changes the format of snapshots.
+    /// Changing this value changes the snapshot format.
     const GOLDEN: u64 = 11_771_474_761_860_484_886;
 }

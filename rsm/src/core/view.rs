@@ -6,28 +6,26 @@
 //! The *voters* of a view are all members except learners. With n voters, a majority has q(n) =
 //! ⌊n/2⌋ + 1.
 //!
-//! - *Majorities of one view share a member.* In-sync members that are a majority of the n voters
-//!   commit an entry. Such a majority also starts the next view. Both are subsets of the same n
-//!   slots.
+//! - *Majorities of one view share a member.* An entry is committed by in-sync members that form a majority of the n
+//!   voters, and such a majority also starts the next view. Both are subsets of the same n slots.
 //! - *The shared member still has its store* (S6). If a store is lost, its slot leaves the in-sync
 //!   set in the view that lists the new incarnation. It returns only after the new store holds
 //!   everything (S7).
-//! - *A member that is down stays in sync* (S6). Only a lost store or an operator ends that.
+//! - *A member that is down stays in sync* (S6). Only a lost store or an operator changes that.
 //! - *Majorities of neighbouring views share a member, even if n changes by one* (S12). If a voter
 //!   is added, at least q(n+1) - 1 members of each new majority are old voters. Together with an
 //!   old majority these are q(n) + q(n+1) - 1 = n + 1 > n. If a voter is removed,
 //!   q(n) + q(n-1) = n + 1 > n.
-//! - *n changes only after a view that has started* (S12). Majorities need not share a member after
-//!   two changes: two of three and three of five can be different members. A view that has started
-//!   has its barrier on a majority, and with it all older entries. So only the neighbouring view
-//!   matters. Acceptors cannot see whether a view has started. Therefore only the primary of a
-//!   started view proposes such a change, and it remains primary.
-//! - *A learner does not count.* It has no vote, and its acknowledgements and reports are ignored.
-//!   So adding one changes no majority. It becomes a voter when it has caught up.
+//! - *n changes only after a view that has started* (S12). After two changes, majorities need not share a member: two
+//!   of three and three of five can be disjoint. A view that has started has its barrier, and with it all older
+//!   entries, on a majority, so only the neighbouring view matters. Acceptors cannot see whether a view has started, so
+//!   only the primary of a started view proposes such a change, and it remains primary.
+//! - *A learner does not count.* It has no vote, and its acknowledgements and reports are ignored, so adding one
+//!   changes no majority. It becomes a voter once it has caught up.
 //! - *Witnesses are a minority* (S13), so each majority has a replica.
 //!
-//! [`View::may_follow`] checks all of this for two neighbouring views. Acceptors refuse a proposal
-//! that does not pass.
+//! [`View::may_follow`] checks all of this for two neighbouring views, and acceptors reject a proposal that fails the
+//! check.
 
 use paxos::{Decree, NodeId};
 use serde::{Deserialize, Serialize};
@@ -57,13 +55,12 @@ impl std::fmt::Display for Kind {
     }
 }
 
-/// The state of a member: whether it counts for commits and views.
+/// A member's state, which determines whether it counts for commits and views.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SlotState {
     /// Counts for commits and for the start of a view. May be primary.
     InSync,
-    /// A new incarnation that copies the log and the state. It votes for views and counts for
-    /// nothing else (S7).
+    /// A new incarnation that is copying the log and the state. It votes on views, but counts for nothing else (S7).
     Syncing,
     /// A member that an operator has added and that has not caught up yet. It counts for nothing
     /// (S12).
@@ -103,7 +100,7 @@ pub struct View {
     pub cluster: ClusterId,
     /// The primary, which is in sync.
     pub primary: MemberId,
-    /// All members, ascending by number.
+    /// All members, sorted by number.
     pub slots: Vec<Slot>,
 }
 
@@ -118,7 +115,7 @@ impl View {
         self.slot(member).is_some_and(|slot| slot.incarnation == incarnation)
     }
 
-    /// Whether the view lists the member at another address than its `configured` one. That is how a member recognizes
+    /// Whether the view lists the member at an address other than its `configured` one. This is how a member detects
     /// that an operator has changed all addresses at once, which leaves the old ones in the view.
     pub fn has_moved(&self, member: MemberId, configured: &str) -> bool {
         self.slot(member).is_some_and(|slot| slot.address != configured)
@@ -134,12 +131,12 @@ impl View {
         self.slot(member).is_some_and(|slot| slot.kind == Kind::Replica && slot.state == SlotState::InSync)
     }
 
-    /// The in-sync members, ascending by number.
+    /// The in-sync members, sorted by number.
     pub fn in_sync(&self) -> impl Iterator<Item = &Slot> {
         self.slots.iter().filter(|slot| slot.state == SlotState::InSync)
     }
 
-    /// All members except learners, ascending by number.
+    /// All members except learners, sorted by number.
     pub fn voters(&self) -> impl Iterator<Item = &Slot> {
         self.slots.iter().filter(|slot| slot.state != SlotState::Learner)
     }
@@ -149,15 +146,15 @@ impl View {
         self.voters().filter(|slot| slot.member != self.primary && slot.kind == Kind::Replica).map(|slot| slot.member)
     }
 
-    /// The key by which members are ordered as successors of the primary: first those with a greater
-    /// number, then the others. So a primary that was replaced is usually the last successor of the
-    /// next one, and clients can connect to the first one in advance.
+    /// The sort key that orders members as successors of the primary: first those with a higher number, then the rest.
+    /// A replaced primary is therefore usually last in line after the next one, and clients can connect to the first
+    /// successor in advance.
     pub(crate) fn succession(&self, member: MemberId) -> (bool, MemberId) {
         (member <= self.primary, member)
     }
 
-    /// Whether the view is valid by itself: each member once, a majority in sync, a replica among
-    /// them as primary, and witnesses in the minority.
+    /// Whether the view is valid on its own: each member appears once, a majority is in sync, one of those replicas is
+    /// primary, and witnesses are a minority.
     pub fn is_well_formed(&self) -> bool {
         self.check_form().is_ok()
     }
@@ -246,13 +243,13 @@ impl View {
     /// The next view with an operator's change. Does not check which members are up.
     ///
     /// # Errors
-    /// The change is impossible in this view. The error is one line for the operator.
+    /// Fails with a one-line message for the operator if the change is impossible in this view.
     pub fn changed(&self, change: &Change) -> Result<View, String> {
         self.check_address(change)?;
         let member = change.member();
         let mut slots = self.slots.clone();
 
-        // `Ok` has the index of the member's slot. `Err` has the index at which a new slot keeps the list sorted.
+        // `Ok` holds the index of the member's slot, and `Err` the index at which a new slot keeps the list sorted.
         let index = slots.binary_search_by_key(&member, |slot| slot.member);
         match (change, index) {
             (Change::Add { .. }, Ok(_)) => return Err(format!("the cluster already has a member {member}")),
@@ -322,7 +319,7 @@ impl View {
     /// Checks whether this view may follow the previous one. Does not compare numbers, clusters and
     /// hashes.
     fn check_follows(&self, previous: &Self) -> Result<(), String> {
-        // A change of the membership adds a learner, makes a learner a voter, or removes a member.
+        // A membership change adds a learner, promotes a learner to a voter, or removes a member.
         let mut membership_changes = 0;
         let mut has_other_change = self.primary != previous.primary;
         for new in &self.slots {
@@ -380,7 +377,7 @@ impl Decree for View {
         self.number
     }
 
-    /// FNV-1a over the canonical bytes. It detects mixed up views, not malice.
+    /// FNV-1a over the canonical bytes. It detects mixed-up views, not malice.
     fn hash(&self) -> u64 {
         let mut hash = Fnv::new();
         hash.bytes(&self.number.to_le_bytes());
@@ -409,8 +406,8 @@ impl Decree for View {
         self.majority()
     }
 
-    /// The first candidate after a failure of the primary. **No later version may name another
-    /// one**, because two owners could decide two views (S1).
+    /// The first candidate after the primary fails. **No later version may choose a different one**, because two owners
+    /// could decide two views (S1).
     fn round_zero_owner(&self) -> Option<NodeId> {
         self.candidates().min_by_key(|member| self.succession(*member)).map(|member| member.0)
     }
@@ -427,7 +424,7 @@ impl Decree for View {
     }
 }
 
-/// FNV-1a with 64 bits. The standard library's hash functions may change between versions.
+/// 64-bit FNV-1a. The standard library's hash functions may change between versions.
 pub(crate) struct Fnv(u64);
 
 impl Fnv {

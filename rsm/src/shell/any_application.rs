@@ -1,12 +1,11 @@
-//! An application of any type. With it, the threads of a member are compiled once, and not again for
-//! each application.
+//! A type-erased application, so that a member's threads are compiled once rather than for each application.
 
 use std::any::Any;
 use std::sync::Arc;
 
 use crate::{Application, Entry, Payload, SnapshotPart, StateMachine};
 
-/// The application of a member.
+/// A member's application.
 pub(super) struct AnyApplication(Box<dyn Application>);
 
 impl AnyApplication {

@@ -1,7 +1,7 @@
-//! Starts the threads of a member: the replica thread and, if needed, the log writer.
+//! Starts a member's threads: the replica thread and, if needed, the log writer.
 //!
-//! If the log is damaged, the replica thread first repairs it, and only then creates the replica.
-//! When the replica thread ends for any reason, the store is closed before the end is announced.
+//! If the log is damaged, the replica thread repairs it before it creates the replica. When the replica thread exits
+//! for any reason, the store is closed before the exit is announced.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -38,20 +38,19 @@ use crate::{
 /// An opened store, in any durability mode.
 pub(super) struct Opened<S> {
     pub(super) store: S,
-    /// The name of the back end for people, for example "file, durable".
+    /// The back end's human-readable name, for example "file, durable".
     pub(super) name: String,
     /// Whether the replica thread writes the store itself.
     pub(super) inline: bool,
-    /// The log's room in bytes.
+    /// The log's capacity in bytes.
     pub(super) log_bytes: u64,
     pub(super) contents: Contents,
     pub(super) skipped: SkippedReader,
-    /// Replaces a damaged store by an empty one. `None` in the modes that do this when they open
-    /// the store.
+    /// Replaces a damaged store with an empty one. `None` in the modes that do this when they open the store.
     pub(super) begin_anew: Option<BeginAnew<S>>,
-    /// In the mode `ring`: the memory of the log, and its mirror.
+    /// In `ring` mode: the log's memory and its mirror.
     pub(super) pair: Option<(MemoryId, Option<Mirror>)>,
-    /// In the mode `ring`: set if the memory is empty, and the mirror has not answered yet.
+    /// In `ring` mode: set if the memory is empty and the mirror has not answered yet.
     pub(super) lost: Option<(Fetcher, Finish<S>)>,
 }
 
@@ -167,7 +166,7 @@ impl Makes {
     }
 }
 
-/// The writer of records, and its thread if it has one.
+/// The record writer, and its thread if it has one.
 pub(super) fn writer<S: RecordStore>(
     store: S,
     inline: bool,
@@ -261,11 +260,11 @@ pub(super) fn repaired<S: RecordStore>(
     Some((parts.replica_thread(replica, writer, &found), log_writer))
 }
 
-/// Runs the replica thread, and announces its end when the store is closed.
+/// Runs the replica thread, and announces its exit once the store is closed.
 pub(super) struct Supervisor {
     pub(super) inbox: Arc<Inbox>,
     pub(super) ended: watch::Sender<Ended>,
-    /// The data directory, unless the log ends with the process.
+    /// The data directory, unless the log is lost when the process exits.
     pub(super) evidence_dir: Option<PathBuf>,
 }
 

@@ -1,9 +1,8 @@
 //! Timers for members whose replica thread writes the store itself.
 //!
-//! In the modes that keep the log in memory, that thread also flushes the control record to disk. It
-//! sends nothing meanwhile. With a slow disk the other members would take this for a failure, and
-//! each reaction would flush another control record. So the time for which a member may be silent
-//! follows the duration of these flushes.
+//! In the modes that keep the log in memory, that thread also flushes the control record to disk, and sends nothing
+//! while it does. With a slow disk, the other members would mistake this for a failure, and each reaction would flush
+//! another control record. The time that a member may stay silent therefore scales with the duration of these flushes.
 
 use crate::{Micros, Timing};
 
@@ -22,8 +21,7 @@ pub(super) struct BlockingFlushes {
 }
 
 impl BlockingFlushes {
-    /// Notes a flush, and returns the timers that replace `current`. A single slow flush changes
-    /// nothing.
+    /// Records a flush, and returns the timers that replace `current`. A single slow flush changes nothing.
     pub(super) fn on_flush(&mut self, took: Micros, current: Timing) -> Timing {
         let configured = *self.configured.get_or_insert(current);
         let usual = took.min(std::mem::replace(&mut self.last, took)).min(FLUSH_MAX);

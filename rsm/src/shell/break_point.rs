@@ -1,14 +1,13 @@
-//! Points in the code at which a member can be made to die, for tests of failover with real processes.
+//! Points in the code at which a member can be made to crash, for failover tests with real processes.
 //!
-//! They exist only with the feature `break-points`. Otherwise each check is the constant `false`. A
-//! break point aborts the process, like `kill -9`.
+//! They exist only with the `break-points` feature. Without it, each check is the constant `false`. A break point
+//! aborts the process, like `kill -9`.
 
 use std::fmt;
 use std::str::FromStr;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-/// A point in the code at which a member dies when the break point is armed. `Partition` and `Stuck` let it
-/// live.
+/// A point in the code at which a member dies if the break point is armed. `Partition` and `Stuck` leave it running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BreakPoint {
     /// The primary has received the first acknowledgement of an entry that it appended after the
@@ -22,9 +21,9 @@ pub enum BreakPoint {
     BetweenPrepareAndAccept,
     /// A majority has voted for a proposal, and the proposer would tell the first other member.
     BetweenAcceptAndDecide,
-    /// Messages from and to other members are dropped, and the connections stay.
+    /// Messages to and from other members are dropped, but the connections stay open.
     Partition,
-    /// The replica thread stops between two rounds, and the other threads go on.
+    /// The replica thread stops between two rounds, while the other threads keep running.
     Stuck,
 }
 
@@ -79,7 +78,7 @@ impl BreakPoints {
         cfg!(feature = "break-points") && self.0.load(Ordering::Relaxed) & point.bit() != 0
     }
 
-    /// Whether a break point is armed that ends the process.
+    /// Whether a break point that aborts the process is armed.
     pub(super) fn may_die(&self) -> bool {
         cfg!(feature = "break-points")
             && self.0.load(Ordering::Relaxed) & !(BreakPoint::Partition.bit() | BreakPoint::Stuck.bit()) != 0
@@ -95,7 +94,7 @@ impl BreakPoints {
         self.0.store(0, Ordering::Relaxed);
     }
 
-    /// Ends the process if the break point is armed.
+    /// Aborts the process if the break point is armed.
     pub(super) fn pass(&self, point: BreakPoint) {
         if self.is_armed(point) {
             tracing::error!(%point, "reached a break point; killing this process");

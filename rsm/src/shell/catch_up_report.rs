@@ -1,8 +1,7 @@
-//! One log line about how a member caught up after its start: what it had, what it fetched, and how
-//! long it took.
+//! Logs one line about how a member caught up after startup: what it had, what it fetched, and how long it took.
 //!
-//! A member has caught up when it serves, is in sync, and has committed everything that the first
-//! healthy primary had committed when this member first heard it.
+//! A member has caught up when it is serving, is in sync, and has committed everything that the first healthy primary
+//! had committed when this member first heard from it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,9 +12,9 @@ use crate::{Message, Record, Status};
 /// What is recorded until the member has caught up.
 pub(super) struct CatchUpReport {
     began: Instant,
-    /// The last op in the log at the start.
+    /// The last op in the log at startup.
     had_op: u64,
-    /// The last committed op of the first healthy primary that was heard.
+    /// The last committed op of the first healthy primary that this member heard from.
     target_op: Option<u64>,
     first_ack: Option<Duration>,
     installed_op: u64,
@@ -67,7 +66,7 @@ impl CatchUpReport {
         }
     }
 
-    /// Writes the line when the member has caught up.
+    /// Logs the line once the member has caught up.
     pub(super) fn look(&mut self, status: &Status) {
         if self.is_over.load(Ordering::Relaxed) || !self.has_caught_up(status) {
             return;
@@ -91,7 +90,7 @@ impl CatchUpReport {
     fn has_caught_up(&self, status: &Status) -> bool {
         let Some(view) = &status.view else { return false };
         let is_in_sync = view.is_in_sync(status.identity.member, status.identity.incarnation);
-        // A primary hears no other primary. When it serves, it has all committed entries (S4).
+        // A primary hears from no other primary, but once it is serving, it has all committed entries (S4).
         let has_all = status.is_primary || self.target_op.is_some_and(|op| status.commit_op >= op);
         status.serving && is_in_sync && has_all
     }

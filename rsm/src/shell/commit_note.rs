@@ -1,10 +1,9 @@
-//! Notices after a restart that the cluster has lost a committed entry.
+//! Detects, after a restart, that the cluster has lost a committed entry.
 //!
-//! The log does not say which of its entries are committed. So the file `committed` names a recent one.
-//! Any earlier content of the file is true as well, so it needs no flush. A missing or damaged file
-//! only prevents the check.
+//! The log does not say which of its entries are committed, so the `committed` file records a recent one. Any earlier
+//! contents of the file are still true, so it needs no flush. A missing or damaged file only disables the check.
 //!
-//! The file `flushed` is written in the same way. It has the member's [`FlushNote`].
+//! The `flushed` file, which holds the member's [`FlushNote`], is written the same way.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -23,7 +22,7 @@ use crate::{ClusterId, Replica, RunningHash, StateMachine, Viewstamp};
 
 const FILE: &str = "committed";
 const FLUSHED_FILE: &str = "flushed";
-/// Shortest time between two writes of a file.
+/// Minimum interval between writes of a file.
 const INTERVAL: Duration = Duration::from_micros(FlushNote::INTERVAL);
 
 /// An entry that a cluster has committed.
@@ -41,7 +40,7 @@ struct Known {
 }
 
 impl CommitNote {
-    /// Moves the note to the replica's last commit. Checks first that the log has the noted entry.
+    /// Advances the note to the replica's last commit, after checking that the log contains the noted entry.
     pub(super) fn follow(&self, replica: &Replica<impl StateMachine>) {
         let Some(cluster) = replica.view().map(|view| view.cluster) else { return };
         let mut known = self.0.lock();
@@ -61,7 +60,7 @@ impl CommitNote {
     }
 }
 
-/// Reads the note of the last run. The returned task keeps both files up to date, and never ends.
+/// Reads the note from the last run. The returned task keeps both files up to date, and never finishes.
 pub(super) fn keep_in(dir: &Path, inbox: Arc<Inbox>) -> impl Future<Output = ()> + use<> {
     let path = dir.join(FILE);
     let flushed_path = dir.join(FLUSHED_FILE);
@@ -109,8 +108,8 @@ fn write(path: PathBuf, note: impl Serialize) -> io::Result<()> {
 }
 
 impl Handle {
-    /// The last commit that this member knew when it found that committed entries are lost. This
-    /// happens if another member starts from an older copy of its store. A restart clears it.
+    /// The last commit that this member knew of when it found that committed entries had been lost, which happens if
+    /// another member starts from an older copy of its store. A restart clears it.
     pub fn lost_commit(&self) -> Option<Viewstamp> {
         self.shared.inbox.commit_note.0.lock().lost
     }

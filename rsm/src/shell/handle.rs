@@ -1,8 +1,7 @@
-//! The interface of a running member for the rest of the program.
+//! A running member's interface to the rest of the application.
 //!
-//! Commands enter the queue when they are submitted, so commands of one thread keep their order.
-//! Dropping a [`Reply`] does not cancel the command. If the member stops before it answers, the
-//! reply is [`Rejection::Unknown`].
+//! Commands are queued when they are submitted, so commands from one thread keep their order. Dropping a [`Reply`] does
+//! not cancel the command. If the member stops before it answers, the reply is [`Rejection::Unknown`].
 
 use std::future::Future;
 use std::pin::Pin;
@@ -20,18 +19,17 @@ use super::waiters::SUBMIT_ALL_MAX_COMMANDS;
 use crate::shell::net::incoming::Incoming;
 use crate::{Application, Change, ChangeError, Identity, MemberId, Rejection, Slot, SlotState, SnapshotImage, Status};
 
-/// Maximum time for which a stopping primary waits for another primary.
+/// How long a stopping primary waits for another primary to take over.
 const HAND_OVER_MAX: Duration = Duration::from_secs(1);
 
-/// Maximum time for which a stopping member with its log in memory waits until the others are in
-/// sync.
+/// How long a stopping member with an in-memory log waits for the others to be in sync.
 const LEAVING_MAX: Duration = Duration::from_secs(10);
-/// Time after which this member has noticed that another process has ended.
+/// Time by which this member will have noticed that another process has exited.
 const NOTICE: Duration = Duration::from_millis(100);
 /// Interval at which a stopping member checks the others.
 const LEAVING_POLL: Duration = Duration::from_millis(20);
 
-/// How a member ended. `None` while it runs.
+/// How a member stopped, or `None` while it is running.
 pub(super) type Ended = Option<Result<(), String>>;
 
 /// A running member. Can be cloned for any number of tasks and threads.
@@ -40,10 +38,10 @@ pub struct Handle {
     pub(super) shared: Arc<Shared>,
 }
 
-/// What all handles share.
+/// State shared by all handles.
 pub(super) struct Shared {
     pub(super) clock: Clock,
-    /// The last view at the start, or 0.
+    /// The last view at startup, or 0.
     pub(super) first_view: u64,
     pub(super) durability: String,
     /// Whether the replica thread writes the store itself.
@@ -59,12 +57,12 @@ pub(super) struct Shared {
     pub(super) incoming: Incoming,
 }
 
-/// The future answer to a command.
+/// A future that resolves to a command's answer.
 #[derive(Debug)]
 #[must_use = "await the reply to learn the result of the command"]
 pub struct Reply(Outcome<Answered>);
 
-/// The future answers to commands that were submitted together, in their order.
+/// A future that resolves to the answers to commands submitted together, in order.
 #[derive(Debug)]
 #[must_use = "await the replies to learn the results of the commands"]
 pub struct Replies(Outcome<Vec<Answered>>, usize);
@@ -76,15 +74,15 @@ enum Outcome<T> {
 }
 
 impl Handle {
-    /// Submits a command. Urgent commands are executed before those that wait.
+    /// Submits a command. Urgent commands are executed ahead of waiting ones.
     pub fn submit(&self, command: Vec<u8>, urgent: bool) -> Reply {
         let (reply, answer) = oneshot::channel();
         let refused = self.shared.inbox.submit(Request::Submit { command, urgent, reply });
         Reply(refused.map_or_else(Outcome::Refused, |()| Outcome::Waits(answer)))
     }
 
-    /// Submits up to 4096 commands together. If there are more, all are refused as busy. They are
-    /// executed in this order, possibly with others in between.
+    /// Submits up to 4096 commands together. If there are more, all of them are rejected as busy. They are executed in
+    /// this order, possibly with others in between.
     pub fn submit_all(&self, commands: Vec<Vec<u8>>) -> Replies {
         let count = commands.len();
         let (reply, answers) = oneshot::channel();
@@ -99,10 +97,10 @@ impl Handle {
         Replies(refused.map_or_else(Outcome::Refused, |()| Outcome::Waits(answers)), count)
     }
 
-    /// Runs a short function with the application, on the calling thread if the replica is free, and
-    /// otherwise on the replica thread. It must not change replicated state.
+    /// Runs a short function on the application, on the calling thread if the replica is free and otherwise on the
+    /// replica thread. It must not change replicated state.
     ///
-    /// Returns `None` if the member has ended, its queue is full, or the application has another type.
+    /// Returns `None` if the member has stopped, its queue is full, or the application is of a different type.
     pub async fn visit<A, T>(&self, look: impl FnOnce(&mut A) -> T + Send + 'static) -> Option<T>
     where
         A: Application,
@@ -120,8 +118,8 @@ impl Handle {
         answer.await.ok()
     }
 
-    /// A durable snapshot that includes everything that is executed now. `None` if the member has
-    /// ended, its queue is full, or it has no state.
+    /// A durable snapshot that includes everything executed so far. Returns `None` if the member has stopped, its queue
+    /// is full, or it has no state.
     pub async fn snapshot(&self) -> Option<Arc<SnapshotImage>> {
         let (reply, answer) = oneshot::channel();
         if !self.shared.inbox.request(Request::Snapshot(reply)) {
@@ -130,7 +128,7 @@ impl Handle {
         answer.await.ok()
     }
 
-    /// The member's status. It is at most one tick old, and always up to date about who serves.
+    /// The member's status. It is at most one tick old, and always up to date about who is serving.
     pub fn status(&self) -> Arc<Status> {
         Arc::clone(&self.shared.status.borrow())
     }
@@ -140,8 +138,8 @@ impl Handle {
         self.shared.status.clone()
     }
 
-    /// The last primary that served, as far as this member knows. Unlike the status, this changes
-    /// rarely, so any number of tasks can wait for it.
+    /// The last active primary, as far as this member knows. Unlike the status, this rarely changes, so any number of
+    /// tasks can wait on it.
     pub fn last_serving_primary(&self) -> watch::Receiver<Option<MemberId>> {
         self.shared.last_primary.clone()
     }
@@ -151,13 +149,12 @@ impl Handle {
         self.identity().member
     }
 
-    /// The member's number and incarnation. The incarnation changes if the member gives up a
-    /// damaged store.
+    /// The member's number and incarnation. The incarnation changes if the member abandons a damaged store.
     pub fn identity(&self) -> Identity {
         self.shared.incoming.context.identity()
     }
 
-    /// The name of the back end for people, for example "file, durable".
+    /// The back end's human-readable name, for example "file, durable".
     pub fn durability(&self) -> &str {
         &self.shared.durability
     }
@@ -168,12 +165,12 @@ impl Handle {
         self.shared.is_inline
     }
 
-    /// In the mode `ring`, the member that has a copy of this one's log. `None` if there is none.
+    /// In `ring` mode, the member that has a copy of this one's log, if any.
     pub fn mirror(&self) -> watch::Receiver<Option<MemberId>> {
         self.shared.mirror.clone()
     }
 
-    /// Counters since the start. They are at most some milliseconds old.
+    /// Counters since startup. They are at most a few milliseconds old.
     pub fn statistics(&self) -> Statistics {
         let view = self.status().view.as_ref().map_or(0, |view| view.number);
         let counts = &self.shared.inbox.counts;
@@ -186,19 +183,20 @@ impl Handle {
         }
     }
 
-    /// Time since the replica thread last started a round. It is short while the thread works, and
-    /// long if the medium hangs or the thread has ended.
+    /// Time since the replica thread last started a round. It is short while the thread is working, and long if the
+    /// medium hangs or the thread has exited.
     pub fn silent_for(&self) -> Duration {
         let now = self.shared.clock.now();
         Duration::from_micros(now.saturating_sub(self.shared.inbox.counts.round_at()))
     }
 
-    /// Whether the last attempt to store a snapshot has found no room. Such a primary hands over when its log is full.
+    /// Whether the last attempt to store a snapshot ran out of space. A primary in this state hands over when its log
+    /// is full.
     pub fn is_disk_full(&self) -> bool {
         self.shared.inbox.counts.is_disk_full()
     }
 
-    /// Time since this member entered its view, or since its start if that was later.
+    /// Time since this member entered its view, or since startup if that was later.
     pub fn view_age(&self) -> Duration {
         let now = self.shared.clock.now();
         Duration::from_micros(now.saturating_sub(self.shared.inbox.counts.view_at()))
@@ -209,18 +207,19 @@ impl Handle {
         Duration::from_micros(self.shared.inbox.counts.election_timeout())
     }
 
-    /// Whether this member has heard its primary, or as primary a majority, within the timeouts of a quiet cluster.
+    /// Whether this member has heard from its primary (or, as primary, from a majority) within the timeouts of a quiet
+    /// cluster.
     pub fn is_in_contact(&self) -> bool {
         self.shared.inbox.counts.is_in_contact()
     }
 
-    /// Whether this member has caught up since its start: it was in sync, and had all ops that were
-    /// committed when it first heard a primary.
+    /// Whether this member has caught up since startup: it was in sync, and had all ops that were committed when it
+    /// first heard from a primary.
     pub fn has_caught_up(&self) -> bool {
         self.shared.has_caught_up.load(Ordering::Acquire)
     }
 
-    /// Whether this process has helped to create the cluster, so that no op is older than the process.
+    /// Whether this process helped to create the cluster, so that no op predates it.
     pub fn is_founder(&self) -> bool {
         self.shared.inbox.is_founder.load(Ordering::Acquire)
     }
@@ -235,7 +234,7 @@ impl Handle {
         self.shared.inbox.dropped_messages()
     }
 
-    /// Number of connections that were closed because another member broke the protocol.
+    /// Number of connections that were closed because another member violated the protocol.
     pub fn broken_peers(&self) -> u64 {
         self.shared.incoming.broken()
     }
@@ -246,12 +245,12 @@ impl Handle {
         self.shared.inbox.request(Request::HandOver(to))
     }
 
-    /// Changes the members (S12), if this member is the primary. Returns the number of the view
-    /// that made the change. When this method returns, the member's status already shows that view.
-    /// An added member is a learner first, and becomes a voter when it has caught up.
+    /// Changes the membership (S12), if this member is the primary, and returns the number of the view that made the
+    /// change. By the time this returns, the member's status already shows that view. An added member starts as a
+    /// learner, and becomes a voter once it has caught up.
     ///
-    /// Replacing a member that is already running or expected at that address changes nothing, and
-    /// returns the current view. A script can therefore repeat a replacement.
+    /// Replacing a member that is already running or expected at that address changes nothing and returns the current
+    /// view, so a script can safely retry a replacement.
     ///
     /// # Errors
     /// [`ChangeError`]: the change was not made, or it is unknown whether it was.
@@ -284,7 +283,7 @@ impl Handle {
 
     /// Whether the change replaces a member that is already running or expected at that address.
     ///
-    /// An open connection counts as running, because a member that installs a large snapshot can be silent for a
+    /// An open connection counts as running, because a member that is installing a large snapshot can be silent for a
     /// while. If its host has in fact just died, little is lost: an empty store at that address joins by itself.
     fn is_repeated_replacement(&self, view: &crate::View, change: &Change) -> bool {
         let Change::Replace { member, address } = change else { return false };
@@ -295,12 +294,11 @@ impl Handle {
         slot.address == *address && (is_expected || is_running)
     }
 
-    /// Stops the member cleanly. A primary first hands over, which takes up to a second. Then the
-    /// member writes everything that waits and closes its store. Returns when all threads have
-    /// ended.
+    /// Stops the member cleanly. A primary first hands over, which takes up to a second. The member then writes
+    /// everything that is pending and closes its store. Returns once all threads have exited.
     ///
-    /// If the log is in memory, the member first waits up to ten seconds until all others are in
-    /// sync. Otherwise two quick stops could lose committed entries.
+    /// If the log is in memory, the member first waits up to ten seconds for all others to be in sync, because two
+    /// stops in quick succession could otherwise lose committed entries.
     pub async fn stop(&self) {
         if self.shared.is_volatile {
             self.wait_for_others().await;
@@ -322,14 +320,14 @@ impl Handle {
         self.ended().await;
     }
 
-    /// Returns when the member has ended.
+    /// Waits until the member has stopped.
     pub async fn ended(&self) {
         drop(self.shared.ended.clone().wait_for(Option::is_some).await);
     }
 
-    /// Waits until all other members are in sync, but for a limited time.
+    /// Waits, for a limited time, until all other members are in sync.
     async fn wait_for_others(&self) {
-        // The connection of a process that has just ended may still seem to be open.
+        // The connection of a process that has just exited may still appear to be open.
         tokio::time::sleep(NOTICE).await;
         let Some(other) = self.not_in_sync() else { return };
         tracing::info!("delaying the shutdown until member {other} is in sync, because the logs are in memory");
@@ -365,7 +363,7 @@ impl Handle {
         self.shared.incoming.context.break_points.arm(point);
     }
 
-    /// Disarms all break points and ends a partition.
+    /// Disarms all break points and heals any partition.
     #[cfg(feature = "break-points")]
     pub fn clear_break_points(&self) {
         self.shared.incoming.context.break_points.disarm();

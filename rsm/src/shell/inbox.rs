@@ -1,9 +1,8 @@
-//! The queue of the replica thread, and values that other threads set for it.
+//! The replica thread's queue, and the values that other threads set for it.
 //!
-//! No thread ever waits for the replica thread. If the queue is full, messages are dropped and
-//! commands are refused. What must not be lost, such as the number of durable records, is a value
-//! that the replica thread reads in each round. So the replica thread may wait for the log writer
-//! without a deadlock.
+//! No thread ever waits for the replica thread: if the queue is full, messages are dropped and commands are rejected.
+//! Anything that must not be lost, such as the number of durable records, is a value that the replica thread reads in
+//! each round. The replica thread can therefore wait for the log writer without deadlocking.
 
 use std::any::Any;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering};
@@ -24,10 +23,10 @@ use crate::{
     Rejection, SnapshotImage, Viewstamp,
 };
 
-/// Maximum number of waiting requests. This is some milliseconds of work.
+/// Maximum number of waiting requests, which is a few milliseconds of work.
 const QUEUE_MAX: usize = 16 << 10;
-/// Part of the queue that commands leave free for messages. Otherwise an overload by clients would
-/// look like the failure of a member.
+/// The part of the queue that commands leave free for messages. Without it, client overload would look like a member
+/// failure.
 const KEPT_FOR_MESSAGES: usize = QUEUE_MAX / 2;
 /// Maximum size of the waiting messages in bytes. More are dropped.
 const MESSAGES_MAX_BYTES: usize = 64 << 20;
@@ -35,10 +34,10 @@ const MESSAGES_MAX_BYTES: usize = 64 << 20;
 /// The answer to a command.
 pub(super) type Answered = Result<Vec<u8>, Rejection>;
 
-/// The answer to a change of the members: the number of the view that made it.
+/// The answer to a membership change: the number of the view that made it.
 pub(super) type Changed = Result<u64, ChangeError>;
 
-/// A function that runs with the application.
+/// A function to run on the application.
 pub(super) type Visit = Box<dyn FnOnce(&mut dyn Any) + Send>;
 
 /// A request for the replica thread.
@@ -60,33 +59,33 @@ pub(super) enum Request {
     },
     Unreachable(MemberId, Option<Incarnation>),
     HandOver(Option<MemberId>),
-    /// Hands over to this member. The reply is the view in which that is proposed, if it is.
+    /// Hands over to this member. The reply is the view in which the handover was proposed, if it was.
     Promote(MemberId, oneshot::Sender<Option<u64>>),
     Change(Change, oneshot::Sender<Changed>),
     Visit(Visit),
     /// Another member has lost its memory and asks for a copy of its log.
     Copy(Identity, MemoryId, oneshot::Sender<Result<LogCopy, String>>),
-    /// Asks for a snapshot that includes everything that is executed now.
+    /// Requests a snapshot that includes everything executed so far.
     Snapshot(oneshot::Sender<Arc<SnapshotImage>>),
     /// Makes the replica thread read the values that are not in the queue.
     Wake,
 }
 
-/// The replica, for the threads that bring requests. See `shared_replica.rs`.
+/// The replica, as seen by the threads that submit requests. See `shared_replica.rs`.
 pub(super) trait AtOnce: Send + Sync {
-    /// Handles a request if little is under way. Otherwise returns it.
+    /// Handles a request if the replica is lightly loaded, and otherwise hands it back.
     fn at_once(&self, request: Request) -> Option<Request>;
 }
 
-/// How the member is to end.
+/// How the member should stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub(super) enum Ending {
-    /// It continues.
+    /// It keeps running.
     Running = 0,
-    /// It first finishes what it was asked for.
+    /// It finishes outstanding requests first.
     Clean = 1,
-    /// It stops at once, like after a crash.
+    /// It stops immediately, as if it had crashed.
     Abrupt = 2,
 }
 
@@ -107,7 +106,7 @@ pub(super) struct Inbox {
     /// See [`crate::Output::has_lost_entries`].
     pub(super) has_lost_entries: AtomicBool,
     dropped_messages: AtomicU64,
-    /// The revision that the store must name before its next records.
+    /// The revision that the store must record before its next records.
     pub(super) needed_revision: AtomicU32,
     /// See [`crate::Handle::is_founder`].
     pub(super) is_founder: AtomicBool,
@@ -139,13 +138,13 @@ impl Inbox {
         (inbox, receiver)
     }
 
-    /// From now on, this replica handles requests at once if it can. Call it on the replica thread.
+    /// From now on, this replica handles requests immediately when it can. Call this on the replica thread.
     pub(super) fn set_replica(&self, replica: Weak<dyn AtOnce>) {
         drop(self.replica.set((replica, std::thread::current())));
     }
 
-    /// Says whether new commands have to wait for the next entry anyway. They then do not wake the replica
-    /// thread, so its next wait must end when that entry is due. Call it before the thread checks the queue.
+    /// Sets whether new commands have to wait for the next entry anyway. If so, they do not wake the replica thread, so
+    /// its next wait must end when that entry is due. Call this before the thread checks the queue.
     pub(super) fn set_gathering(&self, is_gathering: bool) {
         self.is_gathering.store(is_gathering, Ordering::SeqCst);
     }
@@ -166,7 +165,7 @@ impl Inbox {
         Ok(())
     }
 
-    /// Handles a request at once, or adds it to the queue.
+    /// Handles a request immediately, or queues it.
     fn hand_over(&self, request: Request) -> Result<(), Rejection> {
         let unhandled = match self.replica.get().and_then(|(replica, _)| replica.upgrade()) {
             Some(replica) => replica.at_once(request),
@@ -178,12 +177,12 @@ impl Inbox {
         }
     }
 
-    /// Adds a message of another member, or drops it if there is no room.
+    /// Queues a message from another member, or drops it if there is no room.
     pub(super) fn message(&self, cluster: ClusterId, from: Identity, message: Message) {
         let size_bytes = size_bytes(&message);
         let before = self.message_bytes.fetch_add(size_bytes, Ordering::Relaxed);
         let has_room = before + size_bytes <= MESSAGES_MAX_BYTES;
-        // The calling thread may handle the messages of normal operation itself. Others can take long.
+        // The calling thread may handle normal-operation messages itself. Others can be slow.
         let is_quick = matches!(message, Message::Append { .. } | Message::Ack { .. } | Message::Heartbeat { .. });
         let request = Request::Message { cluster, from, message, size_bytes };
 
@@ -200,7 +199,7 @@ impl Inbox {
         }
     }
 
-    /// Adds commands. Refuses them if there is no room or the member has ended.
+    /// Queues commands, or rejects them if there is no room or the member has stopped.
     pub(super) fn submit(&self, request: Request) -> Result<(), Rejection> {
         let commands = command_count(&request);
         let before = self.waiting_commands.fetch_add(commands, Ordering::Relaxed);
@@ -212,7 +211,7 @@ impl Inbox {
         sent
     }
 
-    /// Adds another request. Returns `false` if there is no room.
+    /// Queues any other request. Returns `false` if there is no room.
     pub(super) fn request(&self, request: Request) -> bool {
         match request {
             Request::Visit(_) => self.requests.len() < QUEUE_MAX - KEPT_FOR_MESSAGES && self.hand_over(request).is_ok(),
@@ -220,14 +219,14 @@ impl Inbox {
         }
     }
 
-    /// Notes an event of the log writer's thread.
+    /// Records an event from the log writer's thread.
     pub(super) fn set_told(&self, told: WriterEvent) {
         self.note_told(told);
         // If the queue is full, the replica thread is awake and will read the values.
         drop(self.hand_over(Request::Wake));
     }
 
-    /// Notes an event of a store that the replica thread writes itself.
+    /// Records an event from a store that the replica thread writes itself.
     pub(super) fn note_told(&self, told: WriterEvent) {
         match told {
             WriterEvent::Durable(token) => self.durable.store(token, Ordering::Release),
@@ -235,8 +234,8 @@ impl Inbox {
         }
     }
 
-    /// The snapshots for which there was no room. Read [`Self::durable`] first. Then no such
-    /// snapshot up to that record is missing here.
+    /// The snapshots for which there was no room. Read [`Self::durable`] first, so that every such snapshot up to that
+    /// record is included.
     pub(super) fn take_no_room(&self) -> Vec<Viewstamp> {
         std::mem::take(&mut *self.no_room.lock())
     }
@@ -245,7 +244,7 @@ impl Inbox {
         self.durable.load(Ordering::Acquire)
     }
 
-    /// Notes damage in the store. Of the log, only the first damaged op is kept.
+    /// Records damage in the store. For the log, only the first damaged op is kept.
     pub(super) fn note_damage(&self, damage: Damage) {
         let mut noted = self.damage.lock();
         let known = noted.iter_mut().find(|known| std::mem::discriminant(*known) == std::mem::discriminant(&damage));
@@ -262,7 +261,7 @@ impl Inbox {
         std::mem::take(&mut *self.damage.lock())
     }
 
-    /// Stops the member with this reason. If there are several, the first reason stays.
+    /// Stops the member with this reason. If there are several, the first one wins.
     pub(super) fn fail(&self, line: String) {
         self.fault.lock().get_or_insert(line);
         self.end(Ending::Abrupt);
@@ -319,7 +318,7 @@ fn command_count(request: &Request) -> usize {
 
 /// Approximate size of a message in bytes.
 pub(super) fn size_bytes(message: &Message) -> usize {
-    /// Upper limit for a message without entries, snapshot pieces and views.
+    /// Upper bound for a message that contains no entries, snapshot pieces or views.
     const PLAIN: usize = 256;
     let payload = match message {
         Message::Append { entries, .. } | Message::Entries { entries, .. } | Message::Kept { entries, .. } => {

@@ -1,6 +1,6 @@
-//! The replica thread of a member that waits for its mirror, until a [`MirrorWait`] has ended.
+//! The replica thread of a member that is waiting for its mirror, until the [`MirrorWait`] is over.
 //!
-//! The thread handles requests as during a repair. A task asks the mirror meanwhile.
+//! The thread handles requests as it does during a repair, while a task keeps asking the mirror.
 
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -22,7 +22,7 @@ use crate::{MemberId, MemoryId, Micros, Mirror, Status, StoredState, View};
 pub(super) type Finish<S> =
     fn(S, Option<Copied>, Option<&View>) -> Result<((MemoryId, Option<Mirror>), S, StoredState), StartError>;
 
-/// A member without its memory.
+/// A member that has lost its memory.
 pub(super) struct Waiting<S> {
     wait: MirrorWait,
     search: Repair,
@@ -58,7 +58,7 @@ impl<S> Waiting<S> {
 }
 
 impl<S: RecordStore> Waiting<S> {
-    /// Waits, then creates the replica. `None` if the member has to stop.
+    /// Waits, then creates the replica. Returns `None` if the member has to stop.
     pub(super) fn run(
         self,
         mut parts: Parts,
@@ -88,7 +88,8 @@ impl<S: RecordStore> Waiting<S> {
             wait.gives_up(search).then_some(None)
         })?;
         drop(task);
-        // The mirror treats the end of this member's newest connection, which had the copy, as the end of its process.
+        // When this member's newest connection, which carried the copy, closes, the mirror takes that to mean that the
+        // process has exited.
         context.peers.reconnect(mirror);
         let fail = |error: StartError| inbox.fail(error.to_string());
         let (pair, store, stored) = finish(store, copied, search.last_view()).map_err(fail).ok()?;
@@ -102,7 +103,7 @@ impl<S: RecordStore> Waiting<S> {
     }
 }
 
-/// Asks the mirror until it answers. The wait has no limit, because the cluster may need the copy.
+/// Keeps asking the mirror until it answers. There is no timeout, because the cluster may need the copy.
 async fn keep_asking(mut fetcher: Fetcher, results: mpsc::Sender<Fetched>) {
     loop {
         tokio::time::sleep(RETRY).await;

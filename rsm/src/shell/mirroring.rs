@@ -1,8 +1,7 @@
-//! The mode `ring` on the replica thread: stores the mirror record, sets the bound, and sends ring
-//! messages.
+//! The replica thread's side of `ring` mode: storing the mirror record, setting the bound, and sending ring messages.
 //!
-//! In this mode the replica thread writes the store itself. So the mirror record is durable before
-//! the replica gets a bound that depends on it, and ring messages report only what is durable.
+//! In this mode, the replica thread writes the store itself, so the mirror record is durable before the replica gets a
+//! bound that depends on it, and ring messages report only what is durable.
 
 use tokio::sync::watch;
 
@@ -82,7 +81,7 @@ impl<S: RecordStore> ReplicaThread<S> {
         self.carry_out_ring(out)
     }
 
-    /// A copy of log and state for a member that has lost its memory.
+    /// A copy of the log and state, for a member that has lost its memory.
     pub(super) fn copy_for(&self, from: Identity, memory: MemoryId) -> Result<LogCopy, String> {
         let own = self.replica.identity().member;
         let part = self.ring.as_ref().ok_or_else(|| {

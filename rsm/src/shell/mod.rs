@@ -1,14 +1,14 @@
-//! The shell of a member: threads, clock, store and connections around the [`crate::Replica`]. It
-//! makes no decisions about the protocol.
+//! A member's shell: the threads, clock, store and connections around the [`crate::Replica`]. It makes no protocol
+//! decisions.
 //!
-//! - [`Node`] opens the store before it sends anything, and refuses a store that it cannot use.
-//! - The *replica thread* runs rounds. In each round it handles the waiting requests and carries out
-//!   the output. A message waits until its record is durable. While little is under way, the threads
-//!   that bring requests run these rounds themselves.
-//! - The *log writer* makes records durable in order, many with one flush. It is a thread around a
-//!   [`RecordWriter`], which other shells can use directly.
+//! - [`Node`] opens the store before it sends anything, and rejects a store that it cannot use.
+//! - The *replica thread* runs in rounds, each of which handles the waiting requests and carries out the output. A
+//!   message waits until its record is durable. Under light load, the threads that submit requests run these rounds
+//!   themselves.
+//! - The *log writer* makes records durable in order, many per flush. It is a thread around a [`RecordWriter`], which
+//!   other shells can use directly.
 //! - *Links* send messages to the other members. They may drop any message.
-//! - After a fault, the member stops with one line. Nothing of the failed step is sent.
+//! - After a fault, the member stops with a one-line message, and nothing from the failed step is sent.
 //!
 //! ```text
 //!  submit, accept_peer ──▶ inbox ──▶ replica thread ──▶ log writer ──▶ store
@@ -18,13 +18,13 @@
 //!
 //! # Limits
 //!
-//! - Other records wait while a part of a snapshot is written.
-//! - If the store cannot tell whether the end of its log was torn or damaged
-//!   ([`nvm_log::Outcome::Uncertain`]), the member logs a warning and treats the end as torn: a
-//!   crash interrupted the last write. The exception is a flush that the file `flushed` proves.
+//! - Other records wait while a snapshot part is being written.
+//! - If the store cannot tell whether the end of its log was torn or damaged ([`nvm_log::Outcome::Uncertain`]), the
+//!   member logs a warning and treats it as torn, meaning that a crash interrupted the last write. The exception is
+//!   when the `flushed` file proves that it was flushed.
 //! - If there is no room to repair damage that a check has found, it stays until the next snapshot.
-//! - A removed member can connect to the others until they restart. After that they refuse it,
-//!   unless their configuration still lists it.
+//! - A removed member can connect to the others until they restart. After that, they reject it unless their
+//!   configuration still lists it.
 
 mod any_application;
 mod assembly;

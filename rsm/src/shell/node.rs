@@ -1,9 +1,9 @@
-//! Starting a member, and waiting for its end.
+//! Starting a member, and waiting for it to stop.
 //!
-//! Settings and store are checked before any message is sent. The store stays open and locked until
-//! the last thread that writes it has ended.
+//! The settings and the store are checked before any message is sent. The store stays open and locked until the last
+//! thread that writes to it has exited.
 //!
-//! In the durability mode `ring`, the log is in shared memory. Another member, the *mirror*, keeps a copy of it.
+//! In the `ring` durability mode, the log is in shared memory, and another member, the *mirror*, keeps a copy of it.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -38,19 +38,18 @@ use crate::shell::storage::ring_store::{RingOptions, RingStore};
 use crate::shell::storage::store::{self, RecordStore};
 use crate::{Application, Kind, MEMBERS_MAX, MemberId, Timing, View};
 
-/// Minimum size of the log. A record of the log may take a quarter of it, and must have room for
-/// the largest batch.
+/// Minimum log size. A log record may take up a quarter of the log, and must have room for the largest batch.
 const LOG_MIN_BYTES: u64 = 8 * BATCH_MAX_BYTES as u64;
 
-/// Settings of a member.
+/// A member's settings.
 #[derive(Clone, Debug)]
 pub struct NodeSettings {
     /// The member's number.
     pub member: MemberId,
     /// The cluster's name. It must be the same on all members.
     pub cluster: String,
-    /// Members with their addresses, including this one. To create a cluster, the list must be the
-    /// same on all members. To join one, it must name running members.
+    /// Members and their addresses, including this one. To create a cluster, the list must be the same on all members.
+    /// To join one, it must include running members.
     pub members: Vec<(MemberId, Endpoint, Kind)>,
     /// The data directory.
     pub data_dir: PathBuf,
@@ -69,15 +68,14 @@ pub struct NodeSettings {
     pub snapshot_every_bytes: usize,
     /// Timers.
     pub timing: Timing,
-    /// This member's certificate. If it is set, members connect with TLS and must prove their
-    /// numbers.
+    /// This member's certificate. If set, members connect with TLS and must prove their member numbers.
     pub tls: Option<Tls>,
-    /// Break points that are armed from the start. They need the feature `break-points`.
+    /// Break points that are armed from the start. They require the `break-points` feature.
     pub break_points: Vec<BreakPoint>,
 }
 
 impl NodeSettings {
-    /// Default settings: a log of 64 MiB in a file, and a snapshot for every 4 MiB or more.
+    /// Default settings: a 64 MiB log in a file, and a snapshot for every 4 MiB or more.
     pub fn new(
         member: MemberId,
         cluster: impl Into<String>,
@@ -111,8 +109,7 @@ impl NodeSettings {
     }
 }
 
-/// Why a member does not start. The message is one line that says what to do. Nothing was
-/// overwritten.
+/// Why a member failed to start. The message is one line that says what to do. Nothing was overwritten.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The settings are invalid.
@@ -136,7 +133,7 @@ pub enum StartError {
         dir: PathBuf,
         /// The owner of the store.
         found: MemberId,
-        /// The member that was to start.
+        /// The member that was being started.
         member: MemberId,
     },
     /// Durable entries are damaged or missing, and there is no other member that may have them.
@@ -151,7 +148,7 @@ pub enum StartError {
         /// The lost ops.
         ops: String,
     },
-    /// The store has a format that this program does not know.
+    /// The store has a format that this binary does not know.
     #[error("cannot use {}: {error}", dir.display())]
     Format {
         /// The store's directory.
@@ -159,7 +156,7 @@ pub enum StartError {
         /// The cause.
         error: FormatError,
     },
-    /// The store's content does not fit the settings or the state machine.
+    /// The store's contents do not match the settings or the state machine.
     #[error("cannot use {}: {problem}", dir.display())]
     Content {
         /// The store's directory.
@@ -182,14 +179,13 @@ fn store_failure(dir: &Path, error: &nvm_log::Error) -> String {
 }
 
 impl StartError {
-    /// Whether the disk is full, so that the same start can succeed later.
+    /// Whether the disk is full, in which case retrying later can succeed.
     pub fn is_disk_full(&self) -> bool {
         matches!(self, StartError::Store { error, .. } if error.is_for_want_of_room())
     }
 }
 
-/// A running member. Dropping it stops the member like a crash. Use [`Handle::stop`] for a clean
-/// stop.
+/// A running member. Dropping it stops the member as if it had crashed. Use [`Handle::stop`] for a clean stop.
 #[derive(Debug)]
 pub struct Node {
     handle: Handle,
@@ -212,7 +208,7 @@ impl Node {
         Node::start_any(settings, AnyApplication::new(application), runtime)
     }
 
-    /// Opens the store of the configured durability mode, and starts the member on it.
+    /// Opens the store for the configured durability mode, and starts the member on it.
     fn start_any(
         settings: NodeSettings,
         application: AnyApplication,
@@ -269,8 +265,8 @@ impl Node {
         }
     }
 
-    /// Starts a member on its opened store: first the tasks on `runtime`, then the threads. It waits for no other
-    /// member. `began` is the time before the store was opened, for the log line about catching up.
+    /// Starts a member on its opened store: first the tasks on `runtime`, then the threads. It does not wait for any
+    /// other member. `began` is the time before the store was opened, for the log line about catching up.
     fn start_on<S: RecordStore>(
         opened: Opened<S>,
         began: Instant,
@@ -279,20 +275,20 @@ impl Node {
         runtime: tokio::runtime::Handle,
     ) -> Result<(Node, Handle), StartError> {
         let clock = Clock::start();
-        // `inline` says that the store needs no log writer thread. `begin_anew` replaces a store that cannot be
-        // repaired. In the mode `ring`, `pair` names the log's memory and its mirror. `name` describes the back end.
+        // `inline` means that the store needs no log writer thread. `begin_anew` replaces a store that cannot be
+        // repaired. In `ring` mode, `pair` identifies the log's memory and its mirror. `name` describes the back end.
         let Opened { store, name, inline, log_bytes, contents, skipped, begin_anew, pair, lost } = opened;
         let tick = settings.timing.tick;
         let is_volatile = settings.durability.is_volatile();
-        // The store's identity, cluster, last view and end of the log are noted before the core consumes `contents`.
+        // Save the store's identity, cluster, last view and log end before the core consumes `contents`.
         let found = Found::of(contents.stored_state());
-        // This channel shows the handles which member is the mirror.
+        // This channel tells the handles which member is the mirror.
         let (mirror_sender, mirror) = watch::channel(None);
         // `makes` holds what is needed to create the replica, either below or later on the replica thread.
         let makes = Makes { settings: settings.clone(), log_bytes, clock };
 
-        // This can refuse the store's content, so it comes before any task or thread starts. `lost` is set in the mode
-        // `ring`, if the log's memory is gone and the mirror has not answered yet.
+        // This can reject the store's contents, so it comes before any task or thread starts. `lost` is set in `ring`
+        // mode if the log's memory is gone and the mirror has not answered yet.
         let core = match lost {
             Some(lost) => Core::Waiting(Box::new(Waiting::new(&makes, contents.stored_state(), lost, application))),
             None => makes.core(contents, application, begin_anew)?,
@@ -317,10 +313,10 @@ impl Node {
         let (primary_sender, last_primary) = watch::channel(None);
         let (ended_sender, ended) = watch::channel(None);
 
-        // A member that was replaced in its absence gets no messages, so a task asks the others for the view.
+        // A member that was replaced while it was away receives no messages, so a task asks the others for the view.
         runtime.spawn(until_the_end(replaced::watch(Arc::clone(&context), status.clone()), ended.clone()));
-        // A file names a recent commit, so that a restarted member notices if the cluster has lost it. The volatile
-        // modes have no such file, because they exist to keep commits away from the disk.
+        // A file records a recent commit, so that a restarted member notices if the cluster has lost it. The volatile
+        // modes have no such file, because their whole point is to keep commits off the disk.
         if !is_volatile {
             runtime.spawn(until_the_end(commit_note::keep_in(&settings.data_dir, Arc::clone(&inbox)), ended.clone()));
         }
@@ -354,12 +350,13 @@ impl Node {
             has_caught_up: Arc::clone(&shared.has_caught_up),
         };
 
-        // The supervisor announces the member's end. If the cluster has lost entries that this member has executed, it
-        // also marks the data directory, so that no restart overwrites them. In `epoch-ss`, no log survives.
+        // The supervisor announces that the member has stopped. If the cluster has lost entries that this member has
+        // executed, it also flags the data directory, so that no restart overwrites them. In `epoch-ss`, no log
+        // survives.
         let evidence_dir = (settings.durability != Durability::EpochSs).then(|| settings.data_dir.clone());
         let supervisor = Supervisor { inbox: Arc::clone(&inbox), ended: ended_sender, evidence_dir };
         let thread = match core {
-            // The store is complete, so the replica runs at once.
+            // The store is complete, so the replica runs immediately.
             Core::Member(mut replica) => {
                 let (writer, log_writer) = writer(store, inline, &inbox)?;
                 let ring = pair.map(|pair| RingPart::new(pair, &mut replica, clock.now(), mirror_sender));
@@ -371,8 +368,8 @@ impl Node {
                 let work = move || waiting.run(parts, &makes, &context, store, &runtime, mirror_sender);
                 spawn("replica", move || supervisor.run(work))?
             }
-            // S10: the thread creates the replica only after it has repaired or replaced the damaged log. The mode
-            // `ring` handles damage when it opens the store, so this case has no mirror.
+            // S10: the thread creates the replica only after it has repaired or replaced the damaged log. `ring` mode
+            // handles damage when it opens the store, so this case has no mirror.
             Core::Repair(repair, application, begin_anew) => {
                 let work = move || repaired(parts, &makes, &context, (store, inline), *repair, application, begin_anew);
                 spawn("replica", move || supervisor.run(work))?
@@ -382,10 +379,10 @@ impl Node {
         Ok((Node { handle: handle.clone(), thread: Some(thread), ended }, handle))
     }
 
-    /// Waits until the member has ended.
+    /// Waits until the member has stopped.
     ///
     /// # Errors
-    /// The member stopped because of a fault. The error is one line with the reason.
+    /// Returns a one-line reason if the member stopped because of a fault.
     pub async fn wait(&self) -> Result<(), String> {
         match self.ended.clone().wait_for(Option::is_some).await {
             Ok(ended) => ended.clone().unwrap_or(Ok(())),
@@ -403,7 +400,8 @@ impl Drop for Node {
     }
 }
 
-/// Checks that the configured members can form a cluster that includes this one. The error is a line for the operator.
+/// Checks that the configured members can form a cluster that includes this one. The error is a message for the
+/// operator.
 fn check_members(settings: &NodeSettings) -> Result<(), String> {
     let NodeSettings { member, members, .. } = settings;
     if members.len() > MEMBERS_MAX {
@@ -429,7 +427,7 @@ fn check_members(settings: &NodeSettings) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks the size of the log, and that the back end and the directories fit the durability mode.
+/// Checks the log size, and that the back end and the directories suit the durability mode.
 fn check_storage(settings: &NodeSettings) -> Result<(), StartError> {
     let refuse = |line: String| Err(StartError::Settings(line));
     if settings.ring_bytes < LOG_MIN_BYTES {

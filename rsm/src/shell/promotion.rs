@@ -1,8 +1,8 @@
-//! A planned change of the primary.
+//! A planned change of primary.
 //!
-//! The primary proposes the next view with the chosen member as primary, as it does when it stops.
-//! The caller learns the result from the next view. Until that view is known, a proposal may still be
-//! decided (S11). So a promotion is refused only if it was not proposed, or if another view came first.
+//! The primary proposes the next view with the chosen member as primary, as it does when it stops, and the caller
+//! learns the result from the next view. Until that view is known, a proposal may still be decided (S11), so a
+//! promotion is rejected only if it was not proposed or another view came first.
 
 use std::time::Duration;
 
@@ -20,8 +20,8 @@ impl Handle {
     /// which `member` is primary. If it already is, nothing changes.
     ///
     /// # Errors
-    /// This member is not primary, the change was refused, or the result is unknown. See
-    /// [`ChangeError`]. After an unknown result, the call can be repeated.
+    /// Fails if this member is not primary, the change was rejected, or the result is unknown. See [`ChangeError`].
+    /// After an unknown result, the call can be retried.
     pub async fn promote(&self, member: MemberId) -> Result<u64, ChangeError> {
         let status = self.status();
         let Some(view) = &status.view else { return Err(ChangeError::NotPrimary { hint: None }) };
@@ -49,7 +49,7 @@ impl Handle {
         Ok(next.number)
     }
 
-    /// Lets the replica propose `member` as primary, and returns the next view that this member learns. The result is
+    /// Has the replica propose `member` as primary, and returns the next view that this member learns. The result is
     /// unknown if this member stops in the meantime.
     async fn propose_and_await_view(&self, member: MemberId) -> Result<View, ChangeError> {
         let mut changes = self.status_changes();
@@ -59,7 +59,7 @@ impl Handle {
             return Err(ChangeError::ViewChanging);
         }
 
-        // The answer is the number of the view in which the replica has made the proposal, if it has made it.
+        // The answer is the number of the view in which the replica made the proposal, if it did.
         let Ok(answer) = answer.await else { return Err(ChangeError::Unknown) };
         let Some(proposed_in) = answer else {
             return Err(ChangeError::Refused(format!(
@@ -76,7 +76,7 @@ impl Handle {
 /// Checks that the view lists the member as one that can be primary.
 ///
 /// # Errors
-/// The reason in one line, for the operator.
+/// Returns a one-line reason for the operator.
 fn check_can_be_primary(view: &View, member: MemberId) -> Result<(), String> {
     match view.slot(member) {
         None => Err(format!("there is no member {member} in view {}", view.number)),

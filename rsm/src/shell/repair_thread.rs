@@ -1,9 +1,8 @@
-//! The replica thread of a member with a damaged log, until a [`Repair`] has ended.
+//! The replica thread of a member with a damaged log, until the [`Repair`] has finished.
 //!
-//! The replica is created after the repair. Until then, this member only asks for entries, and
-//! gives some to others that repair their logs. Commands are refused. If the store is given up, it
-//! is removed before an empty one is formatted. If a crash happens in between, the directory is
-//! empty, and the next start formats a new store as well.
+//! The replica is created after the repair. Until then, this member only requests entries and supplies some to others
+//! that are repairing their logs, and commands are rejected. If the store is abandoned, it is removed before an empty
+//! one is formatted. A crash in between leaves the directory empty, so the next start formats a new store as well.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,7 +18,7 @@ use crate::shell::net::link::{LinkContext, Links};
 use crate::shell::storage::store::RecordStore;
 use crate::{ChangeError, Message, Micros, Output, Rejection, Send, Status, StoredState};
 
-/// Replaces a damaged store by an empty one of a new incarnation.
+/// Replaces a damaged store with an empty one under a new incarnation.
 pub(super) type BeginAnew<S> =
     Box<dyn FnOnce(S, &Repair) -> Result<(S, StoredState), nvm_log::Error> + std::marker::Send>;
 
@@ -36,10 +35,10 @@ pub(super) struct RepairThread<'a> {
 }
 
 impl RepairThread<'_> {
-    /// Runs until the store is repaired or replaced. `None` if the member has to stop before that.
+    /// Runs until the store is repaired or replaced. Returns `None` if the member has to stop first.
     ///
     /// # Errors
-    /// The store cannot be written.
+    /// Fails if the store cannot be written.
     pub(super) fn run<S: RecordStore>(
         &mut self,
         mut repair: Repair,
@@ -72,7 +71,7 @@ impl RepairThread<'_> {
         self.until(repair, Repair::take_verdict)
     }
 
-    /// Handles requests and ticks until `result` returns a value. `None` if the member has to stop before that.
+    /// Handles requests and ticks until `result` returns a value. Returns `None` if the member has to stop first.
     pub(super) fn until<T>(
         &mut self,
         repair: &mut Repair,

@@ -1,16 +1,16 @@
 //! The replica and its thread, as other threads see them.
 //!
-//! Waking a thread takes longer than most requests. So while little is under way, the thread that
-//! brings a request also handles it: a network thread handles the messages and commands that it
-//! reads, and the log writer handles the end of its flush. Under load, requests wait for the replica
-//! thread. It handles many in one round, while the other threads do their own work.
+//! Waking a thread takes longer than handling most requests, so under light load, the thread that submits a request
+//! also handles it: a network thread handles the messages and commands that it reads, and the log writer handles the
+//! completion of its flush. Under heavier load, requests wait for the replica thread, which handles many in one round
+//! while the other threads do their own work.
 //!
-//! **Requests of one thread keep their order.** Only the owner of the lock takes requests from the
-//! queue, and a thread handles its own request only if it has the lock and the queue is empty.
+//! **Requests from one thread keep their order.** Only the lock holder takes requests from the queue, and a thread
+//! handles its own request only if it holds the lock and the queue is empty.
 //!
-//! **The replica thread waits for requests and for the replica without yielding its core.** On a busy
-//! machine, it would get the core back only after all other threads, and its heartbeats would be
-//! late. The blocking calls of crossbeam and parking_lot yield first, so this file does not use them.
+//! **The replica thread waits for requests and for the replica without yielding its core.** On a busy machine, it would
+//! get the core back only after all other threads, and its heartbeats would be late. The blocking calls in crossbeam
+//! and parking_lot yield first, so this file does not use them.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Mutex, MutexGuard};
@@ -20,7 +20,7 @@ use super::inbox::{AtOnce, Request};
 use super::replica_thread::ReplicaThread;
 use crate::shell::storage::store::RecordStore;
 
-/// The replica and what belongs to its thread. `None` when the member has ended.
+/// The replica and its thread's state, or `None` once the member has stopped.
 pub(super) struct SharedReplica<S>(Mutex<Option<ReplicaThread<S>>>);
 
 impl<S: RecordStore> SharedReplica<S> {

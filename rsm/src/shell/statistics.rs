@@ -1,4 +1,4 @@
-//! Counters of a member, for people. Counting never blocks a thread.
+//! A member's counters, for human readers. Counting never blocks a thread.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -9,27 +9,26 @@ use crate::{Micros, Record, RecordNumber};
 /// What a member has done since it started.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Statistics {
-    /// Counters of the medium. All are 0 if the log is in the process's memory.
+    /// The medium's counters. All are 0 if the log is in process memory.
     pub store: nvm_log::Statistics,
     /// Durable snapshots of this member's state.
     pub snapshots: Snapshots,
-    /// How far the view's number has risen since the start.
+    /// How much the view number has increased since startup.
     pub views: u64,
     /// Messages from other members that were dropped because the queue was full.
     pub dropped_messages: u64,
-    /// Connections that were closed because another member broke the protocol.
+    /// Connections that were closed because another member violated the protocol.
     pub broken_peers: u64,
 }
 
-/// Snapshots of this member's state. Their time runs from the first part until everything is
-/// durable.
+/// Snapshots of this member's state. Each is timed from its first part until everything is durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Snapshots {
     /// Number of snapshots.
     pub count: u64,
     /// Total time in µs.
     pub sum_us: Micros,
-    /// Time of the last one in µs.
+    /// Duration of the last one in µs.
     pub last_us: Micros,
     /// Size of the last one in bytes.
     pub last_bytes: u64,
@@ -40,9 +39,9 @@ pub struct Snapshots {
 pub(super) struct Counts {
     /// When the replica thread started its last round.
     round_at: AtomicU64,
-    /// When the member entered its view, in µs of its clock.
+    /// When the member entered its view, in µs on its own clock.
     view_at: AtomicU64,
-    /// The silence after which the member suspects a primary, in µs. 0 before the first tick.
+    /// How long a primary may be silent before the member suspects it, in µs. 0 before the first tick.
     election_timeout: AtomicU64,
     /// See [`crate::Handle::is_in_contact`].
     is_in_contact: AtomicBool,
@@ -112,7 +111,7 @@ impl Counts {
     }
 }
 
-/// Measures the time of snapshots by their records.
+/// Times snapshots by watching their records.
 #[derive(Debug, Default)]
 pub(super) struct SnapshotTimer {
     begun_at: Option<Micros>,
@@ -121,7 +120,7 @@ pub(super) struct SnapshotTimer {
 }
 
 impl SnapshotTimer {
-    /// Notes a record that is written. The mark of a witness does not count as a snapshot.
+    /// Observes a record that is being written. A witness's placeholder does not count as a snapshot.
     pub(super) fn on_record(&mut self, record: &Record, token: RecordNumber, now: Micros) {
         match record {
             Record::SnapshotPart { offset: 0, .. } => self.begun_at = Some(now),

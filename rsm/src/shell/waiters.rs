@@ -1,7 +1,7 @@
-//! The callers that wait for answers.
+//! The callers that are waiting for answers.
 //!
-//! Each tag belongs to one caller. If the member ends before it answers, the caller learns that the
-//! result is unknown.
+//! Each tag belongs to one caller. If the member stops before it answers, the caller is told that the result is
+//! unknown.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use super::inbox::{Answered, Changed};
 use crate::{Rejection, Tag};
 
-/// Number of low bits in a tag for the command's index in its group.
+/// Number of low bits in a tag that hold the command's index in its group.
 const INDEX_BITS: u32 = 12;
 /// Maximum number of commands in a group.
 pub(super) const SUBMIT_ALL_MAX_COMMANDS: usize = 1 << INDEX_BITS;
@@ -35,13 +35,13 @@ impl Waiters {
         self.add(Waiter::One(reply))
     }
 
-    /// Adds a caller with `count` commands. Returns the tag of the first. The others follow.
+    /// Adds a caller with `count` commands, and returns the first one's tag. The other tags follow consecutively.
     pub(super) fn all(&mut self, count: usize, reply: oneshot::Sender<Vec<Answered>>) -> Tag {
         assert!((1..=SUBMIT_ALL_MAX_COMMANDS).contains(&count), "the handle refuses larger groups");
         self.add(Waiter::All { missing: count, answers: vec![Err(Rejection::Unknown); count], reply })
     }
 
-    /// Adds a caller that changes the members. Returns the tag.
+    /// Adds a caller with a membership change. Returns the tag.
     pub(super) fn change(&mut self, reply: oneshot::Sender<Changed>) -> Tag {
         self.last += 1;
         let tag = self.last << INDEX_BITS;
@@ -49,7 +49,7 @@ impl Waiters {
         tag
     }
 
-    /// Answers a change of the members.
+    /// Answers a membership change.
     pub(super) fn answer_change(&mut self, tag: Tag, answer: Changed) {
         if let Some(reply) = self.changes.remove(&tag) {
             drop(reply.send(answer));

@@ -1,4 +1,4 @@
-//! A cluster in one process that dies at a break point and is started again.
+//! A single-process cluster that dies at a break point and is restarted.
 
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;

@@ -72,7 +72,7 @@ pub(crate) struct Member {
     pub(crate) node: Node,
     pub(crate) handle: Handle,
     pub(crate) accepting: JoinHandle<()>,
-    /// Bytes that its start has read from files.
+    /// Bytes read from files during its startup.
     pub(crate) read_bytes: u64,
 }
 
@@ -91,9 +91,8 @@ pub(crate) struct Cluster {
     pub(crate) members: BTreeMap<u64, Member>,
 }
 
-/// Addresses with free ports. The ports are below the range for outgoing connections, so they stay
-/// free. The function only connects to them: a listener could be inherited by a process that
-/// another test starts.
+/// Addresses with free ports. The ports are below the ephemeral range, so they stay free. This function only connects
+/// to them, because a listener could be inherited by a process that another test starts.
 pub(crate) async fn free_endpoints(count: u64) -> Vec<Endpoint> {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let start = u16::try_from(std::process::id() * 61 % 20_000).expect("below 20,000");
@@ -114,7 +113,7 @@ impl Cluster {
         cluster
     }
 
-    /// A cluster whose members are not started.
+    /// A cluster whose members have not been started.
     pub(crate) fn stopped(dir: &Path, endpoints: Vec<Endpoint>) -> Cluster {
         let dir = dir.to_owned();
         let members = BTreeMap::new();
@@ -155,8 +154,7 @@ impl Cluster {
     async fn start_on(&mut self, id: u64, listener: Listener) {
         let runtime = tokio::runtime::Handle::current();
         let settings = self.settings(id);
-        // On its own thread, because a member may wait for another one of this process when it
-        // starts.
+        // Use a separate thread, because a starting member may wait for another member in this process.
         let start = move || {
             let before = bytes_read_by_this_thread();
             let (node, handle) = Node::start(settings, Words::default(), runtime).expect("starts");
@@ -172,7 +170,7 @@ impl Cluster {
         self.start_on(id, listener).await;
     }
 
-    /// Stops a member like a crash.
+    /// Stops a member as if it had crashed.
     pub(crate) async fn kill(&mut self, id: u64) {
         let member = self.members.remove(&id).expect("it runs");
         member.accepting.abort();
@@ -200,7 +198,7 @@ impl Cluster {
         &self.members[&id].handle
     }
 
-    /// Waits until a member serves as primary.
+    /// Waits until there is an active primary.
     pub(crate) async fn primary(&self) -> u64 {
         let mut waits = JoinSet::new();
         for (id, member) in &self.members {

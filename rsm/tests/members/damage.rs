@@ -14,13 +14,13 @@ use rsm::{Handle, Identity, Rejection, SlotState, Viewstamp};
 use test_cluster::wait::until;
 use tokio::task::JoinHandle;
 
-/// Offset of the log buffer in a store with a log of 16 MiB (see FORMAT.md of nvm-log).
+/// Offset of the log buffer in a store with a 16 MiB log (see nvm-log's FORMAT.md).
 const RING: u64 = 0x20_0000;
 /// Size of a block of the medium in bytes.
 const BLOCK: u64 = 4096;
 /// The content of a damaged block.
 const SPOILT: u8 = 0x5a;
-/// Pause between two words of the load.
+/// Delay between the words that the load submits.
 const PACE: Duration = Duration::from_millis(5);
 
 /// Submits words one after the other until it is stopped.
@@ -57,7 +57,7 @@ impl Load {
         self.handles.lock().expect("not poisoned").push(handle.clone());
     }
 
-    /// Waits until this many more words were acknowledged.
+    /// Waits until this many more words have been acknowledged.
     async fn serves(&self, more: usize) {
         let until = self.done.load(Ordering::Relaxed) + more;
         let mut look = tokio::time::interval(PACE);
@@ -160,8 +160,8 @@ impl Stage {
         handle.identity()
     }
 
-    /// Damages the store of a stopped backup and starts it again under load. Checks that all
-    /// members have all acknowledged words. Returns the backup's identity before and after.
+    /// Damages a stopped backup's store, restarts the backup under load, and checks that all members have all
+    /// acknowledged words. Returns the backup's identity before and after.
     async fn survives(mut self, words: usize, damage: impl FnOnce(&Stage, u64)) -> (Identity, Identity) {
         let id = self.backup().await;
         let before = self.cluster.handle(id).identity();
@@ -185,7 +185,7 @@ impl Stage {
     }
 }
 
-/// The two snapshot files of a member with their ops, the newer one first.
+/// A member's two snapshot files and their ops, newer one first.
 fn snapshots(stage: &Stage, id: u64) -> [(u64, File); 2] {
     let mut found = ["snapshot-a", "snapshot-b"].map(|name| {
         let file = stage.file(id, name);
@@ -313,7 +313,7 @@ fn a_damaged_store_is_not_given_up_while_its_member_is_needed() {
     });
 }
 
-/// Flips a bit in the last frame, and destroys the flush marks of both versions of the format.
+/// Flips a bit in the last frame, and destroys the flush proofs of both format versions.
 fn spoil_tail_and_marks(store: &File) {
     let at = ring_end(store) - BLOCK;
     let mut block = [0; BLOCK as usize];
@@ -325,7 +325,7 @@ fn spoil_tail_and_marks(store: &File) {
     }
 }
 
-/// The viewstamp in a member's file `flushed` or `committed`.
+/// The viewstamp in a member's `flushed` or `committed` file.
 fn noted(stage: &Stage, id: u64, name: &str) -> Option<Viewstamp> {
     let bytes = std::fs::read(stage.dir.path().join(id.to_string()).join(name)).ok()?;
     let (_, note): (u64, &[u8]) = postcard::from_bytes(&bytes).ok()?;
@@ -348,7 +348,7 @@ fn s10_a_damaged_tail_whose_flush_is_noted_forms_no_majority_with_a_lagging_memb
         until("the note of the flush", || noted(&stage, damaged, "flushed") == Some(last)).await;
         stage.cluster.kill(damaged).await;
         spoil_tail_and_marks(&stage.store(damaged));
-        // This opening drops the tail, so the member finds a clean log.
+        // Opening the store here drops the tail, so the member finds a clean log.
         assert!(stage.opened(damaged).last_op < last.op);
         stage.cluster.restart(lagging).await;
         stage.cluster.restart(damaged).await;
@@ -417,7 +417,7 @@ fn a_running_member_repairs_its_log() {
         let store = stage.store(id);
         let end = ring_end(&store);
         spoil(&store, RING + (end - RING) / 2);
-        // The repair stores the second half of the log again, after the first copy.
+        // The repair rewrites the second half of the log after the first copy.
         until("the repair of the log", || ring_end(&store) > end + (end - RING) / 3).await;
         stage.add(31, 31).await;
         let before = stage.cluster.handle(id).identity();

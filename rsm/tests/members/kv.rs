@@ -1,4 +1,4 @@
-//! The example `kv`: three members in one process, over loopback and with real stores.
+//! Tests the `kv` example with three members in one process, over loopback and with real stores.
 
 #[path = "../../examples/kv/main.rs"]
 #[allow(dead_code, reason = "the example's command line is not used here")]
@@ -14,14 +14,14 @@ use tokio::task::JoinSet;
 use wire::Listener;
 
 const DEADLINE: Duration = Duration::from_secs(30);
-/// Number of clients that compare and set at the same time.
+/// Number of clients that compare-and-set concurrently.
 const CONTENDERS: usize = 8;
-/// On a slow machine an unplanned view change can make results unknown. Then the test tries again.
+/// On a slow machine, an unplanned view change can leave results unknown, in which case the test tries again.
 const CONTESTS_MAX: usize = 5;
 
 struct Cluster {
     members: BTreeMap<u64, (Node, Handle, JoinSet<()>)>,
-    /// The addresses for clients, by member.
+    /// Each member's client address.
     endpoints: BTreeMap<u64, String>,
 }
 
@@ -48,7 +48,7 @@ impl Cluster {
         cluster
     }
 
-    /// Waits until a member serves as primary.
+    /// Waits until there is an active primary.
     async fn primary(&self) -> u64 {
         let mut waits = JoinSet::new();
         for (id, (_, handle, _)) in &self.members {
@@ -62,7 +62,7 @@ impl Cluster {
         waits.join_next().await.expect("a member").expect("no panic")
     }
 
-    /// Stops a member like a crash.
+    /// Stops a member as if it had crashed.
     fn crash(&mut self, id: u64) {
         self.members.remove(&id).expect("it runs");
     }
@@ -71,7 +71,7 @@ impl Cluster {
         self.endpoints.values().cloned().collect()
     }
 
-    /// Asks until the result is known. Only for requests that may be executed twice.
+    /// Retries until the result is known. Only for requests that are safe to execute twice.
     async fn ask(&self, line: &str) -> String {
         loop {
             let answer = request(&self.endpoints(), line).await;

@@ -1,6 +1,6 @@
 //! Members in one process, over loopback and with real stores.
 //!
-//! This is one program, because each further one would take as long to compile.
+//! This is a single test binary, because each additional one would take just as long to compile.
 
 #[cfg(feature = "break-points")]
 mod break_points;

@@ -1,4 +1,4 @@
-//! Changes of the members, and a witness: in one process, over loopback and with real stores.
+//! Tests membership changes and a witness in one process, over loopback and with real stores.
 
 use std::assert_matches;
 
@@ -62,7 +62,7 @@ fn a_replaced_member_may_have_another_address() {
         cluster.remember("one").await;
         let lost = cluster.primary().await % 3 + 1;
         cluster.kill(lost).await;
-        // A thread of the killed member can still be writing a file, which would make a removal fail.
+        // One of the killed member's threads may still be writing a file, which would make removing the directory fail.
         std::fs::rename(dir.path().join(lost.to_string()), dir.path().join("lost")).expect("moved away");
         let at = free_endpoints(1).await.remove(0);
         let address = at.to_string();

@@ -1,4 +1,4 @@
-//! Restarted members skip the entries that their snapshots cover, and still give them to others.
+//! Restarted members skip the entries that their snapshots cover, but still supply them to others.
 
 use std::assert_matches;
 use std::fs::File;
@@ -9,7 +9,7 @@ use rsm::Durability;
 
 use crate::cluster::{Cluster, free_endpoints, run, status};
 
-/// Offset of the log buffer in the store (see FORMAT.md of nvm-log).
+/// Offset of the log buffer in the store (see nvm-log's FORMAT.md).
 const LOG_OFFSET: u64 = 0x20_0000;
 const WORD_BYTES: usize = 60_000;
 /// Number of words that a cluster commits before its snapshot.
@@ -42,7 +42,7 @@ fn stored(cluster: &Cluster, id: u64) -> StoreContents {
     Store::read(&parent.join(id.to_string())).expect("it opens")
 }
 
-/// Damages the entry of a word in the store of a stopped member.
+/// Damages a word's entry in a stopped member's store.
 fn damage_word(cluster: &Cluster, id: u64, number: usize) {
     let [path, ..] = Store::files(&cluster.dir.join(id.to_string()));
     let store = File::options().write(true).open(path).expect("the member's store");
@@ -66,14 +66,14 @@ fn a_start_reads_only_the_snapshot_the_entries_after_it_and_a_constant() {
         cluster.agree(3).await;
 
         let needed_bytes = (1 + 2) * WORD_BYTES as u64;
-        // An opening looks for damage in an eighth of a small log beyond its end, and reads the control records.
+        // Opening a store reads the control records, and scans an eighth of a small log beyond its end for damage.
         let constant_bytes = cluster.log_bytes / 8 + (256 << 10);
         let read_bytes = cluster.members[&3].read_bytes;
         assert!((needed_bytes..needed_bytes + constant_bytes).contains(&read_bytes), "it read {read_bytes} bytes");
     });
 }
 
-/// Member 3 misses the last words that the snapshots of the others cover. Those then restart, one after the other.
+/// Member 3 misses the last words that the others' snapshots cover. The others then restart, one at a time.
 async fn with_lagging_member(dir: &tempfile::TempDir, durability: Durability) -> Cluster {
     let mut cluster = cluster(dir, durability).await;
     remember(&cluster, 0..COVERED - 3).await;

@@ -1,4 +1,4 @@
-//! The mode `ring` after crashes of processes and hosts.
+//! Tests `ring` mode after process and host crashes.
 
 use std::path::Path;
 use std::time::Duration;
@@ -40,7 +40,7 @@ impl Stage {
         Some(stage)
     }
 
-    /// Waits until the mirror of each member is the one before it.
+    /// Waits until each member's mirror is the member before it.
     async fn is_whole(&self) {
         let count = self.cluster.endpoints.len() as u64;
         let before = |id: u64| if id == 1 { count } else { id - 1 };
@@ -67,7 +67,7 @@ impl Stage {
         std::fs::remove_dir_all(self.cluster.memory_dir.join(id.to_string())).expect("it had memory");
     }
 
-    /// Restarts one member after the other with this directory for memories.
+    /// Restarts the members one at a time with this memory directory.
     async fn move_memories_to(&mut self, dir: &Path) {
         self.cluster.memory_dir = dir.to_owned();
         for id in 1..=3 {

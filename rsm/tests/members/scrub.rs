@@ -9,7 +9,7 @@ use test_cluster::wait::until;
 use crate::cluster::{Cluster, free_endpoints, run};
 use crate::loop_disk::LoopDisk;
 
-/// Offset of the log buffer in a store with a log of 16 MiB (see FORMAT.md of nvm-log).
+/// Offset of the log buffer in a store with a 16 MiB log (see nvm-log's FORMAT.md).
 const LOG_OFFSET: u64 = 0x20_0000;
 const WORDS: usize = 30;
 

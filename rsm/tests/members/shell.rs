@@ -152,7 +152,7 @@ fn single(dir: &Path) -> NodeSettings {
     NodeSettings { ring_bytes: 8 << 20, ..NodeSettings::new(MemberId(1), "test", members, dir) }
 }
 
-/// A cluster of one member that has executed a word, and was then stopped cleanly or crashed.
+/// A single-member cluster that has executed a word, and was then stopped cleanly or crashed.
 fn single_with_a_word(dir: &Path, stopped: bool) {
     run(async {
         let runtime = tokio::runtime::Handle::current();

@@ -1,4 +1,4 @@
-//! Reads the last calls of a client that has gone.
+//! Reads the last calls from a client that has disconnected.
 
 use std::io;
 use std::pin::Pin;
@@ -9,13 +9,13 @@ use tokio::sync::watch;
 
 /// A transport that reports a closed connection only after its last message.
 ///
-/// A client may send a call, such as the release of a lock, and exit at once. The write of an earlier
-/// answer then fails, and the member would end the connection without reading that call.
+/// A client may send a call, such as a lock release, and exit immediately. Writing an earlier response then fails, and
+/// the member would otherwise close the connection without reading that call.
 pub(super) struct Draining<T> {
     transport: T,
-    /// The error of a write after the client has gone. Later answers are discarded.
+    /// The error from a write after the client disconnected. Later responses are discarded.
     gone: Option<io::Error>,
-    /// `None` when all messages were read. No read follows, so a write must report the error.
+    /// `None` once all messages have been read. No more reads follow, so a write must report the error.
     present: Option<watch::Sender<()>>,
 }
 
@@ -53,7 +53,7 @@ impl<T: Stream<Item = io::Result<In>> + Unpin, In> Stream for Draining<T> {
         if message.is_some() {
             return Poll::Ready(message);
         }
-        // All messages are read, so the error of an earlier write is due.
+        // All messages have been read, so it is time to report an earlier write error.
         self.present = None;
         Poll::Ready(self.gone.take().map(Err))
     }

@@ -1,12 +1,11 @@
-//! The calls of one client connection, for programs whose clients use tarpc.
+//! Serves the calls on one client connection, for applications whose clients use tarpc.
 //!
-//! Why one client cannot harm the others: the number of calls under way per connection is limited,
-//! and so is the number of calls with large answers. So the memory for answers that a client does
-//! not read is bounded. The connection is closed if the client reads nothing while an answer waits,
-//! sends something that is not a call, or sends a frame that is too large. Only the length of such
-//! a frame is read.
+//! One client cannot harm the others, because each connection has a limit on calls in flight and on calls with large
+//! responses. This bounds the memory used by responses that a client does not read. The connection is closed if the
+//! client reads nothing while a response is waiting, sends something that is not a call, or sends an oversized frame.
+//! Only the length of such a frame is read.
 //!
-//! A call that has arrived is started, also if the client has gone before it is read. See [`Draining`].
+//! A call that has arrived is started even if the client disconnects before it is read. See [`Draining`].
 
 mod dispatch;
 mod draining;
@@ -30,23 +29,22 @@ use self::draining::Draining;
 use self::span::call_span;
 use crate::{ConnectionCounters, TurnedAway};
 
-/// Most calls under way on one connection, apart from its [`LongPolls`]. The member refuses more, and stops reading
-/// from a client that does not read.
+/// Maximum number of calls in flight on one connection, not counting its [`LongPolls`]. The member rejects any more,
+/// and stops reading from a client that does not read.
 const CALLS_MAX: usize = 256;
-/// Most calls under way on one connection whose answers are large, for example pages and parts of
-/// backups.
+/// Maximum number of calls in flight on one connection that have large responses, such as pages and parts of backups.
 const LARGE_MAX: usize = 8;
-/// Longest time in which a client may take no byte of an answer. After that, its connection is
-/// closed. A client that was only suspended reconnects.
+/// How long a client may go without reading any of a response before its connection is closed. A client that was merely
+/// suspended reconnects.
 const UNREAD_MAX: Duration = Duration::from_secs(10);
 
-/// Calls that only wait for an event and need little memory meanwhile. They have a limit of their own, so that they
+/// Calls that just wait for an event, and use little memory while they do. They have their own limit, so that they
 /// cannot crowd out other calls.
 #[derive(Debug)]
 pub struct LongPolls<In> {
     /// Whether a request is such a call.
     pub includes: fn(&In) -> bool,
-    /// Most of them that are under way on one connection. It must not be 0.
+    /// Maximum number of them in flight on one connection. It must not be 0.
     pub max: usize,
 }
 
@@ -55,7 +53,7 @@ impl<In> LongPolls<In> {
     pub const NONE: Self = LongPolls { includes: |_| false, max: usize::MAX };
 }
 
-/// Permission to make a large answer. A call must take it first.
+/// A permit that a call must take before it builds a large response.
 #[derive(Clone, Debug)]
 pub struct LargePlace {
     places: Arc<Semaphore>,
@@ -63,7 +61,7 @@ pub struct LargePlace {
 }
 
 impl LargePlace {
-    /// Waits until fewer than eight large answers of the connection are under way.
+    /// Waits until the connection has fewer than eight large responses in flight.
     pub async fn take(&self) {
         // An error means that the semaphore is closed, which never happens.
         drop(self.taken.get_or_try_init(|| Arc::clone(&self.places).acquire_owned()).await);
@@ -73,7 +71,7 @@ impl LargePlace {
 /// Context of one call, in addition to its request.
 #[derive(Clone, Debug)]
 pub struct Call {
-    /// Permission to make a large answer.
+    /// The permit for building a large response.
     pub large: LargePlace,
     /// Can be upgraded only while the connection is open.
     pub connection: Weak<()>,
@@ -81,13 +79,13 @@ pub struct Call {
 
 /// What a shortcut did with a request.
 pub enum Shortcut<In> {
-    /// It has taken the call's [`Responder`]. The call may first have to wait, and a cancel ends that wait.
+    /// The shortcut took the call's [`Responder`]. The call may have to wait first, and cancelling it ends that wait.
     Taken(Option<BoxFuture<'static, ()>>),
-    /// The request is for `answer`.
+    /// The request is passed on to `answer`.
     NotTaken(In),
 }
 
-/// The shortcut of a service that has none.
+/// A no-op shortcut, for services that have none.
 pub fn no_shortcut<In, Out>(request: In, _: Arrival<'_, Out>, _: &Span) -> Shortcut<In> {
     Shortcut::NotTaken(request)
 }
@@ -95,9 +93,9 @@ pub fn no_shortcut<In, Out>(request: In, _: Arrival<'_, Out>, _: &Span) -> Short
 /// Serves the calls of a tarpc service until the client closes the connection or violates the protocol.
 ///
 /// - `to_transport` is usually [`wire::transport`].
-/// - `present` is dropped when the client has closed the connection. The connection ends only after all its calls, so a
-///   call that waits for an event must then end.
-/// - `shortcut` gets each request first, with the span of its call.
+/// - `present` is dropped when the client closes the connection. The connection ends only after all its calls do, so a
+///   call that is waiting for an event must then return.
+/// - `shortcut` sees each request first, along with its call's span.
 /// - `answer` passes the remaining requests to [`tarpc::server::Serve::serve`].
 pub async fn serve_calls<In, Out, Answer, Transport>(
     connection: Connection,
@@ -134,7 +132,7 @@ pub async fn serve_calls<In, Out, Answer, Transport>(
     }
 }
 
-/// Makes the context for each call of one connection. The connection counts as open until this is dropped.
+/// Creates the context for each call on one connection. The connection counts as open until this is dropped.
 fn call_maker() -> impl Fn() -> Call {
     let places = Arc::new(Semaphore::new(LARGE_MAX));
     let open = Arc::new(());
@@ -154,15 +152,13 @@ fn report(counters: &ConnectionCounters, peer: &str, error: &io::Error) {
 /// How the client violated the protocol; `None` if the connection just broke.
 fn fault_of(cause: &io::Error) -> Option<TurnedAway> {
     let cause = wire::innermost(cause);
-    // An error of the operating system has a number. It means that the connection broke. Errors of
-    // the codec and of the write timeout have no number.
+    // An OS error has an error number, and means that the connection broke. Codec errors and write timeouts have none.
     if cause.raw_os_error().is_some() {
         return None;
     }
     match cause.kind() {
         io::ErrorKind::TimedOut => Some(TurnedAway::NotReading),
-        // The frame codec reports a stream that ends within a frame with this text, and without a
-        // kind of its own.
+        // When a stream ends in the middle of a frame, the codec reports it with this text and no specific error kind.
         _ if cause.to_string() == "bytes remaining on stream" => None,
         io::ErrorKind::InvalidData | io::ErrorKind::Other => Some(TurnedAway::Malformed),
         _ => None,

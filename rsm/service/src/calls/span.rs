@@ -1,4 +1,4 @@
-//! The span of a call. It has the target, name and fields of tarpc's span, so the same filters select both.
+//! A call's tracing span. It has the same target, name and fields as tarpc's, so the same filters select both.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -7,7 +7,7 @@ use tarpc::{Request, RequestName};
 use tracing::Span;
 use tracing_opentelemetry::OpenTelemetrySpanExt;
 
-/// A span shows a later deadline as this time from now. A client can name a year that has no text form.
+/// Spans clamp deadlines to this long from now, because a client can send a year that cannot be formatted.
 const DEADLINE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Returns a child of the client's span.
@@ -27,7 +27,7 @@ pub(super) fn call_span(request: &Request<impl RequestName>) -> Span {
         let id = client.span_id.into();
         let flags = client.sampling_decision.into();
         let parent = SpanContext::new(trace, id, flags, true, TraceState::NONE);
-        // An error means that no collector receives the span.
+        // An error means that no collector is receiving the span.
         drop(span.set_parent(opentelemetry::Context::new().with_remote_span_context(parent)));
         tracing::debug!(target: "tarpc::server", parent: &span, id = request.id, "a call has arrived");
     }

@@ -1,14 +1,15 @@
-//! When a member helps to create a cluster: the settings `no-bootstrap` and `auto-init`, and an operator's consent.
+//! Decides when a member helps to create a cluster, based on the `no-bootstrap` and `auto-init` settings and an
+//! operator's consent.
 //!
-//! Empty members cannot tell their first start from a start after the loss of all disks. **So a member helps to create
-//! a cluster only for [`CONSENT`] after an operator has asked for it, unless it has `auto-init`.** A new cluster needs
-//! all members (S10), so an attempt that has failed has no effect later.
+//! Empty members cannot tell their first start from a restart after all disks were lost. **So unless it has
+//! `auto-init`, a member helps to create a cluster only for [`CONSENT`] after an operator asks it to.** A new cluster
+//! needs all members (S10), so a failed attempt has no later effect.
 
 use std::time::{Duration, Instant};
 
 use crate::CommonSettings;
 
-/// Time for which one call lets the member create a cluster. The operator's command repeats the call while it waits.
+/// How long one call allows the member to create a cluster. The operator's command repeats the call while it waits.
 const CONSENT: Duration = Duration::from_secs(5);
 
 /// Whether a member helps to create a cluster. It answers [`rsm::Application::may_bootstrap`] and
@@ -19,7 +20,7 @@ pub enum BootstrapPolicy {
     Forbidden,
     /// The default.
     ByOperator {
-        /// End of the operator's last consent.
+        /// When the operator's last consent expires.
         consent_until: Option<Instant>,
     },
     /// `auto-init`.
@@ -36,7 +37,7 @@ impl BootstrapPolicy {
     /// Combines the two settings.
     ///
     /// # Errors
-    /// Both are true.
+    /// Fails if both are set.
     pub fn new(settings: &CommonSettings) -> Result<Self, String> {
         match (settings.no_bootstrap == Some(true), settings.auto_init == Some(true)) {
             (true, true) => Err("auto-init and no-bootstrap cannot be used together; remove one of them".into()),
@@ -46,7 +47,7 @@ impl BootstrapPolicy {
         }
     }
 
-    /// Whether the member would create a cluster now if an operator asked for it, but none has.
+    /// Whether the member is only waiting for an operator's request before it creates a cluster.
     pub fn awaits_operator(self) -> bool {
         let BootstrapPolicy::ByOperator { consent_until } = self else { return false };
         consent_until.is_none_or(|end| end <= Instant::now())
@@ -55,7 +56,7 @@ impl BootstrapPolicy {
     /// Records an operator's request for a new cluster. Returns whether it is the first that this process acts on.
     ///
     /// # Errors
-    /// The member has `no-bootstrap`.
+    /// Fails if the member has `no-bootstrap` set.
     pub fn consent(&mut self) -> Result<bool, String> {
         match self {
             BootstrapPolicy::Forbidden => {

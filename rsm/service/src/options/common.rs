@@ -1,4 +1,4 @@
-//! The settings that every program has.
+//! The settings common to all applications.
 
 use std::ffi::OsStr;
 use std::ops::RangeInclusive;
@@ -110,11 +110,10 @@ crate::settings! {
     }
 }
 
-/// Sizes of the log, in MiB. The smallest one has room for the largest batch, the largest one can
-/// be mapped as a whole.
+/// Allowed log sizes in MiB. The smallest has room for the largest batch, and the largest can still be mapped in full.
 const LOG_MIB: RangeInclusive<u64> = 4..=65536;
 
-/// A valid size of the log, in MiB.
+/// A valid log size in MiB.
 #[derive(Clone, Copy, Debug)]
 pub struct LogMib(pub(crate) u64);
 

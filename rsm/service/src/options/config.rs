@@ -1,6 +1,6 @@
-//! The configuration file: TOML with the names of the flags as keys.
+//! The configuration file, in TOML, with flag names as keys.
 //!
-//! An error is one line with the file, the line in it, and what to write instead.
+//! An error is a one-line message that gives the file, the line number, and what to write instead.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -15,18 +15,17 @@ use crate::member::list_warning;
 use crate::options::table::Variables;
 use crate::{MemberList, MemberSettings, Program, Setting, SettingsSource, SettingsTable};
 
-/// Largest file that is read.
+/// Maximum size of a configuration file.
 const FILE_MAX_BYTES: u64 = 1 << 20;
 /// Characters that word processors put in place of straight quotes and spaces.
 const TYPOGRAPHIC: &str = "\u{201c}\u{201d}\u{201e}\u{2018}\u{2019}\u{a0}";
 
 impl Program {
-    /// Combines flags, variables and the configuration file, in this order of precedence. Without
-    /// `file`, the variable `CONFIG` of the program may name one. `own` checks the settings that
-    /// only this program has.
+    /// Combines flags, environment variables and the configuration file, in that order of precedence. Without `file`,
+    /// the application's `CONFIG` variable may specify one. `own` validates the application-specific settings.
     ///
     /// # Errors
-    /// One line with the cause and the remedy.
+    /// Returns a one-line message with the cause and the remedy.
     pub fn resolve<Table: SettingsTable, Own>(
         &self,
         mut table: Table,
@@ -47,7 +46,7 @@ impl Program {
     /// Reads a TOML file.
     ///
     /// # Errors
-    /// One line with the file, the line in it and the cause.
+    /// Returns a one-line message with the file, the line number and the cause.
     pub fn read_toml<T: DeserializeOwned>(&self, path: &Path) -> Result<T, String> {
         let file = TomlFile::read(self, path)?;
         toml::from_str(&file.text).map_err(|error| file.error(error.span(), error.message()))
@@ -67,7 +66,7 @@ impl<'a> TomlFile<'a> {
         Ok(TomlFile { program, path, text })
     }
 
-    /// Takes the table's missing settings from this file. Fails if the file has a key that the table lacks.
+    /// Fills in the table's missing settings from this file. Fails if the file has a key that is not in the table.
     fn fill(&self, table: &mut impl SettingsTable) -> Result<(), String> {
         let parsed = DeTable::parse(&self.text).map_err(|error| self.error(error.span(), error.message()))?;
         let mut entries = Entries { file: self, unread: parsed.into_inner(), known_keys: Vec::new() };
@@ -79,7 +78,7 @@ impl<'a> TomlFile<'a> {
         Ok(())
     }
 
-    /// Describes a mistake in these bytes of the text.
+    /// Describes a mistake in this byte range of the text.
     fn error(&self, span: Option<Range<usize>>, message: &str) -> String {
         let number = line_of(self.text.as_bytes(), span.map_or(0, |span| span.start));
         let code = without_strings(self.text.lines().nth(number - 1).unwrap_or_default());
@@ -87,7 +86,7 @@ impl<'a> TomlFile<'a> {
             Some(place) => format!("found {place}, but TOML requires ASCII quotes and spaces"),
             None => {
                 let message = message.split_whitespace().collect::<Vec<_>>().join(" ");
-                // serde repeats a text of the wrong type in double quotes.
+                // serde echoes a string of the wrong type in double quotes.
                 let message = hide_in(&message).split('"').map(shown).collect::<Vec<_>>().join("\"");
                 in_plain_words(&message)
             }
@@ -96,7 +95,7 @@ impl<'a> TomlFile<'a> {
     }
 }
 
-/// Replaces serde's terms in its error message by those of the manual.
+/// Replaces serde's terms in an error message with the manual's.
 fn in_plain_words(message: &str) -> String {
     let message =
         message.replace("expected u64", "expected a whole number").replace("expected a sequence", "expected a list");
@@ -111,7 +110,7 @@ fn in_plain_words(message: &str) -> String {
     }
 }
 
-/// The entries of a configuration file, while a table takes its settings from them.
+/// A configuration file's entries, from which a table takes its settings.
 struct Entries<'a> {
     file: &'a TomlFile<'a>,
     unread: DeTable<'a>,
@@ -139,7 +138,7 @@ impl SettingsSource for Entries<'_> {
 }
 
 impl MemberSettings {
-    /// Describes the member that these settings start, on several lines.
+    /// Returns a multi-line description of the member that these settings start.
     pub fn describe(&self) -> String {
         let MemberSettings { node, listen, listen_anywhere, metrics_listen, .. } = self;
         let members = MemberList(node.members.clone());
@@ -163,14 +162,14 @@ impl MemberSettings {
     }
 }
 
-/// Reads a string of TOML, such as `"1"` or `'true'`, as if it had no quotes.
+/// Parses a TOML string, such as `"1"` or `'true'`, as if it had no quotes.
 fn number_or_boolean_in(string: &str) -> Option<DeValue<'_>> {
     let value = DeValue::parse(string.trim_matches(['"', '\''])).ok()?.into_inner();
     matches!(value, DeValue::Integer(_) | DeValue::Boolean(_)).then_some(value)
 }
 
-/// Returns a line of TOML without its comment. The characters of its strings are replaced by
-/// blanks, so that all others keep their places.
+/// Returns a TOML line without its comment, and with its strings blanked out so that all other characters keep their
+/// positions.
 fn without_strings(line: &str) -> String {
     let mut code = String::new();
     let mut open_quote = None;

@@ -16,7 +16,7 @@ use wire::{Endpoint, input};
 /// Suffix that marks the address of a witness.
 const WITNESS: &str = "/witness";
 
-/// All members, in the order of the text.
+/// All members, in the order in which they were written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberList(pub Vec<(MemberId, Endpoint, Kind)>);
 
@@ -45,7 +45,7 @@ impl FromStr for MemberList {
         let mut members = MemberList(Vec::new());
         match input::items(list)?.into_iter().try_for_each(|item| members.add(member(item)?)) {
             Ok(()) => Ok(members),
-            // The wrong part alone may look harmless.
+            // The invalid part may look harmless on its own.
             Err(_) if can_be_secret(list) => Err(format!(
                 "{HIDDEN} is not a list of members; use ID=HOST:PORT,..., and ID=HOST:PORT{WITNESS} for a witness"
             )),

@@ -1,4 +1,4 @@
-//! Settings of a member: flags, variables and the configuration file.
+//! A member's settings: flags, environment variables and the configuration file.
 
 pub(crate) mod bootstrap;
 pub(crate) mod common;

@@ -12,16 +12,16 @@ use crate::{CommonSettings, MemberSettings, Program};
 /// Linux hosts have a tmpfs here.
 const SHARED_MEMORY: &str = "/dev/shm";
 
-/// Longest part of a name in a certificate.
+/// Maximum length of one label of a name in a certificate.
 const DNS_LABEL_MAX_BYTES: usize = 63;
 
-/// Most snapshot intervals that fit into the log. A snapshot lets the log free its older entries. The replica makes
-/// the interval longer for a large or external state.
+/// Maximum number of snapshot intervals that fit in the log. A snapshot lets the log free its older entries. The
+/// replica lengthens the interval if the state is large or external.
 const SNAPSHOTS_PER_LOG: u64 = 16;
 
 impl CommonSettings {
-    /// Checks the values and fills in the defaults. Returns the settings of the member, and the program's own ones,
-    /// which `own` builds. An error is one line that says what is wrong.
+    /// Validates the values and fills in the defaults. Returns the member's settings and the application's own, which
+    /// `own` builds. An error is a one-line message that says what is wrong.
     pub(crate) fn settings<T>(
         &self,
         program: &Program,
@@ -48,7 +48,7 @@ impl CommonSettings {
             ring_bytes: log_bytes,
             snapshot_every_bytes: usize::try_from(log_bytes / SNAPSHOTS_PER_LOG).unwrap_or(usize::MAX),
             tls: self.tls(id, name)?,
-            // This feature is for tests with real processes, which can allow a longer silence of a member.
+            // This feature is for tests with real processes, which can allow a member to stay silent for longer.
             #[cfg(feature = "break-points")]
             timing: crate::control::timing(),
             ..NodeSettings::new(MemberId(id), name, cluster.0.clone(), data_dir)
@@ -99,7 +99,7 @@ impl CommonSettings {
     }
 }
 
-/// Fails if the directory cannot be created, because its path or one above it is a file.
+/// Fails if the directory cannot be created because its path or an ancestor is a file.
 fn check_data_dir(data_dir: &Path) -> Result<(), String> {
     if let Some(existing) = data_dir.ancestors().find(|path| path.exists())
         && !existing.is_dir()
@@ -113,9 +113,9 @@ fn check_data_dir(data_dir: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// Refuses a name that looks like a secret, because logs and metrics repeat the name.
+/// Rejects a name that looks like a secret, because the name appears in logs and metrics.
 fn check_cluster_name(name: &str) -> Result<(), String> {
-    // A hash or a short random text can be meant as a name.
+    // A hash or a short random string may well be intended as a name.
     let is_hash = name.bytes().all(|byte| byte.is_ascii_hexdigit());
     if name.len() > DNS_LABEL_MAX_BYTES && can_be_secret(name) && !is_hash {
         return Err("the cluster name looks like a secret key; choose a short name".into());
@@ -132,15 +132,15 @@ fn missing(program: &Program, key: &str) -> String {
     )
 }
 
-/// Returns the default directory for the log in the mode `ring`. Its name depends on the data
-/// directory, so clusters of the same name on one host use different ones.
+/// Returns the default log directory in `ring` mode. Its name depends on the data directory, so clusters with the same
+/// name on one host use different directories.
 fn default_memory_dir(name: &str, id: u64, data_dir: &Path) -> PathBuf {
     let mut hasher = DefaultHasher::new();
     std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned()).hash(&mut hasher);
     Path::new(SHARED_MEMORY).join(format!("plumeria-{name}-{id}-{:016x}", hasher.finish()))
 }
 
-/// Returns whether the directory is on a file system in memory, or would be if it were created.
+/// Returns whether the directory is on an in-memory file system, or would be if it were created.
 pub fn is_in_memory(dir: &Path) -> bool {
     let existing = dir.ancestors().find(|dir| dir.exists()).filter(|dir| !dir.as_os_str().is_empty());
     daemon::platform::is_in_memory(existing.unwrap_or(Path::new(".")))

@@ -1,7 +1,7 @@
-//! A program's table of settings.
+//! An application's settings table.
 //!
-//! Each row is a flag (`--data-dir`), a variable (`DATA_DIR` after [`Program::variables`]) and a key in the
-//! configuration file (`data-dir`). A setting that no source gives stays `None`.
+//! Each row is a flag (`--data-dir`), an environment variable (`DATA_DIR`, prefixed with [`Program::variables`]) and a
+//! key in the configuration file (`data-dir`). A setting that no source provides stays `None`.
 
 use std::ffi::OsStr;
 use std::fmt::Display;
@@ -18,8 +18,8 @@ use crate::{Collector, CommonSettings, LogFormat, MemberList, Program};
 /// Declares a [`SettingsTable`]. Each row has the help text and attributes for clap, a name, and a type that is a
 /// [`Setting`].
 ///
-/// A program's table `includes` the [`CommonSettings`] as a field. The fields in `flags_only` have neither a variable
-/// nor a key.
+/// An application's table `includes` the [`CommonSettings`] as a field. The fields in `flags_only` have neither an
+/// environment variable nor a key in the configuration file.
 #[macro_export]
 macro_rules! settings {
     (
@@ -51,28 +51,28 @@ macro_rules! settings {
     };
 }
 
-/// All settings of a program. Declare it with [`settings!`], or use [`CommonSettings`] if the program has no others.
+/// All of an application's settings. Declare it with [`settings!`], or use [`CommonSettings`] if there are no others.
 pub trait SettingsTable {
-    /// Returns the settings that every program has.
+    /// Returns the settings common to all applications.
     fn common(&self) -> &CommonSettings;
 
     /// Takes each missing setting from the source.
     ///
     /// # Errors
-    /// The source has an invalid value.
+    /// Fails if the source has an invalid value.
     fn fill(&mut self, source: &mut impl SettingsSource) -> Result<(), String>;
 }
 
-/// The variables, or the configuration file.
+/// The environment, or the configuration file.
 pub trait SettingsSource {
     /// Sets `setting` if it is missing and this source has it. `name` is the name of its row.
     ///
     /// # Errors
-    /// The value is invalid. One line says where it is, and what to write instead.
+    /// Fails if the value is invalid, with a one-line message that says where it is and what to write instead.
     fn fill<T: Setting>(&mut self, name: &str, setting: &mut Option<T>) -> Result<(), String>;
 }
 
-/// The variables of a program. The variable of a setting that has a value already is not read.
+/// An application's environment variables. A variable is not read if its setting already has a value.
 pub(crate) struct Variables<'a>(pub(crate) &'a Program);
 
 impl SettingsSource for Variables<'_> {
@@ -87,10 +87,10 @@ pub trait Setting: FromStr<Err: Display> {
     /// Whether the file has it as a number or a boolean. These may be in quotes, because templates quote every value.
     const IS_NUMBER_OR_BOOLEAN: bool = false;
 
-    /// Parses the value of a variable.
+    /// Parses an environment variable's value.
     ///
     /// # Errors
-    /// The value is invalid.
+    /// Fails if the value is invalid.
     fn from_variable(value: &OsStr) -> Result<Self, String> {
         input::text(value)
     }
@@ -98,7 +98,7 @@ pub trait Setting: FromStr<Err: Display> {
     /// Parses a value in the configuration file.
     ///
     /// # Errors
-    /// The value is invalid.
+    /// Fails if the value is invalid.
     fn from_file<'de, D: Deserializer<'de>>(value: D) -> Result<Self, D::Error> {
         String::deserialize(value)?.parse().map_err(D::Error::custom)
     }
@@ -121,7 +121,7 @@ impl Setting for PathBuf {
     }
 }
 
-/// Parser of a flag that is a path.
+/// The parser for flags that take a path.
 pub fn path() -> impl TypedValueParser<Value = PathBuf> {
     OsStringValueParser::new().try_map(|value| input::path(&value))
 }

@@ -1,7 +1,7 @@
-//! The log on stderr: lines for people, or one JSON object per line for machines.
+//! Logging to stderr, as text for people or as one JSON object per line for machines.
 //!
-//! The view, the op or the session of an event is a field of the event or of a span around it. In
-//! JSON, fields are keys. Logging never blocks; see [`daemon::output`].
+//! An event's view, op or session is a field of the event or of an enclosing span. In JSON, fields become keys. Logging
+//! never blocks; see [`daemon::output`].
 
 use std::fmt;
 use std::io::IsTerminal;
@@ -16,12 +16,12 @@ use wire::input::{self, find_character, quoted};
 use crate::Program;
 use crate::telemetry::spans::SpanLayer;
 
-/// Default filter: warnings, what a restarted member found in its store, and where the member serves. It leaves out the
-/// spans of tarpc, because one span for each call would cost more than half of the throughput.
+/// The default filter: warnings, what a restarted member found in its store, and where the member is serving. It
+/// excludes tarpc's spans, because a span per call would cost more than half of the throughput.
 pub(crate) const FILTER: &str = "warn,rsm::shell::storage::store=info,rsm_service::serve=info,wire::listener=info";
-/// This crate, as `RUST_LOG` names it.
+/// This crate's name in `RUST_LOG`.
 const OWN_CRATE: &str = "rsm_service";
-/// Crates whose names may stand alone in `RUST_LOG`, beside those of the program.
+/// Crates whose names may appear on their own in `RUST_LOG`, besides the application's.
 const CRATES: [&str; 7] = [OWN_CRATE, "rsm", "paxos", "nvm_log", "wire", "tarpc", "rustls"];
 
 /// Format of a log line.
@@ -35,8 +35,8 @@ pub enum LogFormat {
 }
 
 impl LogFormat {
-    /// Starts logging to stderr with the filter of `RUST_LOG` or else `default`, and passes spans
-    /// to `spans`, which has its own filter. Call it once.
+    /// Starts logging to stderr, filtered by `RUST_LOG` or else `default`, and passes spans to `spans`, which has its
+    /// own filter. Call it once.
     pub(crate) fn start(self, program: &Program, default: &str, spans: Option<SpanLayer>) {
         daemon::output::start();
         let wanted = input::variable("RUST_LOG");
@@ -50,8 +50,8 @@ impl LogFormat {
             LogFormat::Text => lines.with_ansi(std::io::stderr().is_terminal()).boxed(),
             LogFormat::Json => lines.json().flatten_event(true).with_current_span(false).boxed(),
         };
-        // The layers are in a list, because a layer that is `None` would count as one that wants
-        // every span. Then tarpc would make a span for each call.
+        // The layers are in a list because a `None` layer would count as interested in every span, which would make
+        // tarpc create a span for each call.
         let layers: Vec<SpanLayer> = spans.into_iter().chain([lines.with_filter(filter).boxed()]).collect();
         tracing_subscriber::registry().with(layers).init();
         if let Some(problem) = problem {
@@ -62,32 +62,32 @@ impl LogFormat {
 }
 
 impl Program {
-    /// Starts logging to stderr as text, for a part of the program that is not a member. `default`
-    /// applies if the variable `RUST_LOG` is not set. Call it once. Outside of [`Program::run`], call
-    /// [`daemon::output::flush`] before the process exits.
+    /// Starts logging to stderr as text, for a part of the application that is not a member. `default` applies if
+    /// `RUST_LOG` is not set. Call it once. Outside of [`Program::run`], call [`daemon::output::flush`] before the
+    /// process exits.
     pub fn start_log(&self, default: &str) {
         LogFormat::Text.start(self, default, None);
     }
 }
 
-/// Parses a value of `RUST_LOG`, which is a list of directives such as `warn,rsm::core=debug`.
+/// Parses a `RUST_LOG` value, which is a list of directives such as `warn,rsm::core=debug`.
 fn filter(program: &Program, text: &str) -> Result<EnvFilter, String> {
-    // Spaces are removed, because the library parses directives with spaces around them wrongly.
+    // Trim spaces, because the library misparses directives that are surrounded by them.
     let directives: Vec<&str> = text.split(',').map(str::trim).filter(|directive| !directive.is_empty()).collect();
     for directive in &directives {
         check_directive(program, directive)?;
     }
 
     let mut all = directives.join(",");
-    // This directive comes first, so that one of the user for this crate replaces it.
+    // This directive comes first, so that the user's own directive for this crate overrides it.
     if let Some(level) = own_level(program, &directives) {
         all = format!("{OWN_CRATE}={level},{all}");
     }
     EnvFilter::builder().parse(all).map_err(|error| format!("{} is not a valid filter ({error})", quoted(text)))
 }
 
-/// Refuses a wrong separator, a crate with '-' in place of '_', and a mistyped level. The library would treat each as
-/// the name of a module, and log only that module.
+/// Rejects a wrong separator, a crate with '-' instead of '_', and a mistyped level. The library would treat each of
+/// these as a module name, and log only that module.
 fn check_directive(program: &Program, directive: &str) -> Result<(), String> {
     // A directive is a level alone, or `MODULE[SPAN]=LEVEL` with optional parts.
     let name = directive.split(['=', '[']).next().unwrap_or_default();
@@ -115,9 +115,9 @@ fn is_known_crate(program: &Program, name: &str) -> bool {
     CRATES.iter().chain(program.crates).any(|known| *known == name)
 }
 
-/// Returns the level for this crate, `rsm_service`. It is the level of the program's own crate.
-/// Without it, a directive for `rsm` would also apply to `rsm_service`, because the library
-/// compares only the beginnings of names. Returns `None` if there are no directives.
+/// Returns the level for this crate, `rsm_service`, which is that of the application's own crate. Without it, a
+/// directive for `rsm` would also apply to `rsm_service`, because the library matches names by prefix. Returns `None`
+/// if there are no directives.
 fn own_level<'a>(program: &Program, directives: &[&'a str]) -> Option<&'a str> {
     if directives.is_empty() {
         return None;

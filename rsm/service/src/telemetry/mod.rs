@@ -1,4 +1,4 @@
-//! Reports of a member about itself: log, spans, metrics and health.
+//! What a member reports about itself: logs, spans, metrics and health.
 
 pub(crate) mod collector;
 pub(crate) mod logging;

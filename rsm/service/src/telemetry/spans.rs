@@ -1,12 +1,12 @@
-//! Sends spans of requests and views to an OpenTelemetry collector.
+//! Sends spans for requests and views to an OpenTelemetry collector.
 //!
-//! Spans wait in a queue of limited length, which a thread of its own empties. If the collector is
-//! slow or down, they are dropped. A span that is not sampled costs one comparison.
+//! Spans wait in a bounded queue that a dedicated thread drains, and are dropped if the collector is slow or down. A
+//! span that is not sampled costs one comparison.
 //!
-//! The [variables of OpenTelemetry](super::variables) apply, for example `OTEL_SERVICE_NAME`, `OTEL_TRACES_SAMPLER`
-//! and `OTEL_BSP_*`. If they name no sampler, all spans are sampled. The usual default follows the caller, but a client
-//! without a collector marks its requests as not sampled. Only the setting `otlp-endpoint` decides where spans are
-//! sent. A variable that has no effect, such as `OTEL_EXPORTER_OTLP_ENDPOINT`, is logged.
+//! The [OpenTelemetry variables](super::variables) apply, for example `OTEL_SERVICE_NAME`, `OTEL_TRACES_SAMPLER` and
+//! `OTEL_BSP_*`. If they specify no sampler, all spans are sampled, because the usual default follows the caller, and a
+//! client without a collector marks its requests as not sampled. Only the `otlp-endpoint` setting decides where spans
+//! are sent. A variable that has no effect, such as `OTEL_EXPORTER_OTLP_ENDPOINT`, is logged.
 //!
 //! | span of `lock-server` | covers |
 //! |---|---|
@@ -15,7 +15,7 @@
 //! | `notify` | one call to a client, with `session` |
 //! | `replica` | one view |
 //!
-//! Log events at level `info` within a span are attached to it. By default, the service name is that of the program,
+//! Log events at level `info` within a span are attached to it. By default, the service name is the application's name,
 //! `service.instance.id` is the member, and `plumeria.cluster` is the cluster name.
 
 use std::fmt;
@@ -37,14 +37,13 @@ use tracing_subscriber::registry::Registry;
 use super::variables::Variables;
 use crate::{Collector, Program};
 
-/// Longest time for one request to the collector.
+/// Timeout for one request to the collector.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pauses before a request is repeated. Under normal load, the spans that arrive meanwhile fit into
-/// the queue.
+/// Delays before retrying a request. Under normal load, the spans that arrive in the meantime fit in the queue.
 const RETRY_PAUSES: [Duration; 3] = [Duration::from_millis(250), Duration::from_secs(1), Duration::from_secs(4)];
 /// Longest pause that a collector can request with `Retry-After`.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
-/// Longest wait for the last spans when the member stops.
+/// How long to wait for the last spans to be sent when the member stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 const COMPRESSION: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_COMPRESSION", "OTEL_EXPORTER_OTLP_COMPRESSION"];
 
@@ -56,10 +55,10 @@ pub(crate) type SpanLayer = Box<dyn Layer<Registry> + Send + Sync>;
 pub(crate) struct Spans(SdkTracerProvider);
 
 impl Spans {
-    /// Prepares the sending of this member's spans to the collector.
+    /// Sets up the export of this member's spans to the collector.
     ///
     /// # Errors
-    /// One line says which variable is wrong.
+    /// Returns a one-line message that says which variable is invalid.
     pub(crate) fn new(
         program: &Program,
         collector: &Collector,
@@ -69,8 +68,8 @@ impl Spans {
     ) -> Result<(Spans, SpanLayer), String> {
         let builder = SpanExporter::builder().with_http();
         let builder = builder.with_http_client(Client::new(collector.clone())).with_endpoint(collector.to_string());
-        // If one of these variables is set, gzip is used, whatever the value. Each collector
-        // accepts gzip, and the library refuses 'none' and an empty variable.
+        // If any of these variables is set, use gzip whatever its value. Every collector accepts gzip, and the library
+        // rejects 'none' and empty values.
         let builder = match COMPRESSION.iter().any(|name| std::env::var_os(name).is_some()) {
             true => builder.with_compression(Compression::Gzip),
             false => builder,
@@ -91,7 +90,7 @@ impl Spans {
         let batches = BatchSpanProcessor::builder(exporter).with_batch_config(variables.batch_config()).build();
         let provider = SdkTracerProvider::builder().with_span_processor(batches).with_resource(resource.build());
         let provider = provider.with_sampler(variables.sampler.clone()).build();
-        // "rsm" also selects this crate, because names are compared only by their beginnings.
+        // "rsm" also selects this crate, because names are matched by prefix.
         let targets = Targets::new().with_targets([
             (program.crates[0], LevelFilter::DEBUG),
             ("rsm", LevelFilter::DEBUG),
@@ -125,8 +124,8 @@ impl Client {
         Client { collector, agent, fails: AtomicBool::new(false) }
     }
 
-    /// Sends a request to the collector, and repeats it up to three times if the collector is busy
-    /// or cannot be reached. Returns the HTTP status of the last answer.
+    /// Sends a request to the collector, retrying up to three times if it is busy or unreachable. Returns the HTTP
+    /// status of the last response.
     fn post(&self, request: &Request<Vec<u8>>) -> Result<u16, ureq::Error> {
         let mut response = self.agent.run(request.clone());
         for usual_pause in RETRY_PAUSES {

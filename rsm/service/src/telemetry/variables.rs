@@ -1,14 +1,14 @@
 //! Reads the `OTEL_*` variables that the SDK ignores, or does not parse as the OpenTelemetry specification says.
 //!
-//! By that specification, an empty variable is unset, the case of a name does not matter, and an invalid value is
-//! logged and then treated as unset.
+//! According to that specification, an empty variable counts as unset, names are case-insensitive, and an invalid value
+//! is logged and then treated as unset.
 
 use std::ops::RangeInclusive;
 
 use opentelemetry_sdk::trace::{BatchConfig, BatchConfigBuilder, Sampler};
 use wire::input::{self, quoted};
 
-/// Numbers that the SDK reads itself, but without reporting an invalid one.
+/// Numeric variables that the SDK reads itself, but without reporting invalid values.
 const NUMBERS: [&str; 5] = [
     "OTEL_BSP_SCHEDULE_DELAY",
     "OTEL_BSP_EXPORT_TIMEOUT",
@@ -36,9 +36,9 @@ const UNSUPPORTED: [(&[&str], &str); 5] = [
     (&["OTEL_PROPAGATORS", "OTEL_CONFIG_FILE", "OTEL_EXPERIMENTAL_CONFIG_FILE"], "it is not supported"),
     (&["OTEL_LOG_LEVEL"], "use RUST_LOG instead"),
 ];
-/// Valid sizes of a queue or batch. The queue's memory, about 400 bytes for each span, is allocated at the start.
+/// Valid sizes for a queue or batch. The queue's memory, about 400 bytes per span, is allocated at startup.
 const SIZES: RangeInclusive<usize> = 1..=1 << 20;
-/// Defaults of the specification, in spans.
+/// The specification's defaults, in spans.
 const QUEUE_SPANS: usize = 2048;
 const BATCH_SPANS: usize = 512;
 
@@ -50,10 +50,11 @@ pub(crate) struct Variables {
     pub(crate) sampler: Sampler,
     queue_spans: usize,
     batch_spans: usize,
-    /// A line for each invalid or unsupported value. The variables are read before logging starts.
+    /// A warning for each invalid or unsupported value. They are kept here because the variables are read before
+    /// logging starts.
     pub(crate) warnings: Vec<String>,
-    /// A line for each variable that names a collector. Hosts often set one for all their processes, and tracing every
-    /// call slows a member down, so only the member's own setting turns tracing on.
+    /// A warning for each variable that specifies a collector. Hosts often set one for all their processes, and tracing
+    /// every call slows a member down, so only the member's own setting turns tracing on.
     pub(crate) ignored_endpoints: Vec<String>,
 }
 
@@ -109,7 +110,7 @@ struct Reader<F> {
 }
 
 impl<F: Fn(&str) -> Option<String>> Reader<F> {
-    /// Parses a variable in lower case. Returns `None` if it is unset or invalid.
+    /// Lowercases and parses a variable. Returns `None` if it is unset or invalid.
     fn parse<T>(&mut self, name: &str, expected: &str, parse: impl FnOnce(&str) -> Option<T>) -> Option<T> {
         let text = (self.variable)(name)?;
         let value = parse(&text.to_ascii_lowercase());
@@ -119,7 +120,7 @@ impl<F: Fn(&str) -> Option<String>> Reader<F> {
         value
     }
 
-    /// A line for each form of the variable that is set. It omits the value, which can contain a password.
+    /// A warning for each form of the variable that is set. It omits the value, which can contain a password.
     fn ignored(&self, name: &str, reason: &str) -> Vec<String> {
         let set = with_form_for_traces(name).filter(|name| (self.variable)(name).is_some());
         set.map(|name| format!("ignoring {name}: {reason}")).collect()
@@ -131,7 +132,7 @@ impl<F: Fn(&str) -> Option<String>> Reader<F> {
     }
 }
 
-/// Each variable of the exporter has a second form that applies only to traces.
+/// Each exporter variable has a second form that applies only to traces.
 fn with_form_for_traces(name: &str) -> impl Iterator<Item = String> + use<> {
     let for_traces = name.strip_prefix("OTEL_EXPORTER_OTLP_").map(|rest| format!("OTEL_EXPORTER_OTLP_TRACES_{rest}"));
     std::iter::once(name.to_owned()).chain(for_traces)

@@ -1,4 +1,4 @@
-//! The program in `program.rs`, as real processes on this host.
+//! Runs the application in `program.rs` as real processes on this host.
 
 mod program;
 
@@ -17,13 +17,13 @@ use tokio::net::TcpStream;
 use wire::status::{MemberStatus, Role};
 use wire::{Endpoint, Hello};
 
-/// Longest wait for one condition.
+/// How long to wait for a condition.
 const DEADLINE: Duration = Duration::from_secs(60);
-/// Pause between two attempts.
+/// Delay between attempts.
 const PAUSE: Duration = Duration::from_millis(20);
 
 fn main() -> ExitCode {
-    // The tests start this program again as a member.
+    // The tests re-run this binary as a member.
     if std::env::args().any(|argument| argument.starts_with("--id")) {
         return program::main();
     }
@@ -39,7 +39,7 @@ fn test(name: &str, run: impl FnOnce() -> anyhow::Result<()> + Send + 'static) -
     Trial::test(name, || run().map_err(|error| Failed::from(format!("{error:#}"))))
 }
 
-/// The addresses of the members, for clients and for metrics.
+/// The members' client and metrics addresses.
 struct Cluster {
     members: Vec<Endpoint>,
     metrics: Vec<Endpoint>,
@@ -87,7 +87,7 @@ async fn connect(endpoint: &Endpoint) -> anyhow::Result<CounterClient> {
 }
 
 impl Cluster {
-    /// Adds a number to the sum, and asks all members in turn until one has done it.
+    /// Adds a number to the sum, trying each member in turn until one succeeds.
     async fn add(&self, before: u64, number: u64) -> u64 {
         for endpoint in self.members.iter().cycle() {
             if let Ok(client) = connect(endpoint).await

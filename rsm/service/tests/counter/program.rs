@@ -1,4 +1,4 @@
-//! A replicated counter: a complete program around a state machine.
+//! A replicated counter: a complete application built around a state machine.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

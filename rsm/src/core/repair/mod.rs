@@ -1,38 +1,33 @@
-//! Repair of a damaged log: a member that has lost durable entries fetches them from the others
-//! before it takes part in anything.
+//! Repairs a damaged log. A member that has lost durable entries fetches them from the others before it takes part in
+//! anything.
 //!
-//! A *viewstamp* names an entry by its view and its last op. The store's *control record* has the last view that the
-//! member has learned.
+//! A *viewstamp* identifies an entry by its view and its last op. The store's *control record* holds the last view that
+//! the member has learned.
 //!
 //! # Why it is safe
 //!
-//! While it repairs its log, a member counts as down. It acknowledges, reports and promises
-//! nothing. It only asks for entries, and gives some to others that repair their logs. The repair
-//! ends in one of two ways:
+//! While it repairs its log, a member counts as down, and acknowledges, reports and promises nothing. It only requests
+//! entries, and supplies some to others that are repairing their logs. The repair ends in one of two ways:
 //!
-//! 1. **The log is complete again.** A *gap* ends at the viewstamp that the next stored entry names
-//!    as its predecessor. Two logs that share a viewstamp are the same up to it. So any log that
-//!    holds the viewstamp at the end of the gap also holds the lost entries, committed or not. The
-//!    fetched entries are used only when they form a chain up to that viewstamp. Then the store
-//!    writes them in one atomic step ([`nvm_log::Store::repair`]). After that, the member holds
-//!    everything it ever promised.
-//! 2. **The member starts as a new incarnation with an empty store** (S10). This happens if the end
-//!    of the log is lost, if the others have released the entries, or if there is no room for a
-//!    repair. It costs one of the tolerated failures. So the member waits until a primary says that
-//!    it serves with a majority without this member. That majority holds everything that was
-//!    committed.
+//! 1. **The log is complete again.** A *gap* ends at the viewstamp that the next stored entry records as its
+//!    predecessor. Two logs that share a viewstamp are identical up to it, so any log that holds the viewstamp at the
+//!    end of the gap also holds the lost entries, committed or not. The fetched entries are used only once they form a
+//!    chain up to that viewstamp, and the store then writes them in one atomic step ([`nvm_log::Store::repair`]). After
+//!    that, the member holds everything it ever promised.
+//! 2. **The member starts as a new incarnation with an empty store** (S10). This happens if the end of the log is lost,
+//!    if the others have released the entries, or if there is no room for a repair. It uses up one of the tolerated
+//!    failures, so the member waits until a primary reports that it is serving with a majority that excludes this
+//!    member. That majority holds everything that was committed.
 //!
-//! Members with damage in different entries can repair each other, even all at the same time.
-//! Nothing is durable before the end, so a crash leaves the damaged store as it was.
+//! Members with damage in different entries can repair each other, even all at the same time. Nothing is written until
+//! the repair completes, so a crash leaves the damaged store as it was.
 //!
 //! # Special cases
 //!
-//! - *A lost truncation.* A record that removed entries may be lost too. Then the member's own log
-//!   contains entries before the gap that no other log has. So if no member can help, it asks
-//!   again from an earlier viewstamp.
-//! - *New members.* Another member may report a later view. Then the members of that view are asked
-//!   too. If this member must start as a new incarnation, it asks them to list it. The control
-//!   record does not change.
+//! - *A lost truncation.* A record that removed entries may be lost too, leaving the member with entries before the gap
+//!   that no other log has. If no member can help, it therefore asks again from an earlier viewstamp.
+//! - *New members.* If another member reports a later view, that view's members are asked too, and if this member must
+//!   start as a new incarnation, it asks them to list it. The control record does not change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -44,13 +39,13 @@ use crate::{
     Timing, View, Viewstamp,
 };
 
-/// The store is given up after more than this many successive answers from a serving primary that
-/// did not help. By then, each kind of request was sent, from several viewstamps of the log.
+/// The store is abandoned after more than this many consecutive unhelpful answers from an active primary. By then,
+/// every kind of request has been sent, from several viewstamps in the log.
 const USELESS_ANSWERS_MAX: u32 = 12;
-/// Maximum pause between two requests to a member that could not help, in retransmit times. Each
-/// answer may cost it a scan of its log.
+/// Maximum delay between requests to a member that could not help, in retransmit intervals. Each answer may cost it a
+/// scan of its log.
 const PAUSE_MAX: u32 = 10;
-/// Requests start fewer than 2 to this power of entries before the gap.
+/// Requests start fewer than 2^n entries before the gap, where n is this number.
 const STEPS_BACK: u32 = 20;
 /// Maximum number of members that are asked.
 const OTHERS_MAX: usize = 4 * MEMBERS_MAX;
@@ -70,9 +65,9 @@ pub struct Damaged {
 #[derive(Clone, Copy, Debug, Default)]
 struct Answers {
     has_open_request: bool,
-    /// Number of answered requests since the repair last made progress. It selects the kind of the next request.
+    /// Number of requests answered since the repair last made progress. It determines the kind of the next request.
     answers: u32,
-    /// Successive answers that did not help, while the member served as primary.
+    /// Consecutive unhelpful answers while the member was the active primary.
     useless: u32,
     /// Time until which the member is skipped when its turn comes.
     pauses_until: Micros,
@@ -81,7 +76,7 @@ struct Answers {
 /// The result of a repair.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The log is complete. Contains its entries from the first missing one on.
+    /// The log is complete. Contains its entries from the first missing one onwards.
     Whole(Vec<Arc<Entry>>),
     /// The member must start as a new incarnation with an empty store.
     GivenUp,
@@ -106,7 +101,7 @@ pub struct Repair {
     chain: Vec<Arc<Entry>>,
     /// The end of the gap up to which the chain was requested. It may be a later gap.
     chain_upto: Viewstamp,
-    /// Up to here the log is as it was stored.
+    /// The log is unchanged from the stored one up to here.
     untouched: Viewstamp,
     /// The end of the log is unknown, so only a new incarnation is safe.
     end_is_lost: bool,
@@ -117,13 +112,12 @@ pub struct Repair {
     /// The highest op that any chain has reached.
     furthest_op: u64,
     verdict: Option<Verdict>,
-    /// The number of ops that came from each member, for the log.
+    /// The number of ops that came from each member, for logging.
     fetched_ops: BTreeMap<MemberId, u64>,
 }
 
 impl Repair {
-    /// Starts the repair of a store. It asks the members of the store's last view, and the given
-    /// ones.
+    /// Starts repairing a store, by asking the members of its last view as well as the given ones.
     pub fn new(damaged: Damaged, configured: &[MemberId], timing: Timing) -> Repair {
         let Damaged { recovered: StoredState { identity, control, snapshot, entries, .. }, ops, last_lost } = damaged;
         let listed = control.config.iter().flat_map(|config| &config.last.slots).map(|slot| slot.member);
@@ -139,7 +133,7 @@ impl Repair {
             Some(first) if first.previous.op <= covered.op => first.previous,
             _ => covered,
         };
-        // Only a stored entry after the lost ones shows which viewstamp they ended with.
+        // Only a stored entry after the lost ones can show which viewstamp they ended with.
         let end_is_lost = entries.last().is_none_or(|last| last_lost >= last.viewstamp.op);
 
         let entries = entries.into_iter().map(|entry| (entry.viewstamp.op, Arc::new(entry)));
@@ -168,7 +162,7 @@ impl Repair {
         if let Some((before_gap, _)) = repair.gap() {
             repair.untouched = before_gap;
         } else {
-            // The store reports missing entries, but there is no gap. So the end of the log is missing.
+            // The store reports missing entries, but there is no gap, so it is the end of the log that is missing.
             repair.untouched = repair.last();
             repair.end_is_lost = true;
         }
@@ -180,7 +174,7 @@ impl Repair {
         !self.others.is_empty()
     }
 
-    /// Asks the next member when the last one had enough time.
+    /// Asks the next member once the previous one has had enough time.
     pub fn on_tick(&mut self, now: Micros, out: &mut Output) {
         let is_due = self.asked.is_none_or(|(_, at)| now >= at + self.timing.retransmit);
         if is_due && self.verdict.is_none() {
@@ -188,7 +182,7 @@ impl Repair {
         }
     }
 
-    /// Handles a message of another member.
+    /// Handles a message from another member.
     pub fn on_message(&mut self, now: Micros, from: Identity, message: Message, out: &mut Output) {
         match message {
             Message::FetchLost { after, upto } => {
@@ -229,17 +223,17 @@ impl Repair {
         self.later_view.as_ref().or(self.control.config.as_ref().map(|config| &config.last))
     }
 
-    /// The result, once the repair has ended.
+    /// The result, once the repair has finished.
     pub fn take_verdict(&mut self) -> Option<Verdict> {
         self.verdict.take()
     }
 
-    /// Notes that the store could not write the repaired log. Then the member must copy everything.
+    /// Records that the store could not write the repaired log, so the member must copy everything.
     pub fn cannot_be_stored(&mut self) {
         self.end_is_lost = true;
     }
 
-    /// What the store holds after the repair. The damaged part still takes room.
+    /// What the store holds after the repair. The damaged part still takes up space.
     pub fn into_stored_state(self) -> StoredState {
         let dead_bytes = self.changed_entries().iter().map(|entry| entry.size_bytes() as u64).sum();
         let Repair { identity, control, snapshot, entries, .. } = self;
@@ -313,9 +307,9 @@ impl Repair {
         self.gaps().next()
     }
 
-    /// Entries for another member that repairs its log: those after a viewstamp that both logs share.
-    /// This log may have gaps itself, so it may not know whether it shares the viewstamp `upto`. If it
-    /// does not, the other member notices that the chain does not reach `upto`.
+    /// Entries for another member that is repairing its log: those after a viewstamp that both logs share. This log may
+    /// have gaps itself, so it may not know whether it shares the viewstamp `upto`. If it does not, the other member
+    /// notices that the chain does not reach `upto`.
     fn entries_between(&self, after: Viewstamp, upto: Viewstamp) -> Vec<Arc<Entry>> {
         let mut kept = Vec::new();
         if !self.holds(after) || after.op >= upto.op {
@@ -336,14 +330,14 @@ impl Repair {
         kept
     }
 
-    /// Whether a viewstamp is part of this log. Either its entry is stored, or the entry is lost
-    /// and the next stored entry names it as its predecessor.
+    /// Whether a viewstamp is part of this log: either its entry is stored, or the entry is lost and the next stored
+    /// entry records it as its predecessor.
     fn holds(&self, viewstamp: Viewstamp) -> bool {
         let next = self.entries.range((Bound::Excluded(viewstamp.op), Bound::Unbounded)).next();
         self.contains(viewstamp) || next.is_some_and(|(_, entry)| entry.previous == viewstamp)
     }
 
-    /// Asks the next member in round-robin order that has no pause.
+    /// Asks the next member in round-robin order, skipping any that are paused.
     fn ask_next(&mut self, now: Micros, out: &mut Output) {
         let first = self.asked.map_or(0, |(index, _)| index + 1);
         for turn in first..first + self.others.len() {
@@ -369,10 +363,10 @@ impl Repair {
         self.answers_of.get(&member).copied().unwrap_or_default()
     }
 
-    /// The next request to this member: entries after one viewstamp up to another. Without the second viewstamp,
-    /// the request only asks whether the member serves as primary.
+    /// The next request to this member, for the entries after one viewstamp up to another. Without the second
+    /// viewstamp, it only asks whether the member is the active primary.
     ///
-    /// An answer does not say why it has no useful entries. So three kinds of requests take turns.
+    /// An answer does not say why it has no useful entries, so the repair rotates through three kinds of request.
     fn question(&self, member: MemberId) -> (Viewstamp, Option<Viewstamp>) {
         if self.end_is_lost {
             return (self.last(), None);
@@ -387,9 +381,9 @@ impl Repair {
                 Some(chain_end) if chain_end < gap_end => (chain_end, Some(gap_end)),
                 _ => (before_gap, Some(gap_end)),
             },
-            // A truncation may be lost, see the module documentation. Ask from an earlier viewstamp, up
-            // to the last gap. The distance doubles with each attempt. Then it starts at one entry
-            // again, because the other log may not reach back that far.
+            // A truncation may have been lost (see the module documentation), so ask from an earlier viewstamp, up to
+            // the last gap. The distance doubles with each attempt, and eventually resets to one entry, because the
+            // other log may not reach back that far.
             1 => {
                 let entries_back = 1 << (answers / 3 % STEPS_BACK);
                 let earlier_entry = self.entries.range(..=before_gap.op).rev().nth(entries_back);
@@ -405,8 +399,8 @@ impl Repair {
     }
 
     /// Handles the answer to a request for the entries up to `upto`. Uses its entries, which follow `previous`, or
-    /// decides whether to give up the store. `serves` says that the sender is a primary with a majority that does not
-    /// include this member.
+    /// decides whether to abandon the store. `serves` means that the sender is a primary with a majority that excludes
+    /// this member.
     #[expect(clippy::too_many_arguments, reason = "the fields of one message")]
     fn on_kept(
         &mut self,
@@ -439,7 +433,8 @@ impl Repair {
             }
         }
 
-        // S10: giving up is safe only if a majority serves without this member, and so holds all committed entries.
+        // S10: abandoning the store is safe only if a majority is serving without this member, and so holds all
+        // committed entries.
         let sender = self.answers_of.entry(from).or_default();
         if !serves {
             sender.useless = 0;
@@ -451,8 +446,8 @@ impl Repair {
         }
     }
 
-    /// Adds the entries of an answer to the chain, and asks for the next ones. Returns `false` if there are no
-    /// entries, or if they do not fit. Known entries count as useful, because their sender may have more.
+    /// Adds an answer's entries to the chain, and asks for the next ones. Returns `false` if there are no entries or
+    /// they do not fit. Entries that are already known count as useful, because their sender may have more.
     fn use_entries(
         &mut self,
         now: Micros,
@@ -472,7 +467,7 @@ impl Repair {
         if is_in_chain || self.is_stored_before_gap(last) {
             // The sender's log agrees with the known entries up to `last`. Ask for its next ones, which may differ.
             let message = Message::FetchLost { after: last, upto: Some(gap_end) };
-            // `after: 0` sends the message at once, without waiting for a record to become durable.
+            // `after: 0` sends the message immediately, without waiting for a record to become durable.
             out.send.push(Send { to: from, after: 0, message });
             return true;
         }
@@ -484,8 +479,8 @@ impl Repair {
         let ops: usize = entries.iter().map(|entry| entry.op_count()).sum();
         *self.fetched_ops.entry(from).or_default() += ops as u64;
 
-        // Progress resets the counts of answers. A chain can start again, so only an op that no chain has reached
-        // before is progress.
+        // Progress resets the answer counts. A chain can start over, so only an op that no chain has reached before
+        // counts as progress.
         if last.op > self.furthest_op {
             self.furthest_op = last.op;
             self.answers_of.clear();
@@ -499,7 +494,7 @@ impl Repair {
         self.gap().is_some_and(|(before_gap, _)| viewstamp.op <= before_gap.op) && self.contains(viewstamp)
     }
 
-    /// Asks the same member for more, or ends the repair.
+    /// Asks the same member for more, or finishes the repair.
     fn ask_for_more(&mut self, now: Micros, out: &mut Output) {
         if self.gap().is_none() {
             self.verdict = Some(Verdict::Whole(self.changed_entries()));
@@ -520,7 +515,7 @@ impl Repair {
             return false;
         }
 
-        // The new entries replace what the chain has after `previous`. That part may be from a log that differs.
+        // The new entries replace the chain after `previous`, since that part may have come from a diverging log.
         if let Some(index) = self.chain.iter().position(|entry| entry.viewstamp == previous) {
             self.chain.truncate(index + 1);
         } else if self.is_stored_before_gap(previous) {
@@ -531,7 +526,7 @@ impl Repair {
         self.chain.extend(entries.iter().cloned());
         self.chain_upto = upto;
 
-        // Fetched entries are proved to be the lost ones only if they lead to the end of a gap. So the chain is cut at
+        // Fetched entries are proven to be the lost ones only if they lead to the end of a gap, so the chain is cut at
         // the last such end that it contains, and fills all gaps up to there.
         let ends: BTreeSet<Viewstamp> = self.gaps().map(|(_, upto)| upto).collect();
         if let Some(index) = self.chain.iter().rposition(|entry| ends.contains(&entry.viewstamp)) {

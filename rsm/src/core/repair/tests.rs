@@ -191,14 +191,13 @@ fn several_members_fill_one_gap() {
     assert_eq!(repair.into_stored_state().entries, nine);
 }
 
-/// Member 2 has entries that were truncated elsewhere, because it lost the truncation. Member 3 has
-/// the lost entries.
+/// Member 2 lost a truncation, so it still has entries that the others dropped. Member 3 has the lost entries.
 #[test]
 fn entries_of_a_wrong_branch_are_replaced_by_those_of_another_member() {
     let cases = [
         ([at(1, 1), at(1, 2), at(1, 3), at(3, 4), at(3, 5), at(3, 6), at(3, 7)], vec![at(1, 1), at(1, 2), at(2, 3)], 5),
-        // Member 2 also has the first lost entry. So its branch is right at first, and a small
-        // answer does not show that it differs later.
+        // Member 2 also has the first lost entry, so its branch starts out correct, and a small answer does not show
+        // that it diverges later.
         (
             [at(1, 1), at(1, 2), at(1, 3), at(1, 4), at(3, 5), at(3, 6), at(3, 7)],
             vec![at(1, 1), at(1, 2), at(1, 3), at(2, 4)],
@@ -257,7 +256,7 @@ fn a_store_is_not_given_up_because_of_silence() {
         for turn in 0..silence {
             asked(&mut repair, turn * TIMEOUT).expect("it continues to ask");
         }
-        // Then the others are back, and member 2 serves. Its log starts after op 4.
+        // Then the others come back, and member 2 is serving. Its log starts after op 4.
         let verdict = (silence..silence + 100).find_map(|turn| {
             let (to, after, upto) = asked(&mut repair, turn * TIMEOUT)?;
             let is_known = to == MemberId(2) && after.op >= 4;
@@ -330,7 +329,7 @@ fn only_a_later_view_of_a_member_adds_members_to_ask() {
     assert_eq!((whom, repair.last_view().map(|view| view.number)), (vec![2, 3, 4], Some(5)));
 }
 
-/// Asks the others, one request at a time, until the repair ends.
+/// Asks the others, one request at a time, until the repair finishes.
 fn converse(
     repair: &mut Repair,
     answer: impl Fn(MemberId, Viewstamp, Viewstamp) -> (Viewstamp, Vec<Entry>),
@@ -396,14 +395,13 @@ fn a_gap_in_truncated_entries_is_filled_with_the_next_gap() {
 
 #[test]
 fn duplicate_answers_count_once() {
-    // As in the test of a repair that asks from an earlier viewstamp, but the member that can help is
-    // the primary.
+    // Like the test of a repair that asks from an earlier viewstamp, but the member that can help is the primary.
     let new = log(&[at(1, 1), at(1, 2), at(1, 3), at(1, 4), at(1, 5), at(3, 6), at(3, 7)]);
     let old = log(&[at(1, 1), at(1, 2), at(1, 3), at(2, 4), at(2, 5)]);
     let mut repair = repair(damaged(1, [&old[..], &new[6..]].concat(), 6));
     for turn in 0..100 {
         let Some((to, after, Some(upto))) = asked(&mut repair, turn * TIMEOUT) else { break };
-        // The log of member 2 starts after op 2 and has nothing of view 2.
+        // Member 2's log starts after op 2 and has nothing from view 2.
         let is_known = to == MemberId(2) && after.op >= 2 && after.view != 2;
         let between = new.iter().filter(|entry| is_known && entry.viewstamp > after && entry.viewstamp <= upto);
         let answer = kept(upto, after, &between.cloned().collect::<Vec<_>>(), to == MemberId(2));

@@ -3,9 +3,9 @@
 //!
 //! # Why it is sound
 //!
-//! Safety does not depend on timers, so the checker may let any timer expire at any time.
-//! [`Replica::forget_time`] rewrites a replica as if everything had happened at one moment. These
-//! parts change, and only delays depend on them:
+//! Safety does not depend on timers, so the checker may let any timer expire at any time. [`Replica::forget_time`]
+//! rewrites a replica as if everything had happened at the same instant. It changes these parts, which affect only
+//! delays:
 //!
 //! | part | becomes |
 //! |---|---|
@@ -19,8 +19,8 @@
 //! | hashes of states, texts for people | dropped |
 //! | an older snapshot that another member fetches | dropped, because the newer one is offered |
 //!
-//! Everything else stays. The checker compares the whole `Debug` text. So a field that is missing
-//! here can only keep equal states apart. It can never merge different ones.
+//! Everything else stays the same. The checker compares the whole `Debug` text, so a field that is overlooked here can
+//! only keep equal states apart, never merge different ones.
 
 use super::election_timeout::Pauses;
 use super::pace::{Backoff, Lag, Pace};
@@ -30,8 +30,8 @@ use super::{Replica, views};
 use crate::{Health, Message, Micros, RecordNumber, StateMachine};
 
 impl<M: StateMachine> Replica<M> {
-    /// Rewrites the replica as if everything had happened at `now`. Returns by how much the record
-    /// numbers were lowered, so that the caller can lower its own.
+    /// Rewrites the replica as if everything had happened at `now`. Returns the amount by which the record numbers were
+    /// lowered, so that the caller can lower its own.
     pub fn forget_time(&mut self, now: Micros) -> RecordNumber {
         self.random = Random::new(0);
         self.state.forget_hashes();

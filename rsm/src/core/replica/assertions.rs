@@ -1,12 +1,12 @@
-//! The rules that a member checks before it acts. The functions named `debug_assert_…` check only in
-//! builds with debug assertions, and the others in every build.
+//! The rules that a member checks before it acts. Functions named `debug_assert_…` run only in builds with debug
+//! assertions, and the others in every build.
 //!
-//! A failed assertion stops the member, and the shell discards the output of that round. So a member
-//! whose state has broken a rule neither answers nor acknowledges. Each check uses the facts that the
-//! rule names, and not the function of `rules.rs` that made the decision.
+//! A failed assertion stops the member, and the shell discards that round's output, so a member whose state has broken
+//! a rule neither answers nor acknowledges. Each check is based on the facts in the rule itself, not on the function in
+//! `rules.rs` that made the decision.
 //!
-//! Each condition follows from this member's own code, whatever its inputs are. A message or a file
-//! that contradicts the state is ignored, or is a fault with a reason.
+//! Each condition follows from this member's own code, whatever its inputs are. A message or file that contradicts the
+//! state is either ignored or reported as a fault, with a reason.
 
 use super::Replica;
 #[cfg(any(test, feature = "mutants"))]
@@ -101,13 +101,13 @@ impl<M: StateMachine> Replica<M> {
         debug_require(self.view().is_none(), "S10: only a store without a view creates or joins a cluster");
     }
 
-    /// After a member has entered `view`. `before` is the view of this run that listed it until then.
+    /// After a member has entered `view`. `before` is the view that listed it until then in this run.
     pub(super) fn debug_assert_entered(&self, view: &View, before: Option<u64>) {
         debug_require(before < Some(view.number), "S2: a member never returns to an older view");
         debug_require(self.records.entered_covers(view.number), "S2: messages of a view wait for its control record");
     }
 
-    /// Before this member sends the messages of Paxos.
+    /// Before this member sends Paxos messages.
     pub(super) fn debug_assert_may_send_paxos(&self, effects: &paxos::Effects<View>) {
         use paxos::Message::{Accept, Accepted, Prepare, Promise};
         let Some(view) = self.view() else { return };

@@ -1,14 +1,14 @@
-//! Members without a view: they create a cluster together, or join an existing one.
+//! How members without a view create a cluster together, or join an existing one.
 //!
 //! # Why it is safe (S10)
 //!
-//! - *An empty store never starts a second cluster.* A member without a view asks all configured
-//!   members. A member that knows a decided view answers with it. So a cluster is created only if
-//!   every configured member says that it knows no view.
-//! - *One member creates the cluster*: the one with the lowest configured number. It sends view 1
-//!   to all members and waits until all have stored it. Then it stores the view as decided and
-//!   tells the others. If a member loses its store in between, it has a new incarnation, which view
-//!   1 does not list. Its answer does not count, and the bootstrap starts again.
+//! - *An empty store never starts a second cluster.* A member without a view asks all configured members, and any that
+//!   knows a decided view answers with it. A cluster is therefore created only if every configured member says that it
+//!   knows no view.
+//! - *One member creates the cluster*: the one with the lowest configured number. It sends view 1 to all members, waits
+//!   until all have stored it, and then stores the view as decided and tells the others. A member that loses its store
+//!   in between has a new incarnation, which view 1 does not list, so its answer does not count and the bootstrap
+//!   starts over.
 //! - *View 1 has no effect before it is decided.* Until then it can be replaced at any time.
 //! - *All members have the same configuration.* They compare name, numbers, addresses, kinds and
 //!   durability mode. If these differ, they wait and report the difference.
@@ -22,20 +22,20 @@ use super::roles::{Bootstrapper, Role};
 use super::{Identity, Replica};
 use crate::{Bootstrap, ClusterId, Kind, MemberId, Message, Micros, Output, Slot, SlotState, StateMachine, View};
 
-/// Shortest timeout for all members to store view 1, in retransmit times. After it, the bootstrap
-/// starts again.
+/// Minimum timeout for all members to store view 1, in retransmit intervals. When it expires, the bootstrap starts
+/// over.
 const BOOTSTRAP_TIMEOUT: u64 = 20;
-/// Retransmit times between two requests to be listed.
+/// Number of retransmit intervals between requests to be listed.
 const JOIN_TIMEOUT: u64 = 2;
 
 impl<M: StateMachine> Replica<M> {
-    /// Lets this member only join an existing cluster. A new one needs all members, so none is created.
+    /// Restricts this member to joining an existing cluster. A new one needs all members, so none is created.
     pub(crate) fn forbid_bootstrap(&mut self) {
         self.may_bootstrap = false;
     }
 
-    /// While there is a `reason`, this member neither proposes nor stores a view 1. It gives up its proposal,
-    /// which the other members could otherwise still complete.
+    /// While there is a `reason`, this member neither proposes nor stores a view 1. It abandons its own proposal, which
+    /// the other members could otherwise still complete.
     pub(crate) fn defer_bootstrap(&mut self, reason: Option<&'static str>) {
         self.bootstrap_deferred = reason;
         if let (Some(_), Role::Bootstrapping(bootstrap)) = (reason, &mut self.role) {
@@ -72,7 +72,7 @@ impl<M: StateMachine> Replica<M> {
 
     pub(super) fn tick_outsider(&mut self, now: Micros, out: &mut Output) {
         let retransmit = self.settings.timing.retransmit;
-        // A primary of an earlier version records this address.
+        // A primary running an earlier version records this address.
         let address = self.own_slot().map_or(&self.settings.address, |slot| &slot.address).clone();
         let message = Message::Join { address, kind: self.kind };
         let Role::Outsider { asked_at, .. } = &mut self.role else { return };
@@ -123,7 +123,7 @@ impl<M: StateMachine> Replica<M> {
         self.propose_first_view(now, view, out);
     }
 
-    /// The slots of view 1. `None` if a configured member has not answered, or has another configuration (S10).
+    /// The slots of view 1, or `None` if a configured member has not answered or has a different configuration (S10).
     fn slots_if_all_agree(&self, bootstrap: &Bootstrapper) -> Option<Vec<Slot>> {
         let own = &self.settings.founding;
         let mut slots = Vec::new();
@@ -143,7 +143,7 @@ impl<M: StateMachine> Replica<M> {
         Some(slots)
     }
 
-    /// Stores view 1 as proposed. When that is durable, asks the other members to store it, too.
+    /// Stores view 1 as proposed and, once that is durable, asks the other members to store it too.
     fn propose_first_view(&mut self, now: Micros, view: View, out: &mut Output) {
         self.bootstrap_view = Some(view.clone());
         self.persist_control(out);
@@ -155,7 +155,7 @@ impl<M: StateMachine> Replica<M> {
         for member in self.others_configured() {
             self.send_after(record_number, member, Message::Found { view: view.clone() }, out);
         }
-        // The only member of a cluster waits for no answer.
+        // A single-member cluster has no answers to wait for.
         self.put_in_force_if_all_stored(now, out);
     }
 
@@ -169,7 +169,7 @@ impl<M: StateMachine> Replica<M> {
         self.settings.founding.members.iter().map(|(member, ..)| *member).filter(|member| *member != me).collect()
     }
 
-    /// Stores the proposed view 1, and confirms it when it is durable. It replaces an earlier proposal.
+    /// Stores the proposed view 1, replacing any earlier proposal, and confirms it once it is durable.
     pub(super) fn on_first_view(&mut self, from: Identity, view: View, out: &mut Output) {
         if self.view().is_some() {
             // S10: the cluster exists, so the sender must not create another one.
@@ -180,7 +180,7 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
 
-        // The creator repeats its proposal. A repetition needs an answer, but no further record.
+        // The creator resends its proposal. A duplicate needs an answer, but no new record.
         let hash = view.hash();
         if self.bootstrap_view.as_ref() != Some(&view) {
             self.bootstrap_view = Some(view);
@@ -245,8 +245,8 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// One line for the operator that says why this member has no view yet. Mistakes in the configuration come first,
-    /// because waiting does not correct them.
+    /// A one-line explanation for the operator of why this member has no view yet. Configuration mistakes come first,
+    /// because waiting will not fix them.
     pub(super) fn bootstrap_waits_for(&self, bootstrap: &Bootstrapper) -> String {
         let own = &self.settings.founding;
         let mut silent = Vec::new();

@@ -1,5 +1,5 @@
-//! The functions of `rules.rs` with injected bugs that a test can switch on. Without a bug each calls
-//! the real rule.
+//! The functions from `rules.rs`, with injected bugs that a test can switch on. With no bug enabled, each one calls the
+//! real rule.
 
 use std::collections::BTreeMap;
 
@@ -16,8 +16,8 @@ pub(super) fn require(holds: bool, rule: &str) {
     assert!(holds || mutant::hides_assertions(), "{rule}");
 }
 
-/// The last committed viewstamp. By the real rule (S3), in-sync members that are a majority have acknowledged it. It is
-/// also not below the `barrier`, the view's first entry. Each injected bug drops one of these conditions.
+/// The last committed viewstamp. Under the real rule (S3), in-sync members that form a majority have acknowledged it,
+/// and it is not below the `barrier`, the view's first entry. Each injected bug drops one of these conditions.
 pub(super) fn committed(
     view: &View,
     barrier: Viewstamp,

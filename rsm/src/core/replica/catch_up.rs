@@ -1,26 +1,26 @@
-//! How a member that is behind catches up: it gets the entries after the viewstamp where the logs
-//! agree, or a snapshot and the entries after it, whichever is shorter.
+//! How a lagging member catches up: it receives either the entries after the viewstamp where the logs agree, or a
+//! snapshot and the entries after that, whichever is shorter.
 //!
 //! The receiver asks for a snapshot piece by piece, so other messages are handled in between.
 //!
-//! It catches up only if half of the log holds what the cluster commits while it fetches the snapshot.
-//! Otherwise it starts again, until the load falls.
+//! It catches up only if what the cluster commits during the snapshot transfer fits in half of the log. Otherwise, it
+//! keeps starting over until the load drops.
 //!
 //! # Why it is safe
 //!
-//! - *A late answer changes nothing* (S2). A request names its view, and the answer is used only
-//!   while this member is in that view.
+//! - *A late answer changes nothing* (S2). A request carries its view, and the answer is used only while this member is
+//!   in that view.
 //! - *A snapshot replaces only what it covers.* It is installed only if it ends after the last
 //!   executed entry. If the log holds the snapshot's last entry, the entries after it stay.
 //!   Otherwise one atomic record replaces the log. The snapshot is committed, so it counts as
 //!   verified.
-//! - *Pieces may come from different members.* The received pieces are kept when the view changes,
-//!   because the member has promised nothing about them. They are used only if a member offers the
-//!   same snapshot in the new view and the digest of the whole is right.
+//! - *Pieces may come from different members.* Received pieces are kept when the view changes, because the member has
+//!   promised nothing about them. They are used only if a member offers the same snapshot in the new view and the
+//!   overall digest matches.
 //! - *Promises, votes and the last view do not change.*
-//! - *The primary may forget acknowledgements at any time.* That only delays commits and releases
-//!   (S3, S13). It does so if a member keeps refusing what it has acknowledged, as one does that
-//!   starts from an older copy of its store. That member then catches up like any other.
+//! - *The primary may forget acknowledgements at any time.* That only delays commits and releases (S3, S13). It does so
+//!   if a member keeps rejecting what it has already acknowledged, as happens after a restart from an older copy of its
+//!   store. That member then catches up like any other.
 //! - *A full disk does not stop the member.* The store reserves room for the snapshot before the
 //!   state is replaced. If there is no room, the member keeps its state and ignores offers for a
 //!   while.
@@ -35,12 +35,12 @@ use crate::core::limits::{CHUNK_MAX_BYTES, SNAPSHOT_MAX_BYTES};
 use crate::core::log::Log;
 use crate::{MemberId, Message, Micros, Output, Record, RecordNumber, SnapshotImage, StateMachine, Viewstamp};
 
-/// A member that was offered a snapshot and does not ask for it within this many intervals of its
-/// back-off gets entries instead.
+/// If a member does not request an offered snapshot within this many backoff intervals, it is sent entries instead.
 const FETCH_TIMEOUT: u64 = 3;
 
-/// Successive refusals of its last acknowledged entry after which a member counts as having lost it. A single
-/// refusal can be a late or duplicated message. A member that has lost the entry refuses it after each heartbeat.
+/// Number of consecutive times a member must reject its last acknowledged entry to count as having lost it. A single
+/// rejection can be a late or duplicated message, whereas a member that has lost the entry rejects it after every
+/// heartbeat.
 const REFUSALS_MAX: u8 = 3;
 
 /// A snapshot that is being fetched from another member.
@@ -57,7 +57,7 @@ pub(super) struct Transfer {
     /// The part that has arrived.
     image: SnapshotImage,
     asked_at: Micros,
-    /// Interval after which a request is repeated.
+    /// Interval after which a request is resent.
     backoff: Backoff,
     /// The snapshot is complete, but the state machine cannot restore it yet.
     is_postponed: bool,
@@ -73,7 +73,7 @@ impl Transfer {
         self.viewstamp() == viewstamp && self.size_bytes == size_bytes && self.hash == hash
     }
 
-    /// Sets the time of the last request to `now`, and lowers the number of the record.
+    /// Sets the time of the last request to `now`, and lowers the record number.
     #[cfg(any(test, feature = "model"))]
     pub(super) fn forget_time(&mut self, now: Micros, by: RecordNumber) {
         self.asked_at = now;
@@ -83,9 +83,9 @@ impl Transfer {
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// Handles a member's answer that its log lacks `refused`, after which this primary has sent entries. `have` is the
-    /// member's highest viewstamp below it. Sends the entries after the highest viewstamp where the logs may agree, or
-    /// offers a snapshot. `Progress::probe` remembers where this attempt starts.
+    /// Handles a member's reply that its log lacks `refused`, the viewstamp after which this primary sent entries.
+    /// `have` is the member's highest viewstamp below it. Sends the entries after the highest viewstamp where the logs
+    /// may agree, or offers a snapshot. `Progress::probe` remembers where this attempt starts.
     pub(super) fn on_mismatch(
         &mut self,
         now: Micros,
@@ -139,8 +139,7 @@ impl<M: StateMachine> Replica<M> {
         self.send(to, Message::SnapshotOffer { view, viewstamp, bytes, hash }, out);
     }
 
-    /// The member is fetching a snapshot, so it gets no entries for the next [`FETCH_TIMEOUT`]
-    /// intervals.
+    /// The member is fetching a snapshot, so it is sent no entries for the next [`FETCH_TIMEOUT`] intervals.
     fn expect_fetches(&mut self, now: Micros, from: MemberId) {
         let retransmit = self.settings.timing.retransmit;
         if let Role::Primary(primary) = &mut self.role
@@ -150,7 +149,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Whether this is the empty mark of a witness, from which no member can start.
+    /// Whether this is a witness's empty placeholder snapshot, from which no member can start.
     fn is_mark(&self, image: &SnapshotImage) -> bool {
         self.is_witness() && image.size_bytes() == 0
     }
@@ -165,8 +164,8 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Starts or resumes the transfer of an offered snapshot, unless this member has executed all that it covers.
-    /// A transfer of another snapshot is dropped.
+    /// Starts or resumes the transfer of an offered snapshot, unless this member has already executed everything it
+    /// covers. Any transfer of a different snapshot is dropped.
     pub(super) fn on_snapshot_offer(
         &mut self,
         now: Micros,
@@ -181,7 +180,7 @@ impl<M: StateMachine> Replica<M> {
         }
         if viewstamp.op <= self.state.executed().op {
             if matches!(self.role, Role::Backup(_)) {
-                // The primary learns the end of this log and sends entries.
+                // This tells the primary where this log ends, so that it sends entries.
                 self.send_ack(from, out);
             }
             return;
@@ -200,7 +199,7 @@ impl<M: StateMachine> Replica<M> {
                 transfer.backoff = Backoff::default();
             }
             _ => {
-                // A full disk must show before the state is replaced, while the member can still continue.
+                // A full disk must be detected before the state is replaced, while the member can still carry on.
                 let reserved = self.persist(Record::Reserve { viewstamp, bytes: size_bytes }, out);
                 let image = SnapshotImage::new(viewstamp);
                 let backoff = Backoff::default();
@@ -228,7 +227,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Whether this member fetches a snapshot in this view.
+    /// Whether this member is fetching a snapshot in this view.
     pub(super) fn is_fetching_snapshot(&self) -> bool {
         self.transfer.as_ref().is_some_and(|transfer| transfer.view == self.view_number())
     }
@@ -264,8 +263,8 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Sends a piece of a snapshot. An older snapshot stays available while a member fetches it.
-    /// Otherwise a slow member would start again with each new one.
+    /// Sends a piece of a snapshot. An older snapshot stays available while a member is fetching it, or a slow member
+    /// would have to start over with each new one.
     pub(super) fn on_fetch_chunk(
         &mut self,
         now: Micros,
@@ -317,15 +316,15 @@ impl<M: StateMachine> Replica<M> {
         self.continue_transfer(now, out);
     }
 
-    /// Installs the fetched snapshot if it is complete and was last offered in the current view.
-    /// Returns whether the transfer has ended.
+    /// Installs the fetched snapshot if it is complete and was last offered in the current view. Returns whether the
+    /// transfer is over.
     pub(super) fn install_if_complete(&mut self, now: Micros, out: &mut Output) -> bool {
         let Some(transfer) = self.take_complete_transfer() else { return false };
         if transfer.image.digest() != transfer.hash || transfer.viewstamp().op <= self.state.executed().op {
             return true; // The snapshot is damaged, or the log has overtaken it.
         }
 
-        // A state machine with an external state may first have to fetch that state. Each tick asks it again.
+        // A state machine with external state may have to fetch that state first, so it is asked again on every tick.
         if !self.is_witness() {
             let first_part = transfer.image.from(0).next().unwrap_or_default();
             let can_restore = self.state.machine_mut().prepare_restore(first_part);
@@ -378,8 +377,8 @@ impl<M: StateMachine> Replica<M> {
     }
 }
 
-/// Counts a member's refusal of a viewstamp. Forgets what the member has acknowledged if it seems to have lost that
-/// part of its log, so that the primary sends the part again.
+/// Counts a member's rejection of a viewstamp. If the member seems to have lost a part of its log that it had
+/// acknowledged, forgets that acknowledgement so that the primary resends the part.
 fn forget_acknowledgement_if_lost(progress: &mut Progress, refused: Viewstamp, barrier: Option<Viewstamp>) {
     if refused == progress.acked {
         progress.refusals += 1;
@@ -395,8 +394,8 @@ fn forget_acknowledgement_if_lost(progress: &mut Progress, refused: Viewstamp, b
     }
 }
 
-/// Whether the snapshot is smaller than the part of the log from this viewstamp to the snapshot's end.
-/// A marker of an external state never is, because it stands for the whole state.
+/// Whether the snapshot is smaller than the log from this viewstamp to the snapshot's end. A marker for external state
+/// never is, because it stands for the whole state.
 pub(super) fn is_snapshot_smaller<M: StateMachine>(
     snapshot: Option<&Arc<SnapshotImage>>,
     state: &State<M>,

@@ -1,10 +1,10 @@
-//! Which stores the entered view lists, and when each member was last heard.
+//! Which stores the current view lists, and when each member was last heard from.
 
 use std::collections::BTreeMap;
 
 use crate::{Incarnation, MemberId, Micros, View};
 
-/// Signs of life of the other members.
+/// Signs of life from the other members.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Contacts {
     /// When each member last sent a message under its listed incarnation.
@@ -15,8 +15,8 @@ pub(super) struct Contacts {
 }
 
 impl Contacts {
-    /// Notes the stores that an entered view lists. A store that is listed for the first time has
-    /// not been heard yet.
+    /// Records the stores that a newly entered view lists. A store that is listed for the first time has not been heard
+    /// from yet.
     pub(super) fn enter(&mut self, now: Micros, view: &View) {
         let before = std::mem::take(&mut self.listed);
         for slot in &view.slots {
@@ -35,12 +35,12 @@ impl Contacts {
         self.heard.get(&member).copied()
     }
 
-    /// When the member was last heard, or listed if that is later.
+    /// When the member was last heard from, or when it was listed if that is later.
     pub(super) fn last_sign(&self, member: MemberId) -> Option<Micros> {
         self.heard_at(member).max(self.listed.get(&member).map(|(_, since)| *since))
     }
 
-    /// Treats all of these members as listed and heard at `now`.
+    /// Treats all of these members as listed and heard from at `now`.
     #[cfg(any(test, feature = "model"))]
     pub(super) fn forget_time(&mut self, now: Micros, members: Vec<MemberId>) {
         self.listed.values_mut().for_each(|(_, since)| *since = now);

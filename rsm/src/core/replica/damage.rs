@@ -1,16 +1,14 @@
-//! Damaged logs: entries for a member that has lost some, and repair of this member's own store
-//! while it runs.
+//! Damaged logs: supplying entries to a member that has lost some, and repairing this member's own store while it runs.
 //!
 //! # Why it is safe
 //!
-//! - *Any member may give entries.* If two logs share a viewstamp, they are the same up to it. So a
-//!   log that holds the viewstamp at the end of a gap also holds the lost entries, committed or
-//!   not.
-//! - *A primary does not count the asker when it answers that it serves.* So a member gives up its
-//!   damaged store only if a majority serves without it.
-//! - *A running member has its log and snapshot in memory.* So it can store damaged parts again,
-//!   and no promise is in doubt. If the damaged part of the log is released already, or was skipped
-//!   at the start, the next snapshot frees its room.
+//! - *Any member may supply entries.* Two logs that share a viewstamp are identical up to it, so a log that holds the
+//!   viewstamp at the end of a gap also holds the lost entries, committed or not.
+//! - *A primary does not count the requester when it reports that it is serving*, so a member abandons its damaged
+//!   store only if a majority is serving without it.
+//! - *A running member has its log and snapshot in memory*, so it can rewrite damaged parts, and no promise is in
+//!   doubt. If the damaged part of the log has already been released, or was skipped at startup, the next snapshot
+//!   frees its space.
 
 use std::sync::Arc;
 
@@ -39,12 +37,12 @@ impl<M: StateMachine> Replica<M> {
         let (previous, entries) = upto.and_then(|upto| self.kept(after, upto)).unwrap_or((after, Vec::new()));
         let serves = self.serves_without(now, from);
         self.send(from, Message::Kept { upto, previous, entries, serves }, out);
-        // The sender may know only an old view. The last one shows it which members it can ask.
+        // The sender may know only an old view, so send it the latest one to show which members it can ask.
         self.send_last_view(from, out);
     }
 
-    /// The first entries for a gap in another log, which reaches from `after` to `upto`. They start
-    /// earlier if the logs differ before the gap. `None` if this log does not hold `upto`.
+    /// The first entries for a gap from `after` to `upto` in another log. They start earlier if the logs differ before
+    /// the gap. Returns `None` if this log does not hold `upto`.
     fn kept(&self, after: Viewstamp, upto: Viewstamp) -> Option<(Viewstamp, Vec<Arc<Entry>>)> {
         if !self.log.contains(upto) {
             return None;
@@ -55,7 +53,7 @@ impl<M: StateMachine> Replica<M> {
         Some((previous, entries))
     }
 
-    /// Whether this member serves as primary, and is in contact with a majority that does not include `member`.
+    /// Whether this member is the active primary, and is in contact with a majority that excludes `member`.
     fn serves_without(&self, now: Micros, member: MemberId) -> bool {
         let (Some(view), Role::Primary(primary)) = (self.view(), &self.role) else { return false };
         let suspect = self.settings.timing.suspect;
@@ -64,7 +62,7 @@ impl<M: StateMachine> Replica<M> {
         primary.is_serving && 1 + in_contact >= view.majority()
     }
 
-    /// Stores a damaged part of the log or the snapshot again.
+    /// Rewrites a damaged part of the log or the snapshot.
     pub(super) fn on_damaged(&mut self, damage: Damage, out: &mut Output) {
         match damage {
             // The next snapshot frees the damaged part. Skipped entries need not wait for it, because the disk may have

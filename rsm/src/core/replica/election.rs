@@ -9,11 +9,11 @@ use crate::{MemberId, Micros, Viewstamp};
 pub(super) struct Election {
     pub(super) started_at: Micros,
     pub(super) candidacy: Option<Candidacy>,
-    /// Number of successive views that this member gave up as primary before they served.
+    /// Number of consecutive views that this member abandoned as primary before they started serving.
     pub(super) failed_starts: u32,
     /// When a member that cannot be a candidate last asked the others for the last view.
     pub(super) asked_at: Micros,
-    /// When another member's proposal last made progress here.
+    /// When this member last saw another member's proposal make progress.
     pub(super) rival_at: Option<Micros>,
     /// When an earlier candidate in the order of succession last asked this member for a prevote.
     pub(super) earlier_asked_at: Option<Micros>,
@@ -26,13 +26,13 @@ pub(super) struct Election {
 pub(super) struct Candidacy {
     /// No message is sent before this time.
     pub(super) not_before: Micros,
-    /// When prevotes were last asked for.
+    /// When prevotes were last requested.
     pub(super) asked_at: Option<Micros>,
     /// The members' answers.
     pub(super) answers: BTreeMap<MemberId, PreVote>,
     /// When the proposal was made.
     pub(super) proposed_at: Option<Micros>,
-    /// When the next attempt begins after a refused ballot.
+    /// When to make the next attempt after a rejected ballot.
     pub(super) retry_at: Option<Micros>,
     /// When the proposal's messages were last sent.
     pub(super) sent_at: Micros,
@@ -44,7 +44,7 @@ pub(super) struct Candidacy {
     pub(super) is_in_round_zero: bool,
 }
 
-/// A member's answer to a request for a prevote.
+/// A member's answer to a prevote request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PreVote {
     pub(super) yes: bool,
@@ -106,13 +106,12 @@ impl Election {
         self.candidacy.as_ref()?.proposed_at
     }
 
-    /// Notes that this member has promised or voted for another proposer.
+    /// Records that this member has promised or voted for another proposer.
     pub(super) fn note_rival(&mut self, now: Micros) {
         self.rival_at = Some(now);
     }
 
-    /// Notes that this member has proposed the next view. `other` is its primary, unless that is
-    /// this member.
+    /// Records that this member has proposed the next view. `other` is its primary, unless that is this member.
     pub(super) fn propose(&mut self, now: Micros, other: Option<MemberId>, is_in_round_zero: bool) {
         self.named.extend(other);
         let hands_over = other.is_some();
@@ -121,7 +120,7 @@ impl Election {
             Some(Candidacy { proposed_at: Some(now), hands_over, is_in_round_zero, ..Candidacy::new(now, failures) });
     }
 
-    /// Ends all attempts, because a later view is decided.
+    /// Stops all attempts, because a later view has been decided.
     pub(super) fn end(&mut self) {
         self.candidacy = None;
         self.rival_at = None;
@@ -129,12 +128,12 @@ impl Election {
         self.named.clear();
     }
 
-    /// Notes that this member gave up a view as primary before the view served.
+    /// Records that this member abandoned a view as primary before it started serving.
     pub(super) fn note_failed_start(&mut self) {
         self.failed_starts += 1;
     }
 
-    /// Notes that a view of this primary has started.
+    /// Records that a view with this member as primary has started.
     pub(super) fn note_started(&mut self) {
         self.failed_starts = 0;
     }

@@ -1,20 +1,20 @@
 //! The *election timeout*: how long a member waits for a silent primary before it suspects that primary.
 //!
-//! On a busy host, a process can stand still for longer than [`Timing::suspect`]. A new primary does not help then,
-//! because it pauses, too, and each failover makes all clients connect again. Invariants:
+//! On a busy host, a process can stall for longer than [`Timing::suspect`]. Electing a new primary does not help,
+//! because it pauses too, and every failover makes all clients reconnect. Invariants:
 //!
 //! - **Two pauses within [`MEMORY`] raise the election timeout to cover the shorter one**, until [`MEMORY`] after the
-//!   later one. So a single pause does not slow a later failover. The timeout is never shorter than
+//!   later one, so a single pause does not slow down a later failover. The timeout is never shorter than
 //!   [`Timing::suspect`], and pauses raise it to at most [`ELECTION_TIMEOUT_MAX`].
 //! - **It also covers a pause that has ended within [`Timing::suspect`]**, so that a member that wakes up can hear the
 //!   others before it suspects them.
-//! - **Only a silence that has ended is a pause.** So a primary that hangs does not delay its own replacement.
-//! - **A silence beyond [`ELECTION_TIMEOUT_MAX`] is no pause**, because no timeout would have covered it.
-//! - **A restart is no pause.** A broken connection causes suspicion at once, whatever the timeout is.
+//! - **Only a silence that has ended counts as a pause**, so a hung primary does not delay its own replacement.
+//! - **A silence longer than [`ELECTION_TIMEOUT_MAX`] is not a pause**, because no timeout would have covered it.
+//! - **A restart is not a pause.** A broken connection causes suspicion immediately, whatever the timeout.
 //!
-//! A member sees a pause as a gap in one of three regular signals: its own ticks, the heartbeats of a primary, and a
-//! backup's answers to them. Backups send nothing to each other, so the silence between them means nothing. One pause
-//! shows up in several signals, so gaps that overlap count as one.
+//! A member sees a pause as a gap in one of three regular signals: its own ticks, a primary's heartbeats, and a
+//! backup's replies to them. Backups send nothing to each other, so silence between them means nothing. One pause shows
+//! up in several signals, so overlapping gaps count as one.
 //!
 //! Safety does not depend on this file, and the members need not agree on their election timeout.
 
@@ -25,20 +25,21 @@ use super::roles::Role;
 use crate::mutant::{self, Mutant};
 use crate::{MemberId, Message, Micros, StateMachine, Timing};
 
-/// Longest election timeout that pauses cause, in µs. The default lease outlasts a failover after this time.
+/// The most that pauses can raise the election timeout to, in µs. The default lease outlasts a failover after this
+/// long.
 const ELECTION_TIMEOUT_MAX: Micros = 2_000_000;
-/// Time for which a pause counts, in µs. It bridges the gaps of a load that returns each minute.
+/// How long a pause is remembered, in µs. This is long enough to span the gaps in a load that recurs every minute.
 const MEMORY: Micros = 120_000_000;
-/// Pauses that can delay an answer: one of the member that asks, and one of the member that answers.
+/// Number of pauses that can delay an answer: one in the requester and one in the responder.
 const PAUSES_IN_ROUND_TRIP: u64 = 2;
 
 /// The pauses that a member has seen.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Pauses {
     last_tick_at: Option<Micros>,
-    /// Last regular message of each other member.
+    /// The last regular message from each other member.
     last_signals: BTreeMap<MemberId, Signal>,
-    /// The pauses within [`MEMORY`], the oldest first. They do not overlap, which limits their number to some hundreds.
+    /// The pauses within [`MEMORY`], oldest first. They do not overlap, which limits them to a few hundred.
     recent: Vec<Pause>,
     /// The election timeout for repeated pauses in µs, or 0.
     lasting: Micros,
@@ -63,7 +64,7 @@ struct Pause {
 }
 
 impl Pauses {
-    /// Notes a pause of this member itself, and forgets old pauses.
+    /// Records a pause in this member itself, and forgets old pauses.
     pub(super) fn on_tick(&mut self, now: Micros, timing: &Timing) {
         self.recent.retain(|pause| now < pause.ended_at + MEMORY);
         self.update_lasting();
@@ -75,8 +76,8 @@ impl Pauses {
         }
     }
 
-    /// Notes the pause that this message ends. The message may be of an older view: a paused primary is often
-    /// replaced before it continues.
+    /// Records the pause that this message ends. The message may be from an older view, because a paused primary is
+    /// often replaced before it resumes.
     pub(super) fn on_message(&mut self, now: Micros, from: MemberId, message: &Message, timing: &Timing) {
         let (Message::Heartbeat { view, .. }
         | Message::Append { view, .. }
@@ -94,7 +95,7 @@ impl Pauses {
         }
     }
 
-    /// The member's process is gone, so its next message ends no pause.
+    /// The member's process is gone, so the gap before its next message is not a pause.
     pub(super) fn on_unreachable(&mut self, member: MemberId) {
         self.last_signals.remove(&member);
     }
@@ -116,7 +117,7 @@ impl Pauses {
 
         let timeout_before = self.recent.iter().map(|pause| pause.timeout).max().unwrap_or(0);
         match self.recent.last_mut() {
-            // The earlier end is kept, or the overlapping pauses of several members would merge into an endless one.
+            // Keep the earlier end, or overlapping pauses in several members would merge into an endless one.
             Some(same) if since < same.ended_at => same.timeout = same.timeout.max(timeout),
             _ => self.recent.push(Pause { ended_at: now, timeout, timeout_before }),
         }
@@ -129,7 +130,7 @@ impl Pauses {
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// The silence after which this member suspects a primary, in µs.
+    /// How long a primary may be silent before this member suspects it, in µs.
     pub(crate) fn election_timeout(&self) -> Micros {
         self.lasting_election_timeout().max(self.pauses.brief)
     }
@@ -139,8 +140,9 @@ impl<M: StateMachine> Replica<M> {
         self.pauses.lasting.max(self.settings.timing.suspect)
     }
 
-    /// Whether this member has heard its primary, or as primary a majority, within the timeouts of a quiet cluster.
-    /// A member with a raised timeout keeps its role without such contact, although the cluster may answer no client.
+    /// Whether this member has heard from its primary (or, as primary, from a majority) within the timeouts of a quiet
+    /// cluster. A member with a raised timeout keeps its role without such contact, even though the cluster may not be
+    /// answering clients.
     pub(crate) fn is_in_contact(&self, now: Micros) -> bool {
         let timing = self.settings.timing;
         match &self.role {
@@ -150,7 +152,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// The time that pauses add to each timeout for an answer of another member, in µs. It is 0 in a quiet cluster.
+    /// The time that pauses add to every timeout for another member's answer, in µs. It is 0 in a quiet cluster.
     pub(super) fn pause_allowance(&self) -> Micros {
         PAUSES_IN_ROUND_TRIP * (self.election_timeout() - self.settings.timing.suspect)
     }

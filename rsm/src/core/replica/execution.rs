@@ -1,14 +1,14 @@
-//! Executing committed entries, answering clients, and comparing the states of the members.
+//! Executes committed entries, answers clients, and compares the members' states.
 //!
 //! # Why it is safe (S9)
 //!
-//! Only committed entries are executed, in order and once, so no state must ever be undone. The
-//! primary answers a client with the result of the execution. After a restart the state is that of
-//! the snapshot, and later entries are executed only when the primary says that they are committed.
+//! Only committed entries are executed, in order and exactly once, so state never has to be rolled back. The primary
+//! answers a client with the result of the execution. After a restart, the state is the snapshot's, and later entries
+//! are executed only once the primary says that they are committed.
 //!
-//! The members compare a hash of their states after the same op. The hashes must be equal. A member
-//! whose state differs from the majority's stops, even if it is the primary. If no state has a
-//! majority, all members stop, because a wrong answer is worse than none.
+//! The members compare hashes of their states after the same op, which must be equal. A member whose state differs from
+//! the majority's stops, even if it is the primary. If no state has a majority, all members stop, because a wrong
+//! answer is worse than none.
 
 use std::collections::VecDeque;
 
@@ -20,18 +20,18 @@ use crate::{Entry, MemberId, Message, Micros, Output, Payload, SnapshotImage, St
 /// The advice for a member whose state has diverged.
 const DIVERGED: &str = "keep its data directory, and see 'A member has diverged' in the troubleshooting guide";
 
-/// After this many stall times without a majority for one state, all members stop. The *stall time* is how long a
-/// primary with work may make no progress.
+/// If no state has a majority after this many stall times, all members stop. The *stall time* is how long a primary
+/// with work may go without making progress.
 const JUDGEMENT_TIMEOUT: u64 = 2;
 
 /// The state machine, and how far it has executed the log.
 #[derive(Clone, Debug)]
 pub(super) struct State<M> {
     machine: M,
-    /// The last entry that the state includes. A witness has no state and stores here how far it
-    /// has dropped its log.
+    /// The last entry that the state includes. A witness has no state, and uses this to record how much of its log it
+    /// has dropped.
     executed: Viewstamp,
-    /// The hash of the state after each recent entry, by the last op of the entry.
+    /// The state's hash after each recent entry, keyed by the entry's last op.
     hashes: VecDeque<(u64, u64)>,
 }
 
@@ -73,7 +73,7 @@ impl<M: StateMachine> State<M> {
         self.hashes.binary_search_by_key(&op, |(op, _)| *op).ok().map(|at| self.hashes[at].1)
     }
 
-    /// Notes that this entry was executed.
+    /// Records that this entry was executed.
     fn advance(&mut self, entry: &Entry) {
         self.executed = entry.viewstamp;
         self.hashes.extend(self.last_hash());
@@ -82,19 +82,19 @@ impl<M: StateMachine> State<M> {
         }
     }
 
-    /// Replaces the state by a snapshot of another member.
+    /// Replaces the state with a snapshot from another member.
     pub(super) fn restore(&mut self, image: &SnapshotImage) -> Result<(), String> {
         self.machine.restore(&image.joined())
     }
 
-    /// Notes that the state is that of an installed snapshot.
+    /// Records that the state now comes from an installed snapshot.
     pub(super) fn install(&mut self, snapshot: Viewstamp) {
         self.machine.abandon_snapshot();
         self.executed = snapshot;
         self.hashes = self.last_hash().into_iter().collect();
     }
 
-    /// Notes how far a witness has dropped its log.
+    /// Records how much of its log a witness has dropped.
     pub(super) fn mark(&mut self, viewstamp: Viewstamp) {
         self.executed = viewstamp;
     }
@@ -106,8 +106,7 @@ impl<M: StateMachine> State<M> {
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// Executes all entries that are known to be committed. A primary starts to serve when the
-    /// barrier is executed.
+    /// Executes all entries that are known to be committed. A primary starts serving once the barrier is executed.
     pub(super) fn execute(&mut self, out: &mut Output) {
         if self.is_witness() {
             return; // A witness has no state (S13).
@@ -129,8 +128,8 @@ impl<M: StateMachine> Replica<M> {
         self.serve_if_barrier_is_executed(out);
     }
 
-    /// Applies the commands of a committed entry. A primary answers those that were submitted to it. At an unknown op,
-    /// the entry does not count as executed, and the caller stops the member (S9).
+    /// Applies a committed entry's commands, and on a primary answers those that were submitted to it. If an op is
+    /// unknown, the entry does not count as executed, and the caller stops the member (S9).
     fn execute_entry(&mut self, entry: &Entry, out: &mut Output) {
         assert_eq!(entry.previous, self.state.executed, "entries are executed in order, without gaps");
         if let Payload::Batch(commands) = &entry.payload {
@@ -150,7 +149,7 @@ impl<M: StateMachine> Replica<M> {
         self.state.advance(entry);
         self.snapshots.note_growth(entry.size_bytes());
 
-        // In a log that is more than half full, each entry advances the snapshot, so that it frees room in time.
+        // When the log is more than half full, each entry advances the snapshot, so that it frees space in time.
         if self.is_log_half_full() {
             self.snapshots.make_part_due();
         }
@@ -169,7 +168,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Notes whether a backup had the same state after the same op.
+    /// Records whether a backup had the same state after the same op.
     pub(super) fn compare_with_backup(&mut self, now: Micros, from: MemberId, (op, hash): (u64, u64)) {
         // A witness reports op 0, for which there is no hash.
         let Some(own) = self.state.hash_at(op) else { return };
@@ -186,8 +185,8 @@ impl<M: StateMachine> Replica<M> {
 
     /// Stops the members whose state differs from the majority's, this primary included.
     ///
-    /// The primary calls this at each tick, with the results of [`Self::compare_with_backup`]. While neither side has a
-    /// majority, it waits for more results, at most for [`JUDGEMENT_TIMEOUT`].
+    /// The primary calls this on every tick, using the results of [`Self::compare_with_backup`]. While neither side has
+    /// a majority, it waits up to [`JUDGEMENT_TIMEOUT`] for more results.
     pub(super) fn judge_differences(&mut self, now: Micros, out: &mut Output) {
         let Some(view) = self.view() else { return };
         let Role::Primary(primary) = &self.role else { return };

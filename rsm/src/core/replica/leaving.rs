@@ -1,21 +1,19 @@
-//! A removed or replaced member: the last view does not list its store. It makes sure that the
-//! others know that view, and then its process stops.
+//! What a removed or replaced member does once the last view no longer lists its store: it makes sure that the others
+//! know that view, and then exits.
 //!
 //! # Why it is right
 //!
-//! - *Why it does not stop at once.* The decision to remove a member may need that member's own
-//!   vote. It may even be the only one that knows the decision. If its store were lost then, the
-//!   others would have to decide the view again, with one vote less. For example, a cluster that
-//!   shrinks from four members to three must tolerate one failure. But the decision needs three
-//!   votes of the four, so all three remaining members would have to be up.
-//! - *When it stops.* It stops when a majority of the new view's voters say that they know the
-//!   view. One of them survives any tolerated failure and tells the others. If a later view is
-//!   decided, its voters know this one, so the member can stop at once.
+//! - *Why it does not stop immediately.* The decision to remove a member may need that member's own vote, and it may
+//!   even be the only one that knows the decision. If its store were then lost, the others would have to decide the
+//!   view again with one vote fewer. For example, a cluster that shrinks from four members to three must tolerate one
+//!   failure, but the decision needs three of the four votes, so all three remaining members would have to be up.
+//! - *When it stops.* It stops once a majority of the new view's voters say that they know the view, so that one of
+//!   them survives any tolerated failure and tells the others. If a later view is decided, its voters know this one, so
+//!   the member can stop immediately.
 //! - *What it does until then.* It remains an acceptor, but has nothing left to vote on: its own
 //!   instance is finished, and the next one does not list its store (S1). It acknowledges and
 //!   reports nothing (S2), and grants no prevotes. It does not ask to be listed again.
-//! - *It stops in any case* after [`ROUNDS_MAX`] rounds. Its last message then says that the store
-//!   must be kept.
+//! - *It stops regardless* after [`ROUNDS_MAX`] rounds, and its last message then says that the store must be kept.
 
 use std::collections::BTreeSet;
 
@@ -23,8 +21,7 @@ use super::roles::Role;
 use super::{Identity, Replica};
 use crate::{MemberId, Message, Micros, Output, StateMachine, View};
 
-/// Maximum number of rounds, one retransmit time apart, in which a leaving member tells the others
-/// of the view.
+/// Maximum number of rounds, one retransmit interval apart, in which a leaving member tells the others about the view.
 const ROUNDS_MAX: u32 = 1000;
 
 /// What a leaving member knows about the others.
@@ -32,10 +29,10 @@ const ROUNDS_MAX: u32 = 1000;
 pub(super) struct Leaving {
     /// Members that know the view.
     aware: BTreeSet<MemberId>,
-    /// Rounds in which the others were told.
+    /// Number of rounds in which the others have been told.
     rounds: u32,
     told_at: Micros,
-    /// Last view of this run that listed this store.
+    /// The last view that listed this store during this run.
     listed_in: Option<u64>,
 }
 
@@ -44,7 +41,7 @@ impl Leaving {
         Leaving { aware: BTreeSet::new(), rounds: 0, told_at: 0, listed_in }
     }
 
-    /// Sets the state to that after one round at `now`.
+    /// Resets the state to what it would be after one round at `now`.
     #[cfg(any(test, feature = "model"))]
     pub(super) fn forget_time(&mut self, now: Micros) {
         self.rounds = 1;
@@ -61,8 +58,7 @@ impl Leaving {
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// Starts to leave, because the view that was just entered does not list this store.
-    /// `listed_in` is the last view that did.
+    /// Starts leaving, because the view just entered does not list this store. `listed_in` is the last view that did.
     pub(super) fn begin_leaving(&mut self, now: Micros, listed_in: u64, out: &mut Output) {
         self.role = Role::Leaving(Leaving::new(Some(listed_in)));
         if self.view_number() > listed_in + 1 {
@@ -100,15 +96,15 @@ impl<M: StateMachine> Replica<M> {
         }
         let above = value.number - 1;
         for member in self.others() {
-            // This member may be the only one that knows the decision. It must be durable first.
+            // This member may be the only one that knows the decision, so it must be durable first.
             for message in [paxos::Message::Decided { value: value.clone() }, paxos::Message::Fetch { above }] {
                 self.send_after(self.records.last(), member, Message::Paxos(message), out);
             }
         }
     }
 
-    /// Notes that a member knows a decided view. Stops this member if enough others know the view
-    /// that removed it.
+    /// Records that a member knows a decided view, and stops this member if enough others know the view that removed
+    /// it.
     pub(super) fn note_aware(&mut self, from: Identity, number: u64, out: &mut Output) {
         let Some(view) = self.view() else { return };
         let majority = view.majority();
@@ -123,7 +119,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Stops the process with the reason.
+    /// Stops the process, giving the reason.
     pub(super) fn leave(&self, out: &mut Output) {
         if let Role::Leaving(leaving) = &self.role {
             self.fail(farewell(self.identity.member, self.view(), leaving.listed_in), out);
@@ -131,7 +127,7 @@ impl<M: StateMachine> Replica<M> {
     }
 }
 
-/// Why the process stops.
+/// Explains why the process is exiting.
 fn farewell(me: MemberId, view: Option<&View>, listed_in: Option<u64>) -> String {
     let number = view.map_or(0, |view| view.number);
     let before = listed_in.map_or(String::new(), |former| format!(", last listed in view {former}"));

@@ -1,10 +1,9 @@
-//! Changes of the members by an operator, as the primary carries them out (S12).
+//! How the primary carries out an operator's membership changes (S12).
 //!
 //! # Why it is safe
 //!
-//! - *Acceptors check each step.* [`View::may_follow`] says which view may follow another one.
-//!   Acceptors cannot see whether a view has started. So a view in which the number of voters
-//!   changes is proposed only by a primary that serves.
+//! - *Acceptors check each step.* [`View::may_follow`] says which view may follow another. Acceptors cannot see whether
+//!   a view has started, so only an active primary proposes a view that changes the number of voters.
 //! - *A removed member cannot vote* (S1). Its last vote is the one on the view that removes it.
 //!   `leaving.rs` says when it stops.
 //! - *A request makes its change at most once.* `change.rs` says what happens if an operator
@@ -15,10 +14,9 @@
 //!
 //! # Why the service continues
 //!
-//! A learner does not count, so it never delays a commit. The number of voters changes only if a
-//! majority of the new voters was heard a short time ago. Otherwise an operator's change is refused
-//! with the reason. A primary that is to be removed first hands over, and the operator asks its
-//! successor.
+//! A learner does not count, so it never delays a commit. The number of voters changes only if a majority of the new
+//! voters has been heard from recently. Otherwise, the operator's change is rejected with the reason. A primary that is
+//! being removed hands over first, and the operator then asks its successor.
 
 use paxos::Decree;
 
@@ -26,18 +24,16 @@ use super::Replica;
 use super::roles::Role;
 use crate::{Change, ChangeError, Kind, Micros, Output, Rejection, Slot, SlotState, StateMachine, Tag, View};
 
-/// After this many stall times a change is answered as unknown, or as not made if it was never
-/// proposed.
+/// After this many stall times, a change's outcome is reported as unknown, or as not made if it was never proposed.
 const CHANGE_TIMEOUT: u64 = 5;
 
-/// A change of the members that an operator waits for.
+/// A membership change that an operator is waiting for.
 #[derive(Clone, Debug)]
 pub(super) struct PendingChange {
     tag: Tag,
     change: Change,
     asked_at: Micros,
-    /// The view in which it was last proposed. `None` if it was not, or if that instance is
-    /// decided.
+    /// The view in which it was last proposed, or `None` if it never was or that instance is decided.
     proposed_in: Option<u64>,
 }
 
@@ -50,7 +46,7 @@ impl PendingChange {
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// Accepts an operator's change as the pending one and tries to propose it, or refuses it. A primary that is to be
+    /// Makes an operator's change the pending one and tries to propose it, or rejects it. A primary that is being
     /// removed or replaced hands over instead, and the operator then asks its successor.
     pub(super) fn on_change(&mut self, now: Micros, tag: Tag, change: Change, out: &mut Output) {
         let Some(view) = self.serving_view() else {
@@ -90,7 +86,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// The view, if this member is its primary and serves.
+    /// The view, if this member is its primary and is serving.
     fn serving_view(&self) -> Option<View> {
         match &self.role {
             Role::Primary(primary) if primary.is_serving => self.view().cloned(),
@@ -105,7 +101,7 @@ impl<M: StateMachine> Replica<M> {
     /// Checks that the others can continue without this primary.
     fn check_others_continue(&self, now: Micros, view: &View) -> Result<(), String> {
         let left = view.voters().count() - 1;
-        // No later answer is awaited before the hand-over, so a raised election timeout must not count here.
+        // The handover does not wait for later answers, so a raised election timeout must not count here.
         let alive = self.heard_from(now.saturating_sub(self.settings.timing.suspect) + 1, view) - 1;
         if alive < left / 2 + 1 {
             return Err(format!(
@@ -116,7 +112,7 @@ impl<M: StateMachine> Replica<M> {
         Ok(())
     }
 
-    /// The view that makes the change, if it is allowed at this moment.
+    /// The view that makes the change, if the change is currently allowed.
     fn admissible(&self, now: Micros, view: &View, change: &Change) -> Result<View, String> {
         let next = view.changed(change)?;
         self.check_alive(now, view, &next)?;
@@ -168,8 +164,7 @@ impl<M: StateMachine> Replica<M> {
         now.saturating_sub(self.election_timeout()) + 1
     }
 
-    /// How many in-sync members of a view were heard at `since` or later. This primary counts as
-    /// heard.
+    /// How many of a view's in-sync members have been heard from at `since` or later, counting this primary.
     fn heard_from(&self, since: Micros, view: &View) -> usize {
         let Role::Primary(primary) = &self.role else { return 0 };
         let last_sign = |slot: &Slot| match primary.progress.get(&slot.member) {
@@ -180,8 +175,7 @@ impl<M: StateMachine> Replica<M> {
         view.in_sync().filter(|slot| last_sign(slot) >= Some(since)).count()
     }
 
-    /// Proposes the waiting change if the view still allows it. Returns whether a proposal was
-    /// made.
+    /// Proposes the pending change if the view still allows it. Returns whether a proposal was made.
     pub(super) fn propose_change(&mut self, now: Micros, out: &mut Output) -> bool {
         let Some(pending) = self.change.clone() else { return false };
         let Some(view) = self.serving_view() else { return false };
@@ -193,7 +187,8 @@ impl<M: StateMachine> Replica<M> {
         let next = match self.admissible(now, &view, &pending.change) {
             Ok(next) => next,
             Err(reason) => {
-                // An earlier proposal of this change may still be decided (S11). A refusal would then be wrong.
+                // An earlier proposal of this change may still be decided (S11), in which case a rejection would be
+                // wrong.
                 if pending.proposed_in != Some(view.number) {
                     self.answer_change(Err(ChangeError::Refused(reason)), out);
                 }
@@ -201,8 +196,7 @@ impl<M: StateMachine> Replica<M> {
             }
         };
 
-        // A member that was heard before the request may be down by now. The next heartbeats
-        // will show it.
+        // A member that was last heard from before the request may be down by now. The next heartbeats will tell.
         let changes_voters = !view.voters().eq(next.voters());
         if changes_voters && self.heard_from(pending.asked_at, &next) < next.majority() {
             return false;
@@ -214,8 +208,8 @@ impl<M: StateMachine> Replica<M> {
         self.propose_view(now, next, out)
     }
 
-    /// The view that makes a voter of a learner that has caught up. `None` if there is no such
-    /// learner, or if the change is not allowed now.
+    /// The view that promotes a caught-up learner to a voter. Returns `None` if there is no such learner, or if the
+    /// change is not allowed now.
     pub(super) fn promoted_learner(&self, now: Micros) -> Option<View> {
         let ready = self.promotable(now, SlotState::Learner);
         if ready.is_empty() {
@@ -229,15 +223,15 @@ impl<M: StateMachine> Replica<M> {
         })
     }
 
-    /// Answers the waiting change when this member enters another view. `before` is the number of
-    /// the view that it leaves.
+    /// Answers the pending change when this member enters another view. `before` is the number of the view that it is
+    /// leaving.
     pub(super) fn settle_change(&mut self, before: u64, out: &mut Output) {
         let Some(view) = self.paxos.as_ref().map(paxos::Node::last) else { return };
         let Some(pending) = &mut self.change else { return };
         let answer = match pending.proposed_in.take() {
             Some(_) if is_made(&pending.change, view) => Ok(view.number),
             Some(_) if view.number != before + 1 => Err(ChangeError::Unknown),
-            // The instance has decided another view. This primary tries again.
+            // The instance decided a different view, so this primary tries again.
             _ if view.primary == self.identity.member => return,
             _ => Err(ChangeError::NotPrimary { hint: view.slot(view.primary).map(|slot| slot.address.clone()) }),
         };
@@ -250,7 +244,7 @@ impl<M: StateMachine> Replica<M> {
         self.answer_change(Err(if proposed { ChangeError::Unknown } else { ChangeError::ViewChanging }), out);
     }
 
-    /// Answers a change that takes too long.
+    /// Answers a change that is taking too long.
     pub(super) fn tick_change(&mut self, now: Micros, out: &mut Output) {
         let timeout = CHANGE_TIMEOUT * self.stall_timeout();
         if self.change.as_ref().is_some_and(|pending| now >= pending.asked_at + timeout) {

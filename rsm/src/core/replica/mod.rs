@@ -1,7 +1,6 @@
-//! The protocol of one member, as a plain struct. It takes inputs and returns what to persist, to
-//! send and to answer.
+//! One member's protocol logic, as a plain struct. It takes inputs and returns what to persist, send and answer.
 //!
-//! Each file covers one part. Its module documentation says why that part is safe.
+//! Each file covers one part, and its module documentation explains why that part is safe.
 //!
 //! - `rules.rs`: what is committed, which log a view starts from, what may be acknowledged and
 //!   dropped (S3, S4, S13, S14).
@@ -15,17 +14,17 @@
 //! - `pace.rs`: timeouts that follow the speed of disks and links.
 //! - `election_timeout.rs`: timeouts that follow the pauses of busy hosts.
 //! - `execution.rs`: executing committed entries, and comparing states (S9).
-//! - `catch_up.rs`: how a member that is behind gets entries or a snapshot (S2).
+//! - `catch_up.rs`: how a lagging member gets entries or a snapshot (S2).
 //! - `snapshots.rs`: taking snapshots (S9).
-//! - `membership.rs`: changes of the members by an operator (S12).
+//! - `membership.rs`: membership changes by an operator (S12).
 //! - `leaving.rs`: what a removed member does before it stops (S1, S12).
 //! - `witness.rs`: members without state (S13).
 //! - `bootstrap.rs`: stores without a view: creating a cluster, or joining one (S10).
 //! - `start.rs`: loading the stored state and choosing the first role (S8, S10).
 //! - `skipped.rs`: the entries that a restarted member reads only when another one needs them.
-//! - `damage.rs`: entries for members with a damaged log, and damage to the own store (S4).
+//! - `damage.rs`: entries for members with a damaged log, and damage to this member's own store (S4).
 //! - `own_log.rs`: the log, and how far it is durable, verified and committed.
-//! - `contacts.rs`: when the other members were last heard.
+//! - `contacts.rs`: when the other members were last heard from.
 //! - `records.rs`: which records are durable.
 //! - `roles.rs`: the state of a primary, a backup and each other role.
 //! - `status.rs`: what a member reports about itself.
@@ -92,11 +91,10 @@ use roles::{Command, Role};
 use rules as rule;
 use snapshots::Snapshots;
 
-/// The protocol of one member. Only what [`Control`], the log and the snapshot hold survives a
-/// restart.
+/// One member's protocol logic. Only what is in [`Control`], the log and the snapshot survives a restart.
 ///
-/// Most fields are structs that are changed only by the file that defines them. Only the role and the
-/// state of Paxos are changed by several files.
+/// Most fields are structs that only their defining file modifies. Only the role and the Paxos state are modified by
+/// several files.
 #[derive(Clone, Debug)]
 pub struct Replica<M> {
     settings: Settings,
@@ -110,12 +108,11 @@ pub struct Replica<M> {
     bootstrap_view: Option<View>,
     /// Whether this member proposes and stores a view 1.
     may_bootstrap: bool,
-    /// Why it does not do so at this moment.
+    /// Why it is not doing so at the moment.
     bootstrap_deferred: Option<&'static str>,
     /// Promises, votes and the last decided view. `None` until this member knows a decided view.
     paxos: Option<paxos::Node<View>>,
-    /// Last view of this run that listed this store. If a later view replaces the store, the member
-    /// stops.
+    /// The last view that listed this store during this run. If a later view replaces the store, the member stops.
     listed_in: Option<u64>,
     /// Whether another member has reported a view that contradicts this member's.
     has_met_fork: bool,
@@ -123,7 +120,7 @@ pub struct Replica<M> {
     election: Election,
     pace: Pace,
     pauses: Pauses,
-    /// A change of the members that an operator has asked this primary for.
+    /// A membership change that an operator has requested from this primary.
     change: Option<PendingChange>,
 
     log: OwnLog,
@@ -154,8 +151,8 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Forms entries of the waiting commands, executes what is committed, and continues a snapshot.
-    /// The shell calls this after each group of steps, before it carries out the output.
+    /// Batches the waiting commands into entries, executes what is committed, and continues any snapshot. The shell
+    /// calls this after each group of steps, before it carries out the output.
     pub fn settle(&mut self, now: Micros, out: &mut Output) {
         self.form_batches(now, out);
         self.settle_without_entries(now, out);
@@ -172,8 +169,7 @@ impl<M: StateMachine> Replica<M> {
     /// Measures how long flushes and commits take.
     fn measure(&mut self, now: Micros) {
         self.pace.flushes.observe(now, self.records.last(), self.records.durable(), 0);
-        // Entries of older views wait for the view change, and a backup hears of a commit with the
-        // next heartbeat.
+        // Entries from older views wait for the view change, and a backup learns of a commit from the next heartbeat.
         let last = self.log.last();
         let commit = self.log.commit();
         if last.view == self.view_number() {
@@ -181,7 +177,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// The last attempt to get a serving primary, if it failed since the previous call.
+    /// The last attempt to elect an active primary, if it has failed since the previous call.
     pub(crate) fn take_failed_attempt(&mut self) -> Option<FailedAttempt> {
         self.pace.take_failed_attempt(self.election_timeout())
     }
@@ -215,8 +211,8 @@ impl<M: StateMachine> Replica<M> {
         if own != ClusterId(0) && cluster != ClusterId(0) && own != cluster {
             return;
         }
-        // A member that asks for lost entries counts as down, because it may give up its store. So
-        // this message is no sign of life.
+        // A member that asks for lost entries counts as down, because it may abandon its store, so this message is not
+        // a sign of life.
         if let Message::FetchLost { after, upto } = message {
             return self.on_fetch_lost(now, from.member, after, upto, out);
         }
@@ -308,7 +304,7 @@ impl<M: StateMachine> Replica<M> {
         self.count_or_acknowledge(now, out);
     }
 
-    /// More of this log is durable or mirrored. A primary counts that for its commits, and a backup
+    /// Called when more of this log is durable or mirrored. A primary counts that towards its commits, and a backup
     /// acknowledges it.
     fn count_or_acknowledge(&mut self, now: Micros, out: &mut Output) {
         match &self.role {
@@ -356,7 +352,7 @@ impl<M: StateMachine> Replica<M> {
         (snapshot, self.log.after(from, usize::MAX))
     }
 
-    /// Whether the last decided view lists this store. Then this member has entered it (S2).
+    /// Whether the last decided view lists this store, in which case this member has entered it (S2).
     fn is_listed(&self) -> bool {
         self.view().is_some_and(|view| view.lists(self.identity.member, self.identity.incarnation))
     }
@@ -377,8 +373,8 @@ impl<M: StateMachine> Replica<M> {
         })
     }
 
-    /// Sends a message after the record with which this member entered the view is durable (S2). If
-    /// a crash lost that record, a primary could enter the view again and reuse its op numbers.
+    /// Sends a message once the record with which this member entered the view is durable (S2). If a crash lost that
+    /// record, a primary could enter the view again and reuse its op numbers.
     fn send(&self, to: MemberId, message: Message, out: &mut Output) {
         self.send_after(self.records.entered(), to, message, out);
     }
@@ -425,12 +421,12 @@ impl<M: StateMachine> Replica<M> {
         self.state.machine()
     }
 
-    /// The state machine, for the shell. Do not change replicated state.
+    /// The state machine, for the shell. Do not modify replicated state through it.
     pub fn machine_mut(&mut self) -> &mut M {
         self.state.machine_mut()
     }
 
-    /// The viewstamps of all entries in the log, ascending. For checks.
+    /// The viewstamps of all entries in the log, in ascending order, for use in checks.
     pub fn log_viewstamps(&self) -> Vec<Viewstamp> {
         self.log.viewstamps().collect()
     }
@@ -445,7 +441,7 @@ impl<M: StateMachine> Replica<M> {
         self.log.commit()
     }
 
-    /// Answers all commands that wait for this primary. The caller then sets the new role.
+    /// Answers all commands that are waiting for this primary. The caller then sets the new role.
     fn stop_being_primary(&mut self, out: &mut Output) {
         let Role::Primary(primary) = &mut self.role else { return };
         for (_, tag) in std::mem::take(&mut primary.tags) {
@@ -461,8 +457,7 @@ impl<M: StateMachine> Replica<M> {
     }
 }
 
-/// Whether the sender of a message from an older view waits for an answer. If so, it gets the last
-/// view.
+/// Whether the sender of a message from an older view is waiting for an answer, in which case it is sent the last view.
 fn expects_an_answer(message: &Message) -> bool {
     matches!(
         message,

@@ -1,33 +1,32 @@
 //! Normal operation: the primary appends entries, the members acknowledge them, and a majority
 //! commits them.
 //!
-//! A *viewstamp* names an entry by its view and its last op. The *barrier* is the first entry of a view.
-//! The *base* of a log is the viewstamp before its first entry. `log.floor(v)` is the log's highest
-//! viewstamp whose view and op are not above those of `v`.
+//! A *viewstamp* identifies an entry by its view and its last op. The *barrier* is the first entry of a view. The
+//! *base* of a log is the viewstamp before its first entry. `log.floor(v)` is the log's highest viewstamp whose view
+//! and op are not above those of `v`.
 //!
 //! The primary keeps a [`Progress`] for each other member, with the last viewstamps that were `sent`
 //! and `acked`. A member answers with a *mismatch* if the entries do not continue its log. The primary
 //! then tries again from an earlier viewstamp, the *probe*.
 //!
-//! The *suspect time* is the silence after which a member is suspected to be down.
+//! The *suspect time* is how long a member can be silent before it is suspected to be down.
 //!
 //! A member computes an acknowledgement when data becomes durable, because one that was queued with the write could
-//! outlive the view in which it was true. Uncommitted entries are limited to a part of the log, because a member that
-//! was stopped could otherwise find more entries waiting than its log can hold.
+//! outlive the view in which it was true. Uncommitted entries are limited to a fraction of the log, because a member
+//! that was stopped could otherwise find more entries waiting than its log can hold.
 //!
 //! # Why it is safe
 //!
-//! - *An acknowledgement is true* (S3). A backup acknowledges its log only as far as it is durable
-//!   and verified. It is verified up to a viewstamp if an `Append` message of this view showed that the
-//!   primary's log is the same up to there. Entries above that viewstamp may be left over from an older
-//!   view, and the primary must not count them.
-//! - *A commit is final* (S3). [`advance_commit`](Replica::advance_commit) applies the commit rule.
-//!   Acknowledgements of syncing members and learners do not count for it.
+//! - *An acknowledgement is true* (S3). A backup acknowledges its log only as far as it is durable and verified. The
+//!   log is verified up to a viewstamp if an `Append` message in this view showed that it matches the primary's up to
+//!   there. Entries above that viewstamp may be left over from an older view, and the primary must not count them.
+//! - *A commit is final* (S3). [`advance_commit`](Replica::advance_commit) applies the commit rule. Acknowledgements
+//!   from syncing members and learners do not count towards it.
 //! - *Verified entries are never removed.* A backup removes entries only from the first one that
 //!   differs from the primary's log. Executed entries are committed, so they cannot differ. If one
 //!   does, the member stops.
-//! - *An op number of a view is assigned once* (S8). Only this file assigns them, and only for a
-//!   primary that entered the view in this run.
+//! - *Each op number is assigned once per view* (S8). Only this file assigns them, and only for a primary that entered
+//!   the view in this run.
 
 use std::sync::Arc;
 
@@ -42,15 +41,15 @@ use crate::{
     Entry, MemberId, Message, Micros, Output, Payload, Record, Rejection, StateMachine, Tag, Timing, Viewstamp,
 };
 
-/// Whether a log has room for commands of clients. A quarter of it is reserved for urgent commands,
-/// barriers, and what arrives while a snapshot is written.
+/// Whether a log has room for client commands. A quarter of it is reserved for urgent commands, barriers, and whatever
+/// arrives while a snapshot is being written.
 pub(super) fn has_room(log_bytes: usize, capacity_bytes: usize) -> bool {
     log_bytes <= capacity_bytes / 4 * 3
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// Queues a command for the next entry, or rejects it. An urgent command is also accepted if the queue is full,
-    /// or if the log has only its reserve left.
+    /// Queues a command for the next entry, or rejects it. An urgent command is accepted even if the queue is full or
+    /// the log has only its reserve left.
     pub(super) fn on_submit(&mut self, tag: Tag, command: Vec<u8>, urgent: bool, out: &mut Output) {
         let is_log_full = !self.has_room();
         let primary = match &mut self.role {
@@ -78,8 +77,8 @@ impl<M: StateMachine> Replica<M> {
         self.log.bytes() <= self.settings.log_capacity_bytes / 32 * 28
     }
 
-    /// Whether more entries may be added before some are committed. Committed entries can be
-    /// replaced by a snapshot, and all others must fit into the log.
+    /// Whether more entries may be added without waiting for commits. Committed entries can be replaced by a snapshot,
+    /// but all others must fit in the log.
     fn has_window(&self) -> bool {
         let uncommitted_bytes = self.log.bytes_between(self.log.commit().op, self.log.last().op);
         uncommitted_bytes <= self.settings.log_capacity_bytes as u64 / 4
@@ -87,10 +86,10 @@ impl<M: StateMachine> Replica<M> {
 
     /// Whether an entry from another member may be added to the log.
     ///
-    /// An eighth of the room is reserved for truncations, for this member's own barrier, and for
-    /// the gap at the end of the log buffer. Normally a snapshot frees room. If nothing new is
-    /// committed, as after a restart, there is no snapshot to take. Then the entry may use a part
-    /// of the reserve, because it may be the barrier that allows the next commit.
+    /// An eighth of the capacity is reserved for truncations, this member's own barrier, and the gap at the end of the
+    /// log buffer. Normally a snapshot frees space, but if nothing new is committed, as after a restart, there is no
+    /// snapshot to take. The entry may then use part of the reserve, because it may be the barrier that allows the next
+    /// commit.
     fn has_room_for(&self, entry: &Entry) -> bool {
         let used_bytes = self.log.bytes() + entry.size_bytes();
         let room_bytes = self.settings.log_capacity_bytes;
@@ -98,13 +97,13 @@ impl<M: StateMachine> Replica<M> {
         used_bytes <= room_bytes / 8 * 7 || (!is_room_coming && used_bytes <= room_bytes / 32 * 29)
     }
 
-    /// Limits a batch or a message for a small log, so that no log grows by much in one step.
+    /// Caps the size of a batch or message when the log is small, so that no log grows by much in one step.
     pub(super) fn within_room(&self, bytes: usize) -> usize {
         bytes.min(self.settings.log_capacity_bytes / 16)
     }
 
-    /// Forms entries of the waiting commands and sends them. It stops when [`WINDOW_ENTRIES`] entries are
-    /// uncommitted, or when the log has no room.
+    /// Batches the waiting commands into entries and sends them, until [`WINDOW_ENTRIES`] entries are uncommitted or
+    /// the log has no room.
     pub(super) fn form_batches(&mut self, now: Micros, out: &mut Output) {
         let view = self.view_number();
         let batch_max_bytes = self.within_room(BATCH_MAX_BYTES);
@@ -131,7 +130,7 @@ impl<M: StateMachine> Replica<M> {
 
             let viewstamp = Viewstamp { view, op: previous.op + commands.len() as u64 };
             self.append(Arc::new(Entry { viewstamp, previous, payload: Payload::Batch(commands) }), out);
-            // Verified means equal to the primary's log, so the primary's own entry is verified at once.
+            // Verified means matching the primary's log, so the primary's own entry is verified immediately.
             self.log.verify(viewstamp);
             formed = true;
         }
@@ -140,7 +139,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Sends each member the entries that it was not sent yet, up to its limit of unacknowledged messages.
+    /// Sends each member the entries that it has not been sent yet, up to its limit of unacknowledged messages.
     pub(super) fn send_appends(&mut self, now: Micros, out: &mut Output) {
         let view = self.view_number();
         let commit = self.log.commit();
@@ -163,20 +162,20 @@ impl<M: StateMachine> Replica<M> {
                 let bytes = entries.iter().map(|entry| entry.size_bytes()).sum();
                 progress.note_sent(now, last.viewstamp, bytes);
 
-                // S2: the message waits until it is durable that this member has entered the view.
+                // S2: the message waits until this member has durably entered the view.
                 let message = Message::Append { view, previous, entries, commit };
                 out.send.push(crate::Send { to: *member, after: self.records.entered(), message });
                 if progress.probe.is_some() {
-                    // The probe is only a guess of where the logs agree. If it is wrong, the member also refuses all
-                    // messages that follow. So each call sends only one.
+                    // The probe is only a guess at where the logs agree. If it is wrong, the member would reject all
+                    // following messages too, so each call sends only one.
                     break;
                 }
             }
         }
     }
 
-    /// Sends entries again that a member has not acknowledged in time. Offers a snapshot instead if this log lacks
-    /// these entries, or if the snapshot is smaller.
+    /// Resends entries that a member has not acknowledged in time. Offers a snapshot instead if this log lacks those
+    /// entries, or if the snapshot is smaller.
     pub(super) fn retransmit_appends(&mut self, now: Micros, out: &mut Output) {
         let Timing { retransmit, suspect, .. } = self.settings.timing;
         let Role::Primary(primary) = &mut self.role else { return };
@@ -206,7 +205,7 @@ impl<M: StateMachine> Replica<M> {
                 continue;
             }
             if is_up {
-                // The interval doubles, so that copies do not fill a slow link.
+                // The interval doubles, so that duplicates do not saturate a slow link.
                 progress.backoff.on_repeated();
             }
             if !self.log.contains(progress.sent)
@@ -238,15 +237,16 @@ impl<M: StateMachine> Replica<M> {
         }
         self.hear_primary(now);
 
-        // The ops up to the base of this log are committed, and none has a later view than the base. If the primary
-        // has such an op with a later view, the cluster has lost the committed one and has used its number again.
+        // The ops up to this log's base are committed, and none has a later view than the base. If the primary has such
+        // an op with a later view, the cluster has lost the committed one and reused its number.
         let base = self.log.base();
         let mut theirs = entries.iter().map(|entry| entry.viewstamp).chain([previous]);
         if let Some(conflicting) = theirs.find(|theirs| theirs.view > base.view && theirs.op <= base.op) {
             return self.fail_for_lost_entries(conflicting, out);
         }
 
-        // A `previous` at or below the base is no mismatch. Those entries are committed, so both logs agree on them.
+        // A `previous` at or below the base is not a mismatch, because those entries are committed, so both logs agree
+        // on them.
         if !self.log.contains(previous) && previous.op > base.op {
             let view = self.view_number();
             // The primary chooses its next probe from `have`. Without a floor, the logs may differ from the start.
@@ -254,9 +254,9 @@ impl<M: StateMachine> Replica<M> {
             return self.send(from, Message::Mismatch { view, refused: previous, have }, out);
         }
 
-        // Both logs agree up to `previous`. After the checks above, the limit to this log's end is only a safeguard.
+        // Both logs agree up to `previous`. Given the checks above, clamping to this log's end is only a safeguard.
         self.log.verify(previous.min(self.log.last()));
-        // Execute first what this log already holds. Then a full log can take a snapshot before it grows.
+        // First execute what this log already holds, so that a full log can take a snapshot before it grows.
         self.learn_commit(commit, out);
 
         let Some(reached) = self.take_entries(previous, &entries, out) else { return };
@@ -265,12 +265,11 @@ impl<M: StateMachine> Replica<M> {
         self.acknowledge(out);
     }
 
-    /// Adds entries that follow a viewstamp of this log. It skips those that the log holds, removes the
-    /// rest of the log at the first difference, and appends while there is room. The primary sends
-    /// the others again.
+    /// Adds entries that follow a viewstamp in this log. It skips those that the log already holds, truncates the log
+    /// at the first difference, and appends while there is room. The primary resends the rest.
     ///
-    /// Returns the last viewstamp up to which the log is the same as the sender's. `None` if the
-    /// entries do not fit together or contradict an executed entry.
+    /// Returns the last viewstamp up to which the log matches the sender's, or `None` if the entries are not contiguous
+    /// or contradict an executed entry.
     pub(super) fn take_entries(
         &mut self,
         previous: Viewstamp,
@@ -305,8 +304,8 @@ impl<M: StateMachine> Replica<M> {
         Some(reached)
     }
 
-    /// Removes the entries above a viewstamp, because the primary's log has others there.
-    /// If one of them is executed, stops the member instead and returns `None`.
+    /// Removes the entries above a viewstamp, because the primary's log has different ones there. If any of them has
+    /// been executed, stops the member instead and returns `None`.
     fn cut_after(&mut self, viewstamp: Viewstamp, conflicting: Viewstamp, out: &mut Output) -> Option<()> {
         if viewstamp.op < self.state.executed().op {
             self.fail_for_lost_entries(conflicting, out);
@@ -369,8 +368,9 @@ impl<M: StateMachine> Replica<M> {
         if verified > last {
             return; // Impossible in this view: only this member adds entries.
         }
-        // A member begins a view with its executed entries counted as verified, without a comparison. This log can
-        // lack them if the cluster has lost committed entries, as after a start from an old copy of a data directory.
+        // A member begins a view with its executed entries counted as verified, without a comparison. This log can lack
+        // them if the cluster has lost committed entries, for example after starting from an old copy of a data
+        // directory.
         if let Some(nearest_own) = self.log.floor(verified)
             && nearest_own != verified
         {
@@ -380,8 +380,8 @@ impl<M: StateMachine> Replica<M> {
         }
 
         if verified >= progress.acked {
-            // `refusals` counts mismatches which suggest that the member has lost acknowledged entries. It has these
-            // entries, so those mismatches were only late messages.
+            // `refusals` counts mismatches that suggest that the member has lost acknowledged entries. It still has
+            // these entries, so those mismatches were just late messages.
             progress.refusals = 0;
         }
         if verified > progress.acked {
@@ -391,7 +391,8 @@ impl<M: StateMachine> Replica<M> {
             if progress.sent < verified || !self.log.contains(progress.sent) {
                 progress.sent = verified;
             }
-            // If commits have to wait for a member that catches up, its progress keeps the primary from giving up.
+            // If commits have to wait for a member that is catching up, its progress keeps the primary from stepping
+            // down.
             self.note_syncing_progress(now, from);
             self.advance_commit(now, out);
             self.send_appends(now, out);
@@ -414,8 +415,7 @@ impl<M: StateMachine> Replica<M> {
         primary.progress.get(&member).map_or(Viewstamp::default(), |other| other.acked)
     }
 
-    /// S3: commits what in-sync members that are a majority of all voters have acknowledged in this
-    /// view.
+    /// S3: commits what has been acknowledged in this view by in-sync members that form a majority of all voters.
     pub(super) fn advance_commit(&mut self, now: Micros, out: &mut Output) {
         let (Some(view), Role::Primary(primary)) = (self.view(), &self.role) else { return };
         let Some(barrier) = primary.barrier() else { return };
@@ -450,8 +450,8 @@ impl<M: StateMachine> Replica<M> {
 }
 
 impl Primary {
-    /// Takes the commands for the entry after `previous_op` from the queues, the urgent ones first. Keeps the tag of
-    /// each under its op number, for the answer. The batch ends with the command that reaches `max_bytes`.
+    /// Takes the commands for the entry after `previous_op` from the queues, urgent ones first, and keeps each one's
+    /// tag under its op number for the answer. The batch ends with the command that reaches `max_bytes`.
     fn take_batch(&mut self, previous_op: u64, max_bytes: usize, only_urgent: bool) -> Vec<Vec<u8>> {
         let mut commands = Vec::new();
         let mut bytes = 0;
@@ -467,17 +467,17 @@ impl Primary {
 }
 
 impl Progress {
-    /// Notes an `Append` message to the member, with entries up to `last`.
+    /// Records that the member was sent an `Append` message with entries up to `last`.
     fn note_sent(&mut self, now: Micros, last: Viewstamp, bytes: usize) {
         if self.outstanding.is_empty() {
-            // The time until a retransmission starts with the first unacknowledged message.
+            // The retransmission timer starts with the first unacknowledged message.
             self.moved_at = now;
         }
         self.sent = last;
         self.outstanding.push_back((last, bytes));
     }
 
-    /// Notes that the member has acknowledged more than before. `log_end` is the primary's last viewstamp.
+    /// Records that the member has acknowledged more than before. `log_end` is the primary's last viewstamp.
     fn note_acknowledged(&mut self, now: Micros, verified: Viewstamp, log_end: Viewstamp) {
         self.acked = verified;
         self.lag.observe(now, verified.op, log_end.op);

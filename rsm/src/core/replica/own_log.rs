@@ -21,7 +21,7 @@ pub(super) struct OwnLog {
     mirrored: Option<Viewstamp>,
     /// Entries that are not durable yet, each with the number of its record.
     unflushed: VecDeque<(RecordNumber, Viewstamp)>,
-    /// Up to here the log is the same as the primary's log of the entered view.
+    /// The log matches that of the current view's primary up to here.
     verified: Viewstamp,
     /// The log is known to be committed up to here.
     commit: Viewstamp,
@@ -36,8 +36,7 @@ impl Deref for OwnLog {
 }
 
 impl OwnLog {
-    /// The log of a member that starts. What the snapshot holds is committed, so it counts as
-    /// verified.
+    /// The log at startup. Whatever the snapshot covers is committed, so it counts as verified.
     pub(super) fn new(entries: Log, skipped: Option<Skipped>, snapshot: Viewstamp) -> Self {
         OwnLog {
             durable: entries.last(),
@@ -50,17 +49,18 @@ impl OwnLog {
         }
     }
 
-    /// Approximate room that the log takes on the medium, in bytes. Unlike [`Log::bytes`], it includes skipped entries.
+    /// Approximate space that the log takes up on the medium, in bytes. Unlike [`Log::bytes`], it includes skipped
+    /// entries.
     pub(super) fn bytes(&self) -> usize {
         self.entries.bytes().saturating_add(self.skipped.as_ref().map_or(0, SkippedPart::bytes))
     }
 
-    /// The viewstamp before the first entry that this member can give to others, once it has read the skipped ones.
+    /// The viewstamp before the first entry that this member can supply to others, once it has read the skipped ones.
     pub(super) fn start(&self) -> Viewstamp {
         self.skipped.as_ref().and_then(SkippedPart::unread_after).unwrap_or(self.entries.base())
     }
 
-    /// Whether the log reaches back to this viewstamp of another member only with the entries that are not read yet.
+    /// Whether the log reaches back to another member's viewstamp only if the unread entries are included.
     pub(super) fn needs_skipped_for(&self, theirs: Viewstamp) -> bool {
         let reaches = |start: Viewstamp| start.op <= theirs.op && start.view <= theirs.view;
         reaches(self.start()) && !reaches(self.entries.base())
@@ -72,8 +72,8 @@ impl OwnLog {
         }
     }
 
-    /// Whether the entry with this op can be stored again from memory. The store cannot replace skipped entries, even
-    /// after they were read.
+    /// Whether the entry with this op can be rewritten from memory. The store cannot replace skipped entries, even
+    /// after they have been read.
     pub(super) fn can_store_again(&self, op: u64) -> bool {
         op > self.entries.base().op && self.skipped.as_ref().is_none_or(|skipped| op > skipped.last_op())
     }
@@ -82,7 +82,7 @@ impl OwnLog {
         self.skipped.is_some()
     }
 
-    /// Whether a release up to the newest snapshot, which ends at this op, would free room.
+    /// Whether releasing up to the newest snapshot, which ends at this op, would free space.
     pub(super) fn can_release(&self, covered_op: u64) -> bool {
         self.skipped.is_some() || self.entries.released() < covered_op
     }
@@ -118,7 +118,7 @@ impl OwnLog {
         self.unflushed.is_empty()
     }
 
-    /// Adds an entry at the end. `number` is that of its record.
+    /// Appends an entry. `number` is its record number.
     pub(super) fn append(&mut self, entry: Arc<Entry>, number: RecordNumber) {
         self.unflushed.push_back((number, entry.viewstamp));
         self.entries.append(entry);
@@ -155,8 +155,8 @@ impl OwnLog {
         self.commit = self.commit.max(last);
     }
 
-    /// A snapshot of another member replaces the log up to `snapshot`, in the record with this
-    /// number. Entries above it stay only if the log holds the snapshot's last entry.
+    /// Replaces the log up to `snapshot` with another member's snapshot, stored in the record with this number. Entries
+    /// above it are kept only if the log holds the snapshot's last entry.
     pub(super) fn install(&mut self, snapshot: Viewstamp, number: RecordNumber) {
         self.skipped = None;
         if self.entries.contains(snapshot) {
@@ -182,7 +182,7 @@ impl OwnLog {
         self.entries.drop_released(max_commands);
     }
 
-    /// Counts bytes of the medium that are lost until the entries after them are released.
+    /// Counts bytes of the medium that are unusable until the entries after them are released.
     pub(super) fn add_dead(&mut self, bytes: u64) {
         self.entries.add_dead(bytes);
     }

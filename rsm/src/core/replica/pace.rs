@@ -1,18 +1,18 @@
-//! Timeouts that follow the speed of disks and links.
+//! Timeouts that adapt to the speed of disks and links.
 //!
-//! **A cluster that can commit can also elect a primary.** Each step of a view change takes about as
-//! long as a commit: a flush, a message, another flush and the answer. So the values in
-//! [`crate::Timing`] are only the shortest timeouts. A timeout for such a step is also
+//! **A cluster that can commit can also elect a primary.** Each step of a view change takes about as long as a commit:
+//! a flush, a message, another flush and the answer. The values in [`crate::Timing`] are therefore only minimums, and
+//! the timeout for such a step is also
 //!
 //! - at least [`MARGIN`] times as long as this member's recent flushes and commits,
 //! - at least as long as this member's successful proposal took, and
-//! - twice as long after each failed attempt, until a primary serves.
+//! - doubled after each failed attempt, until a primary is serving.
 //!
-//! The first two rules make the first attempt succeed. The last one works without any measurement.
-//! A successful attempt never waits for these timeouts, so they do not slow down a failover.
+//! The first two rules make the first attempt succeed, and the last one works without any measurement. A successful
+//! attempt never waits for these timeouts, so they do not slow down a failover.
 //!
-//! The timeout for a primary that falls silent does not follow these rules, because heartbeats wait
-//! for no flush and no answer. `election_timeout.rs` chooses it.
+//! The timeout for a primary that falls silent does not follow these rules, because heartbeats do not wait for a flush
+//! or an answer. `election_timeout.rs` chooses it.
 
 use crate::Micros;
 
@@ -24,7 +24,7 @@ const MARGIN: u64 = 4;
 const STEP_MAX: Micros = 12_000_000;
 /// Each faster measurement lowers an estimate by the difference divided by this number.
 const DECAY: u64 = 4;
-/// Most doublings of the interval between two transmissions.
+/// Maximum number of times that the retransmission interval doubles.
 const BACKOFF_MAX_DOUBLINGS: u32 = 4;
 
 /// What a member knows about the speed of its cluster.
@@ -34,7 +34,7 @@ pub(super) struct Pace {
     pub(super) flushes: Stopwatch,
     /// Time until an entry is committed.
     pub(super) commits: Stopwatch,
-    /// Timeout that the attempts since the last serving primary call for, in µs.
+    /// The timeout called for by the attempts since the last active primary, in µs.
     assumed: Micros,
     /// Number of failed attempts since a primary last began to serve.
     failures: u32,
@@ -61,7 +61,7 @@ pub(crate) enum Setback {
     Stalled,
 }
 
-/// A failed attempt, for the log.
+/// A failed attempt, for logging.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FailedAttempt {
     pub(crate) setback: Setback,
@@ -80,35 +80,35 @@ impl Pace {
         (MARGIN * measured).max(self.assumed).min(STEP_MAX).max(shortest)
     }
 
-    /// By how much [`Pace::timeout`] exceeds `shortest`.
+    /// How much [`Pace::timeout`] exceeds `shortest`.
     pub(super) fn extension(&self, shortest: Micros) -> Micros {
         self.timeout(shortest) - shortest
     }
 
-    /// Makes the timeout at least this long, until a primary serves.
+    /// Makes the timeout at least this long until a primary is serving.
     pub(super) fn allow(&mut self, time: Micros) {
         self.assumed = self.assumed.max(time);
     }
 
-    /// Notes a failed attempt, and doubles the timeout whose shortest value is `shortest`.
+    /// Records a failed attempt, and doubles the timeout, whose minimum is `shortest`.
     pub(super) fn fail(&mut self, setback: Setback, shortest: Micros) {
         self.allow(2 * self.timeout(shortest));
         self.note(setback);
     }
 
-    /// Notes a failed attempt that a longer timeout would not have saved.
+    /// Records a failed attempt that a longer timeout would not have saved.
     pub(super) fn note(&mut self, setback: Setback) {
         self.failures = self.failures.saturating_add(1);
         self.unreported = Some(setback);
     }
 
-    /// Notes that a primary has begun to serve. The commit of its barrier was measured.
+    /// Records that a primary has started serving. The commit of its barrier has already been measured.
     pub(super) fn succeed(&mut self) {
         self.assumed = 0;
         self.failures = 0;
     }
 
-    /// Returns the last failed attempt once.
+    /// Takes the last failed attempt, so that it is reported only once.
     pub(super) fn take_failed_attempt(&mut self, shortest: Micros) -> Option<FailedAttempt> {
         let setback = self.unreported.take()?;
         let failures = self.failures;
@@ -118,18 +118,18 @@ impl Pace {
     }
 }
 
-/// Measures how long numbered tasks take that end in their order. It times one task at a time.
+/// Measures the duration of numbered tasks that finish in order, timing one task at a time.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Stopwatch {
-    /// Number and start of the task that is timed.
+    /// Number and start time of the task being timed.
     running: Option<(u64, Micros)>,
-    /// Duration of recent tasks in µs. It rises at once and falls slowly.
+    /// Duration of recent tasks in µs. It rises immediately and decays slowly.
     estimate: Micros,
 }
 
 impl Stopwatch {
-    /// Notes the last task that has begun and the last one that has ended. The end may have been
-    /// noticed up to `lag` µs late.
+    /// Records the last task that has started and the last one that has finished. The finish may have been noticed up
+    /// to `lag` µs late.
     pub(super) fn observe(&mut self, now: Micros, begun: u64, ended: u64, lag: Micros) {
         if let Some((_, since)) = self.running.take_if(|(task, _)| *task <= ended) {
             let took = now.saturating_sub(since + lag).min(STEP_MAX / MARGIN);
@@ -140,13 +140,13 @@ impl Stopwatch {
         }
     }
 
-    /// Forgets the task that is timed.
+    /// Forgets the task being timed.
     pub(super) fn cancel(&mut self) {
         self.running = None;
     }
 }
 
-/// Measures in time how far another member's log is behind the primary's.
+/// Measures how far another member's log lags behind the primary's, as a duration.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Lag {
     /// The op that the member has to reach next, and a time at which it was the primary's last one.
@@ -156,7 +156,7 @@ pub(super) struct Lag {
 }
 
 impl Lag {
-    /// Notes the last op that the member has acknowledged, and the primary's last op.
+    /// Records the member's last acknowledged op and the primary's last op.
     pub(super) fn observe(&mut self, now: Micros, acked_op: u64, last_op: u64) {
         if let Some((_, at)) = self.target.take_if(|(op, _)| *op <= acked_op) {
             self.complete_at = Some(at);
@@ -170,12 +170,12 @@ impl Lag {
     }
 }
 
-/// The interval after which a large message is sent again. It doubles with each repetition, so that
-/// copies do not fill a slow link.
+/// The interval after which a large message is resent. It doubles with each retransmission, so that duplicates do not
+/// saturate a slow link.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Backoff {
     doublings: u32,
-    /// The message was repeated since the last answer.
+    /// The message has been resent since the last answer.
     is_repeated: bool,
 }
 
@@ -189,7 +189,7 @@ impl Backoff {
         *self = Backoff { doublings: BACKOFF_MAX_DOUBLINGS.min(self.doublings + 1), is_repeated: true };
     }
 
-    /// Halves the interval if the answer came before a repetition.
+    /// Halves the interval if the answer arrived before a retransmission.
     pub(super) fn on_answered(&mut self) {
         if !std::mem::take(&mut self.is_repeated) {
             self.doublings = self.doublings.saturating_sub(1);

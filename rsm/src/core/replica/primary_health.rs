@@ -1,4 +1,4 @@
-//! What a primary does at each tick, how it judges its own health, and how it gives up its view.
+//! What a primary does on each tick, how it judges its own health, and how it steps down.
 
 use super::pace::Setback;
 use super::roles::{Primary, Role};
@@ -7,8 +7,7 @@ use crate::core::message::Health;
 use crate::{MemberId, Message, Micros, Output, SlotState, StateMachine};
 
 impl<M: StateMachine> Replica<M> {
-    /// The periodic work of a primary: heartbeats, retransmissions, its own health, planned
-    /// changes.
+    /// A primary's periodic work: heartbeats, retransmissions, its own health, and planned changes.
     pub(super) fn tick_primary(&mut self, now: Micros, out: &mut Output) {
         let timing = self.settings.timing;
         let health = self.health(now);
@@ -19,8 +18,8 @@ impl<M: StateMachine> Replica<M> {
             self.records.note_idle(now);
         }
 
-        // S15: a primary that cannot commit gives up, so that another member can try. `pace.fail` doubles the
-        // timeouts of the next attempt, because the cluster may only be slow.
+        // S15: a primary that cannot commit steps down, so that another member can try. `pace.fail` doubles the
+        // timeouts for the next attempt, because the cluster may just be slow.
         if health.quorum_contact_ms * 1000 > timing.step_down {
             self.pace.fail(Setback::MajoritySilent, timing.suspect);
             return self.step_down(now, out);
@@ -46,9 +45,8 @@ impl<M: StateMachine> Replica<M> {
         self.judge_differences(now, out);
     }
 
-    /// Counts the progress of a syncing member as progress of the view, if too few in-sync members
-    /// are up to commit anything. The syncing member can catch up only in this view, so the primary
-    /// must not give up the view.
+    /// Counts a syncing member's progress as progress for the view, if too few in-sync members are up to commit
+    /// anything. The syncing member can catch up only in this view, so the primary must not step down.
     pub(super) fn note_syncing_progress(&mut self, now: Micros, from: MemberId) {
         let (Some(view), Role::Primary(primary)) = (self.view(), &self.role) else { return };
         let is_syncing = view.slot(from).is_some_and(|slot| slot.state == SlotState::Syncing);
@@ -66,14 +64,13 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Time without progress after which a primary with work gives up, in µs.
+    /// How long a primary with work may go without progress before it steps down, in µs.
     pub(super) fn stall_timeout(&self) -> Micros {
         self.pace.timeout(self.settings.timing.stall + self.pause_allowance())
     }
 
-    /// The primary's own health, for its heartbeats and for the decision to give up. The times omit
-    /// what slow disks, slow links and pauses explain, so all members compare them with the shortest
-    /// timeouts.
+    /// The primary's own health, for its heartbeats and for the decision to step down. The times exclude the allowance
+    /// for slow disks, slow links and pauses, so all members compare them with the minimum timeouts.
     fn health(&self, now: Micros) -> Health {
         let Role::Primary(primary) = &self.role else { return Health::default() };
         let waits = !primary.is_serving || self.log.last().op > self.log.commit().op;
@@ -86,7 +83,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Time since this primary has last heard a majority, in µs.
+    /// Time since this primary last heard from a majority, in µs.
     pub(super) fn silence_of_majority(&self, now: Micros, primary: &Primary) -> Micros {
         let Some(view) = self.view() else { return 0 };
         let me = self.identity.member;
@@ -101,8 +98,8 @@ impl<M: StateMachine> Replica<M> {
         now.saturating_sub(rule::reached_by(view.majority(), contacts).unwrap_or(0))
     }
 
-    /// Gives up the view for good and tells the others. If the view had not started, the primary
-    /// proposes the member with the best report as its successor.
+    /// Steps down from the view for good and tells the others. If the view had not started, the primary proposes the
+    /// member with the best report as its successor.
     fn step_down(&mut self, now: Micros, out: &mut Output) {
         let view = self.view_number();
         let mut successor = None;

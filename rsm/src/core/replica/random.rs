@@ -1,7 +1,6 @@
-//! Random numbers from a seed, for delays (SplitMix64; Steele, Lea and Flood, 2014). Safety does
-//! not depend on them.
+//! Seeded random numbers for delays (SplitMix64; Steele, Lea and Flood, 2014). Safety does not depend on them.
 
-/// A generator of random numbers.
+/// A random number generator.
 #[derive(Clone, Debug)]
 pub(super) struct Random(u64);
 

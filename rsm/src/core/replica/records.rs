@@ -2,10 +2,10 @@
 
 use crate::{Control, Micros, Output, Record, RecordNumber};
 
-/// Which records were asked for, and which of them are durable.
+/// Which records have been requested, and which of them are durable.
 #[derive(Clone, Debug)]
 pub(super) struct Records {
-    /// The last record that was asked for.
+    /// The last record requested.
     last: RecordNumber,
     /// All records up to this one are durable.
     durable: RecordNumber,
@@ -32,8 +32,8 @@ impl Records {
         self.last
     }
 
-    /// Returns the number of a record that contains `control`. Asks for a new record only if the
-    /// last one differs, so that repeated messages cause no further flushes.
+    /// Returns the number of a record that contains `control`. Requests a new record only if the last one differs, so
+    /// that repeated messages cause no extra flushes.
     pub(super) fn ask_for_control(&mut self, control: Control, out: &mut Output) -> RecordNumber {
         if self.control.0 == control { self.control.1 } else { self.ask(Record::Control(control), out) }
     }
@@ -81,8 +81,7 @@ impl Records {
         now > self.flushed_at + limit
     }
 
-    /// Renumbers the records so that the last durable one is 0. Returns by how much the numbers
-    /// fell.
+    /// Renumbers the records so that the last durable one is 0, and returns the amount subtracted.
     #[cfg(any(test, feature = "model"))]
     pub(super) fn renumber(&mut self, now: Micros) -> RecordNumber {
         let by = std::mem::take(&mut self.durable);

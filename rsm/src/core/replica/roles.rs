@@ -12,7 +12,7 @@ use crate::{Bootstrap, Incarnation, MemberId, Micros, Slot, Tag, View, Viewstamp
 /// Maximum number of unacknowledged `Append` messages to one member.
 const OUTSTANDING_MAX: usize = 2 * WINDOW_ENTRIES;
 
-/// The role of a member.
+/// A member's role.
 #[derive(Clone, Debug)]
 pub(super) enum Role {
     /// The store knows no decided view.
@@ -28,8 +28,7 @@ pub(super) enum Role {
     Backup(Backup),
     /// This member is primary and entered the view in this run.
     Primary(Box<Primary>),
-    /// The view names this member as primary, but it has restarted or given up. It never resumes
-    /// the view (S8).
+    /// The view names this member as primary, but it has restarted or stepped down. It never resumes the view (S8).
     Retired {
         /// The member that it proposes as the next primary. `None` for itself.
         successor: Option<MemberId>,
@@ -52,11 +51,11 @@ pub(super) struct Bootstrapper {
 /// What a backup knows about the primary.
 #[derive(Clone, Debug)]
 pub(super) struct Backup {
-    /// When the primary was last heard in this view, or when the view was entered.
+    /// When the primary was last heard from in this view, or when the view was entered.
     pub(super) heard_at: Micros,
-    /// The last health report of the primary.
+    /// The primary's last health report.
     pub(super) health: Option<Health>,
-    /// The primary has given up the view.
+    /// The primary has stepped down from the view.
     pub(super) stepped_down: bool,
     /// The primary's host reported that the process is gone.
     pub(super) unreachable: bool,
@@ -81,7 +80,7 @@ impl Backup {
         }
     }
 
-    /// Whether the primary has reported that it serves.
+    /// Whether the primary has reported that it is serving.
     pub(super) fn has_heard_serving(&self) -> bool {
         self.health.is_some_and(|health| health.serving)
     }
@@ -92,7 +91,7 @@ impl Backup {
     }
 }
 
-/// A command that waits to become part of an entry.
+/// A command that is waiting to become part of an entry.
 #[derive(Clone, Debug)]
 pub(super) struct Command {
     pub(super) tag: Tag,
@@ -107,7 +106,7 @@ pub(super) struct Primary {
     pub(super) reports: BTreeMap<MemberId, Viewstamp>,
     /// How much of the log each other member has.
     pub(super) progress: BTreeMap<MemberId, Progress>,
-    /// The tag of each command that is not answered yet, by op.
+    /// The tag of each unanswered command, keyed by op.
     pub(super) tags: BTreeMap<u64, Tag>,
     pub(super) urgent: VecDeque<Command>,
     pub(super) waiting: VecDeque<Command>,
@@ -118,7 +117,7 @@ pub(super) struct Primary {
     pub(super) entered_at: Micros,
     /// The barrier is committed and executed.
     pub(super) is_serving: bool,
-    /// New stores that ask to be listed, and how often each has asked.
+    /// New stores that are asking to be listed, and how many times each has asked.
     pub(super) joins: BTreeMap<MemberId, (Slot, u32)>,
     /// Members whose state differs: the op and hash that they last reported, and the time of their
     /// first difference.
@@ -127,23 +126,23 @@ pub(super) struct Primary {
     pub(super) agreeing: BTreeSet<MemberId>,
 }
 
-/// How far the start of a view has come (S4).
+/// How far the start of a view has progressed (S4).
 #[derive(Clone, Debug)]
 pub(super) enum Phase {
-    /// Waits for reports.
+    /// Waiting for reports.
     Collecting,
-    /// Fetches the chosen log.
+    /// Fetching the chosen log.
     Fetching {
         /// The member that has it.
         from: MemberId,
         /// Its last viewstamp.
         target: Viewstamp,
-        /// Entries after this viewstamp were last asked for.
+        /// The last request was for the entries after this viewstamp.
         after: Viewstamp,
-        /// When they were asked for.
+        /// When they were requested.
         asked_at: Micros,
     },
-    /// The barrier is in the log. The primary serves when it is committed.
+    /// The barrier is in the log. The primary starts serving once it is committed.
     Started { barrier: Viewstamp },
 }
 
@@ -156,20 +155,19 @@ pub(super) struct Progress {
     pub(super) refusals: u8,
     /// The last viewstamp that was sent to it.
     pub(super) sent: Viewstamp,
-    /// After a mismatch, the viewstamp from which entries were sent again. Mismatches about later
-    /// viewstamps are outdated.
+    /// After a mismatch, the viewstamp from which entries were resent. Mismatches for later viewstamps are stale.
     pub(super) probe: Option<Viewstamp>,
-    /// Time until which the member is busy with a snapshot and gets no entries.
+    /// Time until which the member is busy with a snapshot and is sent no entries.
     pub(super) fetches_until: Micros,
     /// Unacknowledged `Append` messages: last viewstamp and bytes.
     pub(super) outstanding: VecDeque<(Viewstamp, usize)>,
     /// When the member last acknowledged new entries, or was sent entries while it had acknowledged
     /// all earlier ones.
     pub(super) moved_at: Micros,
-    /// Interval after which unacknowledged entries are sent again.
+    /// Interval after which unacknowledged entries are resent.
     pub(super) backoff: Backoff,
     pub(super) lag: Lag,
-    /// When it was last heard.
+    /// When it was last heard from.
     pub(super) heard_at: Micros,
     /// The viewstamp from which entries were first sent. Until the member acknowledges something, they
     /// are sent from here again.
@@ -193,7 +191,7 @@ impl Progress {
         }
     }
 
-    /// Whether the member was heard within this time.
+    /// Whether the member has been heard from within this time.
     pub(super) fn was_heard(&self, now: Micros, within: Micros) -> bool {
         now < self.heard_at + within
     }
@@ -206,7 +204,7 @@ impl Progress {
 }
 
 impl Primary {
-    /// A primary that enters a view. Its own report is the first.
+    /// The state of a primary that is entering a view. Its own report is the first.
     pub(super) fn new(now: Micros, me: MemberId, last: Viewstamp) -> Self {
         Primary {
             phase: Phase::Collecting,

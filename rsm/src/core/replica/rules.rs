@@ -2,8 +2,8 @@
 //! from, what a member may acknowledge, and what a witness may drop. The list of all rules is in
 //! the crate's documentation.
 //!
-//! Each function decides from its arguments alone. The other files of this directory gather those
-//! arguments and act on the result.
+//! Each function decides based on its arguments alone. The other files in this directory gather those arguments and act
+//! on the result.
 
 use std::collections::BTreeMap;
 
@@ -33,8 +33,8 @@ pub(super) fn committed(
 
 /// S4: the log from which a view starts: the member that holds it and its last viewstamp.
 ///
-/// `reports` has the last viewstamp of each in-sync member that has entered the view, and `own` is
-/// the last viewstamp of the new primary. `None` until a majority has reported.
+/// `reports` holds the last viewstamp of each in-sync member that has entered the view, and `own` is the new primary's
+/// last viewstamp. Returns `None` until a majority has reported.
 pub(super) fn chosen_log(
     view: &View,
     reports: &BTreeMap<MemberId, Viewstamp>,
@@ -48,8 +48,8 @@ pub(super) fn chosen_log(
     if is_replica(best) {
         return Some((best, last));
     }
-    // S13: the witness may have dropped entries that the new primary lacks. The best replica has
-    // them, so its log is fetched first. Then the choice is made again.
+    // S13: the witness may have dropped entries that the new primary lacks. The best replica has them, so its log is
+    // fetched first, and the choice is then made again.
     let best_replica = highest(reports.iter().filter(|(member, _)| is_replica(**member)));
     if let Some((replica, replica_last)) = best_replica
         && replica_last > own
@@ -66,14 +66,14 @@ pub(super) fn highest<'a>(
     reports.max_by_key(|(_, last)| **last).map(|(member, last)| (*member, *last))
 }
 
-/// S3: the highest viewstamp that a member may acknowledge. It stores its log up to `held`, and that
-/// log is the same as the primary's up to `verified`.
+/// S3: the highest viewstamp that a member may acknowledge. It stores its log up to `held`, and that log matches the
+/// primary's up to `verified`.
 pub(super) fn acknowledgeable(verified: Viewstamp, held: Viewstamp) -> Viewstamp {
     verified.min(held)
 }
 
-/// S14: the last viewstamp that a member may claim to hold. Its own log is durable up to there. In the
-/// mode `ring`, its mirror must hold this part too. `mirrored` is the end of the mirror's copy.
+/// S14: the last viewstamp that a member may claim to hold. Its own log is durable up to there, and in `ring` mode, its
+/// mirror must hold that much too. `mirrored` is the end of the mirror's copy.
 pub(super) fn held(log: &Log, durable: Viewstamp, mirrored: Option<Viewstamp>) -> Viewstamp {
     match mirrored {
         Some(upto) if upto < durable => log.floor(upto).unwrap_or_default(),
@@ -84,7 +84,7 @@ pub(super) fn held(log: &Log, durable: Viewstamp, mirrored: Option<Viewstamp>) -
 /// S13: the last viewstamp up to which a witness may drop its log. Enough replicas hold the log up to
 /// there, so every majority includes one of them.
 ///
-/// `None` while a voting replica is not in sync. Its store was lost, and the new store may need the
+/// Returns `None` while a voting replica is not in sync, because its store was lost and the new store may need the
 /// witness's log.
 pub(super) fn releasable(
     view: &View,

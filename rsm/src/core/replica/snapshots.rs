@@ -2,34 +2,31 @@
 //!
 //! # Why it is correct
 //!
-//! A snapshot is the state after one entry. The state machine keeps this state while it executes
-//! later entries (see [`StateMachine::begin_snapshot`]). So the bytes depend only on the executed
-//! ops. Members can compare them, and a transfer can continue with another member.
+//! A snapshot is the state after one entry. The state machine preserves this state while it executes later entries (see
+//! [`StateMachine::begin_snapshot`]), so the bytes depend only on the executed ops. Members can therefore compare them,
+//! and a transfer can continue from another member.
 //!
-//! Each part is a record. A crash between two parts leaves the previous snapshot in place. The
-//! record that switches to the new snapshot follows all entries that it covers. When it is durable,
-//! the log is released up to the *previous* snapshot, so that members that are behind can still get
-//! entries. If the log is more than half full, it is released up to the new one.
+//! Each part is a record, and a crash between parts leaves the previous snapshot in place. The record that switches to
+//! the new snapshot follows all entries that it covers. Once it is durable, the log is released up to the *previous*
+//! snapshot, so that lagging members can still get entries, or up to the new one if the log is more than half full.
 //!
 //! # Why it does not delay the service
 //!
-//! One step makes at most one part of about [`SNAPSHOT_PART_BYTES`], and the next part waits until
-//! that one is durable. Parts are made with each tick. If the log is more than half full, they are
-//! also made with each entry, so a snapshot is complete before the log is full. Released entries
-//! and replaced snapshots are freed in small steps.
+//! One step produces at most one part of about [`SNAPSHOT_PART_BYTES`], and the next part waits until that one is
+//! durable. Parts are produced on each tick, and also with each entry if the log is more than half full, so that a
+//! snapshot completes before the log fills up. Released entries and replaced snapshots are freed in small steps.
 //!
 //! # When a snapshot is taken
 //!
-//! Let the state have S bytes, and let the log grow by L bytes between two snapshots. A larger L
-//! writes fewer snapshots. A smaller L makes a restart faster, because a member executes up to L
-//! bytes again. L = S balances the two. The settings give a minimum, and a sixth of the log's room
-//! is the maximum. The shell and a witness can also request a snapshot.
-//! So the log should have about six times the size of the state.
+//! Suppose that the state is S bytes and the log grows by L bytes between snapshots. A larger L means fewer snapshots
+//! to write, while a smaller L makes restarts faster, because a member re-executes up to L bytes. L = S balances the
+//! two. The settings give a minimum, and the maximum is a sixth of the log's capacity, so the log should be about six
+//! times the size of the state. The shell and a witness can also request a snapshot.
 //!
-//! If the medium has no room for a snapshot, the member continues with the previous one and tries
-//! again after [`NO_ROOM_PAUSE`]. It does not stop, because all members have similar states and
-//! often equal disks, so they would stop together. A primary whose log is nearly full hands over.
-//! If no member has room, the logs fill up and the service reports that it is busy.
+//! If the medium has no room for a snapshot, the member carries on with the previous one and retries after
+//! [`NO_ROOM_PAUSE`]. It does not stop, because all members have similar states and often identical disks, so they
+//! would all stop together. A primary whose log is nearly full hands over. If no member has room, the logs fill up and
+//! the service reports that it is busy.
 
 use std::sync::Arc;
 
@@ -37,28 +34,28 @@ use super::{OwnLog, Replica};
 use crate::core::limits::{RELEASED_MAX_COMMANDS, SHED_MAX_BYTES, SNAPSHOT_PART_BYTES};
 use crate::{Micros, Output, Record, RecordNumber, SnapshotImage, SnapshotPart, StateMachine, Viewstamp};
 
-/// Between two snapshots, the log grows by at most its room divided by this number. So two such
-/// intervals, and the growth during a snapshot, fit into half of the room.
+/// Between snapshots, the log grows by at most its capacity divided by this number, so two such intervals plus the
+/// growth during a snapshot fit in half of the capacity.
 const INTERVAL_SHARE: usize = 6;
 
 /// After this many stall times without a request, a lent snapshot is dropped if there is a newer
 /// one.
 const LENT_TIMEOUT: u64 = 2;
 
-/// Pause after a snapshot for which there was no room, in µs.
+/// Delay before retrying a snapshot for which there was no room, in µs.
 const NO_ROOM_PAUSE: Micros = 10_000_000;
 
 /// A snapshot of this member's state that is not durable yet.
 #[derive(Clone, Debug)]
 enum UnderWay {
-    /// Parts are being made.
+    /// Parts are being produced.
     Making {
         /// The parts so far.
         image: SnapshotImage,
         /// The record of the last part.
         record_number: RecordNumber,
     },
-    /// All parts are made. The record that makes this snapshot the newest one is not durable yet.
+    /// All parts have been produced, but the record that makes this snapshot the newest one is not durable yet.
     Storing {
         image: Arc<SnapshotImage>,
         /// The log is released up to this op when the record is durable.
@@ -87,16 +84,15 @@ pub(super) struct Snapshots {
     wanted: Viewstamp,
     /// Since when the medium has had no room for a snapshot.
     no_room_since: Option<Micros>,
-    /// Whether the next part may be made: a tick has passed since the last part, or the log is more
-    /// than half full.
+    /// Whether the next part may be produced: a tick has passed since the last part, or the log is more than half full.
     is_part_due: bool,
     /// A replaced snapshot whose memory is being freed in steps.
     shedding: Option<SnapshotImage>,
-    /// The snapshot that another member fetches, and when that member last asked. The snapshot
-    /// stays available after a newer one has replaced it.
+    /// The snapshot that another member is fetching, and when that member last asked. It stays available even after a
+    /// newer one has replaced it.
     lent: Option<(Arc<SnapshotImage>, Micros)>,
-    /// Size of the entries that were executed since the last snapshot, in bytes. A restarted member executes them
-    /// again, so it takes its next snapshot when it would have without the restart.
+    /// Size in bytes of the entries executed since the last snapshot. A restarted member re-executes them, so it takes
+    /// its next snapshot at the same point as it would have without the restart.
     grown_bytes: usize,
 }
 
@@ -127,7 +123,7 @@ impl Snapshots {
         self.under_way.is_some()
     }
 
-    /// Whether the medium had no room for a snapshot a short time ago.
+    /// Whether the medium recently had no room for a snapshot.
     pub(super) fn lacks_room(&self) -> bool {
         self.no_room_since.is_some()
     }
@@ -148,8 +144,8 @@ impl Snapshots {
         }
     }
 
-    /// Notes a complete snapshot. It becomes the newest one when this record is durable.
-    /// Then the log is released up to `release`.
+    /// Registers a complete snapshot. Once this record is durable, it becomes the newest one and the log is released up
+    /// to `release`.
     pub(super) fn store(&mut self, image: Arc<SnapshotImage>, release: u64, record_number: RecordNumber) {
         self.under_way = Some(UnderWay::Storing { image, release, record_number });
     }
@@ -160,14 +156,13 @@ impl Snapshots {
         self.newest.iter().chain(lent).find(|image| image.viewstamp == viewstamp)
     }
 
-    /// Keeps the snapshot for the member that fetches it.
+    /// Keeps the snapshot available for the member that is fetching it.
     pub(super) fn lend(&mut self, now: Micros, image: Arc<SnapshotImage>) {
         let before = self.lent.replace((image, now)).map(|(image, _)| image);
         self.shed_when_free(before);
     }
 
-    /// Makes a snapshot of another member the newest one. Drops this member's own snapshot if one
-    /// is under way.
+    /// Makes another member's snapshot the newest one, dropping this member's own if one is under way.
     pub(super) fn install(&mut self, image: Arc<SnapshotImage>) {
         self.under_way = None;
         self.grown_bytes = 0;
@@ -202,7 +197,7 @@ impl Snapshots {
         }
     }
 
-    /// Drops what exists only for a limited time, and lowers the numbers of records.
+    /// Drops everything that exists only for a limited time, and lowers the record numbers.
     #[cfg(any(test, feature = "model"))]
     pub(super) fn forget_time(&mut self, by: RecordNumber) {
         self.lent = None;
@@ -216,7 +211,7 @@ impl Snapshots {
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// Does the next step of taking a snapshot and of freeing memory.
+    /// Performs the next step of taking a snapshot and of freeing memory.
     pub(super) fn tend_snapshot(&mut self, out: &mut Output) {
         self.log.drop_released(RELEASED_MAX_COMMANDS);
         self.snapshots.shed();
@@ -264,7 +259,7 @@ impl<M: StateMachine> Replica<M> {
         let Snapshots { newest, wanted, grown_bytes, .. } = &self.snapshots;
         let covered = self.snapshots.covered();
         let size = newest.as_ref().map_or(0, |image| usize::try_from(image.size_bytes()).unwrap_or(usize::MAX));
-        // A marker stands for a state of any size, so the log is kept as long as possible.
+        // A marker stands for a state of unknown size, so the log is kept for as long as possible.
         let size = if self.state.is_external() { usize::MAX } else { size };
         let interval =
             size.max(self.settings.snapshot_every_bytes).min(self.settings.log_capacity_bytes / INTERVAL_SHARE);
@@ -274,8 +269,8 @@ impl<M: StateMachine> Replica<M> {
         is_possible && is_needed
     }
 
-    /// Asks for a snapshot of what is executed now. Returns the entry that the snapshot must at
-    /// least include. `None` on a witness, or if nothing was executed.
+    /// Requests a snapshot of everything executed so far, and returns the entry that it must at least include. Returns
+    /// `None` on a witness, or if nothing has been executed.
     pub fn want_snapshot(&mut self) -> Option<Viewstamp> {
         let executed = self.state.executed();
         if self.is_witness() || executed == Viewstamp::default() {
@@ -303,8 +298,8 @@ impl<M: StateMachine> Replica<M> {
         self.take_part(part, out);
     }
 
-    /// Adds a part to the snapshot that is being made, and stores it. The record of the last part switches to the new
-    /// snapshot, and says how far the log is released.
+    /// Adds a part to the snapshot in progress, and stores it. The last part's record switches to the new snapshot, and
+    /// says how far the log is released.
     fn take_part(&mut self, part: SnapshotPart, out: &mut Output) {
         if part.bytes.is_empty() && !part.is_last {
             return; // An external state is not durable yet.
@@ -320,8 +315,8 @@ impl<M: StateMachine> Replica<M> {
         }
 
         let previous = self.snapshots.covered().op;
-        // A member that fetches the lent snapshot needs the entries after it. They are released
-        // only if room is short.
+        // A member that is fetching the lent snapshot needs the entries after it, so they are released only if space is
+        // short.
         let lent = self.snapshots.lent.as_ref().map_or(u64::MAX, |(image, _)| image.viewstamp.op);
         let release = if self.is_log_half_full() { viewstamp.op } else { previous.min(lent) };
         let image = Arc::new(image);
@@ -343,7 +338,7 @@ impl<M: StateMachine> Replica<M> {
             self.snapshots.no_room_since = Some(now);
         }
         if !self.has_room() {
-            // This primary would refuse all commands. Another member may have a larger disk.
+            // This primary would reject all commands, and another member may have a larger disk.
             self.on_hand_over(now, None, out);
         }
     }

@@ -1,11 +1,10 @@
-//! Start of a member: it loads its stored state and chooses its first role.
+//! Member startup: loading the stored state and choosing the first role.
 //!
 //! # Why it is safe
 //!
-//! A member starts with the state of its snapshot. It executes later entries only when the primary
-//! of its view says that they are committed (S9). If the last view names it as primary, it entered
-//! that view in an earlier run and does not resume it (S8). A store of another cluster, or with
-//! parts that do not fit together, is refused (S10).
+//! A member starts from its snapshot's state, and executes later entries only once its view's primary says that they
+//! are committed (S9). If the last view names it as primary, it entered that view in an earlier run and does not resume
+//! it (S8). A store that belongs to another cluster, or whose parts are inconsistent, is rejected (S10).
 //!
 //! A restart changes neither which entries a member retains nor when it takes snapshots.
 
@@ -30,11 +29,11 @@ const START_EMPTY: &str =
     "if the rest of the cluster is available, move the directory away and start the member with an empty one";
 
 impl<M: StateMachine> Replica<M> {
-    /// Creates the replica of a member that starts, from what its store holds. `seed` determines
-    /// the random part of delays, and the id of a new cluster.
+    /// Creates a starting member's replica from the contents of its store. `seed` determines the random part of delays,
+    /// and the id of a new cluster.
     ///
     /// # Errors
-    /// The store does not fit the settings or the state machine. The error is one line that says
+    /// Fails if the store does not match the settings or the state machine. The error is a one-line message that says
     /// what to do.
     pub fn new(
         settings: Settings,
@@ -102,8 +101,8 @@ impl<M: StateMachine> Replica<M> {
         };
         self.contacts.enter(now, &view);
         if !view.lists(self.identity.member, self.identity.incarnation) {
-            // A store that was never listed has no log and no snapshot. It keeps the initial role `Outsider`, and
-            // asks to be listed. Any other store was removed or replaced.
+            // A store that was never listed has no log and no snapshot, so it keeps the initial `Outsider` role and
+            // asks to be listed. Any other store has been removed or replaced.
             if self.log.last() != Viewstamp::default() || self.snapshots.newest().is_some() {
                 self.role = Role::Leaving(Leaving::new(None));
             }
@@ -114,16 +113,15 @@ impl<M: StateMachine> Replica<M> {
         if view.primary != self.identity.member {
             self.role = Role::Backup(Backup::new(now));
         } else {
-            // S8: messages of the earlier run may have named entries that this log has lost. Their
-            // op numbers must not be used again.
+            // S8: messages from the earlier run may have referred to entries that this log has lost. Their op numbers
+            // must not be reused.
             self.role = Role::Retired { successor: None };
         }
     }
 }
 
-/// Refuses a store of a cluster with another name (S10). Clusters with the same name have different
-/// ids, which members compare when they connect. The configured list of members is not compared,
-/// because the view may be newer.
+/// Rejects a store from a cluster with a different name (S10). Clusters with the same name have different ids, which
+/// members compare when they connect. The configured member list is not compared, because the view may be newer.
 fn refuse_another_cluster(configured: &Bootstrap, view: &View) -> Result<(), String> {
     if !view.cluster.may_be_named(&configured.name) {
         return Err(format!(

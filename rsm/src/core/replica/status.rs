@@ -1,4 +1,4 @@
-//! What a member reports about itself. No decision of the protocol depends on it.
+//! What a member reports about itself. No protocol decision depends on it.
 
 use std::collections::BTreeMap;
 
@@ -8,13 +8,13 @@ use super::roles::Role;
 use crate::{StateMachine, Status, View, Viewstamp};
 
 impl Status {
-    /// Whether the view lists this member's store as in sync. It does not while the store is new,
-    /// copies the state, or belongs to a learner.
+    /// Whether the view lists this member's store as in sync. It does not while the store is new, is copying the state,
+    /// or belongs to a learner.
     pub fn is_in_sync(&self) -> bool {
         self.view.as_ref().is_some_and(|view| view.is_in_sync(self.identity.member, self.identity.incarnation))
     }
 
-    /// Whether the log has room for commands of clients. A primary refuses them otherwise.
+    /// Whether the log has room for client commands. If not, a primary rejects them.
     pub fn has_room(&self) -> bool {
         has_room(self.log_bytes, self.log_capacity_bytes)
     }
@@ -26,8 +26,8 @@ impl<M: StateMachine> Replica<M> {
         Status { view: self.view().cloned(), ..self.status_without_view() }
     }
 
-    /// Brings a status up to date. Returns whether it has changed. The view is copied only if it is
-    /// another one, because this runs many times a second.
+    /// Updates a status, and returns whether it changed. The view is copied only if it differs, because this runs many
+    /// times a second.
     pub fn update_status(&self, status: &mut Status) -> bool {
         let is_same_view = status.view.as_ref() == self.view();
         let view = if is_same_view { status.view.take() } else { self.view().cloned() };
@@ -43,8 +43,8 @@ impl<M: StateMachine> Replica<M> {
         matches!(&self.role, Role::Primary(primary) if primary.is_serving).then(|| self.view_number())
     }
 
-    /// Whether the committed log has passed this entry without containing it. An entry that a snapshot
-    /// covers does not count as lost. Also true if the members have decided contradicting views.
+    /// Whether the committed log has moved past this entry without containing it. An entry that a snapshot covers does
+    /// not count as lost. Also true if the members have decided conflicting views.
     pub(crate) fn has_lost(&self, entry: Viewstamp) -> bool {
         self.has_met_fork || (self.log.commit() >= entry && self.log.base().op <= entry.op && !self.log.contains(entry))
     }
@@ -74,7 +74,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// What the member waits for, in one line. `None` while it works normally.
+    /// What the member is waiting for, in one line, or `None` while it is working normally.
     fn waits_for(&self) -> Option<String> {
         match &self.role {
             Role::Bootstrapping(bootstrap) => Some(self.bootstrap_waits_for(bootstrap)),

@@ -1,35 +1,32 @@
 //! When a primary is replaced, and who proposes the next view.
 //!
-//! A *candidacy* is a member's attempt to replace the primary. Candidates take turns in the order of
-//! succession, one *rank delay* apart. A primary that has restarted or given up is *retired*. A *syncing*
-//! member, or *newcomer*, has a new store that does not count for commits yet.
+//! A *candidacy* is a member's attempt to replace the primary. Candidates take turns in the order of succession, one
+//! *rank delay* apart. A primary that has restarted or stepped down is *retired*. A *syncing* member, or *newcomer*,
+//! has a new store that does not count for commits yet.
 //!
 //! # Why a working primary is not replaced (S15)
 //!
-//! Safety does not depend on this file: an unnecessary view change only costs time. A backup that
-//! suspects the primary first asks the others for **prevotes**. A member grants one only if it has
-//! listened for long enough and heard no healthy primary itself. The backup proposes a view when a
-//! majority of the voters agree. So a member with a broken connection cannot replace a working
-//! primary. Raft has the same rule (Ongaro, 2014, section 9.6). On busy hosts, the members
-//! listen for longer, see `election_timeout.rs`.
+//! Safety does not depend on this file: an unnecessary view change only costs time. A backup that suspects the primary
+//! first asks the others for **prevotes**, and a member grants one only if it has itself listened for long enough
+//! without hearing from a healthy primary. The backup proposes a view once a majority of the voters agree, so a member
+//! with a broken connection cannot replace a working primary. Raft has the same rule (Ongaro, 2014, section 9.6). On
+//! busy hosts, the members listen for longer; see `election_timeout.rs`.
 //!
 //! # Why a failed primary is replaced
 //!
-//! - A primary reports its health in each heartbeat. If it has lost contact to a majority or makes
-//!   no progress, it counts as failed although the others hear it. It also gives up the view by
-//!   itself.
-//! - A primary that has restarted or given up proposes the next view without prevotes.
+//! - A primary reports its health in each heartbeat. If it has lost contact with a majority or is making no progress,
+//!   it counts as failed even though the others can hear it. It also steps down by itself.
+//! - A primary that has restarted or stepped down proposes the next view without prevotes.
 //! - A proposer first asks the syncing members whether they have caught up. If they have, the
 //!   proposed view lists them as in sync. Otherwise one more lost store could stop the service
 //!   forever, because a view starts only with a majority in sync.
-//! - Each candidate waits for its rank's delay and a random time, so usually only one proposes.
-//!   After a failure it waits longer. The first candidate owns round 0 of Paxos, so its first
-//!   proposal takes one round trip.
-//! - Between distant members, a prevote takes longer than a rank's delay. So a candidate's first attempt
-//!   also waits while an earlier candidate asks for prevotes. That wait is limited, because the earlier
-//!   one may never get an answer.
-//! - A member that has promised or voted for another proposer gives it time for its next step. So
-//!   proposers do not interrupt each other for ever. `pace.rs` chooses that time.
+//! - Each candidate waits for its rank's delay plus a random time, so usually only one proposes, and it waits longer
+//!   after a failure. The first candidate owns round 0 of Paxos, so its first proposal takes one round trip.
+//! - Between distant members, a prevote takes longer than a rank delay, so a candidate's first attempt also waits while
+//!   an earlier candidate is asking for prevotes. That wait is limited, because the earlier one may never get an
+//!   answer.
+//! - A member that has promised or voted for another proposer gives it time for its next step, so that proposers do not
+//!   interrupt each other forever. `pace.rs` chooses that time.
 
 use std::collections::BTreeMap;
 
@@ -42,19 +39,19 @@ use crate::{
     Incarnation, Kind, MemberId, Message, Micros, Output, Rejection, Slot, SlotState, StateMachine, View, Viewstamp,
 };
 
-/// Shortest timeout for a proposal, in retransmit times. An abandoned proposal may still be decided.
+/// Minimum timeout for a proposal, in retransmit intervals. An abandoned proposal may still be decided.
 const PROPOSAL_TIMEOUT: u64 = 15;
-/// Steps of a proposal: promises and votes.
+/// Number of steps in a proposal: promises and votes.
 const PROPOSAL_STEPS: u64 = 2;
-/// Rank delays for which a primary that gave up waits for syncing members, if a majority of in-sync
-/// members has answered.
+/// How many rank delays a primary that stepped down waits for syncing members, if a majority of in-sync members has
+/// answered.
 const NEWCOMER_TIMEOUT: u64 = 3;
-/// Rank delays without a request for prevotes, after which an earlier candidate counts as gone.
+/// Number of rank delays without a prevote request after which an earlier candidate counts as gone.
 const EARLIER_TIMEOUT: u64 = 2;
 /// After n failed attempts a candidate waits up to 2^n rank delays longer, with n up to this limit.
 const BACKOFF_MAX_DOUBLINGS: u32 = 5;
 
-/// Whether a retired primary that still waits for answers repeats its request.
+/// Whether a retired primary that is still waiting for answers resends its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ask {
     Again,
@@ -62,12 +59,12 @@ enum Ask {
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// The periodic work of a backup: it judges the primary, and repeats its report until the view has started.
+    /// A backup's periodic work: it checks the primary's health, and resends its report until the view has started.
     pub(super) fn tick_backup(&mut self, now: Micros, out: &mut Output) {
         let timing = self.settings.timing;
         let election_timeout = self.election_timeout();
         let Role::Backup(backup) = &mut self.role else { return };
-        // The primary has already subtracted the time that pauses explain.
+        // The primary has already subtracted the allowance for pauses.
         let unhealthy = backup.health.is_some_and(|health| {
             health.quorum_contact_ms > timing.suspect / 1000 || health.stalled_ms > timing.stall / 1000
         });
@@ -115,7 +112,7 @@ impl<M: StateMachine> Replica<M> {
         self.send_ack(from, out);
     }
 
-    /// Notes that the primary was heard in this view.
+    /// Records that the primary was heard from in this view.
     pub(super) fn hear_primary(&mut self, now: Micros) {
         if let Role::Backup(backup) = &mut self.role {
             backup.heard_at = now;
@@ -123,8 +120,8 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Handles the report that a member's process is gone. The report is ignored if that process
-    /// had another store than the one in the view.
+    /// Handles a report that a member's process is gone. The report is ignored if that process had a different store
+    /// from the one in the view.
     pub(super) fn on_unreachable(
         &mut self,
         now: Micros,
@@ -154,7 +151,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Whether this member wants another primary, based only on what it has observed itself.
+    /// Whether this member wants a new primary, based only on what it has observed itself.
     fn suspects(&self, now: Micros) -> bool {
         match &self.role {
             Role::Backup(backup) => {
@@ -176,17 +173,16 @@ impl<M: StateMachine> Replica<M> {
         self.view().and_then(|view| view.slot(self.identity.member))
     }
 
-    /// S7: whether this syncing member durably holds everything up to the barrier of its view. The
-    /// barrier is the first entry of the view, and a log has no gaps. So it is enough to hold any
-    /// entry of the view.
+    /// S7: whether this syncing member durably holds everything up to its view's barrier. The barrier is the view's
+    /// first entry and a log has no gaps, so holding any entry from the view is enough.
     fn is_ready(&self) -> bool {
         let syncing = self.own_slot().is_some_and(|slot| slot.state == SlotState::Syncing);
         let holds_barrier = self.log.held().view == self.view_number();
         matches!(self.role, Role::Backup(_)) && syncing && holds_barrier
     }
 
-    /// Starts, continues or ends this member's attempt to replace the primary. A candidate waits for its turn, and then
-    /// asks for prevotes once in each rank delay. [`Self::on_pre_vote_answer`] makes the proposal.
+    /// Starts, continues or stops this member's attempt to replace the primary. A candidate waits for its turn, and
+    /// then asks for prevotes once per rank delay. [`Self::on_pre_vote_answer`] makes the proposal.
     pub(super) fn tick_candidacy(&mut self, now: Micros, out: &mut Output) {
         let timing = self.settings.timing;
         if let Some(proposed_at) = self.election.proposed_at() {
@@ -198,7 +194,7 @@ impl<M: StateMachine> Replica<M> {
         }
 
         if self.election.candidacy.is_none() {
-            // A member whose own views did not start waits longer, so that another member can be first.
+            // A member whose own views failed to start waits longer, so that another member can go first.
             self.election.candidacy = Some(self.new_candidacy(now, self.election.failed_starts));
         }
         let yields_to_rival = self.yields_to_rival(now);
@@ -209,13 +205,13 @@ impl<M: StateMachine> Replica<M> {
 
         let is_time_to_ask = candidacy.asked_at.is_none_or(|at| now >= at + timing.rank_delay);
         if let Role::Retired { successor } = self.role {
-            // This member is the primary that is to be replaced, so it needs no prevotes (S15).
+            // This member is the primary being replaced, so it needs no prevotes (S15).
             let ask = if is_time_to_ask { Ask::Again } else { Ask::NotYet };
             return self.propose_successor(now, successor, ask, out);
         }
         if is_time_to_ask {
             candidacy.asked_at = Some(now);
-            // A member that has agreed earlier may have heard the primary since.
+            // A member that agreed earlier may have heard from the primary since.
             candidacy.answers.clear();
             self.ask_for_pre_votes(now, out);
         }
@@ -226,7 +222,7 @@ impl<M: StateMachine> Replica<M> {
         self.election.rival_at.is_some_and(|at| now < at + self.pace.timeout(0))
     }
 
-    /// Whether an earlier candidate is about to propose. A ballot of this member would interrupt it.
+    /// Whether an earlier candidate is about to propose, in which case a ballot from this member would interrupt it.
     fn waits_for_earlier(&self, now: Micros) -> bool {
         let timing = self.settings.timing;
         let election = &self.election;
@@ -235,10 +231,9 @@ impl<M: StateMachine> Replica<M> {
             && election.candidacy.as_ref().is_some_and(|own| own.failures == 0 && now < own.not_before + timing.suspect)
     }
 
-    /// Proposes the next view for a primary that has restarted or given up. This needs no prevotes,
-    /// but waits for the answers of the syncing members. If in-sync members that are a majority
-    /// have answered, the wait is limited. Otherwise it is not, because the next view could not
-    /// start without the syncing members.
+    /// Proposes the next view for a primary that has restarted or stepped down. This needs no prevotes, but waits for
+    /// the syncing members to answer. The wait is limited if in-sync members that form a majority have answered.
+    /// Otherwise it is not, because the next view could not start without the syncing members.
     ///
     /// The next primary is `successor`, or else this member.
     fn propose_successor(&mut self, now: Micros, successor: Option<MemberId>, ask: Ask, out: &mut Output) {
@@ -262,10 +257,10 @@ impl<M: StateMachine> Replica<M> {
 
         if !awaits_syncing_member || may_stop_waiting {
             let promoted = ready_newcomers(&view, &candidacy.answers);
-            // The `promoted` members become in sync. The empty list says that no member gets a new store.
+            // The `promoted` members become in sync. The empty list means that no member gets a new store.
             self.propose(now, successor.unwrap_or(me), &promoted, &[], out);
         } else if ask == Ask::Again {
-            // The answer to a request for a prevote also says whether a syncing member has caught up.
+            // The answer to a prevote request also says whether a syncing member has caught up.
             candidacy.asked_at = Some(now);
             for member in self.others() {
                 self.send(member, Message::PreVote { view: view.number }, out);
@@ -273,8 +268,9 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// A candidacy that waits for its turn. The *rank* of a member is the number of candidates before it in the order
-    /// of succession. The member waits one rank delay for each, and a random time that grows with its `failures`.
+    /// Creates a candidacy that waits for its turn. A member's *rank* is the number of candidates before it in the
+    /// order of succession. It waits one rank delay for each of them, plus a random time that grows with its
+    /// `failures`.
     fn new_candidacy(&mut self, now: Micros, failures: u32) -> Candidacy {
         let timing = self.settings.timing;
         let me = self.identity.member;
@@ -310,7 +306,7 @@ impl<M: StateMachine> Replica<M> {
         self.send(from, Message::PreVoteAnswer { view, yes, last, log_start, ready }, out);
     }
 
-    /// Counts an answer to this member's request for prevotes. Proposes the next view when a majority of the voters
+    /// Counts an answer to this member's prevote request, and proposes the next view once a majority of the voters
     /// agree that the primary has failed (S15).
     pub(super) fn on_pre_vote_answer(&mut self, now: Micros, from: MemberId, answer: PreVote, out: &mut Output) {
         let Some(view) = self.view().cloned() else { return };
@@ -324,8 +320,8 @@ impl<M: StateMachine> Replica<M> {
 
         candidacy.answers.insert(from, answer);
         if let Role::Retired { successor } = self.role {
-            // A retired primary needs no agreement, but may have waited for this answer.
-            // Only `tick_candidacy` repeats the request.
+            // A retired primary needs no agreement, but may have been waiting for this answer. Only `tick_candidacy`
+            // resends the request.
             return self.propose_successor(now, successor, Ask::NotYet, out);
         }
 
@@ -336,7 +332,7 @@ impl<M: StateMachine> Replica<M> {
         }
         let promoted = ready_newcomers(&view, &answers);
         let primary = self.best_primary(&view, &answers, &promoted);
-        // The `promoted` members become in sync. The empty list says that no member gets a new store.
+        // The `promoted` members become in sync. The empty list means that no member gets a new store.
         self.propose(now, primary, &promoted, &[], out);
     }
 
@@ -351,7 +347,7 @@ impl<M: StateMachine> Replica<M> {
         if needs_snapshot || !can_be_next_primary(view, me, promoted) { *best_member } else { me }
     }
 
-    /// Repeats a proposal, or abandons it if it was refused or is overdue.
+    /// Resends a proposal, or abandons it if it was rejected or is overdue.
     fn tick_proposal(&mut self, now: Micros, proposed_at: Micros, out: &mut Output) {
         let timing = self.settings.timing;
         let backoff = self.pace.timeout(timing.rank_delay) + self.random.below(timing.rank_delay * 3);
@@ -379,7 +375,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Abandons a proposal that was not decided in time. Only a former primary that hears no majority keeps it.
+    /// Abandons a proposal that was not decided in time, unless this is a former primary that cannot hear a majority.
     fn on_proposal_overdue(&mut self, now: Micros, proposed_at: Micros, elapsed_per_step: Micros) {
         if self.has_heard_majority(proposed_at) {
             // The voters are up but slow, so the next attempt gets twice the time.
@@ -393,14 +389,14 @@ impl<M: StateMachine> Replica<M> {
             return self.abandon_proposal(now);
         }
 
-        // The others may hear this member. Each new ballot would interrupt their proposals, and a former primary
-        // needs no prevotes for one. So it keeps its ballot and restarts the timeout.
+        // The others may be able to hear this member. Each new ballot would interrupt their proposals, and a former
+        // primary needs no prevotes to start one, so it keeps its ballot and restarts the timeout.
         if let Some(candidacy) = &mut self.election.candidacy {
             candidacy.proposed_at = Some(now);
         }
     }
 
-    /// Whether voters that are a majority with this member were heard at `since` or later.
+    /// Whether enough voters to form a majority with this member have been heard from at `since` or later.
     fn has_heard_majority(&self, since: Micros) -> bool {
         let is_heard =
             |slot: &&Slot| slot.member == self.identity.member || self.contacts.heard_at(slot.member) >= Some(since);

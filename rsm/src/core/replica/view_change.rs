@@ -9,26 +9,25 @@
 //! Claim: among the reports of any majority of in-sync members of view k, one log holds every entry
 //! that was committed in an earlier view.
 //!
-//! 1. *Entries committed in view k-1.* A majority acknowledged them in that view. The reporters are
-//!    a majority too, so the two groups share a slot. The store in that slot is the same, because a
-//!    new incarnation becomes in sync only after it holds everything (S7). It acknowledged the
-//!    entry before it entered view k (S2), so its log still has it.
+//! 1. *Entries committed in view k-1.* A majority acknowledged them in that view. The reporters are a majority too, so
+//!    the two groups share a slot. The store in that slot is the same, because a new incarnation becomes in sync only
+//!    after it holds everything (S7). It acknowledged the entry before it entered view k (S2), so its log still
+//!    contains it.
 //! 2. *Entries committed in an older view.* By the claim for k-1 they are part of the log from
 //!    which view k-1 started. A member that became in sync later holds everything up to the barrier
 //!    of k-1, and so has them too. If the number of voters changes, view k-1 has started (S12), and
 //!    its barrier covers all older entries.
-//! 3. *The log with the highest viewstamp has all of them.* A log whose last entry is of view v
-//!    continues the log from which v started, and two logs of one view are the same up to the end
-//!    of the shorter one. The longest log may be the wrong one: it may end with entries of an older
-//!    view that were never committed.
+//! 3. *The log with the highest viewstamp has all of them.* A log whose last entry is from view v extends the log from
+//!    which v started, and two logs from the same view are identical up to the end of the shorter one. The longest log
+//!    may be the wrong one, because it may end with entries from an older view that were never committed.
 //!
 //! If a witness has the highest viewstamp, the log of the best replica is fetched first.
 //! `witness.rs` explains why.
 //!
-//! The new primary fetches the chosen log in order. It serves clients when the barrier is
-//! committed. Entries of older views are committed only together with the barrier, never alone.
-//! While it fetches the log, it executes what the reporter knows to be committed. Otherwise a
-//! member that is far behind could fill its log and have no newer state for a snapshot.
+//! The new primary fetches the chosen log in order, and serves clients once the barrier is committed. Entries from
+//! older views are committed only together with the barrier, never on their own. While fetching the log, it executes
+//! what the reporter knows to be committed, because a member that is far behind could otherwise fill its log and have
+//! no newer state to snapshot.
 
 use std::sync::Arc;
 
@@ -37,11 +36,11 @@ use super::{Replica, rule};
 use crate::core::limits::MESSAGE_MAX_BYTES;
 use crate::{Entry, MemberId, Message, Micros, Output, Payload, StateMachine, Viewstamp};
 
-/// Most requests for the same entries within the timeout of one step.
+/// Maximum number of requests for the same entries within one step's timeout.
 const FETCHES_IN_TIMEOUT: u64 = 8;
 
 impl<M: StateMachine> Replica<M> {
-    /// Reports the last viewstamp of this member's log to the primary of the entered view.
+    /// Reports this member's last viewstamp to the current view's primary.
     pub(super) fn report(&mut self, now: Micros, out: &mut Output) {
         let Some(view) = self.view() else { return };
         let number = view.number;
@@ -51,8 +50,8 @@ impl<M: StateMachine> Replica<M> {
         if let Role::Backup(backup) = &mut self.role {
             backup.reported_at = now;
         }
-        // The report must wait until two things are durable: that this member has entered the view,
-        // and every entry that the report covers.
+        // The report must wait until this member's entry into the view, and every entry that the report covers, are
+        // durable.
         if in_sync {
             self.send_after(self.records.last(), primary, Message::Report { view: number, last }, out);
         }
@@ -63,7 +62,7 @@ impl<M: StateMachine> Replica<M> {
         self.tick_primary(now, out);
     }
 
-    /// Notes the end of a member's log on the new primary, which chooses a log when a majority has reported.
+    /// Records the end of a member's log on the new primary, which chooses a log once a majority has reported.
     pub(super) fn on_report(&mut self, now: Micros, from: MemberId, last: Viewstamp, out: &mut Output) {
         // S4: only in-sync members count. A new store may lack what its member has acknowledged before.
         let Some(view) = self.view() else { return };
@@ -75,8 +74,8 @@ impl<M: StateMachine> Replica<M> {
         let Role::Primary(primary) = &mut self.role else { return };
         match primary.phase {
             Phase::Collecting => {}
-            // S14: the member's host has crashed. The log that it restored from its mirror lacks
-            // what this primary waits for.
+            // S14: the member's host has crashed, and the log that it restored from its mirror lacks what this primary
+            // is waiting for.
             Phase::Fetching { from: asked, target, .. } if asked == from && last < target && !is_fetching_snapshot => {
                 primary.reports.insert(from, last);
                 return self.choose_again(now, out);
@@ -84,7 +83,8 @@ impl<M: StateMachine> Replica<M> {
             _ => return,
         }
 
-        // Members repeat their reports. A repetition is no progress, and must not hide that the view is stalled.
+        // Members resend their reports. A duplicate is not progress, and must not hide the fact that the view is
+        // stalled.
         let is_first_report = primary.reports.insert(from, last).is_none();
         if is_first_report {
             primary.moved_at = now;
@@ -128,7 +128,7 @@ impl<M: StateMachine> Replica<M> {
         self.send(from, Message::Fetch { view, after }, out);
     }
 
-    /// Repeats a request for entries that was not answered in time.
+    /// Resends a request for entries that was not answered in time.
     pub(super) fn tick_start_of_view(&mut self, now: Micros, out: &mut Output) {
         let Role::Primary(primary) = &self.role else { return };
         if let Phase::Fetching { from, target, after, asked_at } = primary.phase
@@ -197,15 +197,15 @@ impl<M: StateMachine> Replica<M> {
 
         // A full log takes only some entries. `None` means that they are invalid, or contradict an executed entry.
         let Some(reached) = self.take_entries(previous, &entries, out) else { return };
-        // This log is known to equal the sender's only up to `reached`, so `commit` applies no further.
+        // This log is known to match the sender's only up to `reached`, so `commit` applies no further.
         self.learn(commit.min(reached), out);
 
-        // The fetched log need not be the final one. A witness may have reported a higher viewstamp (S13).
+        // The fetched log need not be the final one, because a witness may have reported a higher viewstamp (S13).
         if reached >= target {
             self.choose_again(now, out);
         } else if reached > after {
-            // Only added entries count as progress and renew `moved_at`. If this log has no room for more, this primary
-            // stalls and gives up, so that another member can start a view.
+            // Only added entries count as progress and update `moved_at`. If this log has no room for more, this
+            // primary stalls and steps down, so that another member can start a view.
             if let Role::Primary(primary) = &mut self.role {
                 primary.moved_at = now;
             }
@@ -225,7 +225,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// This log is the chosen one. Appends the barrier and sends it to all members.
+    /// Appends the barrier and sends it to all members, now that this log is the chosen one.
     ///
     /// The barrier may be sent before it is durable here, because a restarted primary never resumes
     /// its view (S8). This member counts its own copy only when it is durable.
@@ -238,8 +238,7 @@ impl<M: StateMachine> Replica<M> {
         primary.phase = Phase::Started { barrier };
         primary.moved_at = now;
         for member in others {
-            // Assume that the member's log is the same up to its last entry. A mismatch corrects
-            // this.
+            // Assume that the member's log matches this one up to its last entry. If not, a mismatch will correct that.
             let guess = primary.reports.get(&member).copied().unwrap_or(previous);
             let sent = self.log.floor(guess).unwrap_or(self.log.base());
             let mut progress = Progress::new(sent, now);

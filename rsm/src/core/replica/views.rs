@@ -4,7 +4,7 @@
 //! A *syncing* member is a voter whose new store has to catch up. A *learner* is an added member without a vote yet.
 //! The *order of succession* is that of the member numbers, starting after the primary and wrapping around.
 //!
-//! The *suspect time* is the silence after which a member is suspected to be down.
+//! The *suspect time* is how long a member can be silent before it is suspected to be down.
 //!
 //! Whoever proposes a view promotes the members that have caught up, and a restarted primary checks with them first.
 //! Otherwise, losing one more store could leave the cluster without a majority for good. For the same reason, a primary
@@ -16,14 +16,13 @@
 //!   takes part only in the instance after its last view, and only if that view lists its
 //!   incarnation. Promises and votes are part of the control record, which is durable before any
 //!   answer is sent.
-//! - *S2*: Learning a view and entering it are one control record. Before any message of view k is
-//!   sent, it is durable that this member has left all older views.
+//! - *S2*: A single control record both learns a view and enters it. Before this member sends any message for view k,
+//!   it has durably left all older views.
 //! - *S5, S6, S7*: [`View::successor`] makes the proposal, and this member and every acceptor check
 //!   it with [`paxos::Decree::may_follow`]. A new store is listed only if the old one was silent
 //!   for long enough. A syncing member becomes in sync only if it reports that it durably holds
 //!   everything up to the last view's barrier.
-//! - *S12*: A serving primary proposes at most one change of the members for each view. See
-//!   `membership.rs`.
+//! - *S12*: A serving primary proposes at most one membership change per view. See `membership.rs`.
 //! - *S11*: A primary that has proposed a view continues in its own view until it enters the next
 //!   one.
 
@@ -36,17 +35,15 @@ use super::{Identity, Replica};
 use crate::core::limits::ADDRESS_MAX_BYTES;
 use crate::{Kind, MemberId, Message, Micros, Output, Slot, SlotState, StateMachine, View};
 
-/// A member keeps up with the primary if it was heard within a tick, and at most this many entries
-/// are unacknowledged.
+/// A member is keeping up with the primary if it was heard from within a tick, and at most this many entries are
+/// unacknowledged.
 const HAND_OVER_LAG_ENTRIES: usize = 2;
-/// A listed store that was heard within this many suspect times is alive. Another store of the same
-/// member is refused.
+/// A listed store that was heard from within this many suspect times is alive, so another store for the same member is
+/// rejected.
 const ALIVE_WITHIN: u64 = 4;
-/// A new store is listed after this many requests. A late message of an earlier store comes only
-/// once.
+/// A new store is listed only after this many requests, because a late message from an earlier store arrives only once.
 pub(super) const JOINS_NEEDED: u32 = 2;
-/// A syncing member or a learner that lacks at most this many ops is close behind, however slow its
-/// disk is.
+/// A syncing member or learner that is at most this many ops behind counts as close behind, however slow its disk is.
 const PROMOTION_LAG_OPS: u64 = 4096;
 
 /// Whether the two views cannot both have been decided, unless a member has forgotten its votes.
@@ -58,7 +55,7 @@ fn is_fork(own: &View, other: &View) -> bool {
     }
 }
 
-/// The ballots of the node's last promise and of its last vote.
+/// The ballots of the node's last promise and last vote.
 fn promised_and_voted(node: &paxos::Node<View>) -> (Option<paxos::Ballot>, Option<paxos::Ballot>) {
     let durable = node.durable();
     (durable.promised, durable.vote.as_ref().map(|vote| vote.ballot))
@@ -108,7 +105,7 @@ impl<M: StateMachine> Replica<M> {
         let ballots_before = promised_and_voted(node);
         let effects = node.on_message(sender, message);
         if is_request && promised_and_voted(node) != ballots_before {
-            // Another proposer has made progress. This member delays its own proposal, which would interrupt it.
+            // Another proposer has made progress, so this member delays its own proposal, which would interrupt it.
             self.election.note_rival(now);
         }
         self.carry_out(now, effects, out);
@@ -121,15 +118,13 @@ impl<M: StateMachine> Replica<M> {
 
     /// Whether a view that another member reports as decided can belong to this cluster.
     ///
-    /// A member learns a view from a single message, so a faulty process could stop the whole
-    /// cluster with a wrong view. Two checks limit this. First, a view adds or removes at most one
-    /// member (S12). So if the numbers of two views differ by k, their lists differ in at most k
-    /// members. Second, the sender must be listed in the reported view or in the last view known
-    /// here. The last view counts because a removed member may be the first to learn of its
+    /// A member learns a view from a single message, so a faulty process could stop the whole cluster with a bogus
+    /// view. Two checks limit this. First, a view adds or removes at most one member (S12), so if two view numbers
+    /// differ by k, their lists differ in at most k members. Second, the sender must be listed in the reported view or
+    /// in the last view known here. The last view counts because a removed member may be the first to learn of its
     /// removal.
     ///
-    /// A store without a view checks only the cluster's name. Its configured list of members may be
-    /// outdated.
+    /// A store without a view checks only the cluster's name, because its configured member list may be out of date.
     fn is_plausible(&self, from: Identity, value: &View) -> bool {
         let of_this_cluster = match self.view() {
             Some(own) => {
@@ -179,7 +174,7 @@ impl<M: StateMachine> Replica<M> {
             };
         }
         self.listed_in = Some(view.number);
-        // The control record is the last record that was asked for.
+        // The control record is the most recently requested record.
         self.records.enter_view(self.records.last());
         self.debug_assert_entered(&view, was_listed_in);
         if view.primary == me {
@@ -191,7 +186,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Adapts the timeouts to the view that ends, and to the time that the decision took.
+    /// Adapts the timeouts to the outgoing view, and to how long the decision took.
     fn learn_from_view_change(&mut self, now: Micros) {
         let has_failed = match &self.role {
             Role::Primary(primary) => !primary.is_serving,
@@ -202,7 +197,7 @@ impl<M: StateMachine> Replica<M> {
             self.pace.fail(Setback::ViewNotStarted, self.settings.timing.suspect);
         }
         if let Some(proposed_at) = self.election.proposed_at() {
-            // The timeout is that of two steps, also if round 0 has needed only one.
+            // The timeout covers two steps, even if round 0 needed only one.
             let factor = if self.election.is_in_round_zero() { 2 } else { 1 };
             self.pace.allow(factor * now.saturating_sub(proposed_at));
         }
@@ -240,8 +235,8 @@ impl<M: StateMachine> Replica<M> {
         true
     }
 
-    /// Handles the request of a new store to be listed in the slot of its member. The primary counts a valid request,
-    /// and [`Self::propose_planned_changes`] later proposes the view that lists the store.
+    /// Handles a new store's request to be listed in its member's slot. The primary counts a valid request, and
+    /// [`Self::propose_planned_changes`] later proposes the view that lists the store.
     pub(super) fn on_join(&mut self, now: Micros, from: Identity, address: String, kind: Kind, out: &mut Output) {
         let Some(view) = self.view() else { return };
         let member = from.member;
@@ -260,7 +255,7 @@ impl<M: StateMachine> Replica<M> {
 
         let is_listed_store_alive = self.is_store_alive(now, &slot);
         let Role::Primary(primary) = &mut self.role else {
-            // The sender may know only an old view. The last one shows it which members it can ask.
+            // The sender may know only an old view, so send it the latest one to show which members it can ask.
             return self.send_last_view(member, out);
         };
         // S6: only a lost store is replaced.
@@ -290,7 +285,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Whether the store in this slot is this member's own, or was heard or listed a short time ago.
+    /// Whether the store in this slot is this member's own, or was recently heard from or listed.
     fn is_store_alive(&self, now: Micros, slot: &Slot) -> bool {
         if slot.member == self.identity.member {
             return true;
@@ -299,8 +294,8 @@ impl<M: StateMachine> Replica<M> {
             return false; // The slot has no store, and waits for a new one.
         }
 
-        // A store that was just listed may not have been heard yet. A late message of its
-        // predecessor must not replace it.
+        // A store that was just listed may not have been heard from yet, and a late message from its predecessor must
+        // not replace it.
         let last_sign = self.contacts.last_sign(slot.member);
         let grace = ALIVE_WITHIN * self.settings.timing.suspect + self.pause_allowance();
         last_sign.is_some_and(|at| now < at + grace)
@@ -308,12 +303,12 @@ impl<M: StateMachine> Replica<M> {
 
     /// Lets a serving primary propose the next view, if it has something to change.
     ///
-    /// A change of the members needs a view of its own (S12), so only the first of these that is ready is proposed. Any
-    /// order would be safe. This one follows the urgency:
+    /// A membership change needs a view of its own (S12), so only the first of these that is ready is proposed. Any
+    /// order would be safe, but this one follows their urgency:
     ///
     /// 1. A new store, and syncing members that have caught up. The cluster tolerates fewer failures until a lost store
     ///    is replaced and in sync.
-    /// 2. An operator's change. The operator waits for the answer, and the request has a timeout.
+    /// 2. An operator's change. The operator is waiting for the answer, and the request has a timeout.
     /// 3. The promotion of a learner that has caught up. It has no timeout.
     pub(super) fn propose_planned_changes(&mut self, now: Micros, out: &mut Output) {
         // A second proposal would compete with the first. After a fault, the member is about to stop.
@@ -346,9 +341,9 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// S7: the members with this state that durably hold everything up to this view's barrier and
-    /// are close behind. Safety needs only the barrier, but a commit may have to wait for the member.
-    /// So its lag must be shorter than the time for which a primary waits for a commit.
+    /// S7: the members in this state that durably hold everything up to this view's barrier and are close behind.
+    /// Safety requires only the barrier, but a commit may have to wait for the member, so its lag must be shorter than
+    /// the time that a primary waits for a commit.
     pub(super) fn promotable(&self, now: Micros, state: SlotState) -> Vec<MemberId> {
         let (Some(view), Role::Primary(primary)) = (self.view(), &self.role) else { return Vec::new() };
         let Some(barrier) = primary.barrier() else { return Vec::new() };
@@ -388,8 +383,8 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Chooses the next primary among the other in-sync replicas that are up: the `wanted` one if it is given, and
-    /// otherwise the one that has most of the log. If several keep up with this primary, it is the first in the order
+    /// Chooses the next primary among the other in-sync replicas that are up: the `wanted` one if given, and otherwise
+    /// the one with the most of the log. If several are keeping up with this primary, it picks the first in the order
     /// of succession, to which clients can connect in advance.
     fn choose_successor(&self, now: Micros, wanted: Option<MemberId>) -> Option<MemberId> {
         let (Some(view), Role::Primary(primary)) = (self.view(), &self.role) else { return None };
@@ -404,7 +399,8 @@ impl<M: StateMachine> Replica<M> {
                 continue;
             }
 
-            // A member that keeps up counts as having the whole log, so that entries in flight do not decide.
+            // A member that is keeping up counts as having the whole log, so that entries in flight do not affect the
+            // choice.
             let unacknowledged = self.log.count_after(progress.acked.op);
             let keeps_up = unacknowledged <= HAND_OVER_LAG_ENTRIES && progress.was_heard(now, timing.tick);
             let log_end = if keeps_up { self.log.last() } else { progress.acked };

@@ -2,24 +2,22 @@
 //!
 //! # Why it is safe
 //!
-//! A witness votes, acknowledges and reports like any member. It never executes and is never
-//! primary. It also *drops* the beginning of its log, and only that could lose an entry.
+//! A witness votes, acknowledges and reports like any other member, but never executes and is never primary. It also
+//! *drops* the start of its log, which is the only thing that could lose an entry.
 //!
 //! - *Claim*: any majority of in-sync members has a replica whose log or snapshot reaches at least
 //!   to the start of each witness's log.
-//! - *A witness drops only what the primary allows.* The primary names a viewstamp that q(n) replicas
-//!   have acknowledged in this view, not below the barrier. Here q(n) is the size of a majority.
-//!   The primary does so only while all voting replicas are in sync. From then on each of these
-//!   slots holds the log up to that viewstamp, also after its store was replaced (S7). Any majority of
-//!   reporters shares a slot with them.
-//! - *If the number of voters changes* (S12), f + 1 replicas of the new view must hold the barrier,
-//!   with f counted for the new view. So the claim holds for everything that was dropped in earlier
-//!   views. Entries that were dropped in this view are on q(n) replicas. The other members are too
-//!   few for a majority of the new view.
-//! - *Short of room*: if not enough replicas hold the log, the witness stores the primary's
-//!   snapshot as plain bytes and drops what it covers. Until then it accepts no more entries.
-//! - *Its own snapshots are empty marks.* They say how far the log was dropped, and are never
-//!   offered to others.
+//! - *A witness drops only what the primary allows.* The primary specifies a viewstamp, not below the barrier, that
+//!   q(n) replicas have acknowledged in this view, where q(n) is the size of a majority. It does so only while all
+//!   voting replicas are in sync. From then on, each of these slots holds the log up to that viewstamp, even after its
+//!   store is replaced (S7), and any majority of reporters shares a slot with them.
+//! - *If the number of voters changes* (S12), f + 1 replicas of the new view must hold the barrier, with f counted for
+//!   the new view, so the claim holds for everything that was dropped in earlier views. Entries that were dropped in
+//!   this view are on q(n) replicas, and the other members are too few to form a majority of the new view.
+//! - *Short of space*: if not enough replicas hold the log, the witness stores the primary's snapshot as plain bytes
+//!   and drops what it covers. Until then, it accepts no more entries.
+//! - *Its own snapshots are empty placeholders.* They record how much of the log was dropped, and are never offered to
+//!   others.
 //! - *Start of a view*: the new primary is a replica. If a witness has the highest viewstamp, the
 //!   primary first fetches the log of the best replica. By the claim this log reaches the start of
 //!   the witness's log, which is fetched next.
@@ -30,7 +28,7 @@ use super::roles::Role;
 use super::{Replica, rule};
 use crate::{Kind, MemberId, Message, Micros, Output, Record, SnapshotImage, StateMachine, Viewstamp};
 
-/// Retransmit times between two requests of a witness for a snapshot.
+/// Number of retransmit intervals between a witness's snapshot requests.
 const WANT_TIMEOUT: u64 = 5;
 
 impl<M: StateMachine> Replica<M> {
@@ -66,10 +64,11 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
 
-        // The dropped part counts as committed and stored. So it must be the same as in the primary's log, and durable.
+        // The dropped part counts as committed and stored, so it must match the primary's log and be durable.
         let limit = upto.min(self.log.verified()).min(self.log.durable());
         let Some(viewstamp) = self.log.floor(limit) else { return };
-        // On a witness, `executed` is the position of the last mark. The base of the log follows it later.
+        // On a witness, `executed` is the position of the last placeholder snapshot. The log's base catches up with it
+        // later.
         let dropped_op = self.log.base().op.max(self.state.executed().op);
         if viewstamp.op <= dropped_op {
             return;
@@ -83,7 +82,7 @@ impl<M: StateMachine> Replica<M> {
             return; // The primary repeats its permission with each heartbeat.
         }
 
-        // The mark is an empty snapshot. The log is released when the mark is durable.
+        // The placeholder is an empty snapshot. The log is released once it is durable.
         let image = Arc::new(SnapshotImage::new(viewstamp));
         let release = viewstamp.op;
         let record_number = self.persist(Record::Snapshot { image: Arc::clone(&image), release }, out);

@@ -1,16 +1,16 @@
 //! A member that has lost its memory, and has no copy from its mirror yet.
 //!
-//! The cluster may need this incarnation for its majority. So **the member gives it up only when its mirror refuses,
-//! or a primary serves without it** (S14). Until then it counts as down, and asks all members for such a primary.
+//! The cluster may need this incarnation for its majority, so **the member gives it up only when its mirror refuses, or
+//! a primary is serving without it** (S14). Until then, it counts as down, and asks all members for such a primary.
 //!
-//! The mirror may be waiting, too. A waiting member has no memory, so it refuses requests for copies. Therefore no
-//! two members wait for each other.
+//! The mirror may be waiting too. A waiting member has no memory, so it refuses requests for copies, which means that
+//! two members never wait for each other.
 
 use super::RingMember;
 use crate::core::repair::{Damaged, Repair};
 use crate::{Control, Identity, MemberId, MemoryId, Micros, StoredState, Timing, View};
 
-/// Time in µs for which a member prefers a silent mirror to a serving primary. The mirror's process may be starting.
+/// How long a member prefers a silent mirror to a serving primary, in µs. The mirror's process may still be starting.
 pub(crate) const MIRROR_TIMEOUT: Micros = 5_000_000;
 
 /// Decides when a member stops waiting for its mirror.
@@ -22,7 +22,7 @@ pub struct MirrorWait {
 }
 
 impl MirrorWait {
-    /// Starts the wait. Also returns the search for a primary, which is the repair of a log without any entry.
+    /// Starts the wait. Also returns the search for a primary, which runs as the repair of an empty log.
     pub fn begin(
         identity: Identity,
         control: Control,
@@ -36,23 +36,23 @@ impl MirrorWait {
         (MirrorWait { deadline: now + MIRROR_TIMEOUT, is_overdue: false, is_refused: false }, search)
     }
 
-    /// Counts the time for which the member has asked its mirror before the wait began.
+    /// Counts the time that the member spent asking its mirror before the wait began.
     pub(crate) fn count_earlier(&mut self, waited: Micros) {
         self.deadline = self.deadline.saturating_sub(waited);
     }
 
-    /// Notes that a request for the copy has ended without an answer.
+    /// Records that a request for the copy went unanswered.
     pub fn on_silence(&mut self, now: Micros) {
         self.is_overdue = now >= self.deadline;
     }
 
-    /// Notes that the mirror has refused the copy.
+    /// Records that the mirror has refused the copy.
     pub fn on_refusal(&mut self) {
         self.is_refused = true;
     }
 
-    /// Whether the member starts as a new incarnation. Call it after each event, so that no old answer of a primary
-    /// counts.
+    /// Whether the member starts as a new incarnation. Call it after each event, so that a stale answer from a primary
+    /// never counts.
     pub fn gives_up(&self, search: &mut Repair) -> bool {
         let primary_serves = search.take_verdict().is_some();
         self.is_refused || (self.is_overdue && primary_serves)
@@ -63,7 +63,7 @@ impl RingMember {
     /// Checks a request for a copy of this memory, and returns the view that belongs to the copy.
     ///
     /// # Errors
-    /// The reason for the refusal, in one line.
+    /// Returns a one-line reason for refusing the request.
     pub fn check_copy(&self, view: Option<&View>, from: Identity, memory: MemoryId) -> Result<View, String> {
         if self.memory != memory {
             return Err(format!("member {} has also lost its in-memory log", self.me.member));

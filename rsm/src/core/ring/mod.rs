@@ -1,64 +1,60 @@
-//! The durability mode `ring`: a second host has a copy of each member's log, so that a member can
-//! lose its memory and keep its incarnation.
+//! The `ring` durability mode, in which a second host has a copy of each member's log, so that a member can lose its
+//! memory and keep its incarnation.
 //!
 //! # How it works
 //!
-//! In this mode the log is in shared memory. A member whose host crashes has forgotten what it
-//! acknowledged. Without a copy it would have to start as a new incarnation (S10), and a few such
-//! crashes could stop the cluster.
+//! In this mode, the log is in shared memory, so a member whose host crashes forgets what it has acknowledged. Without
+//! a copy, it would have to start as a new incarnation (S10), and a few such crashes could stop the cluster.
 //!
 //! Each member therefore has a **mirror**: another member whose own log serves as the copy. Nothing
 //! is sent twice, because all members get the same entries from the primary. The members only tell
 //! each other how far their logs reach.
 //!
-//! - Each log has a **memory number**, chosen at random when the log is formatted. A crash of the
-//!   host ends it, a crash of the process does not.
-//! - The **ring** contains the members that can be mirrors. The mirror of a member is the ring
-//!   member before it.
+//! - Each log has a **memory number**, chosen at random when the log is formatted. It survives a process crash, but not
+//!   a host crash.
+//! - The **ring** contains the members that can be mirrors. A member's mirror is the ring member before it.
 //! - A mirror reports its memory number and the end of its log in a [`RingMessage`].
 //! - A member acknowledges only what its mirror has too. This limit is its **bound**.
-//! - A member stores durably who its mirror is and the mirror's memory number, as a [`Mirror`]
-//!   record. After a loss of its own memory it copies log and state from exactly that memory. If
-//!   that is gone too, the member starts as a new incarnation (`mirror_wait.rs`).
+//! - A member durably stores its mirror's identity and memory number as a [`Mirror`] record. After losing its own
+//!   memory, it copies the log and state from exactly that memory. If that is gone too, the member starts as a new
+//!   incarnation (`mirror_wait.rs`).
 //!
 //! # Why it is safe (S14)
 //!
-//! Claim: the memory that the record names holds every entry that this member acknowledged and that
-//! is or can be committed.
+//! Claim: the memory that the record refers to holds every entry that this member has acknowledged and that is or can
+//! be committed.
 //!
-//! 1. *The bound is valid in one view.* A member in view k accepts a bound (k, m) only for that
-//!    view. The mirror's log is then the same as the primary's up to (k, m). So it has every entry
-//!    that the member acknowledges in view k. A bound from an older view says nothing about the
-//!    entries of this one.
-//! 2. *The mirror may remove entries later*, but only for the log of a later view. That log has
-//!    everything that was committed in view k (S4). So the removed entries were not committed and
-//!    never will be.
-//! 3. *The record changes only to a memory that has enough.* The new mirror must hold a viewstamp of
-//!    this view that is not below anything this member may have acknowledged. The record is durable
-//!    before the bound rises. At its start, a member counts its whole log as acknowledged.
+//! 1. *The bound is valid in one view.* A member in view k accepts a bound (k, m) only for that view. The mirror's log
+//!    then matches the primary's up to (k, m), so it has every entry that the member acknowledges in view k. A bound
+//!    from an older view says nothing about this view's entries.
+//! 2. *The mirror may remove entries later*, but only to match the log of a later view. That log has everything that
+//!    was committed in view k (S4), so the removed entries were not committed and never will be.
+//! 3. *The record changes only to a memory that has enough.* The new mirror must hold a viewstamp from this view that
+//!    is not below anything this member may have acknowledged. The record is durable before the bound rises. At
+//!    startup, a member counts its whole log as acknowledged.
 //! 4. *A lost memory is never mistaken for a new one*, because the number is random. A mirror that
 //!    has restored its own log has a new memory number.
-//! 5. *Without a record there is no bound.* What the member acknowledges then is lost with its
-//!    host, and the member does not restore anything.
+//! 5. *Without a record, there is no bound.* Whatever the member then acknowledges is lost with its host, and the
+//!    member does not restore anything.
 //!
 //! # Who is in the ring
 //!
 //! Safety does not depend on this, so the members agree on the ring without Paxos:
 //!
-//! - Neighbours hear each other at every heartbeat. A member removes a neighbour that is silent, or
-//!   a mirror that does not keep up. It sends the new ring to its neighbours, which pass it on. If
-//!   two members change the ring at the same time, the one with the lower number wins ([`Ring`]).
-//! - A member outside the ring sends its ring messages to all. The member that it would mirror adds
-//!   it when it has caught up.
-//! - A ring is valid in one view, contains only members of that view, and always the primary. So
-//!   members that cannot reach the primary cannot make a ring that the others must follow. Only a
-//!   primary that is alone has no mirror.
+//! - Neighbours hear from each other on every heartbeat. A member removes a neighbour that is silent, or a mirror that
+//!   does not keep up, and sends the new ring to its neighbours, which pass it on. If two members change the ring at
+//!   the same time, the one with the lower number wins ([`Ring`]).
+//! - A member outside the ring sends its ring messages to everyone. Once it has caught up, the member that it would
+//!   mirror adds it.
+//! - A ring is valid in one view, contains only members of that view, and always includes the primary, so members that
+//!   cannot reach the primary cannot form a ring that the others must follow. Only a primary that is alone has no
+//!   mirror.
 //!
 //! # Costs
 //!
-//! Each batch needs one more small message for each member. A commit waits for a majority and for
-//! their mirrors, so of three members it waits for all. A change of the ring costs one control
-//! record. In return, any two of three hosts in the ring may crash at the same time.
+//! Each batch needs one extra small message per member. A commit waits for a majority and their mirrors, which in a
+//! three-member cluster means all members. A ring change costs one control record. In return, any two of the three
+//! hosts in the ring may crash at the same time.
 
 pub(crate) mod current_memory;
 pub(crate) mod mirror_wait;
@@ -76,9 +72,9 @@ use crate::{Identity, Incarnation, Kind, MemberId, Micros, SlotState, Timing, Vi
 /// Maximum lag, in ops, at which a member may join the ring. The members that it mirrors wait for
 /// it.
 const LAG_MAX_OPS: u64 = 4096;
-/// A mirror that other members wait for is removed from the ring after this many suspect times.
+/// A mirror that keeps other members waiting is removed from the ring after this many suspect times.
 const WAIT_TIMEOUT: u64 = 2;
-/// Suspect times for which a removed member cannot return to the ring.
+/// Number of suspect times for which a removed member cannot rejoin the ring.
 const REMOVED_FOR: u64 = 4;
 
 /// The memory that a log is in. The number is random and chosen when the memory is formatted.
@@ -139,7 +135,7 @@ pub struct RingMember {
     neighbours: BTreeMap<MemberId, Micros>,
     /// Members that this one has removed from the ring, and until when they cannot return.
     removed: BTreeMap<MemberId, Micros>,
-    /// Since when the member has waited for its mirror.
+    /// Since when the member has been waiting for its mirror.
     waits_since: Option<Micros>,
     sent_at: Micros,
 }
@@ -168,8 +164,8 @@ impl RingMember {
         }
     }
 
-    /// The bound at the start. It allows no new acknowledgement until the mirror reports. `None` if
-    /// there is no mirror record.
+    /// The initial bound, which allows no new acknowledgements until the mirror reports. `None` if there is no mirror
+    /// record.
     pub fn first_bound(&self) -> Option<Viewstamp> {
         self.mirror.map(|_| self.bound)
     }
@@ -206,9 +202,9 @@ impl RingMember {
         self.install(now, Ring { view: view.number, number, initiator: self.me.member, members }, out);
     }
 
-    /// Handles a message of a listed member. `stored` is the end of this member's own log. The
-    /// replica may have acknowledged its log up to there in this step. So the ring must know the
-    /// viewstamp before it changes the mirror record.
+    /// Handles a message from a listed member. `stored` is the end of this member's own log. The replica may have
+    /// acknowledged its log up to there in this step, so the ring must know that viewstamp before it changes the mirror
+    /// record.
     pub fn on_message(
         &mut self,
         now: Micros,
@@ -240,8 +236,7 @@ impl RingMember {
         self.admit(now, from, stored, out);
     }
 
-    /// Notes that this member's own log has grown to `stored`, and tells the members that depend on
-    /// it.
+    /// Records that this member's own log has grown to `stored`, and tells the members that depend on it.
     pub fn on_stored(&mut self, now: Micros, stored: Viewstamp, out: &mut RingOutput) {
         if stored == self.stored {
             return;
@@ -251,8 +246,8 @@ impl RingMember {
         self.note_promised();
         self.note_waiting(now);
         if began {
-            // This is the log's first entry of the view. The others can now add this member to the
-            // ring, and it waits for its mirror.
+            // This is the log's first entry in this view. The others can now add this member to the ring, and it waits
+            // for its mirror.
             self.send_to_all(now, out);
         } else {
             for member in self.mirrored() {
@@ -284,8 +279,8 @@ impl RingMember {
             self.remove(now, mirror, out);
         }
 
-        // This member has been alone in the ring for a suspect time. It could acknowledge nothing new if it kept the
-        // bound of its former mirror.
+        // This member has been alone in the ring for a suspect time. If it kept its former mirror's bound, it could not
+        // acknowledge anything new.
         if self.ring.before(self.me.member).is_none() && is_late(self.ring_since, 1) {
             self.drop_mirror(out);
         }
@@ -294,8 +289,8 @@ impl RingMember {
         }
     }
 
-    /// Raises the bound after a report of the mirror, and names the mirror in the record if it is
-    /// new. See points 1 and 3 in the module documentation.
+    /// Raises the bound after a report from the mirror, and updates the record if the mirror is new. See points 1 and 3
+    /// in the module documentation.
     fn take_stored(&mut self, now: Micros, from: Mirror, stored: Viewstamp, out: &mut RingOutput) {
         if stored.view != self.ring.view {
             return;
@@ -338,7 +333,7 @@ impl RingMember {
         self.waits_since = waits.then(|| self.waits_since.unwrap_or(now));
     }
 
-    /// Takes over a ring and passes it on.
+    /// Adopts a ring and passes it on.
     fn install(&mut self, now: Micros, ring: Ring, out: &mut RingOutput) {
         self.ring = ring;
         self.ring_since = now;
@@ -373,7 +368,7 @@ impl RingMember {
         }
     }
 
-    /// The members whose mirror this one is.
+    /// The members that this one mirrors.
     fn mirrored(&self) -> impl Iterator<Item = MemberId> {
         let me = self.me.member;
         let is_mirrored = move |member: &MemberId| *member != me && self.ring.before(*member) == Some(me);

@@ -1,8 +1,7 @@
 //! The ring of mirrors: the order of its members, and which of two rings is newer.
 //!
-//! If two members have different rings, exactly one of the rings is newer, and all members agree
-//! which. So only one remains. A ring is valid in one view, contains only members of that view, and
-//! always the primary.
+//! If two members have different rings, exactly one of them is newer, and all members agree on which, so only that one
+//! survives. A ring is valid in one view, contains only members of that view, and always includes the primary.
 
 use std::cmp::{Ordering, Reverse};
 
@@ -16,7 +15,7 @@ use crate::MemberId;
 pub struct Ring {
     /// The view in which the ring is valid.
     pub view: u64,
-    /// Rises with each change.
+    /// Increases with each change.
     pub number: u64,
     /// The member that made the last change.
     pub initiator: MemberId,
@@ -25,12 +24,11 @@ pub struct Ring {
 }
 
 impl Ring {
-    /// Whether this ring replaces the other: it is of a later view or was changed more often. After
-    /// two changes at the same time, the one of the lower member wins.
+    /// Whether this ring replaces the other because it is from a later view or has been changed more often. Between two
+    /// concurrent changes, the lower-numbered member's wins.
     pub(super) fn is_newer_than(&self, other: &Ring) -> bool {
         let key = |ring: &Ring| (ring.view, ring.number, Reverse(ring.initiator));
-        // A restarted member may have used the same number before. Then the lists of members
-        // decide.
+        // A restarted member may have used the same number before, in which case the member lists decide.
         key(self).cmp(&key(other)).then_with(|| self.members.cmp(&other.members)) == Ordering::Greater
     }
 

@@ -2,9 +2,9 @@
 //!
 //! Replication does not use them. An application can put the majority's time into a command.
 //!
-//! A frame ends with the sender's time, and with an *echo*: the last time that the sender has received
-//! from the receiver. The sender has read its clock after the receiver sent the echoed time, and before
-//! the frame arrived. So a pause or a slow link makes a measurement less exact, but never wrong.
+//! A frame ends with the sender's time and an *echo*: the last time that the sender received from the receiver. The
+//! sender read its clock after the receiver sent the echoed time and before the frame arrived, so a pause or a slow
+//! link makes a measurement less precise, but never wrong.
 //!
 //! An echo also shows which process receives this member's messages, if two claim the same id (see `peers.rs`).
 
@@ -20,28 +20,28 @@ use crate::core::clock_comparison::{ClockComparison, Offset};
 use crate::shell::handle::Handle;
 use crate::{MemberId, View};
 
-/// Shortest time between two measurements of one clock, in µs.
+/// Minimum interval between measurements of one clock, in µs.
 const MEASURE_INTERVAL_US: u64 = 20_000;
-/// Longest round trip of a measurement, in µs. A longer one says too little about the clock.
+/// Maximum round trip for a measurement, in µs. A longer one says too little about the clock.
 const ROUND_TRIP_MAX_US: u64 = 10_000_000;
 /// Age at which a measurement expires. A primary and its backups exchange messages at each heartbeat.
 const MEASUREMENT_MAX_AGE: Duration = Duration::from_secs(2);
-/// A reading expires if it has arrived this long before the latest readings of a majority.
+/// A reading expires if it arrived this long before the latest readings from a majority.
 const READING_MAX_AGE: Duration = Duration::from_secs(5);
 
-/// The clocks of the other members.
+/// The other members' clocks.
 #[derive(Default)]
 pub(crate) struct Clocks(Mutex<BTreeMap<MemberId, Arc<PeerClock>>>);
 
-/// What this member knows about the clock of one other member. Times are in µs since 1970.
+/// What this member knows about another member's clock. Times are in µs since 1970.
 #[derive(Default)]
 pub(crate) struct PeerClock {
-    /// Time in its last frame, or 0.
+    /// The time in its last frame, or 0.
     last_us: AtomicU64,
-    /// Arrival of that time, with the precision of [`MEASURE_INTERVAL_US`].
+    /// When that time arrived, to within [`MEASURE_INTERVAL_US`].
     last_arrived: Mutex<Option<Instant>>,
     measurement: Mutex<Option<Measurement>>,
-    /// The lowest and the highest time sent on the link's present connection. The own clock can step backwards.
+    /// The lowest and highest times sent on the link's current connection. The local clock can step backwards.
     sent_us: Mutex<Option<(u64, u64)>>,
 }
 
@@ -52,7 +52,7 @@ struct Measurement {
     arrived: Instant,
 }
 
-/// The end of a message's frame.
+/// The trailer of a message's frame.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Readings {
     time_us: u64,
@@ -65,9 +65,9 @@ pub(crate) fn wall_clock_us() -> u64 {
 }
 
 impl PeerClock {
-    /// The end of the next frame to this member.
+    /// The trailer for the next frame to this member.
     pub(super) fn readings(&self) -> Readings {
-        // The echo is read first, so that the time is not earlier than its arrival.
+        // Read the echo first, so that the time is not earlier than its arrival.
         let echo_us = self.last_us.load(Ordering::Acquire);
         let time_us = wall_clock_us();
         let mut sent_us = self.sent_us.lock();
@@ -76,17 +76,17 @@ impl PeerClock {
         Readings { time_us, echo_us }
     }
 
-    /// Notes that the link's connection has closed.
+    /// Records that the link's connection has closed.
     pub(super) fn forget_sent(&self) {
         *self.sent_us.lock() = None;
     }
 
-    /// Whether the sender of a frame has received one on the link's present connection.
+    /// Whether a frame's sender has received a frame on the link's current connection.
     pub(super) fn is_echoed_by(&self, readings: &Readings) -> bool {
         self.sent_us.lock().is_some_and(|(lowest, highest)| (lowest..=highest).contains(&readings.echo_us))
     }
 
-    /// Notes the end of a frame from this member.
+    /// Records the trailer of a frame from this member.
     pub(super) fn note(&self, readings: &Readings) {
         let Readings { time_us, echo_us } = *readings;
         let before_us = self.last_us.load(Ordering::Relaxed);
@@ -101,16 +101,16 @@ impl PeerClock {
         }
     }
 
-    /// The age of its last time, and that time.
+    /// Its last reported time, preceded by that reading's age.
     fn reading(&self) -> Option<(Duration, u64)> {
         let arrived = (*self.last_arrived.lock())?;
         Some((arrived.elapsed(), self.last_us.load(Ordering::Relaxed)))
     }
 
-    /// By how much this clock is ahead of the own one. `None` without a recent measurement.
+    /// How far this clock is ahead of the local one, or `None` without a recent measurement.
     fn offset(&self) -> Option<Offset> {
         let Measurement { time_us, round_trip_us, arrived } = (*self.measurement.lock())?;
-        // The own clock is read between two looks at the age, so a pause of this thread only widens the bounds.
+        // The local clock is read between two readings of the age, so a pause in this thread only widens the bounds.
         let age_before = arrived.elapsed();
         let own_us = wall_clock_us();
         let age_after = arrived.elapsed();
@@ -139,7 +139,7 @@ impl Clocks {
 
 /// The times of the readings that have not expired. Each reading begins with its age.
 ///
-/// **The `count` youngest readings never expire.** Otherwise a view that starts slowly would have no time.
+/// **The `count` newest readings never expire**, or a view that starts slowly would be left without a time.
 fn recent(count: usize, mut readings: Vec<(Duration, u64)>) -> Vec<u64> {
     readings.sort_unstable();
     let max_age = readings.get(count - 1).map_or(Duration::MAX, |(age, _)| *age + READING_MAX_AGE);
@@ -153,15 +153,15 @@ fn reached_by(count: usize, mut readings: Vec<u64>) -> u64 {
 }
 
 impl Handle {
-    /// The latest wall-clock time that the clocks of a majority of the voters are known to have reached, in µs
-    /// since 1970, or 0. It is recent on a primary that serves.
+    /// The latest wall-clock time that the clocks of a majority of the voters are known to have reached, in µs since
+    /// 1970, or 0. On an active primary, it is recent.
     pub fn majority_time_us(&self) -> u64 {
         let clocks = &self.shared.incoming.context.clocks;
         self.status().view.as_ref().map_or(0, |view| clocks.majority_time_us(view, self.member()))
     }
 
-    /// Compares this member's clock with those of the others. `None` unless it is the primary, because only
-    /// the primary hears from all members.
+    /// Compares this member's clock with the others'. Returns `None` unless it is the primary, because only the primary
+    /// hears from all members.
     pub fn compare_clocks(&self) -> Option<ClockComparison> {
         let status = self.status();
         let clocks = &self.shared.incoming.context.clocks;
@@ -169,8 +169,8 @@ impl Handle {
         Some(ClockComparison::new(view, status.identity.member, |member| clocks.of(member).offset()))
     }
 
-    /// The wall-clock time for decisions, since 1970. It is this host's time, unless this member is the primary
-    /// and the clocks of a majority agree on another one.
+    /// The wall-clock time to use for decisions, since 1970. It is this host's time, unless this member is the primary
+    /// and a majority's clocks agree on a different one.
     pub fn agreed_time(&self) -> Duration {
         let correction_us = self.compare_clocks().and_then(|clocks| clocks.correction_us).unwrap_or(0);
         let time_us = (i128::from(wall_clock_us()) + correction_us).max(0);

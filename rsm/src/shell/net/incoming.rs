@@ -1,9 +1,8 @@
 //! Connections from other members.
 //!
-//! A connection belongs to the member and incarnation that it names in its hello. With TLS, the
-//! certificate must name the same member. A connection that sends invalid messages is closed and
-//! counted. The queue of messages is limited. So a member that sends too much loses messages, and
-//! this one does not run out of memory.
+//! A connection belongs to the member and incarnation given in its hello. With TLS, the certificate must identify the
+//! same member. A connection that sends invalid messages is closed and counted. The message queue is bounded, so a
+//! member that sends too much loses messages instead of making this one run out of memory.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,13 +25,12 @@ use crate::shell::net::outbox::MESSAGES_FOLLOW;
 use crate::shell::storage::mirror_copy::{CopyAnswer, CopyRequest, Lent};
 use crate::{ClusterId, Identity, Incarnation, MemberId, View};
 
-/// Maximum number of unanswered calls of one connection. More are refused.
+/// Maximum number of unanswered calls per connection. Any more are rejected.
 const CALLS_MAX: usize = 32;
-/// Maximum number of answers that wait to be written. It is above [`CALLS_MAX`], so adding one
-/// never waits.
+/// Maximum number of answers waiting to be written. It exceeds [`CALLS_MAX`], so adding one never blocks.
 const ANSWERS_MAX: usize = 2 * CALLS_MAX;
 
-/// Why a connection was refused or closed.
+/// Why a connection was rejected or closed.
 #[derive(Debug, thiserror::Error)]
 pub enum PeerError {
     /// The connection does not belong here. The other side was told the reason.
@@ -41,7 +39,7 @@ pub enum PeerError {
     /// The other side sent invalid messages.
     #[error("member {member} sent an invalid message; if that peer is a Plumeria server, please report this bug")]
     Garbage {
-        /// The member that the connection named.
+        /// The member that the connection claimed to be from.
         member: MemberId,
     },
     /// The connection broke before it was accepted.
@@ -49,13 +47,12 @@ pub enum PeerError {
     Io(#[from] io::Error),
 }
 
-/// The connections of the other members.
+/// The connections from the other members.
 pub(crate) struct Incoming {
     pub(crate) context: Arc<LinkContext>,
-    /// The number of the newest connection of each store.
+    /// The number of each store's newest connection.
     newest: Mutex<BTreeMap<(MemberId, Incarnation), u64>>,
-    /// Number of connections so far. It distinguishes a new connection from an old one that ends
-    /// late.
+    /// Number of connections so far. It distinguishes a new connection from an old one that closes late.
     count: AtomicU64,
     broken: AtomicU64,
 }
@@ -75,7 +72,7 @@ impl Incoming {
         self.newest.lock().contains_key(&(store.member, store.incarnation))
     }
 
-    /// Checks a new connection. The error is one line for the other side.
+    /// Checks a new connection. The error is a one-line message for the other side.
     fn check(&self, connection: &Connection, hello: &Hello) -> Result<(), String> {
         let own = self.context.identity().member;
         let cluster = self.context.cluster.lock().0;
@@ -86,7 +83,7 @@ impl Incoming {
             return Err(format!("two members have the same id ({own}); give each member its own --id"));
         }
 
-        // The hello only claims a member's number. With TLS, the certificate must prove it.
+        // The member number in the hello is only a claim. With TLS, the certificate must prove it.
         if let Some(needed) = self.context.tls.as_ref().map(|tls| tls.member_name(hello.sender))
             && !connection.has_certificate_for(&needed)
         {
@@ -103,7 +100,7 @@ impl Incoming {
             ));
         }
 
-        // A store without a view has the cluster id 0. It must be able to connect, to create a cluster or to join one.
+        // A store without a view has cluster id 0. It must be able to connect in order to create or join a cluster.
         if hello.cluster != 0 && cluster != 0 && hello.cluster != cluster {
             let theirs = ClusterId(hello.cluster);
             let ours = ClusterId(cluster);
@@ -120,13 +117,13 @@ impl Incoming {
         }
     }
 
-    /// Whether a connection must end because its member is outdated. That member then connects again,
-    /// and logs the reason of the refusal.
+    /// Whether a connection must be closed because its member is outdated. That member then reconnects, and logs why it
+    /// was rejected.
     fn is_outdated(&self, from: Identity) -> bool {
         self.context.revisions.why_outdated(from.member).is_some()
     }
 
-    /// Serves a connection until it ends.
+    /// Serves a connection until it closes.
     pub(crate) async fn serve(&self, mut connection: Connection, hello: &Hello) -> Result<(), PeerError> {
         if let Err(reason) = self.check(&connection, hello) {
             connection.welcome(&Welcome::Refused(reason.clone())).await?;
@@ -140,7 +137,7 @@ impl Incoming {
         let was_newest = self.leave(from, number) && from.incarnation != Incarnation::NONE;
         match &result {
             Err(_) => drop(self.broken.fetch_add(1, Ordering::Relaxed)),
-            // If the member has a newer connection, the end of this one means nothing.
+            // If the member has a newer connection, it means nothing that this one closed.
             Ok(()) if was_newest && !self.context.break_points.is_armed(BreakPoint::Partition) => {
                 self.context.inbox.request(Request::Unreachable(from.member, Some(from.incarnation)));
             }
@@ -149,7 +146,7 @@ impl Incoming {
         result
     }
 
-    /// Receives messages until the connection ends or breaks the protocol.
+    /// Receives messages until the connection closes or violates the protocol.
     pub(super) async fn deliver_all(&self, mut connection: Connection, from: Identity) -> Result<(), PeerError> {
         let mut start = [0; MESSAGES_FOLLOW.len()];
         match connection.read_exact(&mut start).await {
@@ -182,7 +179,7 @@ impl Incoming {
         Ok(())
     }
 
-    /// Answers calls, one at a time, until the connection ends. `start` has the bytes that were already read.
+    /// Answers calls, one at a time, until the connection closes. `start` holds the bytes that were already read.
     async fn answer_calls(&self, connection: Connection, start: &[u8], from: Identity) -> Result<(), PeerError> {
         let config = Config { pending_response_buffer: ANSWERS_MAX };
         let transport = wire::transport_after(connection, start);
@@ -211,7 +208,7 @@ impl Incoming {
         number
     }
 
-    /// Notes the end of a connection. Returns whether it was the newest one of that store.
+    /// Records that a connection has closed. Returns whether it was that store's newest one.
     fn leave(&self, from: Identity, number: u64) -> bool {
         let key = (from.member, from.incarnation);
         let mut newest = self.newest.lock();
@@ -224,9 +221,8 @@ impl Incoming {
 }
 
 impl Handle {
-    /// Serves a connection from another member until it ends. Its hello was read but not answered.
-    /// Spawn this as a task. Returns without an error if the other side closed the connection or
-    /// this member ended.
+    /// Serves a connection from another member, whose hello has been read but not answered, until it closes. Spawn this
+    /// as a task. Returns without an error if the other side closed the connection or this member stopped.
     ///
     /// # Errors
     /// See [`PeerError`]. The connection is closed.
@@ -280,12 +276,12 @@ fn cause(error: &ChannelError<io::Error>) -> &io::Error {
     }
 }
 
-/// Whether the connection broke, as it does when the other process dies. It may end inside a frame.
+/// Whether the connection broke, as it does when the other process dies, possibly in the middle of a frame.
 fn is_gone(error: &io::Error) -> bool {
     wire::innermost(error).kind() != io::ErrorKind::InvalidData
 }
 
-/// The decoder's own wording means nothing to an operator, so only the debug log has it.
+/// The decoder's own wording means nothing to an operator, so it goes only to the debug log.
 fn garbage(member: MemberId, error: &dyn std::error::Error) -> PeerError {
     tracing::debug!(%member, error = chain(error), "cannot decode a member's message");
     PeerError::Garbage { member }

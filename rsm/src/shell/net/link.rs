@@ -1,11 +1,11 @@
-//! Links: each sends this member's messages to one other member.
+//! Links, each of which sends this member's messages to one other member.
 //!
 //! The protocol tolerates lost messages, so a link drops what it cannot send and never blocks. It
 //! reports a member as unreachable only if that member's host says that the process is gone. A slow
 //! member is never reported.
 //!
-//! Each member connects to each other one and uses the connection only for its own messages.
-//! Messages have no answers, see `outbox.rs`.
+//! Each member connects to every other, and uses the connection only for its own messages. Messages are one-way; see
+//! `outbox.rs`.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -26,20 +26,20 @@ use crate::shell::net::revisions::Revisions;
 use crate::shell::storage::mirror_copy::{CopyAnswer, CopyRequest};
 use crate::{ClusterId, Envelope, Identity, Incarnation, MemberId, Message, View};
 
-/// If the other member does not take messages for this time, the connection is closed. After a
-/// partition, a new connection works earlier than the retransmission on the old one. On a slow link,
-/// the timeout is twice as long as the dial took.
+/// The connection is closed if the other member accepts no messages for this long, because after a partition, a new
+/// connection recovers sooner than retransmission on the old one. On a slow link, the timeout is twice as long as the
+/// dial took.
 const SEND_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// Timeout for each round trip of the first dial. It doubles after each dial that times out.
 const DIAL_TIMEOUT_MIN: Duration = Duration::from_secs(1);
-/// Longest timeout for messages, and for a round trip of a dial.
+/// Maximum timeout for messages, and for each round trip of a dial.
 const TIMEOUT_MAX: Duration = Duration::from_secs(8);
-/// Pause before the next attempt to connect. It doubles up to the maximum.
+/// Delay before the next connection attempt. It doubles up to the maximum.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
-/// After a connection that lasted for at least this time, the link connects again at once.
+/// If a connection lasted at least this long, the link reconnects immediately.
 const STABLE: Duration = Duration::from_millis(200);
-/// Minimum time between two reports that no process listens.
+/// Minimum interval between reports that no process is listening.
 const REFUSED_REPORT_MIN: Duration = Duration::from_millis(100);
 const NEW_INCARNATION: &str = "this member is starting over with no data";
 /// The deadline for tarpc; see [`far_deadline`].
@@ -48,9 +48,9 @@ const FAR_DEADLINE: Duration = Duration::from_secs(3600);
 /// The calls between members.
 #[tarpc::service]
 pub trait MemberService {
-    /// Does nothing. The number of a call is its position, so this one keeps the others in place.
+    /// Does nothing. Calls are numbered by position, so this one keeps the others in place.
     async fn retired();
-    /// Returns a part of a copy of log and state for the calling member.
+    /// Returns part of a copy of the log and state for the calling member.
     async fn copy(request: CopyRequest) -> CopyAnswer;
     /// Returns the last view in which this member has served. See `replaced.rs`.
     async fn serving_view() -> Option<View>;
@@ -77,17 +77,17 @@ impl LinkContext {
         *self.identity.lock()
     }
 
-    /// Opens a connection that is separate from the member's link. `None` after a failure, which the link logs.
+    /// Opens a connection that is separate from the member's link. Returns `None` on failure, which the link logs.
     pub(crate) async fn dial_aside(&self, member: MemberId, endpoint: &Endpoint) -> Option<wire::Connection> {
         let cluster = self.cluster.lock().0;
-        // Without an incarnation, the end of this connection does not mean that the process has ended.
+        // With no incarnation in the hello, closing this connection does not signal that the process has exited.
         let hello = Hello { role: Role::Peer, cluster, sender: self.identity().member.0, secret: Incarnation::NONE.0 };
         let tls = self.tls.as_ref().map(|tls| (tls, Expected::Member(member.0)));
         let (connection, _, found) = wire::dial(tls, endpoint, &hello, TIMEOUT_MAX).await.ok()?;
         (found == member.0).then_some(connection)
     }
 
-    /// Queues a message of another member for the replica thread.
+    /// Queues a message from another member for the replica thread.
     pub(crate) fn deliver(&self, cluster: ClusterId, from: Identity, message: Message) {
         if !self.break_points.is_armed(BreakPoint::Partition) {
             self.inbox.message(cluster, from, message);
@@ -95,7 +95,7 @@ impl LinkContext {
     }
 }
 
-/// Starts the task of a new link.
+/// Spawns a new link's task.
 pub(crate) type Spawn = Box<dyn Fn(Link) + Send>;
 
 /// The links to all other members.
@@ -114,11 +114,11 @@ pub(crate) struct Link {
     context: Arc<LinkContext>,
     to: MemberId,
     peer: Arc<Peer>,
-    /// Number of attempts to connect.
+    /// Number of connection attempts.
     attempt: usize,
     /// The last attempt that the member answered.
     answered_attempt: usize,
-    /// Number of successive addresses at which no process listened.
+    /// Number of consecutive addresses at which no process was listening.
     refused: usize,
     dial_timeout: Duration,
     /// Timeout for the messages on the current connection.
@@ -137,7 +137,7 @@ enum Broken {
     ByUs(&'static str),
     /// This member closed it, because the other one now answers at its listed address.
     FormerAddress,
-    /// This member stops.
+    /// This member is stopping.
     Ended,
 }
 
@@ -146,7 +146,7 @@ impl Links {
         Links { context, outboxes: Vec::new(), spawn, followed: 0, own_address: None }
     }
 
-    /// Adds an address of a member, and starts a link if it is another member that has none.
+    /// Adds an address for a member, and starts a link to it unless it is this member or already has one.
     pub(crate) fn add(&mut self, to: MemberId, endpoint: Endpoint) {
         if to == self.context.identity().member {
             self.own_address = Some(endpoint);
@@ -276,8 +276,8 @@ impl Link {
                 }
                 Err(problem) => {
                     self.attempt += 1;
-                    // A member whose version is too old is not reported as such after it is gone. That is known when
-                    // each address had its turn since the member last answered.
+                    // Stop reporting a member's version as too old once the member is gone, which is known when every
+                    // address has been tried since it last answered.
                     if self.attempt > self.answered_attempt + address_count {
                         self.context.revisions.on_gone(self.to);
                     }
@@ -285,12 +285,12 @@ impl Link {
                 }
             }
 
-            // Messages that waited without a connection are outdated.
+            // Messages that were queued without a connection are stale.
             self.outbox.clear();
             if self.outbox.has_ended() {
                 return;
             }
-            // A connection from the other member shows that it is back, and ends the pause.
+            // A connection from the other member shows that it is back, and cuts the delay short.
             let woken = tokio::time::timeout(backoff, self.peer.wake.notified()).await.is_ok();
             backoff = if woken { BACKOFF_MIN } else { BACKOFF_MAX.min(backoff * 2) };
         }
@@ -332,8 +332,8 @@ impl Link {
         }
     }
 
-    /// Connects to one of the member's addresses, and adapts the timeouts to the time that this takes.
-    /// Returns the connection with the incarnation that this member has named in its hello.
+    /// Connects to one of the member's addresses, and adapts the timeouts to how long that takes. Returns the
+    /// connection, along with the incarnation that this member gave in its hello.
     async fn dial(
         &mut self,
         endpoint: &Endpoint,
@@ -362,8 +362,8 @@ impl Link {
                         self.to
                     ));
                 }
-                // If this process is killed, the other member must notice that before the system has closed the
-                // connections of all clients.
+                // If this process is killed, the other member must notice before the system has closed all client
+                // connections.
                 connection.close_first();
                 self.answered_attempt = self.attempt;
                 self.context.revisions.on_answered(self.to, connection.revision());
@@ -378,7 +378,8 @@ impl Link {
                 Ok((connection, incarnation))
             }
             Err(error) => {
-                // A hello has no revision, so only this note makes this member reject the other one's connection, too.
+                // A hello carries no revision, so this note is the only thing that makes this member reject the other
+                // one's connection too.
                 if let DialError::Outdated { revision, .. } = error {
                     self.answered_attempt = self.attempt;
                     self.context.revisions.on_answered(self.to, revision);
@@ -387,8 +388,7 @@ impl Link {
                     self.dial_timeout = TIMEOUT_MAX.min(2 * self.dial_timeout);
                 }
                 self.refused = if error.is_connection_refused() { self.refused + 1 } else { 0 };
-                // One of several addresses may be outdated. The process is gone only if none of
-                // them answers.
+                // One of several addresses may be stale, so the process is gone only if none of them answers.
                 if self.refused >= address_count {
                     self.refused();
                 }
@@ -397,8 +397,7 @@ impl Link {
         }
     }
 
-    /// Sends messages until the connection ends. They must all be of the incarnation for which it
-    /// was opened.
+    /// Sends messages until the connection closes. They must all come from the incarnation that it was opened for.
     async fn serve(&self, connection: wire::Connection, incarnation: Incarnation) -> Broken {
         if let Err(error) = connection.limit_unacknowledged(self.send_timeout) {
             tracing::warn!(
@@ -430,7 +429,7 @@ impl Link {
         }
     }
 
-    /// Logs a problem once, not at each attempt.
+    /// Logs a problem once, rather than on every attempt.
     fn note(&mut self, endpoint: &Endpoint, problem: String) {
         if self.last_problems.get(endpoint) != Some(&problem) {
             tracing::warn!(to = %self.to, %endpoint, error = problem, "cannot connect to another member; retrying");
@@ -439,8 +438,8 @@ impl Link {
     }
 }
 
-/// The context of each call to a member. The caller needs a timeout of its own. tarpc logs a missed deadline as an
-/// error, and a member that was paused would miss a near deadline together with that timeout.
+/// The context for every call to a member. The caller needs its own timeout. tarpc logs a missed deadline as an error,
+/// and a member that was paused would miss a near deadline along with that timeout.
 pub(crate) fn far_deadline() -> context::Context {
     let mut context = context::current();
     context.deadline = std::time::Instant::now() + FAR_DEADLINE;

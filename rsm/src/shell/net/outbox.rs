@@ -1,11 +1,11 @@
-//! The messages to one other member.
+//! Outgoing messages to one other member.
 //!
-//! The thread that sends a message, the replica thread, also writes it to the connection. So an
-//! acquire needs two thread switches less. If the connection does not take the message at once, or
-//! if the message is large, it waits for the link's task.
+//! The thread that sends a message (the replica thread) also writes it to the connection, which saves an acquire two
+//! thread switches. If the message is large, or the connection cannot take it immediately, it is queued for the link's
+//! task.
 //!
-//! **Messages keep their order on a connection.** The sending thread writes only if no message waits
-//! and none is partly written.
+//! **Messages keep their order on a connection.** The sending thread writes only if no message is queued or partly
+//! written.
 //!
 //! The *link* is the task that connects to the other member. An *incarnation* is the id of a member's store, so it
 //! changes if the store is replaced.
@@ -31,10 +31,10 @@ use crate::{Envelope, Incarnation, Message};
 pub(crate) const MESSAGES_FOLLOW: [u8; 4] = [0; 4];
 /// Maximum number of waiting messages. More are dropped.
 const WAITING_MAX_MESSAGES: usize = 1024;
-/// Largest message that the sending thread writes. Larger ones would delay it.
+/// Largest message that the sending thread writes itself. Larger ones would delay it.
 const WRITTEN_AT_ONCE_MAX_BYTES: usize = 16 << 10;
 
-/// The messages to one other member.
+/// Outgoing messages to one other member.
 #[derive(Default)]
 pub(crate) struct Outbox(Mutex<State>);
 
@@ -43,20 +43,20 @@ struct State {
     waiting: VecDeque<Envelope>,
     /// Exists while the link has a connection.
     stream: Option<MessageStream>,
-    /// The link's task, while it waits.
+    /// The link's task, while it is waiting.
     task: Option<Waker>,
-    /// This member stops.
+    /// This member is stopping.
     has_ended: bool,
 }
 
-/// A connection for messages without answers.
+/// A connection for one-way messages.
 struct MessageStream {
     connection: Connection,
     /// This member's incarnation in the hello.
     incarnation: Incarnation,
     /// The receiver's clock.
     clock: Arc<PeerClock>,
-    /// Frames that are not completely written.
+    /// Frames that have not been completely written.
     frames: BytesMut,
     problem: Option<io::Error>,
 }
@@ -67,12 +67,12 @@ pub(crate) enum StreamEnd {
     Broken(io::Error),
     /// A message belongs to a later incarnation of this member than the connection.
     OtherIncarnation,
-    /// This member stops.
+    /// This member is stopping.
     Ended,
 }
 
 impl Outbox {
-    /// Sends a message, or drops it if too many wait.
+    /// Sends a message, or drops it if too many are queued.
     pub(crate) fn send(&self, envelope: Envelope) {
         let mut state = self.0.lock();
         let State { waiting, stream, task, .. } = &mut *state;
@@ -93,7 +93,7 @@ impl Outbox {
         }
     }
 
-    /// Tells the link that this member stops. The link ends after it has sent the waiting messages.
+    /// Tells the link that this member is stopping. The link finishes once it has sent the queued messages.
     pub(crate) fn end(&self) {
         let mut state = self.0.lock();
         state.has_ended = true;
@@ -111,8 +111,8 @@ impl Outbox {
         self.0.lock().waiting.clear();
     }
 
-    /// Drops the heartbeats that have waited for a connection. A member that has just started would treat their
-    /// commit point as current, and report too early that it has caught up.
+    /// Drops heartbeats that were queued while there was no connection. A member that has just started would treat
+    /// their commit point as current, and report too early that it has caught up.
     pub(crate) fn drop_heartbeats(&self) {
         self.0.lock().waiting.retain(|envelope| !matches!(envelope.message, Message::Heartbeat { .. }));
     }
@@ -123,7 +123,7 @@ impl Outbox {
         self.0.lock().waiting.drain(..).map(|envelope| envelope.message).collect()
     }
 
-    /// Sends all messages on this connection until it ends.
+    /// Sends all messages on this connection until it closes.
     pub(crate) async fn stream(
         &self,
         connection: Connection,
@@ -137,15 +137,14 @@ impl Outbox {
         end
     }
 
-    /// Closes the connection of [`Outbox::stream`], also if that call was cancelled.
+    /// Closes the connection of [`Outbox::stream`], even if that call was cancelled.
     pub(crate) fn disconnect(&self) {
         self.0.lock().stream = None;
     }
 }
 
 impl State {
-    /// The first waiting messages that fit into [`MESSAGE_MAX_BYTES`] together, but at least one if
-    /// any waits.
+    /// As many of the first queued messages as fit in [`MESSAGE_MAX_BYTES`], but at least one if any are queued.
     fn take_batch(&mut self) -> impl Iterator<Item = Envelope> {
         let mut bytes = 0;
         let fits = |envelope: &&Envelope| {
@@ -157,22 +156,22 @@ impl State {
         self.waiting.drain(..count)
     }
 
-    /// Writes waiting messages until none is left or the connection is full. Ready when the stream has ended, which
+    /// Writes queued messages until none are left or the connection is full. Ready when the stream has ended, which
     /// also closes its connection.
     fn poll_stream(&mut self, cx: &mut Context<'_>) -> Poll<StreamEnd> {
-        // Only the last lines put the stream back. Each earlier return drops it.
+        // Only the last lines put the stream back, so every earlier return drops it.
         let Some(mut stream) = self.stream.take() else { return Poll::Ready(StreamEnd::Ended) };
         loop {
-            // The next batch waits until the previous one is written, so that the buffer of frames stays small.
+            // The next batch waits until the previous one is written, so that the frame buffer stays small.
             let written = stream.poll_write(cx);
             if written.is_pending() || stream.problem.is_some() {
                 break;
             }
 
             for envelope in self.take_batch() {
-                // A new incarnation of this member needs a new connection. A frame does not name its sender, so the
-                // receiver would attribute it to the incarnation in this connection's hello. The rest of the batch is
-                // dropped, which the protocol tolerates like any loss of messages.
+                // A new incarnation of this member needs a new connection, because frames do not identify their sender,
+                // so the receiver would attribute them to the incarnation in this connection's hello. The rest of the
+                // batch is dropped, which the protocol tolerates like any other message loss.
                 if envelope.incarnation != stream.incarnation {
                     return Poll::Ready(StreamEnd::OtherIncarnation);
                 }
@@ -203,7 +202,7 @@ impl MessageStream {
             && size_bytes(&envelope.message) <= WRITTEN_AT_ONCE_MAX_BYTES
     }
 
-    /// Returns whether everything is written. If not, the link's task has to continue.
+    /// Returns whether everything was written. If not, the link's task has to take over.
     fn write_at_once(&mut self, envelope: &Envelope) -> bool {
         self.add(envelope);
         self.poll_write(&mut Context::from_waker(Waker::noop())).is_ready() && self.problem.is_none()
@@ -236,7 +235,7 @@ impl MessageStream {
         connection.poll_flush(cx)
     }
 
-    /// Ready when the connection has ended. The other side never sends anything.
+    /// Ready when the connection has closed. The other side never sends anything.
     fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
         if let Some(problem) = self.problem.take() {
             return Poll::Ready(problem);

@@ -1,20 +1,20 @@
-//! The addresses of the other members, from the configuration and from views.
+//! The other members' addresses, from the configuration and from views.
 //!
-//! A link tries all addresses of its member, because either the configuration or this member's view can be outdated.
-//! Removed members stay known, so that they can still ask and learn of their removal.
+//! A link tries all of its member's addresses, because either the configuration or this member's view can be out of
+//! date. Removed members stay known, so that they can still ask and learn of their removal.
 //!
 //! # Retired hosts
 //!
-//! An outdated address can lead to a retired host, which runs with the member's id and certificate but without its
+//! A stale address can lead to a retired host that is running with the member's id and certificate, but without its
 //! store. That host must not take the slot while the real member restarts.
 //!
 //! **A new store is listed only if the primary has reached it at a current address of its member.** The address in the
 //! view is current, and so is the one at which the listed store was last reached. The two differ after an operator has
-//! changed the addresses in the configuration only. The address in a request to join proves nothing, because the
-//! sender copies it from the view.
+//! changed the addresses only in the configuration. The address in a join request proves nothing, because the sender
+//! copies it from the view.
 //!
-//! A member whose own address has changed presumes at its start that the others are at their configured addresses. If
-//! one of those is outdated, a retired host there can be listed until this member has reached the real one.
+//! A member whose own address has changed assumes at startup that the others are at their configured addresses. If one
+//! of those is stale, a retired host there can be listed until this member has reached the real one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use wire::Endpoint;
 
 use crate::{Identity, Incarnation, MemberId, View};
 
-/// Maximum number of addresses of one member. A new one replaces the oldest.
+/// Maximum number of addresses per member. A new one replaces the oldest.
 const ENDPOINTS_MAX: usize = 3;
 
 /// The other members.
@@ -39,7 +39,7 @@ pub(crate) struct Peer {
     pub(crate) wake: Notify,
     /// Tells the link to replace its connection.
     pub(crate) reconnect: Notify,
-    /// Possible addresses, the newest first.
+    /// Possible addresses, newest first.
     endpoints: Mutex<Vec<Endpoint>>,
     location: Mutex<Location>,
 }
@@ -67,7 +67,7 @@ impl Location {
 }
 
 impl Peers {
-    /// Whether the configuration or a view has named this member.
+    /// Whether this member has appeared in the configuration or in a view.
     pub(crate) fn knows(&self, member: MemberId) -> bool {
         self.0.lock().contains_key(&member)
     }
@@ -97,7 +97,7 @@ impl Peers {
         }
     }
 
-    /// Notes the addresses and stores that a later view lists.
+    /// Records the addresses and stores that a later view lists.
     pub(crate) fn follow(&self, view: &View) {
         for (member, peer) in self.0.lock().iter() {
             let listed = view.slot(*member).and_then(|slot| Some((slot.address.parse().ok()?, slot.incarnation)));
@@ -159,14 +159,14 @@ impl Peer {
         self.location.lock().instead_of(endpoint).cloned()
     }
 
-    /// Notes the address of the link's new connection, or that it has none.
+    /// Records the address of the link's new connection, or that it has none.
     pub(crate) fn set_connection(&self, endpoint: Option<Endpoint>) {
         let mut location = self.location.lock();
         location.connected_to = endpoint;
         location.reached = None;
     }
 
-    /// Notes that this store receives the messages on the link's connection.
+    /// Records that this store is receiving the messages on the link's connection.
     pub(crate) fn on_reached(&self, store: Incarnation) {
         let mut location = self.location.lock();
         if location.connected_to.is_none() {

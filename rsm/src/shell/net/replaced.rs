@@ -1,8 +1,8 @@
-//! How a member that was replaced in its absence learns of that.
+//! How a member finds out that it was replaced while it was away.
 //!
-//! The others send all messages for its id to its successor, so none of its messages is answered.
-//! Therefore a member that does not serve also asks for the view in a call, whose answer comes back
-//! on the same connection. If that view does not list its store, the member leaves.
+//! The others send all messages for its id to its successor, so none of its own messages are answered. A member that is
+//! not serving therefore also asks for the view in a call, whose answer comes back on the same connection. If that view
+//! does not list its store, the member leaves.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,12 +14,12 @@ use wire::Endpoint;
 use crate::shell::net::link::{LinkContext, MemberServiceClient, far_deadline};
 use crate::{Identity, MemberId, Message, Status, View};
 
-/// Pause between two rounds of calls.
+/// Delay between rounds of calls.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Timeout for one call with its connection.
+/// Timeout for one call, including connecting.
 const TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Asks the other members for their view whenever this one does not serve. Never returns.
+/// Asks the other members for their view whenever this one is not serving. Never returns.
 pub(crate) async fn watch(context: Arc<LinkContext>, status: watch::Receiver<Arc<Status>>) {
     loop {
         tokio::time::sleep(INTERVAL).await;
@@ -47,7 +47,7 @@ async fn ask(context: &LinkContext, member: MemberId, endpoint: Endpoint) {
     }
 }
 
-/// `None` after any failure. The link to the same member logs those.
+/// Returns `None` on any failure. The link to the same member logs those.
 async fn serving_view(context: &LinkContext, member: MemberId, endpoint: &Endpoint) -> Option<View> {
     let connection = context.dial_aside(member, endpoint).await?;
     let new = MemberServiceClient::new(client::Config::default(), wire::transport(connection));

@@ -1,11 +1,11 @@
 //! The [`wire::REVISION`] of each other member, and the one that this member's log and state need.
 //!
-//! **A member exchanges no messages with an outdated one**, whose revision is below the needed one
-//! or below [`wire::REVISION_MIN`]. So an outdated member never gets an op that it does not know. To the
-//! protocol it is a member that is down: it acknowledges nothing, votes for nothing, and stays a learner if it is new.
+//! **A member exchanges no messages with an outdated one**, whose revision is below the needed one or below
+//! [`wire::REVISION_MIN`], so an outdated member never receives an op that it does not know. To the protocol, it looks
+//! like a member that is down: it acknowledges nothing, votes for nothing, and stays a learner if it is new.
 //!
-//! The needed revision rises before a message with the new op is queued, and a link notes the other
-//! member's revision before it sends anything. Each of the two then checks the other value.
+//! The needed revision is raised before a message with the new op is queued, and a link records the other member's
+//! revision before it sends anything. Each side then checks the other's value.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ use crate::shell::handle::Handle;
 /// What this member knows about revisions.
 #[derive(Default)]
 pub(crate) struct Revisions {
-    /// It never falls while the process runs.
+    /// It never decreases while the process is running.
     needed: watch::Sender<u32>,
     /// The revision of each other member that answers.
     members: Mutex<BTreeMap<MemberId, u32>>,
@@ -32,7 +32,7 @@ impl Revisions {
         }
     }
 
-    /// Returns when a member of this revision is outdated.
+    /// Waits until a member with this revision would be outdated.
     pub(super) async fn exceeded(&self, revision: u32) {
         drop(self.needed.subscribe().wait_for(|needed| *needed > revision).await);
     }
@@ -57,7 +57,7 @@ impl Revisions {
         wire::REVISION_MIN.max(*self.needed.borrow())
     }
 
-    /// If the member is outdated, one line for the operator.
+    /// A one-line message for the operator if the member is outdated.
     pub(super) fn why_outdated(&self, member: MemberId) -> Option<String> {
         let found = self.current(member)?;
         let needed = self.needed();
@@ -71,12 +71,12 @@ impl Revisions {
 }
 
 impl Handle {
-    /// Whether this member exchanges messages with another one, which is then not outdated.
+    /// Whether this member is exchanging messages with another one, which implies that it is not outdated.
     pub fn is_connected_to(&self, member: MemberId) -> bool {
         self.revisions().is_usable(member)
     }
 
-    /// One line for the operator if another member is excluded because its version is too old. See
+    /// A one-line message for the operator if another member is excluded because its version is too old. See
     /// [`crate::Application::needed_revision`].
     pub fn why_outdated(&self, member: MemberId) -> Option<String> {
         self.revisions().why_outdated(member)

@@ -1,4 +1,4 @@
-//! Links and incoming connections over loopback, also with peers that break the protocol.
+//! Links and incoming connections over loopback, including peers that violate the protocol.
 
 use std::assert_matches;
 use std::future::Future;
@@ -61,8 +61,7 @@ async fn listener() -> (Listener, Endpoint) {
     (listener, endpoint)
 }
 
-/// A running link from member 1 to member 2. Messages for these views waited before it was
-/// connected.
+/// A running link from member 1 to member 2. Messages for these views were queued before it connected.
 fn link_to(endpoint: Endpoint, views: impl Iterator<Item = u64>) -> (Links, Receiver<Request>, JoinHandle<()>) {
     let (context, requests) = context_of(1, 7);
     let (spawn, spawned) = crossbeam_channel::unbounded();
@@ -130,7 +129,7 @@ fn messages_arrive_in_order() {
     });
 }
 
-/// The thread that sends must not write a message while an earlier one waits.
+/// The sending thread must not write a message while an earlier one is queued.
 #[test]
 fn messages_keep_their_order_if_the_receiver_is_slow() {
     const SMALL: u64 = 500;
@@ -149,7 +148,7 @@ fn messages_keep_their_order_if_the_receiver_is_slow() {
             incoming.deliver_all(connection, from).await
         });
         for view in 2..=SMALL {
-            // More than the buffers of the sockets take.
+            // More than the socket buffers can hold.
             let chunk = Message::Chunk { view, viewstamp: Viewstamp::default(), offset: 0, bytes: vec![0; 64 << 10] };
             if view % 2 == 0 {
                 links.send(MemberId(2), chunk);

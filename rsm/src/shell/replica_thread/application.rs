@@ -9,15 +9,15 @@ use crate::shell::net::clocks::wall_clock_us;
 use crate::shell::storage::store::RecordStore;
 use crate::{Input, Micros, Record};
 
-/// Shortest time between two calls of [`crate::Application::clock_command`], in µs.
+/// Minimum interval between calls to [`crate::Application::clock_command`], in µs.
 const ASK_INTERVAL_US: u64 = 100_000;
-/// Least change of the majority's time between two commands for the clock, in µs. While commits stall, the
-/// application does not see the earlier command, and would repeat it at each call.
+/// Minimum change in the majority's time between two clock commands, in µs. While commits are stalled, the application
+/// does not see the earlier command, and would repeat it on every call.
 const COMMAND_INTERVAL_US: u64 = 2_000_000;
-/// Largest step of the majority's time that causes no warning, in seconds.
+/// Largest jump in the majority's time that causes no warning, in seconds.
 const QUIET_STEP_MAX_S: u64 = 60;
 
-/// The clocks at the submission of an application's own command.
+/// The clock readings when the application's own command was submitted.
 #[derive(Clone, Copy)]
 pub(super) struct Times {
     monotonic: Micros,
@@ -29,7 +29,7 @@ impl Times {
         self.majority_us.abs_diff(earlier.majority_us) < COMMAND_INTERVAL_US
     }
 
-    /// Seconds that the majority's time has gained on the monotonic clock, if they deserve a warning.
+    /// How many seconds the majority's time has gained on the monotonic clock, if that is enough for a warning.
     fn step_since(self, earlier: Times) -> Option<u64> {
         let expected_us = earlier.majority_us.saturating_add(self.monotonic.saturating_sub(earlier.monotonic));
         let step_s = self.majority_us.saturating_sub(expected_us) / 1_000_000;
@@ -40,7 +40,7 @@ impl Times {
 impl<S: RecordStore> ReplicaThread<S> {
     pub(super) fn tell_application(&mut self, serving: Option<bool>, executed_ops: u64) {
         let application = self.replica.machine_mut();
-        // The stop comes first, even if the replica stopped and started to serve in one round.
+        // The stop comes first, even if the replica stopped and started serving in the same round.
         if serving.is_some() && self.state.serving {
             self.state.serving = false;
             application.stopped_serving();
@@ -56,15 +56,15 @@ impl<S: RecordStore> ReplicaThread<S> {
     }
 
     /// Submits [`crate::Application::first_command`] if this view has had no command yet, and otherwise
-    /// [`crate::Application::clock_command`] if it is due. A primary that serves accepts each urgent command,
-    /// and logs it before all later commands.
+    /// [`crate::Application::clock_command`] if it is due. An active primary accepts every urgent command, and logs it
+    /// ahead of all later commands.
     ///
-    /// The replica thread calls this before it submits commands of clients. So the application can first bring its
+    /// The replica thread calls this before it submits client commands, so that the application can first bring its
     /// state up to the wall-clock time that a majority of the members has reached.
     pub(super) fn submit_own_command(&mut self) {
         let Some(number) = self.replica.served_view() else { return };
         let is_first = number > self.state.opened_view;
-        // The wall-clock time, because the monotonic clock stands still while a virtual machine is suspended.
+        // Use wall-clock time, because the monotonic clock stands still while a virtual machine is suspended.
         let now_us = wall_clock_us();
         if !is_first && now_us.abs_diff(self.state.asked_at_us) < ASK_INTERVAL_US {
             return;
@@ -111,7 +111,7 @@ impl<S: RecordStore> ReplicaThread<S> {
         }
     }
 
-    /// Keeps older programs away from the state and from new entries, before these are sent or stored.
+    /// Locks older binaries out of the state and new entries, before these are sent or stored.
     pub(super) fn require_revision(&self, records: &[Record]) {
         let entries = records.iter().filter_map(|record| match record {
             Record::Append(entry) => Some(entry),

@@ -1,4 +1,4 @@
-//! Recognises the break points in the messages and records that pass the replica thread.
+//! Recognises the break points in the messages and records that pass through the replica thread.
 
 use super::ReplicaThread;
 use crate::shell::break_point::BreakPoint;
@@ -25,7 +25,7 @@ impl Watch {
 }
 
 impl<S: RecordStore> ReplicaThread<S> {
-    /// Entries after the present end of the log count as appended after arming.
+    /// Entries after the current end of the log count as appended after arming.
     pub(super) fn watch_arming(&mut self) {
         let armed = self.break_points.may_die();
         let watch = &mut self.state.watch;

@@ -1,9 +1,9 @@
-//! The rounds of the replica thread. Only the thread that holds the lock uses the replica and the
-//! application, see `shared_replica.rs`.
+//! The replica thread's rounds. Only the thread that holds the lock uses the replica and the application; see
+//! `shared_replica.rs`.
 //!
-//! Each round handles the waiting requests and carries out the output. After a fault, nothing
-//! of that output is sent. A message waits until its record is durable. Messages whose record is
-//! durable already are sent first, before new records are written.
+//! Each round handles the waiting requests and carries out the output, none of which is sent after a fault. A message
+//! waits until its record is durable. Messages whose record is already durable are sent first, before new records are
+//! written.
 //!
 //! Under load, commands wait briefly for the last entry to commit, so that many clients share messages and flushes.
 //! Always waiting for that commit would double the latency on slow links. Connections between members stay off this
@@ -39,25 +39,24 @@ use crate::{
     Input, MemberId, Message, Micros, Output, Record, RecordNumber, Replica, Send, SnapshotImage, Status, Viewstamp,
 };
 
-/// Maximum number of requests in a round, so that the first does not wait long.
+/// Maximum number of requests in a round, so that the first one does not wait long.
 const ROUND_MAX_REQUESTS: usize = 1024;
 /// If more ops than this are uncommitted, only the replica thread handles requests.
 const CALM_MAX_OPS: u64 = 4;
-/// Under load, commands wait until the last entry is committed or this old, in µs. They then share one entry,
-/// its messages and its flushes. The limit keeps several entries in flight on slow links.
+/// Under load, commands wait until the last entry is committed or this many µs old, and then share one entry, its
+/// messages and its flushes. The limit keeps several entries in flight on slow links.
 const GATHER_MAX: Micros = 4_000;
-/// Maximum number of messages that wait for records. More are dropped. This happens only if the
-/// medium hangs.
+/// Maximum number of messages waiting for records. Any more are dropped, which happens only if the medium hangs.
 const HELD_MAX_MESSAGES: usize = 4096;
-/// Maximum number of callers that wait for a snapshot.
+/// Maximum number of callers waiting for a snapshot.
 const SNAPSHOT_WAITERS_MAX: usize = 16;
 /// Maximum age of the published status while the member is busy, in µs.
 const STATUS_MAX_AGE: Micros = 2_000;
 
-/// Number of successive failed attempts that are all logged.
+/// Number of consecutive failed attempts that are each logged.
 const FAILURES_LOGGED: u32 = 8;
 
-/// The member's clock, in µs since its start.
+/// The member's clock, in µs since startup.
 #[derive(Clone, Copy)]
 pub(super) struct Clock(Instant);
 
@@ -75,7 +74,7 @@ impl Clock {
 pub(super) struct ReplicaThread<S> {
     pub(super) replica: Replica<AnyApplication>,
     pub(super) clock: Clock,
-    /// Maximum time between two ticks, in µs.
+    /// Maximum interval between ticks, in µs.
     pub(super) tick: Micros,
     pub(super) requests: Receiver<Request>,
     pub(super) inbox: Arc<Inbox>,
@@ -85,13 +84,13 @@ pub(super) struct ReplicaThread<S> {
     pub(super) last_primary: watch::Sender<Option<MemberId>>,
     pub(super) break_points: Arc<BreakPoints>,
     pub(super) catch_up: CatchUpReport,
-    /// Only in the mode `ring`.
+    /// Only in `ring` mode.
     pub(super) ring: Option<RingPart>,
     pub(super) skipped: SkippedReader,
     pub(super) state: ThreadState,
 }
 
-/// What the replica thread remembers between two rounds.
+/// What the replica thread remembers between rounds.
 #[derive(Default)]
 pub(super) struct ThreadState {
     output: Output,
@@ -102,7 +101,7 @@ pub(super) struct ThreadState {
     /// The last record that the replica knows to be durable.
     durable: RecordNumber,
     next_tick: Micros,
-    /// End of [`GATHER_MAX`] after this member has last formed an entry, until a round has run after that.
+    /// When [`GATHER_MAX`] expires for the last entry that this member formed. Cleared once a round has run after that.
     gathers_until: Option<Micros>,
     status_at: Micros,
     /// The last decided view that is known.
@@ -118,12 +117,12 @@ pub(super) struct ThreadState {
     own_command: Option<application::Times>,
     blocking_flushes: BlockingFlushes,
     snapshot_timer: SnapshotTimer,
-    /// Callers that wait for a snapshot, each with the entry that it must include.
+    /// Callers waiting for a snapshot, each with the entry that it must include.
     snapshot_waiters: Vec<(Viewstamp, oneshot::Sender<Arc<SnapshotImage>>)>,
     watch: Watch,
 }
 
-/// Messages that wait for records.
+/// Messages waiting for records.
 #[derive(Default)]
 struct Held {
     messages: BTreeMap<RecordNumber, Vec<(MemberId, Message)>>,
@@ -138,7 +137,7 @@ impl<S: RecordStore> ReplicaThread<S> {
         Duration::from_micros(next.saturating_sub(self.clock.now()))
     }
 
-    /// The span for the log lines of a round. They contain the number of the view.
+    /// The span for a round's log lines, which adds the view number to them.
     pub(super) fn view_span(&mut self) -> Span {
         let view = self.state.view;
         if let Some((_, span)) = self.state.span.as_ref().filter(|(known, _)| *known == view) {
@@ -157,12 +156,12 @@ impl<S: RecordStore> ReplicaThread<S> {
         self.inbox.fail(crate::shell::assembly::failed_assertion("replica"));
     }
 
-    /// Ends the member after its last round.
+    /// Shuts the member down after its last round.
     pub(super) fn end(self) {
         self.writer.end(&self.inbox);
     }
 
-    /// Runs a round with the waiting requests. Returns `false` at the end.
+    /// Runs a round with the waiting requests. Returns `false` when the member stops.
     pub(super) fn round(&mut self) -> bool {
         self.watch_stuck();
         let now = self.clock.now();
@@ -192,7 +191,7 @@ impl<S: RecordStore> ReplicaThread<S> {
         self.finish_round()
     }
 
-    /// Whether so little is under way that the thread that brings a request may handle it.
+    /// Whether the load is light enough for the thread that submits a request to handle it.
     pub(super) fn is_calm(&self) -> bool {
         self.requests.is_empty()
             && self.inbox.ending() == Ending::Running
@@ -281,8 +280,8 @@ impl<S: RecordStore> ReplicaThread<S> {
         }
     }
 
-    /// Adds a caller that waits for a snapshot. Drops its channel if no snapshot can be taken or
-    /// too many callers wait.
+    /// Adds a caller that is waiting for a snapshot. Drops its channel if no snapshot can be taken or too many callers
+    /// are waiting.
     fn on_snapshot_wanted(&mut self, reply: oneshot::Sender<Arc<SnapshotImage>>) {
         if self.state.snapshot_waiters.len() < SNAPSHOT_WAITERS_MAX
             && let Some(wanted) = self.replica.want_snapshot()
@@ -302,7 +301,7 @@ impl<S: RecordStore> ReplicaThread<S> {
         }
     }
 
-    /// Tells the replica which records are durable, and sends the messages that waited for them.
+    /// Tells the replica which records are durable, and sends the messages that were waiting for them.
     fn take_durable(&mut self) {
         let token = self.inbox.durable();
         for viewstamp in self.inbox.take_no_room() {
@@ -324,8 +323,7 @@ impl<S: RecordStore> ReplicaThread<S> {
         self.replica.step(self.clock.now(), input, &mut self.state.output);
     }
 
-    /// Settles the replica and carries out the output of the round. Returns `false` if the member
-    /// cannot continue.
+    /// Settles the replica and carries out the round's output. Returns `false` if the member cannot continue.
     fn settle(&mut self) -> bool {
         loop {
             self.settle_replica(self.clock.now());
@@ -334,8 +332,8 @@ impl<S: RecordStore> ReplicaThread<S> {
             if !self.carry_out(output) {
                 return false;
             }
-            // If this thread writes the store itself, records may have become durable. The loop
-            // ends, because each turn needs new durable records or a new bound from the ring.
+            // If this thread writes the store itself, records may have become durable. The loop terminates, because
+            // each iteration needs new durable records or a new bound from the ring.
             let has_progressed = !matches!(self.writer, Writer::Thread(..)) && self.inbox.durable() != durable;
             if has_progressed {
                 self.take_durable();
@@ -345,8 +343,8 @@ impl<S: RecordStore> ReplicaThread<S> {
         }
     }
 
-    /// Lets the replica form entries and execute commits. Under load, it forms no entry while commands gather, see
-    /// [`GATHER_MAX`].
+    /// Lets the replica form entries and execute commits. Under load, it forms no entry while commands are
+    /// accumulating; see [`GATHER_MAX`].
     fn settle_replica(&mut self, now: Micros) {
         let before = self.replica.uncommitted_ops();
         if before > CALM_MAX_OPS && self.state.gathers_until.is_some_and(|until| now < until) {
@@ -359,8 +357,8 @@ impl<S: RecordStore> ReplicaThread<S> {
         self.state.gathers_until = if has_formed_entry_under_load { Some(now + GATHER_MAX) } else { None };
     }
 
-    /// Sends the messages of an output, stores its records, and answers its callers. Returns `false` after a fault of
-    /// the replica or the store.
+    /// Sends an output's messages, stores its records, and answers its callers. Returns `false` after a fault in the
+    /// replica or the store.
     fn carry_out(&mut self, mut output: Output) -> bool {
         if let Some(line) = output.fault {
             self.publish(true); // It says whether the member was removed.
@@ -369,7 +367,7 @@ impl<S: RecordStore> ReplicaThread<S> {
             return false;
         }
 
-        // Programs that are too old for the new entries must be excluded before these are sent or stored.
+        // Binaries that are too old for the new entries must be excluded before those are sent or stored.
         self.require_revision(&output.persist);
         let has_control_record = self.note_records(&output.persist);
 
@@ -391,14 +389,14 @@ impl<S: RecordStore> ReplicaThread<S> {
             self.skipped.start();
         }
 
-        // Before the answers, because the application may notify clients that have waited longer.
+        // Do this before the answers, because the application may notify clients that have waited longer.
         self.tell_application(output.serving, output.executed_ops);
         for (tag, answer) in output.answers {
             self.state.waiters.answer(tag, answer);
         }
-        // A control record may have a new view.
+        // A control record may contain a new view.
         self.publish(output.serving.is_some() || has_control_record);
-        // After the status, so that the caller finds its change there.
+        // Answer after publishing the status, so that the caller finds its change there.
         for (tag, answer) in output.changes {
             self.state.waiters.answer_change(tag, answer);
         }
@@ -414,7 +412,8 @@ impl<S: RecordStore> ReplicaThread<S> {
             return self.writer.take(records, &self.inbox);
         }
 
-        // This thread flushes the control record itself, and sends nothing meanwhile. The timers must allow for that.
+        // This thread flushes the control record itself and sends nothing in the meantime, so the timers must allow for
+        // that.
         let began = self.clock.now();
         let is_written = self.writer.take(records, &self.inbox);
         if is_written {
@@ -432,8 +431,8 @@ impl<S: RecordStore> ReplicaThread<S> {
         }
     }
 
-    /// Numbers the records, and lets the links and the statistics follow them. Returns whether a control record is
-    /// among them.
+    /// Numbers the records, and reports them to the links and the statistics. Returns whether any of them is a control
+    /// record.
     fn note_records(&mut self, records: &[Record]) -> bool {
         let now = self.clock.now();
         let mut control_changed = false;
@@ -473,8 +472,7 @@ impl<S: RecordStore> ReplicaThread<S> {
         control_changed
     }
 
-    /// Publishes the status: at once if another thread may wait for the change, otherwise from time
-    /// to time.
+    /// Publishes the status immediately if another thread may be waiting for the change, and periodically otherwise.
     fn publish(&mut self, changed: bool) {
         let now = self.clock.now();
         if changed || now - self.state.status_at >= STATUS_MAX_AGE {
@@ -503,7 +501,7 @@ impl<S: RecordStore> ReplicaThread<S> {
     }
 }
 
-/// Logs the first failed attempts of an election, and then ever fewer.
+/// Logs an election's first few failed attempts, and later ones less and less often.
 fn log_failed_attempt(FailedAttempt { setback, failures, timeout, flush }: FailedAttempt) {
     if failures <= FAILURES_LOGGED || failures.is_power_of_two() {
         tracing::warn!(
@@ -530,7 +528,7 @@ impl Held {
         }
     }
 
-    /// Takes the messages whose record is durable, in the order of the records.
+    /// Takes the messages whose record is durable, in record order.
     fn release(&mut self, durable: RecordNumber) -> Vec<(MemberId, Message)> {
         let later = match durable.checked_add(1) {
             Some(next) => self.messages.split_off(&next),

@@ -192,7 +192,7 @@ fn under_load_commands_wait_for_the_last_entry_but_not_for_long() {
     }
     let thread = &mut bench.thread;
     let start = 60_000_000;
-    // Returns the number of ops in entries that are not committed.
+    // Returns the number of ops in uncommitted entries.
     let submit = |thread: &mut ReplicaThread<_>, count: usize, now: Micros| {
         thread.take(Request::SubmitAll { commands: vec![vec![1]; count], reply: oneshot::channel().0 });
         thread.settle_replica(now);

@@ -1,8 +1,7 @@
-//! The store of the mode `epoch-ss`: only the control record is in files.
+//! The store for `epoch-ss` mode, in which only the control record is kept in files.
 //!
-//! The end of the process also ends the incarnation (see `stable_control`). So the replica's own
-//! memory is the only copy that is needed, and an entry counts as durable as soon as the replica
-//! has it.
+//! The incarnation ends when the process exits (see `stable_control`), so the replica's own memory is the only copy
+//! needed, and an entry counts as durable as soon as the replica has it.
 
 use std::path::Path;
 
@@ -11,7 +10,7 @@ use crate::shell::storage::stable_control::{Life, StableControl};
 use crate::shell::storage::store::RecordStore;
 use crate::{Control, Durability, Entry, Identity, MemberId, SnapshotImage, StoredState, Viewstamp};
 
-/// The store of the mode `epoch-ss`.
+/// The store for `epoch-ss` mode.
 #[derive(Debug)]
 pub(crate) struct EpochStore(StableControl);
 
@@ -24,7 +23,7 @@ impl EpochStore {
     }
 }
 
-/// Starts an incarnation without log and state.
+/// Starts an incarnation with no log or state.
 pub(crate) fn begin_anew(
     stable: &mut StableControl,
     dir: &Path,

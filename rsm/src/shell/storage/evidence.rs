@@ -1,7 +1,7 @@
-//! Keeps a member stopped whose log has committed entries that the cluster has lost.
+//! Keeps a member stopped if its log has committed entries that the cluster has lost.
 //!
-//! The log does not say which entries were executed. So a restarted member would replace them by those of the
-//! primary, and their only copy would be gone. The file `diverged` has the reason for the stop.
+//! The log does not say which entries were executed, so a restarted member would replace them with the primary's,
+//! destroying their only copy. The `diverged` file records why the member stopped.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -28,7 +28,7 @@ pub(crate) fn record(dir: &Path, fault: &str) {
     }
 }
 
-/// Refuses a directory with a recorded fault.
+/// Rejects a directory with a recorded fault.
 pub(crate) fn check(dir: &Path) -> Result<(), StartError> {
     let Ok(fault) = fs::read(dir.join(FILE)) else { return Ok(()) };
     let fault = String::from_utf8_lossy(&fault);

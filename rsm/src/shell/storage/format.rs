@@ -1,7 +1,7 @@
 //! The format of what the store holds: entries, control records and snapshots.
 //!
-//! Each has a version, which is checked when it is read. Bytes that pass the checksums but not this
-//! check were written by another program, and are refused.
+//! Each has a version, which is checked when it is read. Bytes that pass the checksums but fail this check were written
+//! by a different binary, and are rejected.
 //!
 //! ```text
 //! batch     frame kind 0; body: postcard of Vec<Vec<u8>>, one item for each command
@@ -15,9 +15,8 @@
 //! snapshot  tag 1; the bytes of the state machine
 //! ```
 //!
-//! The mode `epoch-ss` uses version 2. The mode `ring` uses version 3 on the disk and version 4 in
-//! the shared memory. The other modes use version 1. Version 5 encloses the record as soon as the
-//! store needs revision 7 or a later one.
+//! `epoch-ss` mode uses version 2. `ring` mode uses version 3 on disk and version 4 in shared memory. The other modes
+//! use version 1. Version 5 wraps the record as soon as the store needs revision 7 or later.
 
 use nvm_log::Frame;
 use serde::{Serialize, Serializer};
@@ -34,7 +33,7 @@ const LIFE_VERSION: u8 = 2;
 const MIRRORED_LIFE_VERSION: u8 = 3;
 const MEMORY_VERSION: u8 = 4;
 const MARKED_VERSION: u8 = 5;
-/// First [`wire::REVISION`] whose programs read a control record that names a revision.
+/// The first [`wire::REVISION`] whose binaries can read a control record that includes a revision.
 pub(super) const MARKED_REVISION_MIN: u32 = 7;
 /// The modes that keep the log in the data directory, for [`FormatError::Mode`].
 pub(super) const MODES_WITH_LOG: &str = "'nvm' or 'full-ss'";
@@ -42,7 +41,7 @@ pub(super) const MODES_WITH_LOG: &str = "'nvm' or 'full-ss'";
 /// Why stored bytes cannot be used.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
-    /// Another version of the program wrote them.
+    /// They were written by a different version of the software.
     #[error(
         "the {what} has format {found}, but this binary reads format {known}; run the Plumeria version that wrote it"
     )]
@@ -51,7 +50,7 @@ pub enum FormatError {
         what: &'static str,
         /// The version in the store.
         found: u64,
-        /// The version that this program writes.
+        /// The version that this binary writes.
         known: u64,
     },
     /// They were written in another durability mode.
@@ -60,7 +59,7 @@ pub enum FormatError {
         /// The modes that write such bytes, in quotes.
         stored: &'static str,
     },
-    /// No version of the program writes such bytes.
+    /// No version of the software writes such bytes.
     #[error("the {what} is malformed; move the directory away and start the member with an empty one")]
     Malformed {
         /// The part of the store.
@@ -92,10 +91,10 @@ pub(crate) fn frame_of(entry: &Entry) -> Frame {
     }
 }
 
-/// Decodes a frame, as the reverse of [`frame_of`]. Returns an error if it is not a valid barrier or batch.
+/// Decodes a frame, reversing [`frame_of`]. Returns an error if it is not a valid barrier or batch.
 ///
-/// A truncation within a batch lowers the frame's `count` and leaves its body as it is. So the body can have more
-/// commands than `count`, and only the first `count` of them belong to the entry.
+/// A truncation within a batch lowers the frame's `count` but leaves its body unchanged, so the body can have more than
+/// `count` commands, of which only the first `count` belong to the entry.
 pub(crate) fn entry_of(frame: &Frame) -> Result<Entry, FormatError> {
     let malformed = || FormatError::Malformed { what: format!("log entry at position {}", frame.first_op) };
     let payload = match frame.kind {
@@ -126,7 +125,7 @@ pub(crate) fn control_blob(control: &Control) -> Vec<u8> {
     blob
 }
 
-/// Encodes a control record with its incarnation, for the mode `epoch-ss`.
+/// Encodes a control record with its incarnation, for `epoch-ss` mode.
 pub(crate) fn life_blob(incarnation: Incarnation, control: &Control) -> Vec<u8> {
     let mut blob = vec![LIFE_VERSION];
     blob.extend(incarnation.0.to_le_bytes());
@@ -134,7 +133,7 @@ pub(crate) fn life_blob(incarnation: Incarnation, control: &Control) -> Vec<u8> 
     blob
 }
 
-/// Encodes a control record with incarnation and mirror, for the mode `ring`.
+/// Encodes a control record with its incarnation and mirror, for `ring` mode.
 pub(crate) fn mirrored_life_blob(incarnation: Incarnation, mirror: Option<Mirror>, control: &Control) -> Vec<u8> {
     let mut blob = vec![MIRRORED_LIFE_VERSION];
     blob.extend(incarnation.0.to_le_bytes());
@@ -142,18 +141,18 @@ pub(crate) fn mirrored_life_blob(incarnation: Incarnation, mirror: Option<Mirror
     blob
 }
 
-/// Encodes the number of a memory, which marks the memory as complete.
+/// Encodes a memory number, which marks the memory as complete.
 pub(crate) fn memory_blob(memory: MemoryId) -> Vec<u8> {
     [&[MEMORY_VERSION][..], &memory.0.to_le_bytes()].concat()
 }
 
-/// Decodes the number of a memory.
+/// Decodes a memory number.
 pub(crate) fn memory_of(blob: &[u8]) -> Result<MemoryId, FormatError> {
     let number = versioned(blob, MEMORY_VERSION)?.try_into().map_err(|_| malformed_control())?;
     Ok(MemoryId(u64::from_le_bytes(number)))
 }
 
-/// Decodes incarnation, mirror and control record.
+/// Decodes the incarnation, mirror and control record.
 pub(crate) fn mirrored_life_of(blob: &[u8]) -> Result<(Incarnation, Option<Mirror>, Control), FormatError> {
     let rest = versioned(blob, MIRRORED_LIFE_VERSION)?;
     let (incarnation, rest) = rest.split_first_chunk().ok_or_else(malformed_control)?;
@@ -163,7 +162,7 @@ pub(crate) fn mirrored_life_of(blob: &[u8]) -> Result<(Incarnation, Option<Mirro
     }
 }
 
-/// Decodes incarnation and control record.
+/// Decodes the incarnation and control record.
 pub(crate) fn life_of(blob: &[u8]) -> Result<(Incarnation, Control), FormatError> {
     let rest = versioned(blob, LIFE_VERSION)?;
     let (incarnation, rest) = rest.split_first_chunk().ok_or_else(malformed_control)?;
@@ -175,13 +174,13 @@ pub(crate) fn control_of(blob: &[u8]) -> Result<Control, FormatError> {
     decode_control(versioned(blob, CONTROL_VERSION)?)
 }
 
-/// The revision that a control record names, or 0, and the record without it.
+/// Splits a control record into the revision that it includes (or 0) and the rest.
 pub(crate) fn split_revision(blob: &[u8]) -> (u32, &[u8]) {
     let marked = blob.strip_prefix(&[MARKED_VERSION]).and_then(<[u8]>::split_first_chunk);
     marked.map_or((0, blob), |(revision, rest)| (u32::from_le_bytes(*revision), rest))
 }
 
-/// Adds a revision to a control record, if the programs of that revision can read it.
+/// Adds a revision to a control record, if binaries of that revision can read it.
 pub(crate) fn with_revision(revision: u32, blob: &[u8]) -> Vec<u8> {
     match revision {
         ..MARKED_REVISION_MIN => blob.to_vec(),

@@ -1,8 +1,8 @@
 //! The log writer: a thread around a [`RecordWriter`]. It is used if a flush takes longer than
 //! waking another thread.
 //!
-//! Groups of records are written in order. After an error the member stops. Between two groups, the
-//! thread polls the [`Scrubber`].
+//! Groups of records are written in order, and the member stops after an error. Between groups, the thread polls the
+//! [`Scrubber`].
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,10 +17,10 @@ use crate::shell::storage::scrubber::Scrubber;
 use crate::shell::storage::store::RecordStore;
 use crate::{Mirror, Record};
 
-/// Maximum number of groups that wait. If the medium hangs and the queue is full, the replica
-/// thread waits. Then the other members treat this one as failed.
+/// Maximum number of queued groups. If the medium hangs and the queue fills up, the replica thread blocks, and the
+/// other members then treat this one as failed.
 const QUEUE_MAX_GROUPS: usize = 1024;
-/// Maximum number of records in one flush, so that the first does not wait long.
+/// Maximum number of records in one flush, so that the first one does not wait long.
 const GROUP_MAX_RECORDS: usize = 256;
 /// How often an idle log writer polls the scrubber.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -29,12 +29,12 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) enum Writer<S> {
     /// To the log writer's thread, which must be unparked for each group.
     Thread(Sender<Vec<Record>>, Thread),
-    /// Directly to the store, for memory.
+    /// Directly to the store, if it is in memory.
     Inline(RecordWriter<S>, Scrubber),
 }
 
 impl<S: RecordStore> Writer<S> {
-    /// Takes the records out of the vector. Returns `false` if the log writer has ended.
+    /// Takes the records out of the vector. Returns `false` if the log writer has stopped.
     pub(crate) fn take(&mut self, records: &mut Vec<Record>, inbox: &Inbox) -> bool {
         match self {
             Writer::Thread(groups, thread) => {
@@ -50,7 +50,7 @@ impl<S: RecordStore> Writer<S> {
         }
     }
 
-    /// Whether the log writer keeps up. If not, [`Self::take`] may wait for it.
+    /// Whether the log writer is keeping up. If not, [`Self::take`] may block.
     pub(crate) fn has_room(&self) -> bool {
         match self {
             Writer::Thread(groups, _) => groups.len() < QUEUE_MAX_GROUPS / 2,
@@ -84,7 +84,7 @@ impl<S: RecordStore> Writer<S> {
         }
     }
 
-    /// Ends the writer. The thread first writes what waits.
+    /// Stops the writer. Its thread writes any queued records first.
     pub(crate) fn end(self, inbox: &Inbox) {
         match self {
             Writer::Thread(groups, thread) => {
@@ -101,7 +101,7 @@ pub(crate) fn queue() -> (Sender<Vec<Record>>, Receiver<Vec<Record>>) {
     bounded(QUEUE_MAX_GROUPS)
 }
 
-/// The log writer's thread. It ends when the replica thread drops the queue, when the member stops abruptly, or after
+/// The log writer's thread. It exits when the replica thread drops the queue, when the member stops abruptly, or after
 /// an error.
 pub(crate) fn run<S: RecordStore>(mut writer: RecordWriter<S>, groups: &Receiver<Vec<Record>>, inbox: &Arc<Inbox>) {
     let mut scrubber = Scrubber::default();
@@ -121,8 +121,8 @@ pub(crate) fn run<S: RecordStore>(mut writer: RecordWriter<S>, groups: &Receiver
     finish(writer, inbox);
 }
 
-/// Waits for records, and joins the waiting groups so that they share a flush. The result is empty if none arrive in
-/// time, so that the scrub also runs on an idle member. `None` if the replica thread has dropped the queue.
+/// Waits for records, and merges the queued groups so that they share a flush. The result is empty if none arrive in
+/// time, so that the scrub also runs on an idle member, and `None` if the replica thread has dropped the queue.
 fn next_records(groups: &Receiver<Vec<Record>>) -> Option<Vec<Record>> {
     // A blocking receive would first spin and yield, on a core that the acknowledgement needs.
     let mut next = groups.try_recv();

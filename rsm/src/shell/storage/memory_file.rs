@@ -1,4 +1,4 @@
-//! The file that names the current memory in the mode `ring`: a hash, the incarnation and the memory number.
+//! The file that records the current memory in `ring` mode. It holds a hash, the incarnation and the memory number.
 //!
 //! It is separate from the control record, whose stored format has no field for it.
 
@@ -25,7 +25,8 @@ fn decode(bytes: &[u8]) -> Option<CurrentMemory> {
     (u64::from_le_bytes(*hash) == RunningHash::of(body)).then_some(CurrentMemory::Named(incarnation, memory))
 }
 
-/// Names this memory. Durable on return. On a full disk, a directory without the file continues to name no memory.
+/// Records this memory as the current one. Durable on return. On a full disk, a directory without the file still has no
+/// memory recorded.
 pub(super) fn write(dir: &Path, incarnation: Incarnation, memory: MemoryId) -> Result<(), nvm_log::Error> {
     let write = || {
         let body = postcard::to_vec(&(incarnation, memory)).map_err(io::Error::other)?;
@@ -47,7 +48,7 @@ fn replace(dir: &Path, bytes: &[u8]) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Needs no free space. A crash can leave an unreadable file, which excludes each memory.
+/// Needs no free space. A crash can leave an unreadable file, which excludes every memory.
 fn overwrite(dir: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = match File::options().write(true).open(dir.join(FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {

@@ -1,9 +1,9 @@
 //! Restores the log and state of a member that has lost its memory, from its mirror (S14). This
 //! happens before the member takes part in anything.
 //!
-//! The mirror gives a copy only of the memory that the member names, and only to the incarnation
-//! that its view lists. It copies snapshot and log at one moment, so they fit together. The member
-//! uses the copy only if it is complete. `crate::core::ring::mirror_wait` decides what follows a failure.
+//! The mirror supplies a copy only of the memory that the member asks for, and only to the incarnation that its view
+//! lists. It copies the snapshot and the log at the same instant, so they are consistent. The member uses the copy only
+//! if it is complete. `crate::core::ring::mirror_wait` decides what happens after a failure.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,19 +17,19 @@ use crate::core::limits::{CHUNK_MAX_BYTES, MESSAGE_MAX_BYTES, SNAPSHOT_MAX_BYTES
 use crate::shell::net::link::{MemberServiceClient, far_deadline};
 use crate::{ClusterId, Entry, Identity, MemoryId, Mirror, SnapshotImage, View, Viewstamp};
 
-/// Pause between two attempts.
+/// Delay between attempts.
 pub(crate) const RETRY: Duration = Duration::from_millis(100);
-/// Timeout for each round trip of the first attempt. It doubles for each further attempt that is not
-/// answered, up to the maximum.
+/// Timeout for each round trip of the first attempt. It doubles with each further unanswered attempt, up to the
+/// maximum.
 const CALL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(8);
 
-/// A request for a part of a copy. `Begin` comes first.
+/// A request for part of a copy. `Begin` comes first.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub enum CopyRequest {
     /// Makes a copy of what this memory holds now.
     Begin(MemoryId),
-    /// Asks for the bytes of the snapshot from an offset on.
+    /// Asks for the snapshot's bytes from an offset onwards.
     Snapshot {
         /// The offset in bytes.
         offset: u64,
@@ -44,7 +44,7 @@ pub enum CopyRequest {
 /// The answer to a [`CopyRequest`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum CopyAnswer {
-    /// There is no such copy. Contains the reason in one line.
+    /// There is no such copy. Contains a one-line reason.
     Refused(String),
     /// The mirror cannot answer now.
     Later,
@@ -63,7 +63,7 @@ pub enum CopyAnswer {
     Entries(Vec<Arc<Entry>>),
 }
 
-/// A copy of log and state.
+/// A copy of the log and state.
 #[derive(Debug)]
 pub(crate) struct LogCopy {
     pub(crate) view: View,
@@ -141,7 +141,7 @@ impl Fetcher {
         Fetcher { own, mirror, endpoints, tls, timeout, began, logged_problem: String::new() }
     }
 
-    /// Tries each address of the mirror once.
+    /// Tries each of the mirror's addresses once.
     pub(crate) async fn fetch(&mut self) -> Fetched {
         let mirror = self.mirror.member.0;
         let mut problem = "the mirror's address is unknown".to_owned();
@@ -179,7 +179,7 @@ impl Fetcher {
         Fetched::Silent
     }
 
-    /// Asks at least once, and asks a silent mirror again within `limit`. Blocks the calling thread.
+    /// Asks at least once, and retries a silent mirror for up to `limit`. Blocks the calling thread.
     pub(crate) fn fetch_within(&mut self, limit: Duration) -> Fetched {
         let fetched = alone(async {
             loop {
@@ -195,8 +195,8 @@ impl Fetcher {
     }
 }
 
-/// Runs a future on its own thread and runtime, because the caller's runtime may wait for the
-/// result. Does not wait for other threads that the future has started, such as a name lookup.
+/// Runs a future on its own thread and runtime, because the caller's runtime may be blocked waiting for the result.
+/// Does not wait for other threads that the future has started, such as a name lookup.
 fn alone<T: Send>(work: impl Future<Output = Result<T, String>> + Send) -> Result<T, String> {
     let run = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -306,8 +306,8 @@ impl Source {
         Ok(Arc::new(image))
     }
 
-    /// Fetches the `count` entries of the copy. They become this member's log, so they must follow `base` without a
-    /// gap. None may be of a later view than `last_view`, the last one that the mirror has entered.
+    /// Fetches the copy's `count` entries. They become this member's log, so they must follow `base` without a gap, and
+    /// none may be from a later view than `last_view`, the last one that the mirror has entered.
     async fn fetch_entries(&self, base: Viewstamp, count: u64, last_view: u64) -> Result<Vec<Entry>, Failure> {
         let mut last = base;
         let mut entries = Vec::new();

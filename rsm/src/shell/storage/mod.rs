@@ -1,4 +1,4 @@
-//! The stores of the durability modes, and the threads that write them.
+//! The store for each durability mode, and the threads that write to them.
 
 pub(crate) mod durability;
 pub(crate) mod epoch_store;

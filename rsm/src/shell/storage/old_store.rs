@@ -17,24 +17,25 @@ use crate::{ClusterId, Control, Identity, Incarnation, MemberId, StoredState, Vi
 pub struct OldStore {
     /// The control record, the snapshot and the readable entries. The last entries may be uncommitted.
     pub stored: StoredState,
-    /// The cluster, unless the store names none.
+    /// The cluster, if the store records one.
     pub cluster: Option<ClusterId>,
     /// See [`highest_op`].
     pub highest_op: u64,
-    /// Whether log and snapshot were in memory that is not available.
+    /// Whether the log and snapshot were in memory that is not available.
     pub lacks_memory: bool,
-    /// Whether an incomplete end of the log was dropped that may have been durable.
+    /// Whether an incomplete log tail that may have been durable was dropped.
     pub has_uncertain_end: bool,
     /// Whether the member has stopped because the cluster lacks its committed entries.
     pub is_diverged: bool,
 }
 
-/// Reads a member's data directory. In the mode `ring`, the log comes from `memory_dir`. `None` if there is no store.
+/// Reads a member's data directory. In `ring` mode, the log comes from `memory_dir`. Returns `None` if there is no
+/// store.
 ///
 /// # Errors
-/// The store is in use, or it cannot be read.
+/// Fails if the store is in use or cannot be read.
 pub fn read_old_store(dir: &Path, memory_dir: &Path) -> Result<Option<OldStore>, StartError> {
-    // The messages of these errors have advice for a member that starts.
+    // These errors' messages contain advice meant for a member that is starting up.
     let damage = match read(dir, memory_dir) {
         Err(StartError::Store { error: nvm_log::Error::NotFound { .. }, .. }) => return Ok(None),
         Err(StartError::Store { error: nvm_log::Error::Damaged { part, detail }, .. }) => {
@@ -47,7 +48,7 @@ pub fn read_old_store(dir: &Path, memory_dir: &Path) -> Result<Option<OldStore>,
     Err(StartError::Content { dir: dir.to_owned(), problem })
 }
 
-/// Like [`read_old_store`], with the errors of a member that starts.
+/// Like [`read_old_store`], but with the errors that a member reports at startup.
 fn read(dir: &Path, memory_dir: &Path) -> Result<OldStore, StartError> {
     let in_format = |error| StartError::Format { dir: dir.to_owned(), error };
     let mut contents = contents_of(dir)?;
@@ -77,19 +78,19 @@ fn read(dir: &Path, memory_dir: &Path) -> Result<OldStore, StartError> {
         Outcome::Uncertain { .. } => true,
         // The store knows which ops are damaged, and `highest_op` includes them.
         Outcome::Corrupt { .. } => false,
-        // The log looks complete. But the member may have noted the flush of a later entry in a separate file.
+        // The log looks complete, but the member may have noted the flush of a later entry in a separate file.
         _ => commit_note::flushed_in(dir).is_some_and(|note| note.lost_ops(&stored).is_some()),
     };
     let is_diverged = evidence::check(dir).is_err();
     Ok(OldStore { stored, cluster, highest_op, lacks_memory, has_uncertain_end, is_diverged })
 }
 
-/// Where the log and the snapshot are that belong to a control record.
+/// The location of the log and snapshot that belong to a control record.
 enum LogLocation {
     SameDirectory,
-    /// The mode `ring`: in the shared memory of this incarnation.
+    /// `ring` mode: in this incarnation's shared memory.
     SharedMemory(Incarnation),
-    /// The mode `epoch-ss`: they have ended with the member's process.
+    /// `epoch-ss` mode: they were lost when the member's process exited.
     ProcessMemory,
 }
 
@@ -104,15 +105,15 @@ fn decode_any_control(blob: &[u8]) -> Result<(Control, LogLocation), FormatError
         return Ok((control, LogLocation::SharedMemory(incarnation)));
     }
     if format::memory_of(blob).is_ok() {
-        // The directory is itself a shared memory of the mode `ring`. It has a log, but no view.
+        // The directory is itself a `ring` mode shared memory, which has a log but no view.
         return Ok((Control::default(), LogLocation::SameDirectory));
     }
     let (_, control) = format::life_of(blob)?;
     Ok((control, LogLocation::ProcessMemory))
 }
 
-/// The log and the snapshot in `memory_dir`. `None` if they cannot be read, belong to another store, or are not the
-/// memory that the data directory `dir` names as current (S14).
+/// The log and the snapshot in `memory_dir`. Returns `None` if they cannot be read, belong to another store, or are not
+/// the memory that the data directory `dir` records as current (S14).
 fn read_current_memory(dir: &Path, memory_dir: &Path, owner: Identity) -> Option<StoreContents> {
     let mut memory = Store::read(memory_dir).ok()?;
     if memory.identity != identity_of(owner) {
@@ -128,8 +129,8 @@ fn read_current_memory(dir: &Path, memory_dir: &Path, owner: Identity) -> Option
     Some(memory)
 }
 
-/// The last view that a store in any durability mode knows as decided, without a read of its log. `None` if the store
-/// has no view, is in use, or cannot be read.
+/// The last view that a store in any durability mode knows to be decided, found without reading its log. Returns `None`
+/// if the store has no view, is in use, or cannot be read.
 pub fn stored_view(dir: &Path) -> Option<View> {
     let blob = Store::read_control(dir).ok()??;
     let control = format::control_of(&blob)
@@ -142,7 +143,7 @@ pub fn stored_view(dir: &Path) -> Option<View> {
 /// not be in use.
 ///
 /// # Errors
-/// There is no store, it is in use, or it cannot be read.
+/// Fails if there is no store, it is in use, or it cannot be read.
 pub fn highest_op(dir: &Path) -> Result<u64, StartError> {
     contents_of(dir).map(|contents| highest_op_in(&contents))
 }

@@ -1,13 +1,12 @@
-//! Makes records durable in the order of their numbers, many with one flush. It has no thread, so
-//! any shell can use it.
+//! Makes records durable in sequence order, many per flush. It has no thread, so any shell can use it.
 //!
 //! - A record is reported as durable only after a flush that followed its write.
-//! - Entries of one group may reach the medium in any order before their flush. None of them was
-//!   reported, and an opened log uses only those without a gap before them.
-//! - A control record is stored apart from the log. So there is a flush before and after it. If
-//!   several control records follow each other, only the last one is written.
-//! - The log is released after the snapshot that covers it is durable, and before the replica
-//!   learns that. From then on the replica relies on the free room.
+//! - Entries in one group may reach the medium in any order before their flush. None of them has been reported yet, and
+//!   a reopened log uses only those with no gap before them.
+//! - A control record is stored separately from the log, so there is a flush before and after it. Of several
+//!   consecutive control records, only the last is written.
+//! - The log is released after the snapshot that covers it is durable, and before the replica learns that, because from
+//!   then on the replica relies on the free space.
 //! - After an error, nothing is written or reported.
 //! - If there is no room for a snapshot, the previous one stays. This is reported before the
 //!   snapshot's record counts as durable.
@@ -20,7 +19,7 @@ use crate::{Mirror, Record, RecordNumber, Viewstamp};
 pub enum WriterEvent {
     /// All records up to this one are durable.
     Durable(RecordNumber),
-    /// There was no room for the snapshot of this entry, see [`crate::Input::NoRoom`].
+    /// There was no room for this entry's snapshot. See [`crate::Input::NoRoom`].
     NoRoom(Viewstamp),
 }
 
@@ -38,7 +37,7 @@ pub struct RecordWriter<S> {
 }
 
 impl<S: RecordStore> RecordWriter<S> {
-    /// A writer for a store that was just opened. The first record has the number 1.
+    /// A writer for a store that was just opened. Records are numbered from 1.
     pub fn new(store: S) -> Self {
         RecordWriter { store, written: 0, durable: 0, given_up: None, has_failed: false }
     }
@@ -46,7 +45,7 @@ impl<S: RecordStore> RecordWriter<S> {
     /// Makes the records durable in order. After each flush it reports the last durable record.
     ///
     /// # Errors
-    /// The store cannot be written. Only what was reported is durable, and all later calls fail.
+    /// Fails if the store cannot be written. Only what was reported is durable, and all later calls fail.
     pub fn carry_out(&mut self, records: &[Record], report: impl FnMut(WriterEvent)) -> Result<(), nvm_log::Error> {
         if self.has_failed {
             return Err(nvm_log::Error::Poisoned); // A half-finished write must not be continued.
@@ -69,7 +68,7 @@ impl<S: RecordStore> RecordWriter<S> {
         self.flush(&mut report)
     }
 
-    /// Writes a record. It counts as `count` records, if it replaces earlier control records.
+    /// Writes a record, which counts as `count` records if it replaces earlier control records.
     fn write(
         &mut self,
         record: &Record,
@@ -92,7 +91,7 @@ impl<S: RecordStore> RecordWriter<S> {
         Ok(())
     }
 
-    /// Writes a record other than an entry or a truncation, and releases the part of the log that it makes needless.
+    /// Writes a record other than an entry or a truncation, and releases the part of the log that it makes redundant.
     fn write_between_flushes(
         &mut self,
         record: &Record,
@@ -131,8 +130,7 @@ impl<S: RecordStore> RecordWriter<S> {
         Ok(())
     }
 
-    /// Writes a part of a snapshot, or reserves room for another member's. Returns `false` if there
-    /// is no room.
+    /// Writes part of a snapshot, or reserves room for another member's. Returns `false` if there is no room.
     fn write_snapshot(
         &mut self,
         record: &Record,
@@ -163,7 +161,7 @@ impl<S: RecordStore> RecordWriter<S> {
     /// Makes the mirror record durable (S14).
     ///
     /// # Errors
-    /// As [`Self::carry_out`].
+    /// Same as [`Self::carry_out`].
     pub fn set_mirror(&mut self, mirror: Option<Mirror>) -> Result<(), nvm_log::Error> {
         self.change_store(|store| store.set_mirror(mirror))
     }
@@ -193,7 +191,7 @@ impl<S: RecordStore> RecordWriter<S> {
     /// Checks about this many bytes of the store, and returns what is damaged.
     ///
     /// # Errors
-    /// The store cannot be read.
+    /// Fails if the store cannot be read.
     pub fn scrub(&mut self, budget_bytes: u64) -> Result<Vec<nvm_log::Finding>, nvm_log::Error> {
         if self.has_failed {
             return Ok(Vec::new());
@@ -231,7 +229,7 @@ impl<S: RecordStore> RecordWriter<S> {
     /// Closes the store cleanly.
     ///
     /// # Errors
-    /// The store cannot be written.
+    /// Fails if the store cannot be written.
     pub fn close(self) -> Result<(), nvm_log::Error> {
         self.store.close()
     }
@@ -259,7 +257,7 @@ pub(crate) mod tests {
     pub(in super::super) struct Journal {
         calls: Vec<String>,
         fails_at: Option<&'static str>,
-        /// The room for snapshots in bytes.
+        /// The space for snapshots, in bytes.
         room: Option<u64>,
     }
 
@@ -417,7 +415,7 @@ pub(crate) mod tests {
 
     #[test]
     fn an_installed_snapshot_releases_the_log() {
-        // A witness installs a snapshot to free its log, so the room must be free at once.
+        // A witness installs a snapshot to free its log, so the space must be freed immediately.
         let install = |keep_suffix| Record::Install { image: image(5), keep_suffix, control: Control::default() };
         assert_eq!(trace(&[install(true)]), "install 5 true, flush, release 5, flush | [1]");
         assert_eq!(trace(&[install(false)]), "install 5 false, flush | [1]");

@@ -1,14 +1,14 @@
-//! Creates a store with a given state. A new cluster can start with this store.
+//! Creates a store with a given state, from which a new cluster can start.
 //!
 //! # Why it is right
 //!
-//! The new cluster starts with one member, as if that member had stopped after a snapshot. Its
-//! store holds the state, and view 1, which lists only this member under a new cluster id. When the
-//! member starts, it proposes view 2, like any restarted primary (S8). Other members are added
-//! later and copy everything (S7, S12). View 1 can list them as learners, which count for nothing.
+//! The new cluster starts with one member, as if that member had stopped after a snapshot. Its store holds the state
+//! and view 1, which lists only this member under a new cluster id. When the member starts, it proposes view 2, like
+//! any restarted primary (S8). Other members are added later and copy everything (S7, S12). View 1 can list them as
+//! learners, which do not count.
 //!
-//! Do not create all members at once. If the member with the state failed before the others have
-//! copied it, the others would be a majority without the state.
+//! Do not create all members at once. If the member with the state failed before the others had copied it, they would
+//! form a majority without the state.
 //!
 //! The store is created in a subdirectory and then moved, because a half-written store would look
 //! like an empty one. The data directory itself stays, with its owner: it may be a mount point, or the
@@ -29,15 +29,16 @@ use crate::{
 
 /// Subdirectory of the data directory in which the store is written.
 const UNFINISHED: &str = "restoring";
-/// Beginning of the name of a subdirectory with the earlier content of the data directory.
+/// Name prefix of a subdirectory that holds the data directory's earlier contents.
 const SET_ASIDE: &str = "before-restore-";
 
-/// Creates the first store of a new cluster, with `state` as its snapshot after `op`. View 1 lists this member, and the
-/// other members in `learners`, which have no vote yet. With `replaces_store`, the old content of the data directory
-/// moves into a subdirectory. Returns the new cluster's id and that subdirectory.
+/// Creates a new cluster's first store, with `state` as its snapshot after `op`. View 1 lists this member and the
+/// members in `learners`, which have no vote yet. With `replaces_store`, the data directory's old contents are moved
+/// into a subdirectory. Returns the new cluster's id and that subdirectory.
 ///
 /// # Errors
-/// The settings are invalid, the directory is not empty, or the store cannot be written. Nothing was overwritten.
+/// Fails if the settings are invalid, the directory is not empty, or the store cannot be written. Nothing is
+/// overwritten.
 pub fn make_restored_store(
     settings: &NodeSettings,
     op: u64,
@@ -68,7 +69,7 @@ pub fn make_restored_store(
     let unfinished = dir.join(UNFINISHED);
     let is_new_dir = !dir.exists();
     let store_error = |error| StartError::Store { dir: dir.clone(), error };
-    // Removes the remains of an interrupted attempt. Only this function uses the name.
+    // Remove any leftovers from an interrupted attempt. Only this function uses the name.
     Store::remove(&unfinished).map_err(store_error)?;
 
     // The new id keeps members of the old cluster out of the new one.
@@ -84,7 +85,7 @@ pub fn make_restored_store(
 
     let image = SnapshotImage::of(Viewstamp { view: 1, op }, state);
     if let Err(error) = write_store(&unfinished, settings, identity, view, &image) {
-        // The remains would keep a full disk full. If they stay, the next attempt removes them.
+        // The leftovers would keep a full disk full. If removing them fails, the next attempt does it.
         drop(Store::remove(&unfinished));
         drop(fs::remove_dir(&unfinished));
         if is_new_dir {
@@ -118,7 +119,7 @@ fn write_store(
     store.close()
 }
 
-/// Moves the store and the other files of a data directory into a new subdirectory, and returns that.
+/// Moves a data directory's store and other files into a new subdirectory, and returns its path.
 fn set_content_aside(dir: &Path, new_cluster: ClusterId) -> Result<PathBuf, nvm_log::Error> {
     let aside = dir.join(format!("{SET_ASIDE}{new_cluster}"));
     Store::set_aside(dir, &aside)?;
@@ -129,7 +130,7 @@ fn set_content_aside(dir: &Path, new_cluster: ClusterId) -> Result<PathBuf, nvm_
     Ok(aside)
 }
 
-/// The subdirectory with the store that the last restore has replaced, and whether that restore was interrupted.
+/// The subdirectory holding the store that the last restore replaced, and whether that restore was interrupted.
 pub fn store_before_restore(dir: &Path) -> Option<(PathBuf, bool)> {
     let entries = fs::read_dir(dir).ok()?.flatten();
     let asides = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(SET_ASIDE));
@@ -206,7 +207,7 @@ mod tests {
 
     #[test]
     fn a_failed_attempt_leaves_nothing_and_can_be_repeated() {
-        // Beside the program, because the temporary directory may be in memory.
+        // Next to the test binary, because the temporary directory may be in memory.
         let program = std::env::current_exe().expect("this test");
         let dir = tempfile::tempdir_in(program.parent().expect("its directory")).expect("a directory");
         let settings = settings(dir.path());

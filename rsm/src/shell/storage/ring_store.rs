@@ -1,21 +1,21 @@
-//! The store of the mode `ring`. The control record is in files. Log and snapshots are in the
-//! shared memory of this host, with a copy at the mirror (S14).
+//! The store for `ring` mode. The control record is in files, while the log and snapshots are in this host's shared
+//! memory, with a copy on the mirror (S14).
 //!
 //! When a member starts, it uses the first of these that is available:
 //!
-//! 1. *Its own memory*, if it is complete: it belongs to this incarnation, has a memory number, the
-//!    host has not restarted since, and no flushed entry is missing or in doubt. It must also be the
-//!    [`CurrentMemory`]. Then it has everything that the member acknowledged.
-//! 2. *The mirror's copy*, if the mirror record names that memory. It becomes a new memory of the
-//!    same incarnation. `crate::core::ring` says why it has everything. If the mirror is silent, the store
-//!    opens with an empty memory, and [`RingStore::finish`] follows after the wait.
-//! 3. *An empty store* of a new incarnation. If the member has found another complete memory than the
-//!    current one, it refuses to start instead, because the current one may still exist.
+//! 1. *Its own memory*, if it is complete: it belongs to this incarnation, has a memory number, the host has not
+//!    restarted since, and no flushed entry is missing or in doubt. It must also be the [`CurrentMemory`]. Such a
+//!    memory has everything that the member acknowledged.
+//! 2. *The mirror's copy*, if the mirror record refers to that memory. It becomes a new memory of the same incarnation,
+//!    and `crate::core::ring` explains why it has everything. If the mirror is silent, the store opens with an empty
+//!    memory, and [`RingStore::finish`] follows after the wait.
+//! 3. *An empty store* for a new incarnation. If the member has found a complete memory that is not the current one, it
+//!    refuses to start instead, because the current one may still exist.
 //!
 //! A [`Life`] is what the data directory stores: the incarnation, its mirror record and its control record.
 //!
-//! A memory gets its number last, so a half-filled one is never used. The data directory names
-//! that number just before. After a crash in between, the member copies from its mirror again.
+//! A memory gets its number last, so a half-filled one is never used. The data directory records that number just
+//! beforehand, and after a crash in between, the member copies from its mirror again.
 //!
 //! To install a snapshot, the control record is written first. After a crash between the two writes,
 //! the control record is newer than the log, which does no harm.
@@ -40,7 +40,7 @@ use crate::{
     Control, Durability, Entry, Identity, MemberId, MemoryId, Mirror, SnapshotImage, StoredState, View, Viewstamp,
 };
 
-/// The store of the mode `ring`.
+/// The store for `ring` mode.
 #[derive(Debug)]
 pub(crate) struct RingStore {
     control: StableControl,
@@ -59,7 +59,7 @@ struct Place {
     options: Options,
 }
 
-/// The directories of a member's store, and the addresses of the others.
+/// The directories of a member's store, and the other members' addresses.
 pub(crate) struct RingOptions<'a> {
     pub(crate) dir: &'a Path,
     pub(crate) memory_dir: &'a Path,
@@ -70,7 +70,7 @@ pub(crate) struct RingOptions<'a> {
 }
 
 impl RingStore {
-    /// The log's room in bytes.
+    /// The log's capacity in bytes.
     pub(crate) fn log_bytes(&self) -> u64 {
         self.memory.log_bytes()
     }
@@ -80,12 +80,13 @@ impl RingStore {
         (self.id, self.control.mirror())
     }
 
-    /// Takes the reader for the entries that the opening has skipped.
+    /// Takes the reader for the entries that were skipped when the store was opened.
     pub(crate) fn take_skipped(&mut self) -> SkippedReader {
         std::mem::take(&mut self.skipped)
     }
 
-    /// Opens the store, as the module documentation says. With a [`Fetcher`], the member must wait for its mirror.
+    /// Opens the store as described in the module documentation. If this returns a [`Fetcher`], the member must wait
+    /// for its mirror.
     pub(crate) fn open(
         ring_options: &RingOptions<'_>,
         member: MemberId,
@@ -115,7 +116,7 @@ impl RingStore {
             return RingStore::open_from_mirror(ring_options, control, place, life, is_outdated);
         }
 
-        // The member continues with its own memory. A version before 0.1.7 has not named it in the data directory.
+        // The member continues with its own memory, which versions before 0.1.7 did not record in the data directory.
         if current != CurrentMemory::Named(life.incarnation, id) {
             memory_file::write(dir, life.incarnation, id).map_err(at(dir))?;
         }
@@ -138,8 +139,8 @@ impl RingStore {
     ) -> Result<(RingStore, StoredState, Option<Fetcher>), StartError> {
         let identity = Identity { member: place.member, incarnation: life.incarnation };
         let mut fetcher = fetcher(ring_options, identity, &life);
-        // With an outdated memory, the start fails unless the copy arrives here. So the mirror gets time to start.
-        // Otherwise the member asks once, and can wait for a silent mirror while it runs.
+        // With an outdated memory, startup fails unless the copy arrives here, so the mirror is given time to start.
+        // Otherwise, the member asks once, and can wait for a silent mirror while it runs.
         let timeout = if has_outdated_memory { Duration::from_micros(MIRROR_TIMEOUT) } else { Duration::ZERO };
         let fetched = match &mut fetcher {
             Some(fetcher) => fetcher.fetch_within(timeout),
@@ -167,8 +168,8 @@ impl RingStore {
         }
     }
 
-    /// Fills the empty memory with the mirror's copy. Without a copy that fits, starts a new incarnation, which
-    /// knows `last_view`.
+    /// Fills the empty memory with the mirror's copy. Without a usable copy, starts a new incarnation that knows
+    /// `last_view`.
     pub(crate) fn finish(
         mut self,
         copied: Option<Copied>,
@@ -202,8 +203,8 @@ impl RingStore {
         RingStore::anew(self.control, self.place, Some(life))
     }
 
-    /// Starts a new incarnation. The control record is written first. After a crash in between, the memory belongs to
-    /// another incarnation and is not used.
+    /// Starts a new incarnation. The control record is written first, so after a crash in between, the memory belongs
+    /// to another incarnation and is not used.
     fn anew(
         mut control: StableControl,
         place: Place,

@@ -1,8 +1,8 @@
 //! Paces the *scrub*, which reads the store back from its device to find damage while the member still has the data in
-//! memory. The replica thread then stores that data again.
+//! memory. The replica thread then rewrites that data.
 //!
-//! The thread that writes the store does none of the reading. Each step runs on a thread of its own, which is joined
-//! only after it has finished. A member that stops abandons the step, which is harmless because it only reads.
+//! The thread that writes the store does none of the reading. Each step runs on its own thread, which is joined only
+//! after it has finished. A stopping member abandons the step, which is harmless because it only reads.
 
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -14,16 +14,16 @@ use crate::shell::inbox::Inbox;
 use crate::shell::storage::record_writer::RecordWriter;
 use crate::shell::storage::store::RecordStore;
 
-/// Bytes that one step reads. With [`STEP_PAUSE`], that makes about 450 MiB per hour.
+/// Number of bytes that one step reads. With [`STEP_PAUSE`], that comes to about 450 MiB per hour.
 const STEP_BYTES: u64 = 512 << 10;
-/// Pause between two steps. A flush may queue behind a read in the device, so steps must be much rarer than flushes.
+/// Pause between steps. A flush may queue behind a read in the device, so steps must be much rarer than flushes.
 const STEP_PAUSE: Duration = Duration::from_secs(4);
-/// Pause between two rounds after a start or a finding, when the disk has not proved itself.
+/// Pause between rounds after startup or a finding, when the disk has not proved itself.
 const ROUND_PAUSE_MIN: Duration = Duration::from_secs(5);
 /// The pause doubles up to this time, because reads cost money on some storage, and a slow one can delay a write.
 const ROUND_PAUSE_MAX: Duration = Duration::from_secs(30 * 60);
 
-/// The state of the scrub of one store.
+/// The state of one store's scrub.
 pub(crate) struct Scrubber {
     running: Option<JoinHandle<Result<ScrubReport, nvm_log::Error>>>,
     next_step_at: Instant,
@@ -41,7 +41,7 @@ impl Scrubber {
     /// Concludes a step that has finished, or starts one that is due.
     ///
     /// # Errors
-    /// The medium has failed, and the member must stop.
+    /// Fails if the medium has failed, in which case the member must stop.
     pub(crate) fn poll<S: RecordStore>(
         &mut self,
         writer: &mut RecordWriter<S>,
@@ -62,7 +62,7 @@ impl Scrubber {
                 self.next_step_at = now + STEP_PAUSE;
             }
         } else if self.running.is_none() && now >= self.next_step_at {
-            // This is the time of the next attempt if no step starts.
+            // If no step starts now, try again at this time.
             self.next_step_at = now + ROUND_PAUSE_MIN;
             if let Some(step) = writer.next_scrub_step(STEP_BYTES) {
                 self.start(step);

@@ -1,7 +1,7 @@
-//! Reads the entries that a member has skipped at its start, when the replica asks for them.
+//! Reads the entries that a member skipped at startup, when the replica asks for them.
 //!
-//! They can have gigabytes, so a thread of its own reads them, which is joined only after it has finished. A member
-//! that stops abandons that thread, which is harmless because it only reads.
+//! They can run to gigabytes, so they are read on a separate thread, which is joined only after it has finished. A
+//! stopping member abandons that thread, which is harmless because it only reads.
 
 use std::fs::File;
 use std::path::Path;
@@ -19,14 +19,14 @@ use crate::shell::storage::format;
 pub(crate) enum SkippedReader {
     Unread(Arc<(SkippedFrames, FileMedium)>),
     Reading(JoinHandle<Vec<Entry>>),
-    /// Nothing was skipped, or the replica has got it.
+    /// Nothing was skipped, or the replica already has the entries.
     #[default]
     Done,
 }
 
 impl SkippedReader {
-    /// The reader for the store that was just opened in `dir`. It opens the file at once, because a member that serves
-    /// many clients may have no file descriptor left.
+    /// The reader for the store that was just opened in `dir`. It opens the file right away, because a member that is
+    /// serving many clients may have no file descriptors left later.
     pub(crate) fn open(dir: &Path, opened: &StoreContents) -> Result<SkippedReader, nvm_log::Error> {
         let Some(frames) = &opened.skipped else { return Ok(SkippedReader::Done) };
         let [log, ..] = Store::files(dir);
@@ -36,7 +36,7 @@ impl SkippedReader {
         }
     }
 
-    /// Begins to read in the background, unless it has done so before.
+    /// Starts reading in the background, unless it has already started.
     pub(crate) fn start(&mut self) {
         let SkippedReader::Unread(source) = self else { return };
         let source = Arc::clone(source);
@@ -46,12 +46,12 @@ impl SkippedReader {
         };
         match std::thread::Builder::new().name("log-reader".into()).spawn(read) {
             Ok(thread) => *self = SkippedReader::Reading(thread),
-            // The replica asks again with each repeated request.
+            // The replica asks again each time a request is retried.
             Err(error) => tracing::warn!(%error, "cannot start a thread to read older log entries; trying again later"),
         }
     }
 
-    /// Returns the entries once, when the thread has read them.
+    /// Returns the entries exactly once, after the thread has read them.
     pub(crate) fn poll(&mut self) -> Option<Vec<Entry>> {
         match std::mem::take(self) {
             SkippedReader::Reading(thread) if thread.is_finished() => {

@@ -1,10 +1,10 @@
 //! The control record in files, for the modes that keep the log in memory.
 //!
-//! A member that has lost its memory must not continue with the promises and votes of its old
-//! incarnation. It does not need them, because no view counts an incarnation that it does not list
-//! (S1, S3, S10). It needs only the last view. From this view it knows the members that can list
-//! it, and it never creates a second cluster. So a new incarnation starts with one durable write:
-//! its number and the last view. In the mode `ring` the record also names the mirror (S14).
+//! A member that has lost its memory must not continue with its old incarnation's promises and votes. It does not need
+//! them either, because no view counts an incarnation that it does not list (S1, S3, S10). It needs only the last view,
+//! which tells it which members can list it, and keeps it from ever creating a second cluster. A new incarnation
+//! therefore starts with one durable write, of its number and the last view. In `ring` mode, the record also identifies
+//! the mirror (S14).
 
 use std::path::Path;
 
@@ -15,14 +15,14 @@ use crate::shell::storage::format::{self, FormatError};
 use crate::shell::storage::store::{RecordStore, check_member, open_or_format, start_error, with_revision_of};
 use crate::{Control, Durability, Incarnation, MemberId, Mirror};
 
-/// Size of the unused log in this store: the minimum.
+/// Size of this store's unused log, which is the minimum allowed.
 const LOG_BYTES: u64 = 16 << 10;
 
 /// What one incarnation must remember besides its log and snapshot.
 #[derive(Clone, Debug)]
 pub(crate) struct Life {
     pub(crate) incarnation: Incarnation,
-    /// Only in the mode `ring`.
+    /// Only in `ring` mode.
     pub(crate) mirror: Option<Mirror>,
     pub(crate) control: Control,
 }
@@ -45,8 +45,7 @@ pub(crate) struct StableControl {
 }
 
 impl StableControl {
-    /// Opens or creates the store. Also returns what the last incarnation has written, if there was
-    /// one.
+    /// Opens or creates the store. Also returns what the last incarnation wrote, if there was one.
     pub(crate) fn open(dir: &Path, mode: Durability, member: MemberId) -> Result<(Self, Option<Life>), StartError> {
         let in_dir = |error| StartError::Store { dir: dir.to_owned(), error };
         let options = Options { ring_bytes: LOG_BYTES, ..Options::default() };
@@ -69,12 +68,12 @@ impl StableControl {
         self.flush()
     }
 
-    /// The content of the record.
+    /// The record's contents.
     pub(crate) fn life(&self) -> &Life {
         &self.life
     }
 
-    /// The mirror that the record names.
+    /// The mirror stored in the record.
     pub(crate) fn mirror(&self) -> Option<Mirror> {
         self.life.mirror
     }

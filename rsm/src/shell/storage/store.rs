@@ -1,16 +1,14 @@
 //! Opening or formatting a member's store, and writing records to it.
 //!
-//! A store is used only if it belongs to this member, no other process has it open, and no durable
-//! entry is missing. If only entries are missing, the member asks the others for them
-//! ([`crate::core::repair`]). In the other cases it refuses the store and overwrites nothing. Only
-//! an empty directory is formatted, or one whose store was given up. This creates a new incarnation
-//! (S10).
+//! A store is used only if it belongs to this member, no other process has it open, and no durable entry is missing. If
+//! missing entries are the only problem, the member asks the others for them ([`crate::core::repair`]). Otherwise, it
+//! rejects the store and overwrites nothing. A directory is formatted only if it is empty or its store was abandoned,
+//! and this creates a new incarnation (S10).
 //!
-//! If the store cannot tell whether the end of its log was torn or damaged
-//! ([`Outcome::Uncertain`]), it counts as torn. After a power failure this is nearly always true,
-//! because the frames of an unfinished flush may be written in any order. Refusing such a log could
-//! stop a whole cluster after a power failure. But the log counts as damaged if a [`FlushNote`] proves
-//! that it was longer. Without that proof, the member can lose entries that it has acknowledged.
+//! If the store cannot tell whether the end of its log was torn or damaged ([`Outcome::Uncertain`]), it counts as torn.
+//! After a power failure, this is nearly always right, because the frames of an unfinished flush may be written in any
+//! order, and rejecting such a log could stop a whole cluster. The log does count as damaged if a [`FlushNote`] proves
+//! that it was longer. Without that evidence, the member can lose entries that it has acknowledged.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,7 +27,7 @@ use crate::{
     Control, Entry, Identity, Incarnation, MemberId, Mirror, Skipped, SnapshotImage, StartError, StoredState, Viewstamp,
 };
 
-/// Maximum size of a frame besides its body, in bytes.
+/// Maximum size of a frame excluding its body, in bytes.
 const FRAME_OVERHEAD_BYTES: u64 = 128;
 
 /// The store that a `RecordWriter` needs. After a method has failed, no other may be
@@ -41,8 +39,7 @@ pub trait RecordStore: Send + 'static {
     fn truncate_after(&mut self, op: u64) -> Result<(), nvm_log::Error>;
     /// Replaces the control record. Durable after the next flush.
     fn set_control(&mut self, control: &Control) -> Result<(), nvm_log::Error>;
-    /// Makes programs before this [`wire::REVISION`] refuse the store. Durable on return. Does nothing
-    /// by default.
+    /// Makes binaries older than this [`wire::REVISION`] reject the store. Durable on return. Does nothing by default.
     fn require_revision(&mut self, _revision: u32) -> Result<(), nvm_log::Error> {
         Ok(())
     }
@@ -51,8 +48,8 @@ pub trait RecordStore: Send + 'static {
     fn set_mirror(&mut self, _mirror: Option<Mirror>) -> Result<(), nvm_log::Error> {
         Ok(())
     }
-    /// Writes a part of a snapshot at this offset. Offset 0 starts a new snapshot. The parts have
-    /// no effect before the snapshot is complete.
+    /// Writes part of a snapshot at this offset. Offset 0 starts a new snapshot. The parts have no effect until the
+    /// snapshot is complete.
     fn write_snapshot_part(&mut self, at: Viewstamp, offset: u64, part: &[u8]) -> Result<(), nvm_log::Error>;
     /// Writes the rest of a snapshot and switches to it. Durable after the next flush.
     fn write_snapshot(&mut self, image: &SnapshotImage) -> Result<(), nvm_log::Error>;
@@ -60,11 +57,11 @@ pub trait RecordStore: Send + 'static {
     fn reserve_snapshot(&mut self, _bytes: u64) -> Result<(), nvm_log::Error> {
         Ok(())
     }
-    /// Replaces state and log by a snapshot in one atomic step. With `keep_suffix`, the entries
-    /// after the snapshot stay. Durable after the next flush.
+    /// Replaces the state and the log with a snapshot in one atomic step. With `keep_suffix`, the entries after the
+    /// snapshot are kept. Durable after the next flush.
     fn install(&mut self, image: &SnapshotImage, keep_suffix: bool, control: &Control) -> Result<(), nvm_log::Error>;
-    /// Stores the last entries of the log again, in place of damaged ones. Atomic, and durable on
-    /// return. Returns `false` and changes nothing if that is impossible.
+    /// Rewrites the log's last entries in place of damaged ones. Atomic, and durable on return. Returns `false` and
+    /// changes nothing if that is impossible.
     fn repair(&mut self, _entries: &[Arc<Entry>]) -> Result<bool, nvm_log::Error> {
         Ok(false)
     }
@@ -73,7 +70,7 @@ pub trait RecordStore: Send + 'static {
     fn scrub(&mut self, _budget_bytes: u64) -> Result<Vec<Finding>, nvm_log::Error> {
         Ok(Vec::new())
     }
-    /// Plans a step of the scrub for another thread. By default there is nothing to check.
+    /// Plans a scrub step for another thread. By default, there is nothing to check.
     fn next_scrub_step(&self, _budget_bytes: u64) -> Option<ScrubStep> {
         None
     }
@@ -81,11 +78,11 @@ pub trait RecordStore: Send + 'static {
     fn conclude_scrub(&mut self, _report: Result<ScrubReport, nvm_log::Error>) -> Result<Scrubbed, nvm_log::Error> {
         Ok(Scrubbed::default())
     }
-    /// Frees the room of the entries up to an op.
+    /// Frees the space used by the entries up to an op.
     fn release_prefix(&mut self, op: u64) -> Result<(), nvm_log::Error>;
-    /// Makes everything durable that was written.
+    /// Makes everything written so far durable.
     fn flush(&mut self) -> Result<(), nvm_log::Error>;
-    /// Counters since the opening. All 0 by default.
+    /// Counters since the store was opened. All 0 by default.
     fn statistics(&self) -> nvm_log::Statistics {
         nvm_log::Statistics::default()
     }
@@ -151,7 +148,7 @@ impl<M: Medium + Send + 'static> RecordStore for Store<M> {
     fn repair(&mut self, entries: &[Arc<Entry>]) -> Result<bool, nvm_log::Error> {
         use nvm_log::Error::{Full, NotContiguous, OutOfRange};
         let frames: Vec<_> = entries.iter().map(|entry| format::frame_of(entry)).collect();
-        // The damaged part takes room until the entries after it are released. Both must fit.
+        // The damaged part takes up space until the entries after it are released, so both must fit.
         let need_bytes: u64 = frames.iter().map(|frame| frame.body.len() as u64 + FRAME_OVERHEAD_BYTES).sum();
         let used_bytes = Store::statistics(self).ring_used_bytes;
         if used_bytes + need_bytes > self.log_bytes() / 2 {
@@ -202,7 +199,7 @@ impl<M: Medium + Send + 'static> RecordStore for Store<M> {
     }
 }
 
-/// A new control record with the revision that the store's present one names.
+/// A new control record with the same revision as the store's current one.
 pub(crate) fn with_revision_of<M: Medium>(store: &Store<M>, blob: &[u8]) -> Vec<u8> {
     format::with_revision(format::split_revision(store.control().unwrap_or_default()).0, blob)
 }
@@ -227,7 +224,7 @@ fn meta_of(viewstamp: Viewstamp) -> SnapshotMeta {
     SnapshotMeta { view: viewstamp.view, op: viewstamp.op, tag: SNAPSHOT_TAG }
 }
 
-/// Why the content of a store cannot be used.
+/// Why a store's contents cannot be used.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The store belongs to another member.
@@ -242,18 +239,18 @@ pub enum Refusal {
         /// The lost ops.
         ops: String,
     },
-    /// The store has a format that this program does not know.
+    /// The store has a format that this binary does not know.
     #[error(transparent)]
     Format(#[from] FormatError),
 }
 
-/// Converts an identity to that of [`nvm_log`], to format a new store.
+/// Converts an identity to its [`nvm_log`] equivalent, for formatting a new store.
 pub fn identity_of(identity: Identity) -> nvm_log::Identity {
     let Identity { member, incarnation } = identity;
     nvm_log::Identity { cluster: [0; 16], member: member.0, incarnation: incarnation.0.to_le_bytes() }
 }
 
-/// The content of an opened store, for the replica of this member.
+/// The contents of an opened store, for this member's replica.
 ///
 /// # Errors
 /// See [`Refusal`].
@@ -264,7 +261,7 @@ pub fn stored_state(opened: StoreContents, member: MemberId) -> Result<StoredSta
     }
 }
 
-/// The content of an opened store, which may be damaged.
+/// The contents of an opened store, which may be damaged.
 ///
 /// # Errors
 /// See [`Refusal`].
@@ -277,7 +274,7 @@ pub fn contents(opened: StoreContents, member: MemberId) -> Result<Contents, Ref
 }
 
 impl Contents {
-    /// Treats the log as damaged if the note proves that its end is lost. The opening has dropped that end for good,
+    /// Treats the log as damaged if the note proves that its tail is lost. Opening the store drops that tail for good,
     /// so this also applies to a log that looks clean.
     #[must_use]
     pub fn checked_with(self, note: Option<FlushNote>) -> Contents {
@@ -290,8 +287,8 @@ impl Contents {
         })
     }
 
-    /// Adds the skipped entries to a log that is damaged. Its member has no replica that could ask for them, but others
-    /// may need them for their own repairs.
+    /// Adds the skipped entries to a damaged log. Its member has no replica that could ask for them, but others may
+    /// need them for their own repairs.
     #[must_use]
     pub fn completed_if_damaged(mut self, read_skipped: impl FnOnce() -> Vec<Entry>) -> Contents {
         if let Contents::Damaged(Damaged { recovered, .. }) = &mut self
@@ -311,7 +308,7 @@ impl Contents {
     }
 }
 
-/// The content of an opened store.
+/// The contents of an opened store.
 #[derive(Clone, Debug)]
 pub enum Contents {
     /// Everything that was durable.
@@ -343,7 +340,7 @@ pub(crate) fn open_or_format(
     }
 }
 
-/// Opens or formats the member's store in `dir` and reads its content.
+/// Opens or formats the member's store in `dir` and reads its contents.
 pub(crate) fn open(
     dir: &Path,
     options: &Options,
@@ -364,8 +361,8 @@ pub(crate) fn open(
     Ok((store, contents, skipped))
 }
 
-/// Replaces a member's store by an empty one of a new incarnation. The new store contains the last
-/// view. So the member asks to be listed, and never creates a cluster.
+/// Replaces a member's store with an empty one under a new incarnation. The new store contains the last view, so the
+/// member asks to be listed and never creates a cluster.
 pub(crate) fn begin_anew(
     dir: &Path,
     options: &Options,
@@ -392,8 +389,8 @@ pub(crate) fn start_error(refusal: Refusal, dir: PathBuf, member: MemberId) -> S
     }
 }
 
-/// Logs what the store holds, unless it is new. The default log filter of `rsm-service` selects this line by the path
-/// of this module.
+/// Logs what the store holds, unless it is new. The default log filter in `rsm-service` selects this line by this
+/// module's path.
 pub(crate) fn report(dir: &Path, opened: &StoreContents) {
     if opened.outcome == Outcome::Fresh {
         return;
@@ -439,7 +436,7 @@ pub(super) fn decode(opened: StoreContents) -> Result<StoredState, FormatError> 
         let (view, op) = frames.previous();
         Skipped { previous: Viewstamp { view, op }, bytes: frames.bytes() }
     });
-    // Decodes one frame at a time, because a log may have gigabytes.
+    // Decode one frame at a time, because a log may be gigabytes in size.
     let entries = opened.frames.into_iter().map(|frame| format::entry_of(&frame)).collect::<Result<_, _>>()?;
     Ok(StoredState { identity, control, snapshot, skipped, entries, dead_bytes: 0 })
 }

@@ -1,15 +1,15 @@
-//! Passes the calls of one connection to a tarpc service, and sends its answers.
+//! Dispatches one connection's calls to a tarpc service, and sends back its responses.
 //!
-//! It does the work of tarpc's `BaseChannel`, without that type's two channels and timer wheel for each
-//! connection. With thousands of connections, these are rarely in the CPU's cache.
+//! This does the job of tarpc's `BaseChannel` without its two channels and timer wheel per connection, which are rarely
+//! in the CPU cache when there are thousands of connections.
 //!
 //! # Invariants
 //!
-//! - A call is *under way* from its arrival until its answer is passed to the transport, its cancel arrives,
-//!   or its deadline passes. Their ids differ. At most [`LongPolls::max`] long polls and [`CALLS_MAX`] other calls
+//! - A call is *under way* from its arrival until its response is handed to the transport, it is cancelled, or its
+//!   deadline passes. Such calls have distinct ids. At most [`LongPolls::max`] long polls and [`CALLS_MAX`] other calls
 //!   are under way.
-//! - Only a call that is under way gets an answer, and at most one.
-//! - Calls go on while the client does not read, because they can hold resources of the whole member.
+//! - Only a call that is under way gets a response, and at most one.
+//! - Calls keep running even if the client stops reading, because they can hold member-wide resources.
 
 mod responder;
 
@@ -32,9 +32,10 @@ use super::{CALLS_MAX, LongPolls};
 
 /// Serves calls until the client has closed the connection and no call is under way.
 ///
-/// `start` begins a call. The call answers through the [`Responder`] that it takes from its `Arrival`, or through the
-/// future that `start` may return. A cancel drops that future. The future's result has the answer and a value `Kept`,
-/// such as a permit. That value is dropped when the transport takes the answer. A result of `None` sends no answer.
+/// `start` begins a call. The call responds either through the [`Responder`] that it takes from its `Arrival`, or
+/// through the future that `start` may return, which is dropped if the call is cancelled. The future yields the
+/// response and a `Kept` value, such as a permit, which is dropped when the transport accepts the response. If it
+/// yields `None`, no response is sent.
 pub(super) async fn dispatch<T, In, Out, Kept, F>(
     mut transport: T,
     long_polls: LongPolls<In>,
@@ -48,7 +49,7 @@ where
     let mut is_open = true;
     let mut needs_flush = false;
     poll_fn(|context| {
-        // Each round sends the answers that are ready, and then reads one message.
+        // Each round sends the responses that are ready, and then reads one message.
         loop {
             calls.run(context);
             needs_flush |= calls.send_answers(&mut transport, context)?;
@@ -56,8 +57,8 @@ where
                 break;
             }
 
-            // Reading goes on at the limit, because the next message can be a cancel. But a further call gets a
-            // refusal. So read only if the transport has room for that refusal, behind the answers that wait.
+            // Keep reading at the limit, because the next message may be a cancellation. Another call would have to be
+            // rejected, though, so read only if the transport has room for that rejection behind the queued responses.
             if calls.is_full() {
                 let can_refuse = calls.answers.is_empty() && transport.poll_ready_unpin(context)?.is_ready();
                 if !can_refuse {
@@ -67,7 +68,7 @@ where
 
             let Poll::Ready(message) = transport.poll_next_unpin(context)? else { break };
             match message {
-                // Like tarpc, ignore a call with the id of another one.
+                // Like tarpc, ignore a call whose id is already in use.
                 Some(ClientMessage::Request(request)) if calls.under_way.contains_key(&request.id) => {}
                 Some(ClientMessage::Request(request)) => {
                     let class = if (long_polls.includes)(&request.message) { Class::LongPoll } else { Class::Other };
@@ -85,11 +86,11 @@ where
             }
         }
 
-        // All answers of these rounds share one flush.
+        // All responses from these rounds share one flush.
         if needs_flush {
             ready!(transport.poll_flush_unpin(context))?;
             needs_flush = false;
-            // The flush has made room, and the transport does not report that again.
+            // The flush has made room, and the transport will not signal that again.
             let waits_for_room = !calls.answers.is_empty() || calls.is_full();
             if waits_for_room {
                 context.waker().wake_by_ref();
@@ -109,18 +110,18 @@ fn throttled<Out>(request_id: u64) -> Response<Out> {
 
 /// The calls of a connection that are under way.
 struct Calls<F, Out, Kept> {
-    /// By id.
+    /// Keyed by call id.
     under_way: BTreeMap<u64, UnderWay>,
-    /// How many further calls of each class may begin.
+    /// How many more calls of each class may start.
     room_for_long_polls: usize,
     room_for_others: usize,
     running: FuturesUnordered<Abortable<F>>,
     responses: Arc<Responses<Out>>,
     /// Number of calls that have arrived.
     arrivals: u64,
-    /// Results that wait for room in the transport.
+    /// Results that are waiting for room in the transport.
     answers: VecDeque<(Response<Out>, Option<Kept>)>,
-    /// Ends at the earliest deadline, or before it. It does not move when a call ends.
+    /// Fires at or before the earliest deadline. It is not reset when a call finishes.
     timer: Option<Pin<Box<Sleep>>>,
 }
 
@@ -132,7 +133,7 @@ enum Class {
 
 struct UnderWay {
     class: Class,
-    /// Number of the arrival. Unlike the id, a later call never has it.
+    /// Arrival number. Unlike the id, it is never reused by a later call.
     number: u64,
     deadline: Instant,
     /// `None` if the call has no future.
@@ -153,7 +154,7 @@ impl<F: Future<Output = Option<(Response<Out>, Kept)>>, Out, Kept> Calls<F, Out,
         }
     }
 
-    /// Whether the next call may have to be refused.
+    /// Whether the next call may have to be rejected.
     fn is_full(&self) -> bool {
         self.room_for_long_polls == 0 || self.room_for_others == 0
     }
@@ -194,16 +195,16 @@ impl<F: Future<Output = Option<(Response<Out>, Kept)>>, Out, Kept> Calls<F, Out,
         }
     }
 
-    /// Polls the calls that can continue, collects their answers, and then cancels the late ones.
+    /// Polls the calls that can make progress, collects their responses, and then cancels the overdue ones.
     fn run(&mut self, context: &mut Context<'_>) {
         while let Poll::Ready(Some(result)) = self.running.poll_next_unpin(context) {
-            // A future has no answer if it was cancelled, or if its call answers through a `Responder`.
+            // A future yields no response if it was cancelled, or if its call responds through a `Responder`.
             if let Ok(Some((answer, kept))) = result {
                 self.answers.push_back((answer, Some(kept)));
             }
         }
         self.responses.take(context, |CallKey { id, number }, answer| {
-            // A `Responder` can answer after its call was cancelled.
+            // A `Responder` can respond after its call was cancelled.
             if self.under_way.get(&id).is_some_and(|call| call.number == number) {
                 self.answers.push_back((Response { request_id: id, message: Ok(answer) }, None));
             }
@@ -211,9 +212,9 @@ impl<F: Future<Output = Option<(Response<Out>, Kept)>>, Out, Kept> Calls<F, Out,
         self.cancel_late_calls(context);
     }
 
-    /// If the timer has ended, cancels the calls whose deadlines have passed, and sets it to the next deadline.
+    /// If the timer has fired, cancels the calls whose deadlines have passed and resets it to the next deadline.
     fn cancel_late_calls(&mut self, context: &mut Context<'_>) {
-        // A new timer wakes this task only after it was polled, so the loop polls it, too.
+        // A new timer wakes this task only after it has been polled, so the loop polls it too.
         while let Some(current) = &mut self.timer {
             if current.poll_unpin(context).is_pending() {
                 return;
@@ -227,7 +228,7 @@ impl<F: Future<Output = Option<(Response<Out>, Kept)>>, Out, Kept> Calls<F, Out,
         }
     }
 
-    /// Passes answers to the transport while that has room. Returns whether the transport needs a flush for them.
+    /// Hands responses to the transport while it has room. Returns whether the transport needs to be flushed.
     fn send_answers(
         &mut self,
         transport: &mut (impl Sink<Response<Out>, Error = io::Error> + Unpin),
@@ -243,7 +244,7 @@ impl<F: Future<Output = Option<(Response<Out>, Kept)>>, Out, Kept> Calls<F, Out,
         Ok(needs_flush)
     }
 
-    /// Takes the oldest answer and ends its call. Returns `None` if that call is not under way.
+    /// Takes the oldest response and completes its call. Returns `None` if that call is not under way.
     fn next_answer(&mut self) -> Option<Response<Out>> {
         let (answer, _kept) = self.answers.pop_front()?;
         self.remove(answer.request_id)?;

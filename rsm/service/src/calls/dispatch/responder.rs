@@ -1,4 +1,4 @@
-//! Lets another task answer a call, so that the call needs no future and no channel of its own.
+//! Lets another task respond to a call, so that the call needs no future or channel of its own.
 
 use std::sync::Arc;
 use std::task::Context;
@@ -6,12 +6,12 @@ use std::task::Context;
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 
-/// Identifies a call of a connection.
+/// Identifies a call within a connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CallKey {
-    /// The client's id for it, which a later call can have too.
+    /// The id chosen by the client, which a later call may reuse.
     pub(super) id: u64,
-    /// Number of its arrival.
+    /// The call's arrival number.
     pub(super) number: u64,
 }
 
@@ -22,14 +22,14 @@ pub struct Arrival<'a, Out> {
     call: CallKey,
 }
 
-/// The right to answer one call. Without an answer, the call ends at its deadline.
+/// A handle for responding to one call. If no response is sent, the call expires at its deadline.
 #[derive(Debug)]
 pub struct Responder<Out> {
     responses: Arc<Responses<Out>>,
     call: CallKey,
 }
 
-/// The answers that a connection's task has not seen yet.
+/// The responses that a connection's task has not seen yet.
 #[derive(Debug)]
 pub(super) struct Responses<Out> {
     answers: Mutex<Vec<(CallKey, Out)>>,
@@ -41,14 +41,14 @@ impl<'a, Out> Arrival<'a, Out> {
         Arrival { responses, call }
     }
 
-    /// Takes the right to answer. A future of this call must then not return an answer.
+    /// Takes the handle for responding. The call's future must then not return a response.
     pub fn responder(self) -> Responder<Out> {
         Responder { responses: Arc::clone(self.responses), call: self.call }
     }
 }
 
 impl<Out> Responder<Out> {
-    /// Passes the answer to the connection, which drops it if the call was cancelled.
+    /// Passes the response to the connection, which drops it if the call was cancelled.
     pub fn send(self, answer: Out) {
         self.responses.answers.lock().push((self.call, answer));
         self.responses.connection.wake();
@@ -56,7 +56,7 @@ impl<Out> Responder<Out> {
 }
 
 impl<Out> Responses<Out> {
-    /// Takes the answers. The next one wakes this task.
+    /// Takes the pending responses, and arranges for the next one to wake this task.
     pub(super) fn take(&self, context: &Context<'_>, mut each: impl FnMut(CallKey, Out)) {
         self.connection.register(context.waker());
         self.answers.lock().drain(..).for_each(|(call, answer)| each(call, answer));

@@ -9,7 +9,7 @@ use wire::Postcard;
 use super::*;
 
 const LONG: Duration = Duration::from_secs(60);
-/// An answer of this size fills the transport and the pipe.
+/// A response of this size fills the transport and the pipe.
 const LARGE_BYTES: usize = 64 << 10;
 /// A call with this request has no future. The test gets its responder.
 const PASSED_ON: Option<usize> = Some(usize::MAX);
@@ -17,7 +17,7 @@ const PASSED_ON: Option<usize> = Some(usize::MAX);
 const LONG_POLL: Option<usize> = Some(1234);
 const LONG_POLLS_MAX: usize = 1000;
 
-/// A request is the size of its answer. With `None`, the call waits at the gate and has an empty answer.
+/// A request gives the size of its response. With `None`, the call waits at the gate and gets an empty response.
 type Message = ClientMessage<Option<usize>>;
 type Answer = Response<String>;
 
@@ -70,7 +70,7 @@ impl Client {
         self.transport.send(cancel).await.expect("sent");
     }
 
-    /// The id, and the size of the answer unless the call was refused.
+    /// The id, and the size of the response unless the call was rejected.
     async fn answer(&mut self) -> (u64, Option<usize>) {
         let next = tokio::time::timeout(LONG / 4, self.transport.next()).await.expect("in time");
         let answer = next.expect("still open").expect("an answer");

@@ -1,4 +1,4 @@
-//! Counters with labels, and the counters of connections.
+//! Labelled counters, and the connection counters.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use wire::HandshakeQueue;
 
-/// Declares the values of a label, with their names on the page. `NAMES` has all names in order.
+/// Declares a label's values and their names on the metrics page. `NAMES` lists all names in order.
 #[macro_export]
 macro_rules! label {
     ($(#[$doc:meta])* $visibility:vis $name:ident { $($(#[$value_doc:meta])* $value:ident = $text:literal,)* }) => {
@@ -30,25 +30,25 @@ label! {
 }
 
 label! {
-    /// Reasons for refusing or closing a connection.
+    /// Reasons for rejecting or closing a connection.
     pub TurnedAway {
         /// The caller sent nothing.
         Silent = "silent",
         /// The caller sent something that is not part of the protocol.
         Malformed = "malformed",
-        /// The caller speaks another version of the protocol, or is too old.
+        /// The caller speaks a different protocol version, or is too old.
         Version = "version",
         /// The member is overloaded or has too many connections.
         Full = "full",
-        /// The member needs the room of a spare connection for others.
+        /// The member needs a spare connection's slot for other connections.
         Spare = "spare",
         /// The member's replica thread is stuck.
         Stuck = "stuck",
-        /// The caller expects another cluster.
+        /// The caller expects a different cluster.
         OtherCluster = "other_cluster",
         /// Another member violated the protocol.
         Member = "member",
-        /// The client did not read its answers.
+        /// The client did not read its responses.
         NotReading = "not_reading",
         /// The caller has no valid certificate, or only one side speaks TLS.
         Tls = "tls",
@@ -83,12 +83,12 @@ impl Labelled {
     }
 }
 
-/// Counters of connections.
+/// Connection counters.
 #[derive(Debug)]
 pub struct ConnectionCounters {
     pub(super) connections: Labelled,
     pub(super) turned_away: Labelled,
-    /// The clients that wait for their TLS handshake.
+    /// The clients that are waiting for their TLS handshake.
     pub(crate) handshakes: HandshakeQueue,
 }
 
@@ -103,17 +103,17 @@ impl Default for ConnectionCounters {
 }
 
 impl ConnectionCounters {
-    /// Number of connections that this member forwards.
+    /// Number of connections that this member is forwarding.
     pub fn forwarded(&self) -> usize {
         self.connections.values[Peer::Forwarded as usize].load(Ordering::Relaxed) as usize
     }
 
-    /// The age of the oldest TLS handshake of a client that is queued or running.
+    /// The age of the oldest client TLS handshake that is queued or in progress.
     pub fn longest_handshake_wait(&self) -> Duration {
         self.handshakes.longest_wait()
     }
 
-    /// Counts a connection that was refused or closed.
+    /// Counts a connection that was rejected or closed.
     pub fn turned_away(&self, reason: TurnedAway) {
         self.turned_away.add(reason as usize, 1);
     }

@@ -1,4 +1,4 @@
-//! The metrics that all programs have. docs/reference/metrics.md has the same help texts.
+//! The metrics common to all applications. docs/reference/metrics.md has the same help texts.
 
 daemon::families! {
     INFO: Gauge "info" "Always 1. Labels give the version, member, cluster name, durability mode and storage medium.";

@@ -13,20 +13,20 @@ use wire::Listener;
 use super::report::{Families, Probe};
 
 const LIMITS: Limits = Limits {
-    // Some scrapers and probes.
+    // Enough for a few scrapers and probes.
     connections_max: 16,
     head_timeout: Duration::from_secs(5),
-    // A request of Prometheus has some hundred bytes.
+    // A Prometheus request is a few hundred bytes long.
     head_max_bytes: 8 << 10,
     unread_max: Duration::from_secs(5),
-    // Connections that are in use all the time must not keep out others.
+    // Connections that are constantly in use must not lock others out.
     lifetime: Some(Duration::from_secs(60)),
     half_close: true,
 };
 
 const PLAIN: &str = "text/plain; charset=utf-8";
 
-/// Answers until the task is dropped, which also ends the answers under way.
+/// Serves requests until the task is dropped, which also aborts any responses in progress.
 pub(crate) async fn answer_all<F: Families>(listener: Listener, probe: Arc<Probe<F>>) {
     daemon::http::serve(listener, LIMITS, None, move |request| answer(request, Arc::clone(&probe))).await;
 }

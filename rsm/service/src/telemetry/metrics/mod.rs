@@ -1,5 +1,4 @@
-//! The port for monitoring: metrics in Prometheus' text format, and probes for liveness and
-//! readiness.
+//! The monitoring port: metrics in Prometheus' text format, and liveness and readiness probes.
 //!
 //! ```text
 //!   replica's status and statistics ─┐
@@ -7,10 +6,10 @@
 //!   families of the program ─────────┘
 //! ```
 //!
-//! Why it does not slow the service: events are counted where they happen, in plain or atomic
-//! numbers. The page is made from copies of these numbers when it is requested.
+//! Metrics do not slow the service down, because events are counted where they happen, in plain or atomic integers, and
+//! the page is built from copies of them on request.
 //!
-//! The port also answers while the member opens its store. The member is then alive, but not ready.
+//! The port also responds while the member is opening its store, when the member is alive but not ready.
 
 mod counters;
 mod families;

@@ -1,4 +1,4 @@
-//! What the monitoring port reports: the page of metrics, and the verdicts of the probes.
+//! What the monitoring port reports: the metrics page and the probe results.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
@@ -13,14 +13,14 @@ use super::families::*;
 use crate::expiry;
 use crate::status::{MemberWatch, own_role, why_stuck};
 
-/// The replica thread begins a round every few milliseconds. If it has begun none for this long,
-/// the thread or its medium hangs. The longest legitimate round installs a snapshot of a million
-/// records, which takes up to 10 s on a slow machine.
+/// The replica thread starts a round every few milliseconds. If it has started none for this long, the thread or its
+/// medium is hung. The longest legitimate round installs a snapshot of a million records, which takes up to 10 s on a
+/// slow machine.
 pub(crate) const SILENT_MAX: Duration = Duration::from_secs(30);
-/// Power of two of the first class in ns. All flushes shorter than 2^10 ns, about a microsecond,
-/// are in this class.
+/// Upper bound of the first bucket, as a power of two in ns. It holds all flushes shorter than 2^10 ns, about a
+/// microsecond.
 const FLUSH_FIRST_POWER: usize = 10;
-/// Longest wait for a program's own metrics. A replica that hangs does not report them.
+/// Timeout for the application's own metrics, which a hung replica does not report.
 const OWN_METRICS_TIMEOUT: Duration = Duration::from_secs(2);
 const ROLES: [(Role, &str); 7] = [
     (Role::Primary, "primary"),
@@ -32,15 +32,15 @@ const ROLES: [(Role, &str); 7] = [
     (Role::Leaving, "leaving"),
 ];
 
-/// The metrics that only this program has.
+/// Application-specific metrics.
 pub trait Families: Send + Sync + 'static {
     /// Adds these metrics to the page. There is no `handle` until the store is open.
     fn report(&self, page: &mut Page, handle: Option<&Handle>) -> impl Future<Output = ()> + Send;
 }
 
-/// The source of all answers of the monitoring port.
+/// The source of all responses on the monitoring port.
 pub(crate) struct Probe<F> {
-    /// Beginning of the names of all metrics.
+    /// Prefix of all metric names.
     pub(crate) prefix: &'static str,
     pub(crate) member: MemberId,
     /// Name of the cluster.
@@ -55,8 +55,8 @@ pub(crate) struct Probe<F> {
 }
 
 impl<F: Families> Probe<F> {
-    /// Whether the process works, in one line. A member that opens its store is alive, however long
-    /// that takes.
+    /// Whether the process is healthy, in one line. A member that is opening its store is alive, however long that
+    /// takes.
     pub(crate) fn health(&self) -> Result<String, String> {
         let Some(handle) = self.handle.get() else { return Ok("alive".into()) };
         let silent = handle.silent_for();
@@ -92,7 +92,7 @@ impl<F: Families> Probe<F> {
         }
     }
 
-    /// The page of metrics. While the store is opened it has none about the replica.
+    /// The metrics page. It has no replica metrics while the store is being opened.
     pub(crate) async fn metrics(&self) -> String {
         let mut page = Page::new(self.prefix);
         let handle = self.handle.get();
@@ -164,7 +164,7 @@ fn medium(page: &mut Page, handle: &Handle) {
     page.value(&LOG_WRITTEN, store.appended_bytes);
     let classes = store.flush_histogram;
     let first: u64 = classes[..=FLUSH_FIRST_POWER].iter().sum();
-    // The last class has no upper bound.
+    // The last bucket has no upper bound.
     let bounded = (FLUSH_FIRST_POWER + 1..classes.len() - 1).map(|power| (power, classes[power]));
     let classes = std::iter::once((FLUSH_FIRST_POWER, first)).chain(bounded);
     let classes = classes.map(|(power, count)| ((1_u64 << power) as f64 / 1e9, count));
@@ -190,7 +190,7 @@ fn view_number(status: &Status) -> u64 {
     status.view.as_ref().map_or(0, |view| view.number)
 }
 
-/// Numbers of members of the view: the unreachable ones, and the others by their state in the view.
+/// Counts the view's members: the unreachable ones, and the others by their state in the view.
 fn members(handle: &Handle, status: &Status, watch: &MemberWatch) -> [(&'static str, usize); 4] {
     let unreachable = watch.unreachable(handle, status);
     let slots = || status.view.iter().flat_map(|view| &view.slots).filter(|slot| !unreachable.contains(&slot.member));
@@ -203,7 +203,7 @@ fn members(handle: &Handle, status: &Status, watch: &MemberWatch) -> [(&'static 
     ]
 }
 
-/// Memory of the process in bytes. 0 if the system does not report it.
+/// The process's resident memory in bytes, or 0 if the system does not report it.
 fn resident_bytes() -> u64 {
     let status = daemon::procfs::Status::read("self");
     status.ok().and_then(|status| status.bytes("VmRSS")).unwrap_or(0)

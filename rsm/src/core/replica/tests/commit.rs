@@ -77,7 +77,7 @@ fn old_branch_is_promised(mutant: Option<Mutant>) -> (bool, bool) {
     script.hold_disk(1, true);
     script.submit(1, "x");
     script.submit(1, "y");
-    // Member 2 holds x and y durably, but the own write of member 1 never becomes durable.
+    // Member 2 holds x and y durably, but member 1's own write never becomes durable.
     script.deliver();
     let stale = script.members[&2].status().last;
     script.isolate(2);

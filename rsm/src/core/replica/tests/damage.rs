@@ -11,7 +11,7 @@ fn lost(member: u64, incarnation: u128, after: Viewstamp, upto: Option<Viewstamp
     Input::Message { cluster: crate::ClusterId(0), from, message }
 }
 
-/// The answer of a member: the ops of the entries that it gives, and whether it serves.
+/// A member's answer: the ops of the entries that it supplies, and whether it is serving.
 fn given(script: &mut Script, by: u64, input: Input) -> (Viewstamp, Vec<u64>, bool) {
     script.heard = Some(Vec::new());
     script.step(by, input);
@@ -46,8 +46,7 @@ fn a_member_gives_the_entries_of_a_gap_if_it_holds_the_end() {
         let (previous, entries, serves) = given(&mut script, by, lost(3, 3, log[1], Some(log[3])));
         assert_eq!((previous, &entries, serves), (log[1], &ops, by == 1));
     }
-    // The asker has an entry of an older view where the logs differ. The answer must start before
-    // it.
+    // The requester has an entry from an older view where the logs differ, so the answer must start before it.
     let dropped = Viewstamp { view: 0, op: log[2].op };
     let (previous, entries, _) = given(&mut script, 2, lost(3, 3, dropped, Some(log[3])));
     assert_eq!((previous, entries.len()), (Viewstamp::default(), 4));
@@ -61,7 +60,7 @@ fn a_primary_does_not_count_the_asker_in_its_majority() {
     let (mut script, log) = five();
     script.isolate(2);
     script.run(300);
-    // Member 3 was heard a moment ago under the same incarnation, but before it failed.
+    // Member 3 was heard from a moment ago under the same incarnation, but that was before it failed.
     assert!(!given(&mut script, 1, lost(3, 3, log[1], None)).2);
     assert!(given(&mut script, 1, lost(2, 2, log[1], None)).2, "without member 2 it has member 3");
 }

@@ -6,7 +6,7 @@ use crate::{Message, Record};
 /// Makes a [`Journal`] behave like a state in a database.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct External {
-    /// Its checkpoint or its copy has not ended yet.
+    /// Its checkpoint or copy has not finished yet.
     pub(super) is_slow: bool,
 }
 

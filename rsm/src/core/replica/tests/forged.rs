@@ -1,5 +1,5 @@
-//! Damaged or forged messages. If they name a listed member, the receiver may believe them and stop
-//! with a reason. It must never panic, or ask its store for something impossible.
+//! Corrupted or forged messages. If they claim to come from a listed member, the receiver may believe them and stop
+//! with a reason, but it must never panic or ask its store for something impossible.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -12,7 +12,7 @@ use crate::{ClusterId, Identity, Incarnation, Input, Kind, MemberId, Message};
 const SEEDS: u64 = 500;
 const FORGED_PER_SEED: usize = 150;
 
-/// Three members that serve, and their messages while one was down and was replaced.
+/// Three serving members, and the messages they exchanged while one was down and was replaced.
 fn life(seed: u64) -> (Script, Vec<Message>) {
     let kinds = [Kind::Replica, Kind::Replica, if seed.is_multiple_of(4) { Kind::Witness } else { Kind::Replica }];
     let mut script = Script::of(&kinds, None);
@@ -43,7 +43,7 @@ impl Dice {
     }
 }
 
-/// The same message with some changed bytes, if it is still a message.
+/// The same message with some bytes changed, if it still decodes.
 fn forge(message: &Message, dice: &mut Dice) -> Option<Message> {
     let mut bytes = postcard::to_vec(message).expect("it was sent");
     for _ in 0..1 + dice.below(3) {

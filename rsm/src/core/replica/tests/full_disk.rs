@@ -19,7 +19,7 @@ fn block() -> String {
     "x".repeat(40 << 10)
 }
 
-/// Sends commands to the primary for this time, accepted or not.
+/// Sends commands to the primary for this long, whether or not they are accepted.
 fn press(script: &mut Script, ms: u64) {
     for _ in 0..ms / 50 {
         if let Some(primary) = script.primary() {
@@ -29,7 +29,7 @@ fn press(script: &mut Script, ms: u64) {
     }
 }
 
-/// Sends urgent commands, which are accepted even when those of clients are refused.
+/// Sends urgent commands, which are accepted even when client commands are rejected.
 fn press_urgently(script: &mut Script) {
     for tag in 1_000_000..1_000_200 {
         let Some(primary) = script.primary() else { break };
@@ -90,8 +90,7 @@ fn a_witness_drops_its_log_when_there_is_room_for_its_mark() {
 fn full_logs_have_room_for_a_barrier_after_a_restart() {
     let mut script = small();
     let fill = |script: &mut Script, is_full| (1..=3).for_each(|id| script.fill_disk(id, is_full));
-    // The members take a snapshot while the log is more than half full. So they keep no entries for
-    // others.
+    // The members take a snapshot while the log is more than half full, so they keep no entries for others.
     fill(&mut script, true);
     press(&mut script, 2000);
     fill(&mut script, false);

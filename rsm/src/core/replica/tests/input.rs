@@ -1,4 +1,4 @@
-//! Invalid input, and states that differ.
+//! Invalid input and diverging states.
 
 use super::script::Script;
 use crate::{

@@ -160,7 +160,7 @@ fn a_full_log_accepts_only_urgent_commands() {
     let mut script = Script::new(3, None);
     script.settings.log_capacity_bytes = 256 << 10;
     let mut script = script.started();
-    // No snapshot of member 1 becomes durable, so its log cannot be released.
+    // None of member 1's snapshots becomes durable, so its log cannot be released.
     script.hold_disk(1, true);
     for _ in 0..8 {
         script.submit(1, &"x".repeat(30 << 10));

@@ -7,8 +7,8 @@ fn is_decided(message: &Message) -> bool {
     matches!(message, Message::Paxos(paxos::Message::Decided { .. }))
 }
 
-/// View 2 removes member 4 of four members. Its proposer, member 1, has failed. Member 4 has
-/// decided the view with the votes of 2, 3 and its own. Of the others, only member 3 knows it.
+/// View 2 removes member 4 from a cluster of four. Its proposer, member 1, has failed, and member 4 has decided the
+/// view with its own vote and those of 2 and 3. Of the others, only member 3 knows it.
 fn decided_by_the_removed_member() -> Script {
     let mut script = Script::serving(4, None);
     script.commit("x");

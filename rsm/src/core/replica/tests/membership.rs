@@ -461,7 +461,7 @@ fn s7_a_new_incarnation_learns_the_present_primary_from_a_backup() {
     script.step(1, Input::HandOver { to: Some(MemberId(4)) });
     script.run_until("the new member serves", |script| script.primary() == Some(4));
     script.lose_memory(3);
-    // A member refuses connections of members that it does not know.
+    // A member rejects connections from members that it does not know.
     script.lose(|from, to, _| (from, to) == (4, 3));
     script.start(3);
     script.run_until("it is listed again", |script| script.view(4).lists(MemberId(3), Incarnation(103)));

@@ -1,9 +1,9 @@
 //! Scripted scenarios. The script chooses the order of messages and writes.
 //!
-//! Most tests are named after the rule that they check, with its number in the crate's
-//! documentation. Some run twice: once normally, and once with an injected bug ([`crate::mutant`]) that
-//! breaks the rule, to prove that the scenario would notice. The simulator and the model checker in
-//! the package `plumeria-tests` check the same rules in random and in all orders.
+//! Most tests are named after the rule that they check, using its number from the crate documentation. Some run twice:
+//! once normally, and once with an injected bug ([`crate::mutant`]) that breaks the rule, to prove that the scenario
+//! would notice. The simulator and the model checker in the `plumeria-tests` package check the same rules with random
+//! and exhaustive orderings.
 
 mod bootstrap;
 mod commit;

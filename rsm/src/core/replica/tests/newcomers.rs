@@ -61,7 +61,7 @@ fn s7_a_primary_that_gave_up_waits_for_a_syncing_member_that_is_needed() {
     assert_eq!(script.journal(1), ["x"]);
 }
 
-/// Every second request for a piece of a snapshot is lost, so each piece waits for a repetition.
+/// Every other request for a snapshot piece is lost, so each piece waits for a retransmission.
 fn is_slow(_: u64, _: u64, message: &Message) -> bool {
     static REQUESTS: AtomicU64 = AtomicU64::new(0);
     matches!(message, Message::FetchChunk { .. }) && REQUESTS.fetch_add(1, Ordering::Relaxed) % 2 == 1

@@ -1,4 +1,4 @@
-//! The election timeout follows the pauses of members on busy hosts.
+//! Tests that the election timeout adapts to members pausing on busy hosts.
 
 use super::script::Script;
 use crate::core::replica::random::Random;

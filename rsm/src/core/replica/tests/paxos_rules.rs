@@ -25,15 +25,14 @@ fn s1_members_do_not_vote_again_in_a_finished_instance() {
     script.step(1, Input::HandOver { to: Some(MemberId(2)) });
     script.run_until("member 2 serves in view 2", |script| script.primary() == Some(2));
     only_13_may_talk(&mut script);
-    // Member 3 hears of no decision before its own proposal is finished.
+    // Member 3 does not hear of any decision until its own proposal has finished.
     script.lose(|_, to, message| to == 3 && matches!(message, Message::Paxos(paxos::Message::Decided { .. })));
     script.propose(3, 3);
     script.deliver();
     assert!(!parted(&script, 1, 3));
 }
 
-/// Members 1 and 2 decide view 2, but only 1 learns the result. With `in_memory`, the vote of 2 is
-/// not durable.
+/// Members 1 and 2 decide view 2, but only 1 learns the result. With `in_memory`, member 2's vote is not durable.
 fn decided_in_secret(in_memory: bool) -> Script {
     let mut script = Script::serving(3, None);
     script.isolate(3);

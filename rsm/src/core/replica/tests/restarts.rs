@@ -24,7 +24,7 @@ fn restart(script: &mut Script, id: u64) {
     script.start(id);
 }
 
-/// The op of each snapshot that a member has taken, and the op up to which it has released its log then.
+/// The op of each snapshot that a member has taken, and the op up to which it released its log at that point.
 fn snapshots(script: &Script, id: u64) -> Vec<(u64, u64)> {
     let mut found = Vec::new();
     for record in script.records(id) {
@@ -49,8 +49,8 @@ fn restarts_change_neither_what_a_member_retains_nor_when_it_takes_snapshots() {
     assert!(snapshots(&script, 2).len() >= 3);
 }
 
-/// Member 3 is down and lacks the last entries before the snapshot of the others, which have restarted since. Reading
-/// is held. Returns the viewstamps of the log before the restarts.
+/// Member 3 is down and lacks the last entries before the others' snapshot, and the others have since restarted. Reads
+/// are held back. Returns the log's viewstamps from before the restarts.
 fn with_lagging_member() -> (Script, Vec<Viewstamp>) {
     let mut script = cluster();
     commit_blocks(&mut script, 7);

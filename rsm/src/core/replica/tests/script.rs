@@ -12,8 +12,8 @@ use crate::{
     StoredState, Tag, Timing, Viewstamp,
 };
 
-/// A state machine that remembers each command with its op. Its snapshots have several parts. The
-/// third field is the rest of an unfinished one.
+/// A state machine that remembers each command with its op. Its snapshots have several parts, and the third field holds
+/// the rest of an unfinished one.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Journal(pub(super) Vec<(u64, Vec<u8>)>, u64, Vec<u8>, pub(super) Option<External>);
 
@@ -82,7 +82,7 @@ impl Journal {
     }
 }
 
-/// A medium: the records that were asked for, and how many are durable.
+/// A medium: the records that were requested, and how many are durable.
 #[derive(Clone, Debug)]
 pub(super) struct Medium {
     identity: Identity,
@@ -91,11 +91,11 @@ pub(super) struct Medium {
     is_held: bool,
     /// Duration of a flush in µs.
     flush_time: Micros,
-    /// End of the flush that is under way, and the number of records that it covers.
+    /// When the current flush finishes, and the number of records that it covers.
     flushing: Option<(Micros, usize)>,
     /// It has no room for snapshots.
     is_full: bool,
-    /// The entries that the member has skipped at its start, until they are read.
+    /// The entries that the member skipped at startup, until they are read.
     skipped: Vec<Entry>,
     /// The member has asked for them.
     needs_skipped: bool,
@@ -117,7 +117,7 @@ impl Medium {
         }
     }
 
-    /// Starts a flush if records wait. Returns the number of records that a finished flush covers.
+    /// Starts a flush if records are waiting. Returns the number of records that a finished flush covers.
     fn finished_flush(&mut self, now: Micros) -> Option<usize> {
         if self.is_held || self.durable == self.records.len() {
             return None;
@@ -197,11 +197,11 @@ pub(super) struct Script {
     media: BTreeMap<u64, Medium>,
     /// Messages with their arrival time, sender, cluster and receiver.
     flight: VecDeque<(Micros, Identity, ClusterId, u64, Message)>,
-    /// Delay of each member's messages in µs, in both directions. A link has the longer one.
+    /// Delay of each member's messages in µs, in both directions. A link uses the longer delay of its two ends.
     delays: BTreeMap<u64, Micros>,
     gated: BTreeMap<u64, Vec<crate::Send>>,
     cut: BTreeSet<(u64, u64)>,
-    /// Inputs of paused members.
+    /// Inputs queued for paused members.
     piles: BTreeMap<u64, Vec<Input>>,
     /// While this is set, no member gets its skipped entries.
     pub(super) are_reads_held: bool,
@@ -224,12 +224,12 @@ impl Drop for Script {
 }
 
 impl Script {
-    /// Members with empty stores that are not started.
+    /// Creates members with empty stores, without starting them.
     pub(super) fn new(count: u64, mutant: Option<Mutant>) -> Self {
         Script::of(&vec![Kind::Replica; count as usize], mutant)
     }
 
-    /// Members of these kinds with empty stores that are not started.
+    /// Creates members of these kinds with empty stores, without starting them.
     pub(super) fn of(kinds: &[Kind], mutant: Option<Mutant>) -> Self {
         mutant::switch_on(mutant);
         let count = kinds.len() as u64;
@@ -262,13 +262,13 @@ impl Script {
         }
     }
 
-    /// A cluster that serves, with member 1 as primary.
+    /// A serving cluster with member 1 as primary.
     pub(super) fn serving(count: u64, mutant: Option<Mutant>) -> Self {
         let script = Script::new(count, mutant);
         script.started()
     }
 
-    /// Starts all members and waits until the cluster serves.
+    /// Starts all members and waits until the cluster is serving.
     pub(super) fn started(mut self) -> Self {
         for id in self.media.keys().copied().collect::<Vec<_>>() {
             self.start(id);
@@ -284,7 +284,7 @@ impl Script {
         self.media.insert(id, Medium::new(id, u128::from(id)));
     }
 
-    /// Loses these messages until [`Script::heal`].
+    /// Drops these messages until [`Script::heal`].
     pub(super) fn lose(&mut self, loses: fn(u64, u64, &Message) -> bool) {
         self.loses = loses;
     }
@@ -407,7 +407,7 @@ impl Script {
         self.media.get_mut(&id).expect("a member of the script").is_full = is_full;
     }
 
-    /// Whether the member waits for its skipped entries.
+    /// Whether the member is waiting for its skipped entries.
     pub(super) fn needs_skipped(&self, id: u64) -> bool {
         self.media[&id].needs_skipped
     }
@@ -457,12 +457,12 @@ impl Script {
         self.carry_out(id, out);
     }
 
-    /// Pauses a member. Its inputs wait.
+    /// Pauses a member, queueing its inputs.
     pub(super) fn pause(&mut self, id: u64) {
         self.piles.insert(id, Vec::new());
     }
 
-    /// Continues a paused member, which handles all waiting inputs at once.
+    /// Resumes a paused member, which handles all queued inputs at once.
     pub(super) fn resume(&mut self, id: u64) {
         let pile = self.piles.remove(&id).expect("it is paused");
         self.step_all(id, pile);
@@ -487,7 +487,7 @@ impl Script {
         let Some(replica) = self.members.get(&id) else { return };
         let medium = &self.media[&id];
         let cluster = replica.control().cluster();
-        // Record numbers start again with each run.
+        // Record numbers restart with each run.
         let offset = self.offsets(id);
         let (go, stay) = self
             .gated
@@ -523,7 +523,7 @@ impl Script {
         }
     }
 
-    /// Delivers all messages and those that they cause, while no time passes.
+    /// Delivers all messages, and any that they trigger, without advancing time.
     pub(super) fn deliver(&mut self) {
         for _ in 0..100_000 {
             self.flush();
@@ -555,17 +555,17 @@ impl Script {
         self.deliver();
     }
 
-    /// Lets time pass until the condition holds, at most 20 simulated seconds.
+    /// Advances time until the condition holds, for at most 20 simulated seconds.
     pub(super) fn run_until(&mut self, what: &str, condition: impl Fn(&Script) -> bool) {
         self.expect_within(20_000, what, condition);
     }
 
-    /// Lets time pass until the condition holds, which must take at most `ms`.
+    /// Advances time until the condition holds, which must take at most `ms`.
     pub(super) fn expect_within(&mut self, ms: u64, what: &str, condition: impl Fn(&Script) -> bool) {
         assert!(self.holds_within(ms, condition), "not within {ms} ms: {what}: {:#?}", self.statuses());
     }
 
-    /// Lets time pass until the condition holds, at most `ms`. Returns whether it holds.
+    /// Advances time until the condition holds, for at most `ms`. Returns whether it holds.
     pub(super) fn holds_within(&mut self, ms: u64, condition: impl Fn(&Script) -> bool) -> bool {
         let end = self.now + ms * 1000;
         while !condition(self) && self.now < end {
@@ -584,7 +584,7 @@ impl Script {
             .collect()
     }
 
-    /// The member that serves as primary in the highest view.
+    /// The active primary of the highest view.
     pub(super) fn primary(&self) -> Option<u64> {
         self.members
             .iter()
@@ -613,7 +613,7 @@ impl Script {
         assert_eq!(self.answers[&tag], Ok(command.as_bytes().to_vec()));
     }
 
-    /// All records of a member's store.
+    /// All records in a member's store.
     pub(super) fn records(&self, id: u64) -> &[Record] {
         &self.media[&id].records
     }

@@ -12,7 +12,7 @@ fn slow_down_all(script: &mut Script, count: u64, (flush_ms, delay_ms): (u64, u6
     (1..=count).for_each(|id| script.slow_down(id, flush_ms, delay_ms));
 }
 
-/// Time in ms for this many flushes and round trips, and for the shortest timeouts.
+/// Time in ms for this many flushes and round trips, plus the minimum timeouts.
 fn time_for(steps: u64, (flush_ms, delay_ms): (u64, u64)) -> u64 {
     1000 + steps * (flush_ms + 2 * delay_ms)
 }
@@ -28,7 +28,7 @@ fn slow_cluster(count: u64, speed: (u64, u64)) -> Script {
     script
 }
 
-/// Checks that the primary commits and stays, with and without pauses between the commands.
+/// Checks that the primary commits and stays in place, with and without pauses between the commands.
 fn assert_stable(script: &mut Script, speed: (u64, u64)) {
     let primary = script.primary().expect("a member serves");
     let view = script.view(primary).number;

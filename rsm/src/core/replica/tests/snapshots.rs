@@ -1,4 +1,4 @@
-//! Taking snapshots, and sending them to members that are behind.
+//! Taking snapshots, and sending them to lagging members.
 
 use std::collections::BTreeSet;
 

@@ -32,7 +32,7 @@ fn s12_a_successor_with_the_old_list_names_the_operators_address() {
     script.run_until("it counts", |script| script.view(1).is_in_sync(SUCCESSOR.member, SUCCESSOR.incarnation));
 }
 
-/// Whether a new member with such flushes becomes a voter within `ms` under this load.
+/// Whether a new member with this flush time becomes a voter within `ms` under this load.
 fn is_promoted(flush_ms: u64, ops_per_second: u64, ms: u64) -> bool {
     let mut script = Script::serving(1, None);
     script.format(2, Kind::Replica);

@@ -202,8 +202,8 @@ fn s13_a_full_witness_acknowledges_nothing_until_it_has_a_snapshot() {
     assert!(log_start(&script, 3) > 2, "the snapshot took the place of what was dropped");
 }
 
-/// Of four replicas and a witness, 4 is behind, and 1 and 3 fail. The witness has dropped entries
-/// that 4 lacks. Returns whether 4 can become primary.
+/// With four replicas and a witness, 4 is behind, and 1 and 3 fail. The witness has dropped entries that 4 lacks.
+/// Returns whether 4 can become primary.
 fn laggard_leads(mutant: Option<Mutant>) -> bool {
     let mut script = Script::of(&[Replica, Replica, Replica, Replica, Witness], mutant);
     script.settings.snapshot_every_bytes = 2 << 10;

@@ -1,4 +1,4 @@
-//! The ring in scripted situations, and whole members in random ones.
+//! Tests the ring in scripted situations, and complete members in random ones.
 
 mod script;
 mod world;

@@ -18,7 +18,7 @@ pub(super) fn ids(members: &[u64]) -> Vec<MemberId> {
     members.iter().copied().map(MemberId).collect()
 }
 
-/// What survives a restart of a member's process.
+/// What survives a process restart.
 #[derive(Clone, Copy)]
 struct Kept {
     memory: MemoryId,
@@ -145,7 +145,7 @@ impl Script {
         self.apart.clear();
     }
 
-    /// Sends another ring than the member's own.
+    /// Sends a ring that differs from the member's own.
     pub(super) fn say(&mut self, from: u64, to: u64, ring: Ring) {
         let Kept { memory, stored, .. } = self.kept[&from];
         self.word(from, to, RingMessage { ring, memory, stored });
@@ -163,7 +163,7 @@ impl Script {
         self.waiting.clear();
     }
 
-    /// Delivers all messages and those that they cause.
+    /// Delivers all messages, and any that they trigger.
     pub(super) fn deliver(&mut self) {
         for _ in 0..10_000 {
             let Some((from, to, word)) = self.waiting.pop_front() else { return };
@@ -172,7 +172,7 @@ impl Script {
         panic!("words without end");
     }
 
-    /// Like [`Script::deliver`], but returns the number of rounds. A round delivers what the one before has sent.
+    /// Like [`Script::deliver`], but returns the number of rounds. Each round delivers what the previous one sent.
     pub(super) fn deliver_in_rounds(&mut self) -> usize {
         for round in 0..100 {
             if self.waiting.is_empty() {
@@ -185,7 +185,7 @@ impl Script {
         panic!("words without end");
     }
 
-    /// Delivers the waiting messages of one member, but not those that they cause.
+    /// Delivers one member's waiting messages, but not those that they trigger.
     pub(super) fn deliver_to(&mut self, id: u64) {
         let (now, later) = std::mem::take(&mut self.waiting).into_iter().partition(|(_, to, _)| *to == id);
         self.waiting = later;

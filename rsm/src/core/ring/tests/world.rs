@@ -1,5 +1,5 @@
-//! Whole members on hosts that crash with and without their memory. No answered command may be
-//! lost, and the cluster must continue while the mirrors have their memories.
+//! Complete members on hosts that crash, with and without losing their memory. No answered command may be lost, and the
+//! cluster must keep running as long as the mirrors keep their memories.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -73,7 +73,7 @@ struct Host {
     starts_at: Micros,
 }
 
-/// A message on its way: arrival time, sender, cluster, receiver and content.
+/// A message in flight: arrival time, sender, cluster, receiver and content.
 type Flight = (Micros, Identity, ClusterId, usize, Message);
 
 pub(super) struct World {
@@ -83,7 +83,7 @@ pub(super) struct World {
     flight: Vec<Flight>,
     /// A disconnected member.
     apart: Option<usize>,
-    /// The executed command of each op, on any member.
+    /// The command executed at each op, on any member.
     ledger: BTreeMap<u64, Vec<u8>>,
     answered: u64,
     commands: u64,
@@ -111,7 +111,7 @@ impl World {
         }
     }
 
-    /// Lets time pass while clients send commands.
+    /// Advances time while clients send commands.
     pub(super) fn run_ms(&mut self, ms: u64) {
         for _ in 0..ms {
             self.now += MS;
@@ -133,7 +133,7 @@ impl World {
         }
     }
 
-    /// Random crashes of processes and hosts, and disconnected members, for this time.
+    /// Randomly crashes processes and hosts, and disconnects members, for this long.
     pub(super) fn storm_ms(&mut self, ms: u64) {
         self.is_stormy = true;
         for _ in 0..ms / 50 {
@@ -151,7 +151,7 @@ impl World {
         self.apart = None;
     }
 
-    /// Checks that the cluster serves and has all answered commands.
+    /// Checks that the cluster is serving and has all answered commands.
     pub(super) fn expect_service(&mut self) {
         for _ in 0..200 {
             self.run_ms(100);
