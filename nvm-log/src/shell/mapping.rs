@@ -396,10 +396,11 @@ mod tests {
             let file = tempfile::tempfile_in("/dev/shm").expect("a file on tmpfs");
             file.write_all_at(&[0; LEN], 0).expect("there is room");
             let other = file.try_clone().expect("a second handle");
-            let mapping = match is_own_call {
-                false => Mapping::of_tmpfs(file, write_back),
-                true => SynchronousMap::new(&file, MapFlags::SHARED)
-                    .and_then(|map| Mapping::new(file, Region::Synchronous(map), write_back)),
+            let mapping = if is_own_call {
+                SynchronousMap::new(&file, MapFlags::SHARED)
+                    .and_then(|map| Mapping::new(file, Region::Synchronous(map), write_back))
+            } else {
+                Mapping::of_tmpfs(file, write_back)
             };
             check(mapping.expect("tmpfs can be mapped"), other);
         }

@@ -39,7 +39,9 @@ impl Choices {
         if count <= self.exhaustive_pieces {
             let mut keep = vec![false; count];
             return (0..1u32 << count).try_for_each(|bits| {
-                keep.iter_mut().enumerate().for_each(|(at, keep)| *keep = bits >> at & 1 == 1);
+                for (at, keep) in keep.iter_mut().enumerate() {
+                    *keep = bits >> at & 1 == 1;
+                }
                 visit(&keep)
             });
         }
@@ -80,7 +82,9 @@ impl Choices {
 fn regular<E>(count: usize, visit: &mut impl FnMut(&[bool]) -> Result<(), E>) -> Result<(), E> {
     let mut keep = vec![false; count];
     let mut pattern = |kept: &dyn Fn(usize) -> bool| {
-        keep.iter_mut().enumerate().for_each(|(at, keep)| *keep = kept(at));
+        for (at, keep) in keep.iter_mut().enumerate() {
+            *keep = kept(at);
+        }
         visit(&keep)
     };
     pattern(&|_| true)?;

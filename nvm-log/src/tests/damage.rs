@@ -108,7 +108,9 @@ fn a_store_opens_with_one_readable_copy_of_each_control_slot_but_not_without() {
     let whole = run.disk.visible();
     let opened = |unreadable: &[u64]| {
         let disk = SimDisk::new(512, whole.clone());
-        unreadable.iter().for_each(|&at| disk.make_unreadable(0, at as usize..at as usize + 1));
+        for &at in unreadable {
+            disk.make_unreadable(0, at as usize..at as usize + 1);
+        }
         Store::open_on(disk.media(), &options()).map(|(_, found)| found.control)
     };
     let promised = opened(&[]).expect("it is whole");

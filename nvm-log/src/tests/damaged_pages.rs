@@ -129,7 +129,11 @@ fn every_lost_write(oracle: &Oracle) -> Result<Verdicts, String> {
     let (base, events) = &oracle.history;
     for lost in (0..events.len()).filter(|lost| matches!(events[*lost], Event::Store { .. })) {
         let others = UndoMedia::new(base.clone());
-        events.iter().enumerate().filter(|(at, _)| *at != lost).for_each(|(_, event)| others.apply(event));
+        for (at, event) in events.iter().enumerate() {
+            if at != lost {
+                others.apply(event);
+            }
+        }
         let judged = oracle.judge(|media| {
             for (which, bytes) in others.images().into_iter().enumerate() {
                 media.apply(&Event::Store { which, offset: 0, bytes });

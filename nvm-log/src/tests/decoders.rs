@@ -62,7 +62,10 @@ fn control(random: &mut Random) -> bool {
     put(&mut bytes, 0, b"CTL1");
     put(&mut bytes, 16, &blob_len.to_le_bytes());
     // Positions must be line-aligned and not too large.
-    for at in [48, 56, 88, 232, 264].into_iter().chain((296..488).step_by(8)).filter(|_| !random.one_in(40)) {
+    for at in [48, 56, 88, 232, 264].into_iter().chain((296..488).step_by(8)) {
+        if random.one_in(40) {
+            continue;
+        }
         bytes[at] &= 0xc0;
         bytes[at + 7] = 0;
     }

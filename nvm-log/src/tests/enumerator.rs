@@ -64,7 +64,11 @@ pub(super) fn walk(
 }
 
 pub(super) fn apply_kept(media: &UndoMedia, pieces: &[Event], keep: &[bool]) {
-    pieces.iter().zip(keep).filter(|(_, keep)| **keep).for_each(|(piece, _)| media.apply(piece));
+    for (piece, &is_kept) in pieces.iter().zip(keep) {
+        if is_kept {
+            media.apply(piece);
+        }
+    }
 }
 
 /// Tries every possible crash in a workload.

@@ -250,7 +250,9 @@ fn damage_to_ops_in_the_snapshot_loses_no_later_op() {
 #[test]
 fn a_damaged_last_op_is_harmless_if_the_snapshot_contains_it() {
     let (disk, mut store) = new();
-    (1..=6).for_each(|op| drop(append(&mut store, 1, op)));
+    for op in 1..=6 {
+        append(&mut store, 1, op);
+    }
     store.write_snapshot(SnapshotMeta { view: 1, op: 6, tag: 0 }, b"state").expect("the medium is sound");
     store.close().expect("the medium is sound");
     disk.damage(0, LOG_OFFSET + 5 * 64..LOG_OFFSET + 6 * 64, |bytes| bytes.fill(0x55));
@@ -267,7 +269,9 @@ fn a_damaged_last_op_is_harmless_if_the_snapshot_contains_it() {
 #[test]
 fn a_damaged_truncation_is_repaired_from_the_first_dropped_op() {
     let (disk, mut store) = new();
-    (1..=4).for_each(|op| drop(append(&mut store, 1, op)));
+    for op in 1..=4 {
+        append(&mut store, 1, op);
+    }
     store.truncate_after(1).expect("the medium is sound");
     let later: Vec<Frame> = (2..=4).map(|op| append(&mut store, 2, op)).collect();
     store.flush().expect("the medium is sound");
@@ -307,9 +311,13 @@ fn damage_to_dropped_ops_is_harmless() {
 #[test]
 fn a_truncation_to_before_the_damage_leaves_the_last_op_in_doubt() {
     let (disk, mut store) = new();
-    (1..=3).for_each(|op| drop(append(&mut store, 1, op)));
+    for op in 1..=3 {
+        append(&mut store, 1, op);
+    }
     store.truncate_after(1).expect("the medium is sound");
-    (2..=5).for_each(|op| drop(append(&mut store, 2, op)));
+    for op in 2..=5 {
+        append(&mut store, 2, op);
+    }
     store.truncate_after(2).expect("the medium is sound");
     store.close().expect("the medium is sound");
     for lines in [0..1, 3..6] {
@@ -323,7 +331,9 @@ fn a_truncation_to_before_the_damage_leaves_the_last_op_in_doubt() {
 #[test]
 fn ops_that_a_lost_truncation_dropped_do_not_return_after_a_repair() {
     let (disk, mut store) = new();
-    (1..=2).for_each(|op| drop(append(&mut store, 1, op)));
+    for op in 1..=2 {
+        append(&mut store, 1, op);
+    }
     store.truncate_after(1).expect("the medium is sound");
     let later: Vec<Frame> = (2..=3).map(|op| append(&mut store, 2, op)).collect();
     store.close().expect("the medium is sound");

@@ -58,7 +58,9 @@ fn data_that_is_overwritten_during_a_step_is_a_mismatch_but_no_finding() {
         churn(&mut store);
         for part in ["the log", "the snapshot and the control records"] {
             let step = store.next_scrub_step(u64::MAX).expect("the store has files");
-            (0..4).for_each(|_| churn(&mut store));
+            for _ in 0..4 {
+                churn(&mut store);
+            }
             let report = step.run().expect("the medium is sound");
             assert!(report.has_mismatches(), "{part}");
             assert_eq!(store.conclude_scrub(Ok(report)).expect("the medium is sound").findings, [], "{part}");

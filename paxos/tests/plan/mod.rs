@@ -54,7 +54,7 @@ impl Decree for Plan {
     }
     /// Only tags 1, 4, 7 and so on designate an owner.
     fn round_zero_owner(&self) -> Option<NodeId> {
-        self.acceptors.first().map(|&(node, _)| node).filter(|_| self.tag % 3 == 1)
+        if self.tag % 3 == 1 { self.acceptors.first().map(|&(node, _)| node) } else { None }
     }
     fn may_follow(&self, _previous: &Self) -> Result<(), String> {
         if self.tag == FORBIDDEN_TAG { Err("its tag is forbidden".to_owned()) } else { Ok(()) }

@@ -198,8 +198,11 @@ impl World {
         } else {
             // Losing a vote that has not been counted yet is the worst case, so the simulation favours the node that
             // voted last.
-            let worst = self.last_voter.filter(|_| self.rng.random_bool(0.5));
-            self.lose_store(worst.unwrap_or(peer))
+            let victim = match self.last_voter {
+                Some(voter) if self.rng.random_bool(0.5) => voter,
+                _ => peer,
+            };
+            self.lose_store(victim)
         }
     }
 
@@ -288,10 +291,10 @@ impl World {
             Message::Promise { vote: Some(_), .. } => self.seen.adopted += 1,
             _ => {}
         }
-        let Some((instance, _, ballot)) = message.place().filter(|_| !matches!(message, Message::Refused { .. }))
-        else {
+        if matches!(message, Message::Refused { .. }) {
             return Ok(());
-        };
+        }
+        let Some((instance, _, ballot)) = message.place() else { return Ok(()) };
         let answers = matches!(message, Message::Promise { .. } | Message::Accepted { .. });
         let peer = &mut self.peers[peer];
         if answers && peer.promised > Some((instance, ballot)) {
@@ -329,7 +332,9 @@ impl World {
         self.next_tag += 1;
         for (id, incarnation) in &mut plan.acceptors {
             let current = self.peers.iter().find(|peer| peer.id == *id).map(|peer| peer.incarnation);
-            if let Some(current) = current.filter(|_| self.rng.random_bool(0.7)) {
+            if let Some(current) = current
+                && self.rng.random_bool(0.7)
+            {
                 *incarnation = current;
             }
         }
@@ -356,7 +361,9 @@ impl World {
         let half = self.rng.random_bool(0.5);
         let peer = &mut self.peers[peer];
         peer.node = None;
-        if let Some(record) = peer.queue.pop_front().filter(|_| half) {
+        if let Some(record) = peer.queue.pop_front()
+            && half
+        {
             peer.stored = record.durable;
         }
         peer.queue.clear();

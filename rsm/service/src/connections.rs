@@ -361,7 +361,9 @@ impl<C: Clients> Edge<C> {
     }
 
     fn on_spares_turned_away(&self, count: usize) {
-        (0..count).for_each(|_| self.counters.turned_away(TurnedAway::Spare));
+        for _ in 0..count {
+            self.counters.turned_away(TurnedAway::Spare);
+        }
         if self.may_log_refusal() {
             let most = self.sixteenths(SPARES_TAKEN_SIXTEENTHS);
             tracing::warn!(

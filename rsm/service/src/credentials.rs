@@ -36,11 +36,15 @@ pub(crate) fn watch_files<C: Clients>(tls: Option<Tls>, clients: Arc<C>) -> impl
             };
             tokio::select! {
                 _ = ticks.tick() => {
-                    tls.iter().for_each(Tls::refresh);
+                    if let Some(tls) = &tls {
+                        tls.refresh();
+                    }
                     clients.refresh(false);
                 }
                 () = hung_up => {
-                    tls.iter().for_each(Tls::read_again);
+                    if let Some(tls) = &tls {
+                        tls.read_again();
+                    }
                     clients.refresh(true);
                 }
             }

@@ -49,18 +49,20 @@ fn warning(validity: &RangeInclusive<SystemTime>, is_authority: bool, now: Syste
     let notice = NOTICE_MAX.min(end.duration_since(*validity.start()).unwrap_or_default() / NOTICE_PART);
     (left < notice).then(|| {
         let end = humantime::format_rfc3339_seconds(end);
-        match is_authority {
-            true => format!("this member's CA expires at {end}; rotate the CA"),
-            false => format!("this member's certificate expires at {end}; renew it, and the clients' certificates too"),
+        if is_authority {
+            format!("this member's CA expires at {end}; rotate the CA")
+        } else {
+            format!("this member's certificate expires at {end}; renew it, and the clients' certificates too")
         }
     })
 }
 
 fn expired(end: SystemTime, is_authority: bool) -> String {
     let end = humantime::format_rfc3339_seconds(end);
-    match is_authority {
-        true => format!("this member's CA expired at {end}, so some clients cannot connect; rotate the CA"),
-        false => format!("this member's certificate expired at {end}, so new connections fail; renew it"),
+    if is_authority {
+        format!("this member's CA expired at {end}, so some clients cannot connect; rotate the CA")
+    } else {
+        format!("this member's certificate expired at {end}, so new connections fail; renew it")
     }
 }
 

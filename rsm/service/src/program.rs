@@ -49,10 +49,7 @@ impl Program {
             let help = argument.get_help().map(named);
             let long_help = argument.get_long_help().map(named);
             let argument = argument.help(Resettable::from(help)).long_help(Resettable::from(long_help));
-            match argument.get_default_values() == ["{cluster}"] {
-                true => argument.default_value(self.cluster),
-                false => argument,
-            }
+            if argument.get_default_values() == ["{cluster}"] { argument.default_value(self.cluster) } else { argument }
         });
         command.mut_subcommands(|subcommand| self.named(subcommand))
     }
@@ -63,9 +60,12 @@ impl Program {
     /// # Errors
     /// If help or an error was printed, returns the status that the process must exit with.
     pub fn parse<F: Parser>(&self, arguments: impl Iterator<Item = OsString>) -> Result<F, ExitCode> {
-        self.try_parse(arguments).map_err(|error| match error.use_stderr() {
-            false => self.printed(error.print()),
-            true => self.complain(&self.one_line(&error.to_string())),
+        self.try_parse(arguments).map_err(|error| {
+            if error.use_stderr() {
+                self.complain(&self.one_line(&error.to_string()))
+            } else {
+                self.printed(error.print())
+            }
         })
     }
 

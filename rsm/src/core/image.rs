@@ -129,7 +129,9 @@ impl Digest {
             self.state = mixed(self.state, u64::from_le_bytes(*word));
         }
         self.bytes += 8 * words.len() as u64;
-        rest.iter().for_each(|byte| self.byte(*byte));
+        for byte in rest {
+            self.byte(*byte);
+        }
     }
 
     fn byte(&mut self, byte: u8) {

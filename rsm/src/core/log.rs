@@ -284,7 +284,9 @@ mod tests {
     fn prepended_entries_count_as_if_they_had_been_appended_first() {
         let whole = log(&[(1, 3), (1, 5), (2, 6), (2, 9)]);
         let mut mine = Log::starting_after(at(1, 5));
-        whole.from(6).into_iter().for_each(|entry| mine.append(entry));
+        for entry in whole.from(6) {
+            mine.append(entry);
+        }
         mine.prepend(whole.from(1).into_iter().take(2).map(Arc::unwrap_or_clone).collect());
         assert_eq!((mine.base(), mine.bytes()), (whole.base(), whole.bytes()));
         for op in [0, 3, 5, 6] {

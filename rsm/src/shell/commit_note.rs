@@ -87,7 +87,10 @@ async fn update<T: Copy + PartialEq + Serialize + Send + 'static>(
     last: Option<T>,
     written: &mut Option<T>,
 ) {
-    let Some(note) = last.filter(|_| last != *written) else { return };
+    if last == *written {
+        return;
+    }
+    let Some(note) = last else { return };
     let file = path.to_owned();
     if let Ok(Err(error)) = tokio::task::spawn_blocking(move || write(file, note)).await {
         tracing::debug!(%error, path = %path.display(), "cannot write the commit note");
@@ -98,7 +101,10 @@ async fn update<T: Copy + PartialEq + Serialize + Send + 'static>(
 fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
     let bytes = fs::read(path).ok()?;
     let (hash, note): (u64, &[u8]) = postcard::from_bytes(&bytes).ok()?;
-    postcard::from_bytes(note).ok().filter(|_| hash == RunningHash::of(note))
+    if hash != RunningHash::of(note) {
+        return None;
+    }
+    postcard::from_bytes(note).ok()
 }
 
 /// Overwrites the file in place, because ext4 flushes a file that is truncated or renamed.

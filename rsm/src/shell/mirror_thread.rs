@@ -96,7 +96,9 @@ impl<S: RecordStore> Waiting<S> {
         *context.identity.lock() = stored.identity;
         let found = Found::of(&stored);
         let mut replica = makes.replica(stored, application).map_err(fail).ok()?;
-        replica.view().into_iter().for_each(|view| links.follow(view));
+        if let Some(view) = replica.view() {
+            links.follow(view);
+        }
         let (writer, log_writer) = writer(store, true, inbox).map_err(fail).ok()?;
         let ring = Some(RingPart::new(pair, &mut replica, clock.now(), published));
         Some((ReplicaThread { ring, ..parts.replica_thread(replica, writer, &found) }, log_writer))

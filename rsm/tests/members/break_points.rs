@@ -39,7 +39,9 @@ fn the_process_that_dies() {
         cluster.agree(1).await;
         let primary = cluster.primary().await;
         let Some(point) = point else { return };
-        cluster.members.values().for_each(|member| member.handle.set_break_point(point));
+        for member in cluster.members.values() {
+            member.handle.set_break_point(point);
+        }
         match point {
             BreakPoint::AfterFirstAck | BreakPoint::BeforeAck => drop(cluster.remember("two").await),
             _ => assert!(cluster.handle(primary).hand_over(None)),

@@ -129,9 +129,10 @@ fn a_store_of_one_mode_is_refused_in_another() {
     run(async {
         for (mode, other) in [(Durability::Nvm, Durability::EpochSs), (Durability::EpochSs, Durability::Nvm)] {
             let Some(mut stage) = Stage::bootstrapped(mode).await else { return };
-            match mode.is_volatile() {
-                true => stage.kill_all().await,
-                false => stage.cluster.stop_all().await,
+            if mode.is_volatile() {
+                stage.kill_all().await
+            } else {
+                stage.cluster.stop_all().await
             }
             let right = stage.cluster.settings(1);
             let mut wrong = right.clone();

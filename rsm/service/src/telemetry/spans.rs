@@ -70,9 +70,10 @@ impl Spans {
         let builder = builder.with_http_client(Client::new(collector.clone())).with_endpoint(collector.to_string());
         // If any of these variables is set, use gzip whatever its value. Every collector accepts gzip, and the library
         // rejects 'none' and empty values.
-        let builder = match COMPRESSION.iter().any(|name| std::env::var_os(name).is_some()) {
-            true => builder.with_compression(Compression::Gzip),
-            false => builder,
+        let builder = if COMPRESSION.iter().any(|name| std::env::var_os(name).is_some()) {
+            builder.with_compression(Compression::Gzip)
+        } else {
+            builder
         };
         let exporter = builder.build().map_err(|error| error.to_string())?;
         let attributes = [

@@ -43,7 +43,9 @@ impl Contacts {
     /// Treats all of these members as listed and heard from at `now`.
     #[cfg(any(test, feature = "model"))]
     pub(super) fn forget_time(&mut self, now: Micros, members: Vec<MemberId>) {
-        self.listed.values_mut().for_each(|(_, since)| *since = now);
+        for (_, since) in self.listed.values_mut() {
+            *since = now;
+        }
         self.heard = members.into_iter().map(|member| (member, now)).collect();
     }
 }

@@ -128,9 +128,12 @@ impl Clocks {
     /// See [`Handle::majority_time_us`].
     pub(crate) fn majority_time_us(&self, view: &View, own: MemberId) -> u64 {
         let clocks = self.0.lock();
-        let reading = |member| match member == own {
-            true => Some((Duration::ZERO, wall_clock_us())),
-            false => clocks.get(&member).and_then(|clock| clock.reading()),
+        let reading = |member| {
+            if member == own {
+                Some((Duration::ZERO, wall_clock_us()))
+            } else {
+                clocks.get(&member).and_then(|clock| clock.reading())
+            }
         };
         let readings = view.voters().filter_map(|slot| reading(slot.member)).collect();
         reached_by(view.majority(), recent(view.majority(), readings))
@@ -164,8 +167,11 @@ impl Handle {
     /// hears from all members.
     pub fn compare_clocks(&self) -> Option<ClockComparison> {
         let status = self.status();
+        if !status.is_primary {
+            return None;
+        }
         let clocks = &self.shared.incoming.context.clocks;
-        let view = status.view.as_ref().filter(|_| status.is_primary)?;
+        let view = status.view.as_ref()?;
         Some(ClockComparison::new(view, status.identity.member, |member| clocks.of(member).offset()))
     }
 

@@ -237,7 +237,9 @@ impl Links {
 
 impl Drop for Links {
     fn drop(&mut self) {
-        self.outboxes.iter().for_each(|(_, outbox)| outbox.end());
+        for (_, outbox) in &self.outboxes {
+            outbox.end();
+        }
     }
 }
 

@@ -41,7 +41,9 @@ fn may_be_replaced(status: &Status) -> bool {
 /// Passes the member's view to the replica if it does not list this store.
 async fn ask(context: &LinkContext, member: MemberId, endpoint: Endpoint) {
     let (Some(view), own) = (serving_view(context, member, &endpoint).await, context.identity()) else { return };
-    if let Some(slot) = view.slot(member).filter(|_| !view.lists(own.member, own.incarnation)) {
+    if let Some(slot) = view.slot(member)
+        && !view.lists(own.member, own.incarnation)
+    {
         let from = Identity { member, incarnation: slot.incarnation };
         context.deliver(view.cluster, from, Message::Paxos(paxos::Message::Decided { value: view }));
     }

@@ -67,7 +67,9 @@ fn link_to(endpoint: Endpoint, views: impl Iterator<Item = u64>) -> (Links, Rece
     let (spawn, spawned) = crossbeam_channel::unbounded();
     let mut links = Links::new(context, Box::new(move |link| drop(spawn.send(link))));
     links.add(MemberId(2), endpoint);
-    views.for_each(|view| links.send(MemberId(2), Message::StepDown { view }));
+    for view in views {
+        links.send(MemberId(2), Message::StepDown { view });
+    }
     let link = spawned.recv().expect("it is new");
     (links, requests, tokio::spawn(link.run()))
 }

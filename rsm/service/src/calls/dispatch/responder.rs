@@ -59,7 +59,9 @@ impl<Out> Responses<Out> {
     /// Takes the pending responses, and arranges for the next one to wake this task.
     pub(super) fn take(&self, context: &Context<'_>, mut each: impl FnMut(CallKey, Out)) {
         self.connection.register(context.waker());
-        self.answers.lock().drain(..).for_each(|(call, answer)| each(call, answer));
+        for (call, answer) in self.answers.lock().drain(..) {
+            each(call, answer);
+        }
     }
 }
 

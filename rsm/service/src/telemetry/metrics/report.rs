@@ -60,13 +60,13 @@ impl<F: Families> Probe<F> {
     pub(crate) fn health(&self) -> Result<String, String> {
         let Some(handle) = self.handle.get() else { return Ok("alive".into()) };
         let silent = handle.silent_for();
-        match silent <= SILENT_MAX {
-            true => Ok("alive".into()),
-            false => Err(format!(
+        if silent > SILENT_MAX {
+            return Err(format!(
                 "the replica thread has made no progress for {}; check the disk and CPU",
                 wire::readable(silent)
-            )),
+            ));
         }
+        Ok("alive".into())
     }
 
     /// Whether the cluster can rely on this member, in one line. A rolling restart stops the next
@@ -79,7 +79,9 @@ impl<F: Families> Probe<F> {
     fn ready_status(&self) -> Result<Arc<Status>, String> {
         let handle = self.handle.get().ok_or("opening the data directory")?;
         why_stuck(handle).map_or(Ok(()), Err)?;
-        self.tls.iter().try_for_each(expiry::check)?;
+        if let Some(tls) = &self.tls {
+            expiry::check(tls)?;
+        }
         self.watch.unlinked().map_or(Ok(()), Err)?;
         let status = handle.status();
         match &status.waits_for {
@@ -181,8 +183,10 @@ fn medium(page: &mut Page, handle: &Handle) {
 pub(crate) fn status_text(status: &Status) -> String {
     let role = own_role(status);
     let name = ROLES.iter().find(|(other, _)| *other == role).map_or("unknown", |(_, name)| name);
-    let primary = status.view.as_ref().map(|view| format!(", member {} is primary", view.primary));
-    let primary = primary.filter(|_| role != Role::Primary).unwrap_or_default();
+    let primary = match status.view.as_ref() {
+        Some(view) if role != Role::Primary => format!(", member {} is primary", view.primary),
+        _ => String::new(),
+    };
     format!("{name} in view {}{primary}", view_number(status))
 }
 

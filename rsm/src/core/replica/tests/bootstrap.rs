@@ -33,7 +33,9 @@ fn s10_no_cluster_is_created_while_one_member_defers_it() {
         let mut script = Script::new(3, None);
         let defer =
             |script: &mut Script, why| script.members.get_mut(&deferring).expect("it runs").defer_bootstrap(why);
-        (1..=3).for_each(|id| script.start(id));
+        for id in 1..=3 {
+            script.start(id);
+        }
         defer(&mut script, Some("waits for the operator"));
         script.run(5000);
         assert_eq!(script.primary(), None);
@@ -46,7 +48,9 @@ fn s10_no_cluster_is_created_while_one_member_defers_it() {
 #[test]
 fn s10_a_creator_that_defers_gives_up_its_proposal() {
     let mut script = Script::new(3, None);
-    (1..=3).for_each(|id| script.start(id));
+    for id in 1..=3 {
+        script.start(id);
+    }
     for (deferring, allowed) in [(3, 1), (1, 3)] {
         for (id, why) in [(deferring, Some("waits for the operator")), (allowed, None)] {
             script.members.get_mut(&id).expect("it runs").defer_bootstrap(why);

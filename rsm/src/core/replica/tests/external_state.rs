@@ -19,7 +19,9 @@ fn external() -> Script {
     let mut script = Script::new(3, None);
     script.settings.log_capacity_bytes = 600 << 10;
     let mut script = script.started();
-    (1..=3).for_each(|id| machine(&mut script, id).3 = Some(External { is_slow: false }));
+    for id in 1..=3 {
+        machine(&mut script, id).3 = Some(External { is_slow: false });
+    }
     script
 }
 
@@ -46,7 +48,9 @@ fn a_member_whose_state_is_ahead_of_its_log_is_not_taken_for_diverged() {
     let mut script = external();
     script.kill(3);
     commit_blocks(&mut script, 2);
-    (0..20).for_each(|number| script.commit(&format!("{number} {}", "x".repeat(5 << 10))));
+    for number in 0..20 {
+        script.commit(&format!("{number} {}", "x".repeat(5 << 10)));
+    }
     script.start(3);
     *machine(&mut script, 3) = machine(&mut script, 1).clone();
     script.heard = Some(Vec::new());

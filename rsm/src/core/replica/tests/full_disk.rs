@@ -106,9 +106,13 @@ fn full_logs_have_room_for_a_barrier_after_a_restart() {
             status.log_bytes
         );
     }
-    (1..=3).for_each(|id| script.kill(id));
+    for id in 1..=3 {
+        script.kill(id);
+    }
     fill(&mut script, false);
-    (1..=3).for_each(|id| script.start(id));
+    for id in 1..=3 {
+        script.start(id);
+    }
     script.run_until("they serve", |script| script.primary().is_some());
     script.run(12_000);
     script.commit("y");

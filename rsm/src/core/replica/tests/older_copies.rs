@@ -35,7 +35,9 @@ fn a_member_with_a_copy_from_an_older_view_gets_a_snapshot_while_the_others_comm
     let copied = script.members[&3].stored();
     script.step(1, Input::HandOver { to: Some(MemberId(2)) });
     script.run_until("member 2 serves", |script| script.primary() == Some(2));
-    (0..10).for_each(|number| script.commit(&format!("{number} {}", "x".repeat(10 << 10))));
+    for number in 0..10 {
+        script.commit(&format!("{number} {}", "x".repeat(10 << 10)));
+    }
     script.converge();
     assert!(script.members[&2].log.base() > copied, "the log's beginning is gone");
     let view = script.view(2).number;
@@ -78,12 +80,16 @@ fn after_a_lost_tail(lost_primaries: &[u64]) -> Script {
         script.step(3 - next, Input::HandOver { to: Some(MemberId(next)) });
         script.run_until("the other member serves", |script| script.primary() == Some(next));
     }
-    (0..5).for_each(|_| script.commit("lost"));
+    for _ in 0..5 {
+        script.commit("lost");
+    }
     script.isolate(1);
     script.start_from(2, copy);
     script.start(3);
     script.run_until("another member serves", |script| script.primary().is_some_and(|id| id != 1));
-    (0..10).for_each(|_| script.commit("b"));
+    for _ in 0..10 {
+        script.commit("b");
+    }
     script.heal();
     script
 }

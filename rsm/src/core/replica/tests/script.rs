@@ -129,16 +129,18 @@ impl Medium {
     /// Makes this many records durable. Returns the snapshots for which there was no room.
     fn flush(&mut self, count: usize) -> Vec<Viewstamp> {
         let mut no_room = Vec::new();
-        for record in self.records[self.durable..count].iter_mut().filter(|_| self.is_full) {
-            no_room.extend(match record {
-                Record::SnapshotPart { viewstamp, .. } | Record::Reserve { viewstamp, .. } => Some(*viewstamp),
-                Record::Snapshot { image, .. } => {
-                    let viewstamp = image.viewstamp;
-                    *record = Record::Repair { entries: Vec::new() }; // it has no effect
-                    Some(viewstamp)
-                }
-                _ => None,
-            });
+        if self.is_full {
+            for record in &mut self.records[self.durable..count] {
+                no_room.extend(match record {
+                    Record::SnapshotPart { viewstamp, .. } | Record::Reserve { viewstamp, .. } => Some(*viewstamp),
+                    Record::Snapshot { image, .. } => {
+                        let viewstamp = image.viewstamp;
+                        *record = Record::Repair { entries: Vec::new() }; // it has no effect
+                        Some(viewstamp)
+                    }
+                    _ => None,
+                });
+            }
         }
         self.durable = count;
         no_room

@@ -9,7 +9,9 @@ const SPEEDS: [(u64, u64); 9] =
     [(100, 0), (350, 0), (500, 0), (2000, 0), (0, 150), (0, 500), (0, 1000), (500, 300), (2000, 1000)];
 
 fn slow_down_all(script: &mut Script, count: u64, (flush_ms, delay_ms): (u64, u64)) {
-    (1..=count).for_each(|id| script.slow_down(id, flush_ms, delay_ms));
+    for id in 1..=count {
+        script.slow_down(id, flush_ms, delay_ms);
+    }
 }
 
 /// Time in ms for this many flushes and round trips, plus the minimum timeouts.
@@ -21,7 +23,9 @@ fn time_for(steps: u64, (flush_ms, delay_ms): (u64, u64)) -> u64 {
 fn slow_cluster(count: u64, speed: (u64, u64)) -> Script {
     let mut script = Script::new(count, None);
     slow_down_all(&mut script, count, speed);
-    (1..=count).for_each(|id| script.start(id));
+    for id in 1..=count {
+        script.start(id);
+    }
     script.expect_within(time_for(12, speed), "the new cluster serves", |script| script.primary().is_some());
     script.commit("a");
     script.run(time_for(1, speed));
@@ -83,9 +87,13 @@ fn a_fast_member_and_a_slow_one_elect_a_primary() {
 fn a_slow_cluster_serves_after_a_restart_of_all_members() {
     for speed in SPEEDS {
         let mut script = slow_cluster(3, speed);
-        (1..=3).for_each(|id| script.kill(id));
+        for id in 1..=3 {
+            script.kill(id);
+        }
         script.run(time_for(1, speed));
-        (1..=3).for_each(|id| script.start(id));
+        for id in 1..=3 {
+            script.start(id);
+        }
         script.expect_within(time_for(15, speed), &format!("{speed:?}"), |script| script.primary().is_some());
         assert_stable(&mut script, speed);
     }
@@ -110,7 +118,9 @@ fn a_restarted_primary_that_hears_nothing_does_not_prevent_an_election() {
     let mut script = slow_cluster(3, speed);
     let primary = script.primary().expect("a member serves");
     script.kill(primary);
-    (1..=3).for_each(|id| script.cut_one_way(id, primary));
+    for id in 1..=3 {
+        script.cut_one_way(id, primary);
+    }
     script.start(primary);
     script.expect_within(time_for(15, speed), "a primary serves", |script| script.primary().is_some());
 }

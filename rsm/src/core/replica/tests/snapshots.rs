@@ -156,7 +156,9 @@ fn ops_between_two_parts_do_not_change_a_snapshot() {
     for image in images {
         let mut then = super::script::Journal::default();
         let until = machine.0.iter().filter(|(op, _)| *op <= image.viewstamp.op);
-        until.for_each(|(op, command)| then.push(*op, command));
+        for (op, command) in until {
+            then.push(*op, command);
+        }
         assert!(*image.joined() == *then.snapshot(), "the state at {}", image.viewstamp);
     }
 }

@@ -49,7 +49,9 @@ fn only_the_first_candidate_replaces_the_primary_without_promises() {
     for (killed, primary) in [(&[1][..], Some(2)), (&[1, 2], None)] {
         let mut script = Script::serving(5, None);
         script.lose(|_, _, message| matches!(message, Message::Paxos(paxos::Message::Prepare { .. })));
-        killed.iter().for_each(|member| script.kill(*member));
+        for &member in killed {
+            script.kill(member);
+        }
         script.run(2000);
         assert_eq!(script.primary(), primary);
     }
@@ -59,7 +61,9 @@ fn only_the_first_candidate_replaces_the_primary_without_promises() {
 fn a_distant_second_candidate_does_not_interrupt_round_zero() {
     for (flush_ms, delay_ms) in [(0, 20), (0, 40), (0, 60), (0, 80), (50, 40)] {
         let mut script = Script::serving(3, None);
-        (1..=3).for_each(|member| script.slow_down(member, flush_ms, delay_ms));
+        for member in 1..=3 {
+            script.slow_down(member, flush_ms, delay_ms);
+        }
         script.commit("measures the disks");
         script.run(1000);
         script.lose(|_, _, message| matches!(message, Message::Paxos(paxos::Message::Prepare { .. })));

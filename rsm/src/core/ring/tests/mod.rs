@@ -326,9 +326,11 @@ fn after_random_failures_the_members_form_one_ring() {
         script.pass_ms(4000);
         let living = script.living();
         script.expect_ring(&living);
-        for (at, member) in living.iter().enumerate().filter(|_| living.len() > 1) {
-            let before = living[(at + living.len() - 1) % living.len()];
-            assert_eq!(script.mirror(*member), Some(script.memory_of(before)), "seed {seed}");
+        if living.len() > 1 {
+            for (at, member) in living.iter().enumerate() {
+                let before = living[(at + living.len() - 1) % living.len()];
+                assert_eq!(script.mirror(*member), Some(script.memory_of(before)), "seed {seed}");
+            }
         }
     }
 }

@@ -126,7 +126,9 @@ impl World {
             }
             let (due, later) = std::mem::take(&mut self.flight).into_iter().partition(|(at, ..)| *at <= self.now);
             self.flight = later;
-            due.into_iter().for_each(|flight| self.deliver(flight));
+            for flight in due {
+                self.deliver(flight);
+            }
             if self.random.random_ratio(1, 3) {
                 self.submit();
             }
