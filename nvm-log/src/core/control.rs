@@ -22,7 +22,7 @@ const HEADER: usize = 512;
 /// Maximum number of bridges in a log.
 pub(crate) const BRIDGES_MAX: usize = 8;
 const HAS_BLOB: u32 = 1;
-const FLUSHES_MARKS: u32 = 2;
+const FLUSHES_PROOFS: u32 = 2;
 
 /// Offset of the first bridge in a record.
 const BRIDGES_OFFSET: usize = 296;
@@ -84,7 +84,7 @@ pub(crate) struct Record {
     /// First and last of the ops before the head that no snapshot covers, or zeros if there are none.
     pub(crate) lost: (u64, u64),
     pub(crate) boot_id: [u8; 16],
-    pub(crate) flushes_marks: bool,
+    pub(crate) flushes_proofs: bool,
     /// The snapshot in each area. The higher generation is the newer one.
     pub(crate) snapshots: [Option<Stored>; 2],
     /// For each area's snapshot, the position where log replay can start because the snapshot covers all earlier ops.
@@ -102,7 +102,7 @@ impl Record {
         into.clear();
         into.resize(HEADER, 0);
 
-        let flags = u32::from(self.blob.is_some()) * HAS_BLOB + u32::from(self.flushes_marks) * FLUSHES_MARKS;
+        let flags = u32::from(self.blob.is_some()) * HAS_BLOB + u32::from(self.flushes_proofs) * FLUSHES_PROOFS;
         put(into, 0, &MAGIC.to_le_bytes());
         put(into, 8, &self.sequence.to_le_bytes());
         put(into, 16, &(blob.len() as u32).to_le_bytes());
@@ -145,7 +145,7 @@ impl Record {
             durable_op: u64_at(bytes, 96),
             lost: (u64_at(bytes, 104), u64_at(bytes, 112)),
             boot_id: id_at(bytes, 120),
-            flushes_marks: flags & FLUSHES_MARKS != 0,
+            flushes_proofs: flags & FLUSHES_PROOFS != 0,
             snapshots: [Stored::decode(&bytes[136..184]), Stored::decode(&bytes[184..232])],
             starts: [Head::decode(bytes, 232), Head::decode(bytes, 264)],
             bridges: decode_bridges(bytes),

@@ -12,7 +12,7 @@ pub(crate) struct Layout {
     /// Format version that the superblock stores. It identifies the layout.
     pub(crate) version: u32,
     pub(crate) superblocks: [u64; 2],
-    pub(crate) flush_marks: [u64; 2],
+    pub(crate) flush_proofs: [u64; 2],
     /// Offsets of the control records: `controls[slot][copy]`.
     pub(crate) controls: [[u64; 2]; 2],
     /// First byte after these parts.
@@ -23,7 +23,7 @@ pub(crate) struct Layout {
 pub(crate) const NARROW: &Layout = &Layout {
     version: 2,
     superblocks: [0x0000, 0x1000],
-    flush_marks: [0x2000, 0x3000],
+    flush_proofs: [0x2000, 0x3000],
     controls: [[0x4000, 0xe000], [0x9000, 0x1_3000]],
     end: 0x1_8000,
 };
@@ -31,7 +31,7 @@ pub(crate) const NARROW: &Layout = &Layout {
 pub(crate) const WIDE: &Layout = &Layout {
     version: 3,
     superblocks: [0x0_0000, 0x1_0000],
-    flush_marks: [0x2_0000, 0x3_0000],
+    flush_proofs: [0x2_0000, 0x3_0000],
     controls: [[0x4_0000, 0x6_0000], [0x5_0000, 0x7_0000]],
     end: 0x8_0000,
 };

@@ -31,7 +31,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use crate::core::control::{BRIDGES_MAX, Bridge, Head, Record};
-use crate::core::flush_mark::FlushMarks;
+use crate::core::flush_proof::FlushProofs;
 use crate::core::frame::{Class, Header};
 use crate::core::log_buffer::LogBuffer;
 use crate::core::scanner::{Link, Scanner, Signs};
@@ -163,17 +163,17 @@ pub(crate) fn scan<M: Medium>(
     salt: u64,
     log: LogBuffer,
     record: &Record,
-    marks: &FlushMarks,
+    proofs: &FlushProofs,
 ) -> Result<Scan, Error> {
     // A proof from an earlier opening may describe a tail that was later dropped. In that case, the control record is
     // newer.
-    let mark = marks.newest().filter(|mark| mark.opening == record.opening).unwrap_or_default();
-    let known = if record.durable_position >= mark.durable_position {
+    let proof = proofs.newest().filter(|proof| proof.opening == record.opening).unwrap_or_default();
+    let known = if record.durable_position >= proof.durable_position {
         DurableEnd { position: record.durable_position, op: record.durable_op }
     } else {
-        DurableEnd { position: mark.durable_position, op: mark.durable_op }
+        DurableEnd { position: proof.durable_position, op: proof.durable_op }
     };
-    let scanner = Scanner::new(medium, salt, log.geometry(), record, marks.reach());
+    let scanner = Scanner::new(medium, salt, log.geometry(), record, proofs.reach());
     let proven = known.position.max(log.tail());
     let frames = Vec::new();
     let bridges = Vec::new();
@@ -181,7 +181,7 @@ pub(crate) fn scan<M: Medium>(
     let scanned_bytes = 0;
     let resume = [None; 2];
     let reading = Reading { scanner, log, opening: 0, frames, bridges, scanned_frames, scanned_bytes, proven, resume };
-    reading.read(known, marks.reach(), record)
+    reading.read(known, proofs.reach(), record)
 }
 
 impl<M: Medium> Reading<'_, M> {
@@ -193,7 +193,7 @@ impl<M: Medium> Reading<'_, M> {
             let signs = self.scanner.signs(tail, reach)?;
             let durable = known.position.max(signs.durable).min(self.scanner.end());
             if durable <= tail {
-                let ending = ending(tail, &signs, record.flushes_marks);
+                let ending = ending(tail, &signs, record.flushes_proofs);
                 return Ok(self.done(ending));
             }
 
@@ -481,10 +481,10 @@ fn view_at(frames: &[Frame], floor: (u64, u64), op: u64) -> Option<u64> {
 
 /// Classifies the end of a log that contains every frame known to be durable. If flush proofs are flushed immediately,
 /// a tail without a proof was never reported as durable, so it is never uncertain.
-fn ending(tail: u64, signs: &Signs, flushes_marks: bool) -> Ending {
+fn ending(tail: u64, signs: &Signs, flushes_proofs: bool) -> Ending {
     match signs.end - tail {
         0 => Ending::Clean,
-        dropped if signs.has_later && !flushes_marks => Ending::Uncertain(dropped),
+        dropped if signs.has_later && !flushes_proofs => Ending::Uncertain(dropped),
         dropped => Ending::Torn(dropped),
     }
 }

@@ -2,7 +2,7 @@
 
 pub(crate) mod control;
 pub(crate) mod error;
-pub(crate) mod flush_mark;
+pub(crate) mod flush_proof;
 pub(crate) mod frame;
 pub(crate) mod layout;
 pub(crate) mod log_buffer;

@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use crate::core::control::{Head, Record};
-use crate::core::flush_mark::FlushMarks;
+use crate::core::flush_proof::FlushProofs;
 use crate::core::layout::Layout;
 use crate::core::log_buffer::LogBuffer;
 use crate::core::log_reader::{self, Ending, Outcome, Scan, SnapshotMeta, StoreContents};
@@ -41,10 +41,10 @@ impl<M: Medium> Store<M> {
         }
 
         let mut record = Record::read(&media.store, geometry.layout, salt)?;
-        let marks = FlushMarks::read(&media.store, geometry.layout, salt)?;
-        let mark = marks.newest().unwrap_or_default();
+        let proofs = FlushProofs::read(&media.store, geometry.layout, salt)?;
+        let proof = proofs.newest().unwrap_or_default();
         // The proof shows that a later record was durable. Using an older one could revive a superseded promise.
-        if mark.control_sequence > record.sequence {
+        if proof.control_sequence > record.sequence {
             return Err(Error::Damaged { part: Part::Control, detail: "the newest record is missing" });
         }
         // The record may not be durable yet, but it must be before the next record overwrites the other slot. Rewriting
@@ -52,9 +52,9 @@ impl<M: Medium> Store<M> {
         record.write(&mut media.store, geometry.layout, salt, &mut Vec::new())?;
 
         let snapshot = read_snapshot(&media, salt, &mut record)?;
-        let (scan, mut skipped) = match scan_from_index(&media.store, &superblock, &record, &marks, options)? {
+        let (scan, mut skipped) = match scan_from_index(&media.store, &superblock, &record, &proofs, options)? {
             Some((scan, end)) => (scan, Some(SkippedFrames { superblock, record: record.clone(), end })),
-            None => (scan_from_head(&media.store, &superblock, &record, &marks)?, None),
+            None => (scan_from_head(&media.store, &superblock, &record, &proofs)?, None),
         };
         let Scan { log, mut frames, ending, scanned_frames, scanned_bytes, proven, bridges, .. } = scan;
         let left_behind_op = (log.head() != record.head).then_some(log.head().op);
@@ -66,7 +66,7 @@ impl<M: Medium> Store<M> {
         let damage = Damage::found(&ending);
         record.bridges.extend(bridges);
         let store = Store::new(media, superblock, record, log);
-        let mut store = Store { control_pending: true, mark, reach: 0, damage, ..store };
+        let mut store = Store { control_pending: true, proof, reach: 0, damage, ..store };
         // A log that ends before the snapshot contains no op that is still needed, so it resumes after the snapshot's
         // op.
         if let Some((meta, _)) = &snapshot
@@ -104,12 +104,12 @@ impl<M: Medium> Store<M> {
             self.record.opening.checked_add(1).ok_or(Error::Damaged { part: Part::Control, detail })?;
         self.record.opening_position = self.log.tail();
         self.record.boot_id = self.media.store.boot_id();
-        self.record.flushes_marks = options.witness == FlushMarkMode::Sync;
+        self.record.flushes_proofs = options.witness == FlushMarkMode::Sync;
         self.log.begin_opening(self.record.opening);
         self.flush()?;
         // The proof must be durable before frames use the reach that it allows.
         self.media.store.flush().map_err(Error::io("flushing the flush mark"))?;
-        self.reach = self.mark.reach;
+        self.reach = self.proof.reach;
         Ok(())
     }
 }
@@ -120,7 +120,7 @@ fn scan_from_index<M: Medium>(
     medium: &M,
     superblock: &Superblock,
     record: &Record,
-    marks: &FlushMarks,
+    proofs: &FlushProofs,
     options: &Options,
 ) -> Result<Option<(Scan, Head)>, Error> {
     // The second condition is explained below. Checking it here saves a scan.
@@ -130,7 +130,7 @@ fn scan_from_index<M: Medium>(
     let Some(start) = start_after_snapshot(record, superblock) else { return Ok(None) };
     let mut log = LogBuffer::new(superblock.geometry, superblock.salt, record.head);
     log.skip_to(start);
-    let scan = log_reader::scan(medium, superblock.salt, log, record, marks)?;
+    let scan = log_reader::scan(medium, superblock.salt, log, record, proofs)?;
 
     // A repair may have replaced the frames at the stored position. They are still intact, so following them would make
     // the repair look like damage, and bridging that would cut the real log. Only a scan from the head can tell.
@@ -149,10 +149,10 @@ fn scan_from_head<M: Medium>(
     medium: &M,
     superblock: &Superblock,
     record: &Record,
-    marks: &FlushMarks,
+    proofs: &FlushProofs,
 ) -> Result<Scan, Error> {
     let Superblock { geometry, salt, .. } = *superblock;
-    let full_scan = log_reader::scan(medium, salt, LogBuffer::new(geometry, salt, record.head), record, marks)?;
+    let full_scan = log_reader::scan(medium, salt, LogBuffer::new(geometry, salt, record.head), record, proofs)?;
     if !is_corrupt(&full_scan) {
         return Ok(full_scan);
     }
@@ -161,7 +161,7 @@ fn scan_from_head<M: Medium>(
     // frames first, because other members may have lost them.
     let [earliest, latest] = full_scan.resume;
     for head in [earliest, start_after_snapshot(record, superblock), latest].into_iter().flatten() {
-        let scan = log_reader::scan(medium, salt, LogBuffer::new(geometry, salt, head), record, marks)?;
+        let scan = log_reader::scan(medium, salt, LogBuffer::new(geometry, salt, head), record, proofs)?;
         if !contradicts_snapshot(&scan.log, record) && !is_corrupt(&scan) {
             tracing::warn!(
                 op = head.op,

@@ -18,7 +18,7 @@
 use std::ops::RangeInclusive;
 
 use crate::core::control::Record;
-use crate::core::flush_mark::FlushMarks;
+use crate::core::flush_proof::FlushProofs;
 use crate::core::repair::Damage;
 use crate::core::scanner::{Link, Scanner, Stretch};
 use crate::core::snapshot::{self, Stored};
@@ -89,7 +89,7 @@ pub(crate) enum Cursor {
 pub(crate) struct Plan {
     superblock: Superblock,
     record: Record,
-    mark_sequence: u64,
+    proof_sequence: u64,
     work: Work,
 }
 
@@ -134,7 +134,7 @@ enum Mismatch {
     Log { position: u64 },
     Snapshot { area: usize, stored: Stored },
     Control { newest_sequence: u64 },
-    FlushMark { sequence: u64 },
+    FlushProof { sequence: u64 },
     Superblock { offset: u64 },
 }
 
@@ -159,7 +159,7 @@ impl<M: Medium> Store<M> {
             Cursor::Log { position, end } => self.plan_log(position, end, budget_bytes),
             Cursor::Snapshot { index } => Work::Snapshot { index, budget_bytes },
         };
-        Plan { superblock: self.superblock, record: self.record.clone(), mark_sequence: self.mark.sequence, work }
+        Plan { superblock: self.superblock, record: self.record.clone(), proof_sequence: self.proof.sequence, work }
     }
 
     /// Plans a step at the start of the log. `paused_at` is where the last step stopped within the skipped frames.
@@ -215,7 +215,7 @@ impl<M: Medium> Store<M> {
             Mismatch::Log { position } => self.log.has_stretch_at(position),
             Mismatch::Snapshot { area, stored } => newest_snapshot(&self.record) == Some((area, stored)),
             Mismatch::Control { newest_sequence } => self.record.sequence == newest_sequence,
-            Mismatch::FlushMark { sequence } => self.mark.sequence == sequence,
+            Mismatch::FlushProof { sequence } => self.proof.sequence == sequence,
             Mismatch::Superblock { .. } => true,
         }
     }
@@ -237,7 +237,7 @@ impl<M: Medium> Store<M> {
                 self.fall_back_from(area);
                 Ok(Finding::Snapshot { op: stored.meta.op })
             }
-            Mismatch::Control { .. } | Mismatch::FlushMark { .. } => {
+            Mismatch::Control { .. } | Mismatch::FlushProof { .. } => {
                 self.control_pending = true;
                 Ok(Finding::Control)
             }
@@ -348,9 +348,9 @@ impl Plan {
         let salt = self.superblock.salt;
 
         // Without a flush proof, damage to the last frames would look like an incomplete tail.
-        let mark = FlushMarks::read(medium, layout, salt)?.newest().unwrap_or_default();
-        if mark.sequence != self.mark_sequence {
-            report.mismatches.push(Mismatch::FlushMark { sequence: self.mark_sequence });
+        let proof = FlushProofs::read(medium, layout, salt)?.newest().unwrap_or_default();
+        if proof.sequence != self.proof_sequence {
+            report.mismatches.push(Mismatch::FlushProof { sequence: self.proof_sequence });
         }
 
         // Verify the previous record too, because the store could not be reopened if its entire slot became unreadable.

@@ -8,7 +8,7 @@
 //! store is opened. Its *reach* is the position up to which further frames may be written.
 
 use crate::core::control::{CONTROL_MAX_BYTES, Record};
-use crate::core::flush_mark::FlushMark;
+use crate::core::flush_proof::FlushProof;
 use crate::core::layout::{Geometry, LINE};
 use crate::core::log_buffer::LogBuffer;
 use crate::core::log_reader::SnapshotMeta;
@@ -27,7 +27,7 @@ const REACH_MAX_BYTES: u64 = 4 << 20;
 const REACH_PART: u64 = 8;
 /// Maximum number of flushes between two flush proofs on a mapped medium. Writing a proof costs as much as a small
 /// frame.
-const MEMORY_FLUSHES_PER_MARK: u64 = 16;
+const MEMORY_FLUSHES_PER_PROOF: u64 = 16;
 
 /// An open store. A store in a directory holds its lock until it is dropped. Dropping a store
 /// flushes nothing.
@@ -38,9 +38,9 @@ pub struct Store<M: Medium = Native> {
     /// The next control record. While `control_pending` is false, it is also the last durable one.
     pub(crate) record: Record,
     pub(crate) control_pending: bool,
-    pub(crate) mark: FlushMark,
+    pub(crate) proof: FlushProof,
     /// Number of flushes since the last flush proof.
-    pub(crate) unmarked_flushes: u64,
+    pub(crate) flushes_since_proof: u64,
     /// Position beyond which no frame may be written until another flush proof is durable.
     pub(crate) reach: u64,
     pub(crate) log: LogBuffer,
@@ -69,8 +69,8 @@ impl<M: Medium> Store<M> {
         let boot_id = media.store.boot_id();
         let superblock = Superblock { identity, salt, geometry, backend: options.backend, boot_id };
         superblock.write(&mut media.store)?;
-        let flushes_marks = options.witness == FlushMarkMode::Sync;
-        let mut record = Record { cluster: identity.cluster, opening: 1, boot_id, flushes_marks, ..Record::default() };
+        let flushes_proofs = options.witness == FlushMarkMode::Sync;
+        let mut record = Record { cluster: identity.cluster, opening: 1, boot_id, flushes_proofs, ..Record::default() };
         let mut buffer = Vec::new();
         for sequence in 0..2 {
             record.sequence = sequence;
@@ -89,8 +89,8 @@ impl<M: Medium> Store<M> {
             superblock,
             record,
             control_pending: false,
-            mark: FlushMark::default(),
-            unmarked_flushes: 0,
+            proof: FlushProof::default(),
+            flushes_since_proof: 0,
             reach: u64::MAX,
             log,
             unfinished: None,
@@ -128,12 +128,12 @@ impl<M: Medium> Store<M> {
 
     #[cold]
     fn extend_reach(&mut self, end: u64) -> Result<(), Error> {
-        let mut stored = self.store_mark(end);
+        let mut stored = self.store_proof(end);
         if stored.is_ok() {
             stored = self.media.store.flush().map_err(Error::io("flushing the flush mark"));
         }
         self.poison_on_io(stored)?;
-        self.reach = self.mark.reach;
+        self.reach = self.proof.reach;
         Ok(())
     }
 
@@ -230,11 +230,11 @@ impl<M: Medium> Store<M> {
         }
 
         // The flush has made the previous proof durable.
-        self.reach = self.mark.reach_or_all();
-        self.unmarked_flushes += 1;
+        self.reach = self.proof.reach_or_all();
+        self.flushes_since_proof += 1;
         // A new control record always gets a proof, so that its loss is detected when the store is opened.
-        if has_new_control || self.is_mark_due() {
-            self.store_mark(self.log.tail())?;
+        if has_new_control || self.is_proof_due() {
+            self.store_proof(self.log.tail())?;
         }
         Ok(())
     }
@@ -252,8 +252,8 @@ impl<M: Medium> Store<M> {
 
     /// Whether flushing frames needs a flush proof. Only a mapped medium with [`FlushMarkMode::Lazy`] skips proofs.
     #[inline]
-    fn is_mark_due(&self) -> bool {
-        self.record.flushes_marks || !self.is_mapped() || self.unmarked_flushes >= MEMORY_FLUSHES_PER_MARK
+    fn is_proof_due(&self) -> bool {
+        self.record.flushes_proofs || !self.is_mapped() || self.flushes_since_proof >= MEMORY_FLUSHES_PER_PROOF
     }
 
     pub(crate) fn store_control(&mut self) -> Result<(), Error> {
@@ -275,20 +275,20 @@ impl<M: Medium> Store<M> {
     }
 
     /// Writes a flush proof that lets frames reach some distance beyond a position.
-    fn store_mark(&mut self, position: u64) -> Result<(), Error> {
-        self.unmarked_flushes = 0;
-        self.mark = FlushMark {
-            sequence: self.mark.sequence.wrapping_add(1),
+    fn store_proof(&mut self, position: u64) -> Result<(), Error> {
+        self.flushes_since_proof = 0;
+        self.proof = FlushProof {
+            sequence: self.proof.sequence.wrapping_add(1),
             opening: self.record.opening,
             durable_position: self.log.durable(),
             durable_op: self.durable_op(),
             control_sequence: self.record.sequence,
             reach: position + (self.log_bytes() / REACH_PART).min(REACH_MAX_BYTES),
         };
-        self.mark.write(&mut self.media.store, self.superblock.geometry.layout, self.superblock.salt)?;
-        if self.record.flushes_marks {
+        self.proof.write(&mut self.media.store, self.superblock.geometry.layout, self.superblock.salt)?;
+        if self.record.flushes_proofs {
             self.media.store.flush().map_err(Error::io("flushing the flush mark"))?;
-            self.reach = self.mark.reach;
+            self.reach = self.proof.reach;
         }
         Ok(())
     }
@@ -301,7 +301,7 @@ impl<M: Medium> Store<M> {
     pub fn close(mut self) -> Result<(), Error> {
         self.flush()?;
         for _ in 0..2 {
-            self.store_mark(self.log.tail())?;
+            self.store_proof(self.log.tail())?;
             self.media.store.flush().map_err(Error::io("flushing the flush mark"))?;
         }
         Ok(())

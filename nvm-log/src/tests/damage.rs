@@ -68,7 +68,7 @@ fn flips(steps: &[Step], hits: impl Fn(usize) -> bool) -> Result<u64, String> {
 
 /// A durable frame is lost, along with the flush proof that allowed the next frames. Only frames beyond the other
 /// proof's reach reveal the damage.
-pub(super) fn a_lost_flush_mark_hides_no_damage() -> Result<(), String> {
+pub(super) fn a_lost_flush_proof_hides_no_damage() -> Result<(), String> {
     use Step::{Append, Flush};
     let mut run = Run::format(Tearing::Lines, &options());
     run.steps(&[Append(1, 30), Append(1, 30), Append(1, 1800), Append(1, 1800), Flush, Append(1, 30)])?;
@@ -86,7 +86,7 @@ pub(super) fn a_lost_flush_mark_hides_no_damage() -> Result<(), String> {
 /// A flush proof and a frame header have their checksums in the same place, over the same number of bytes. A header
 /// mistaken for a proof would refer to a control record that never existed.
 #[test]
-fn a_frame_header_is_not_accepted_as_a_flush_mark() {
+fn a_frame_header_is_not_accepted_as_a_flush_proof() {
     use Step::{Append, Control, Flush};
     let oracle = Oracle::of(Tearing::Lines, &options(), &[Append(1, 30), Control, Flush, Append(2, 30), Flush]);
     let oracle = oracle.expect("sound media");
@@ -123,7 +123,7 @@ fn a_store_opens_with_one_readable_copy_of_each_control_slot_but_not_without() {
             NARROW.controls[0][copy],
             NARROW.controls[1][1 - copy],
             NARROW.superblocks[copy],
-            NARROW.flush_marks[copy],
+            NARROW.flush_proofs[copy],
         ];
         assert_eq!(opened(&unreadable).expect("one copy of each is enough"), promised);
     }

@@ -12,7 +12,7 @@ use super::run::SALT;
 use super::undo_media::UndoMedia;
 use crate::SnapshotMeta;
 use crate::core::control::Record;
-use crate::core::flush_mark::FlushMarks;
+use crate::core::flush_proof::FlushProofs;
 use crate::core::frame::{Class, Header};
 use crate::core::layout::{Geometry, LINE, NARROW, PAGE, put};
 use crate::core::snapshot::{self, Stored};
@@ -77,18 +77,18 @@ fn control(random: &mut Random) -> bool {
     true
 }
 
-fn flush_mark(random: &mut Random) -> bool {
+fn flush_proof(random: &mut Random) -> bool {
     let mut bytes = sparse(64, random);
     put(&mut bytes, 48, b"WITNESS\n");
     let is_spoilt = random.one_in(10);
-    Part::FlushMark.sum(SALT, &mut bytes);
+    Part::FlushProof.sum(SALT, &mut bytes);
     bytes[5] ^= u8::from(is_spoilt);
-    let mut medium = store_with(NARROW.flush_marks[random.index(2)], &bytes).media().store;
-    let lines = FlushMarks::read(&medium, NARROW, SALT).expect("the medium is sound");
+    let mut medium = store_with(NARROW.flush_proofs[random.index(2)], &bytes).media().store;
+    let lines = FlushProofs::read(&medium, NARROW, SALT).expect("the medium is sound");
     let Some(found) = lines.newest() else { return false };
     assert!(!is_spoilt && lines.reach() == u64::MAX, "one line alone tells nothing of the reach: {found:?}");
     found.write(&mut medium, NARROW, SALT).expect("the medium is sound");
-    assert_eq!(FlushMarks::read(&medium, NARROW, SALT).expect("the medium is sound").newest(), Some(found));
+    assert_eq!(FlushProofs::read(&medium, NARROW, SALT).expect("the medium is sound").newest(), Some(found));
     true
 }
 
@@ -122,7 +122,7 @@ fn area(random: &mut Random) -> bool {
 
 #[test]
 fn a_decoded_value_encodes_to_itself() {
-    let decoders = [superblock, control, flush_mark, frame, area];
+    let decoders = [superblock, control, flush_proof, frame, area];
     let taken = RefCell::new([0u64; 5]);
     let seeds = for_a_while(|random| {
         let which = random.index(decoders.len());

@@ -26,19 +26,19 @@ pub(super) fn replacement(random: &mut Random, number: u64) -> u64 {
 pub(super) enum Part {
     Superblock,
     Control,
-    FlushMark,
+    FlushProof,
     Frame,
 }
 
 impl Part {
-    pub(super) const ALL: [Part; 4] = [Part::Superblock, Part::Control, Part::FlushMark, Part::Frame];
+    pub(super) const ALL: [Part; 4] = [Part::Superblock, Part::Control, Part::FlushProof, Part::Frame];
 
     /// Offsets of the first word after the checksum and of the end of the part.
     fn words(self) -> (usize, usize) {
         match self {
             Part::Superblock => (16, 104),
             Part::Control => (8, 488),
-            Part::FlushMark => (4, 56),
+            Part::FlushProof => (4, 56),
             Part::Frame => (4, HEADER),
         }
     }
@@ -54,7 +54,7 @@ impl Part {
                 let blob_len = (u32_at(bytes, 16) as usize).min(bytes.len().saturating_sub(512));
                 (4, checksum(salt, &bytes[8..512 + blob_len]))
             }
-            Part::FlushMark | Part::Frame => (0, checksum(salt, &bytes[4..64])),
+            Part::FlushProof | Part::Frame => (0, checksum(salt, &bytes[4..64])),
         };
         put(bytes, at, &sum.to_le_bytes());
     }
@@ -66,7 +66,7 @@ impl Part {
         match self {
             Part::Superblock => NARROW.superblocks.map(|at| at as usize).to_vec(),
             Part::Control => NARROW.controls.concat().into_iter().map(|at| at as usize).collect(),
-            Part::FlushMark => NARROW.flush_marks.map(|at| at as usize).to_vec(),
+            Part::FlushProof => NARROW.flush_proofs.map(|at| at as usize).to_vec(),
             Part::Frame => lines.filter(is_header).collect(),
         }
     }

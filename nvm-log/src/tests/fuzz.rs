@@ -149,8 +149,8 @@ fn forged_counters_and_positions_beyond_their_limit_are_refused() {
         ("a snapshot's op", Part::Control, 152, u64::MAX),
         ("where reading may begin with area a", Part::Control, 232, 1 << 40),
         ("where reading may begin with area b", Part::Control, 264, 1 << 40),
-        ("a flush mark's op", Part::FlushMark, 24, u64::MAX),
-        ("a flush mark's reach, not a multiple of a line", Part::FlushMark, 40, 64 * 150 + 6),
+        ("a flush mark's op", Part::FlushProof, 24, u64::MAX),
+        ("a flush mark's reach, not a multiple of a line", Part::FlushProof, 40, 64 * 150 + 6),
     ];
     for (what, part, at, number) in forgeries {
         for images in &images {

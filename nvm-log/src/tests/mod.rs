@@ -69,7 +69,7 @@ fn crashes_repairs_and_flipped_bits_lose_nothing_without_a_report() -> Result<()
     repairs::a_start_behind_a_bridge_is_not_used()?;
     damage::every_flip()?;
     damage::a_flip_in_every_line_of_a_log_with_padding()?;
-    damage::a_lost_flush_mark_hides_no_damage()
+    damage::a_lost_flush_proof_hides_no_damage()
 }
 
 #[test]

@@ -64,7 +64,7 @@ fn an_incomplete_unflushed_tail_is_torn() {
 }
 
 #[test]
-fn a_gap_before_a_whole_frame_is_uncertain_unless_flush_marks_are_synchronous() {
+fn a_gap_before_a_whole_frame_is_uncertain_unless_flush_proofs_are_synchronous() {
     assert_eq!(torn(&options(), true).0.outcome, Outcome::Uncertain { dropped_bytes: 384 });
     let certain = Options { witness: FlushMarkMode::Sync, ..options() };
     assert_eq!(torn(&certain, true).0.outcome, Outcome::Torn { dropped_bytes: 384 });

@@ -100,11 +100,11 @@ fn a_damaged_live_log_is_repaired_from_memory() {
 
 /// Only the flush proof shows that the last frame was durable.
 #[test]
-fn a_scrub_replaces_damaged_flush_marks() {
+fn a_scrub_replaces_damaged_flush_proofs() {
     use Step::{Append, Flush};
     let mut run = Run::format(Tearing::Sectors(512), &options());
     run.steps(&[Append(1, 30), Flush, Append(1, 30), Flush]).expect("sound media");
-    for at in NARROW.flush_marks {
+    for at in NARROW.flush_proofs {
         run.disk.damage(0, at as usize..at as usize + 64, |bytes| bytes.fill(0x55));
     }
     assert_eq!(whole_round(&mut run.store), [Finding::Control]);

@@ -314,14 +314,14 @@ fn a_damaged_store_is_not_given_up_while_its_member_is_needed() {
 }
 
 /// Flips a bit in the last frame, and destroys the flush proofs of both format versions.
-fn spoil_tail_and_marks(store: &File) {
+fn spoil_tail_and_proofs(store: &File) {
     let at = ring_end(store) - BLOCK;
     let mut block = [0; BLOCK as usize];
     store.read_exact_at(&mut block, at).expect("within the store");
     *block.iter_mut().rfind(|byte| **byte != 0).expect("a frame") ^= 1;
     store.write_all_at(&block, at).expect("within the store");
-    for mark in [0x2000, 0x3000, 0x2_0000, 0x3_0000] {
-        spoil(store, mark);
+    for proof_offset in [0x2000, 0x3000, 0x2_0000, 0x3_0000] {
+        spoil(store, proof_offset);
     }
 }
 
@@ -347,7 +347,7 @@ fn s10_a_damaged_tail_whose_flush_is_noted_forms_no_majority_with_a_lagging_memb
         let last = status(stage.cluster.handle(damaged), |status| !status.serving).await.last;
         until("the note of the flush", || noted(&stage, damaged, "flushed") == Some(last)).await;
         stage.cluster.kill(damaged).await;
-        spoil_tail_and_marks(&stage.store(damaged));
+        spoil_tail_and_proofs(&stage.store(damaged));
         // Opening the store here drops the tail, so the member finds a clean log.
         assert!(stage.opened(damaged).last_op < last.op);
         stage.cluster.restart(lagging).await;
@@ -376,7 +376,7 @@ fn s10_a_torn_tail_that_only_the_backups_have_flushed_needs_no_third_member() {
         for id in [primary, primary % 3 + 1, (primary + 1) % 3 + 1] {
             stage.cluster.kill(id).await;
         }
-        spoil_tail_and_marks(&stage.store(primary));
+        spoil_tail_and_proofs(&stage.store(primary));
         std::fs::write(file, earlier).expect("written");
         stage.cluster.restart(primary).await;
         stage.cluster.restart(primary % 3 + 1).await;

@@ -12,10 +12,10 @@ use crate::medium::{Medium, read_whole, write_over};
 
 const BYTES: usize = 64;
 /// Distinguishes a flush proof from a frame header, whose checksum has the same offset and length.
-const MARK: &[u8; 8] = b"WITNESS\n";
+const MAGIC: &[u8; 8] = b"WITNESS\n";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct FlushMark {
+pub(crate) struct FlushProof {
     /// Number of proofs written since the store was formatted.
     pub(crate) sequence: u64,
     pub(crate) opening: u32,
@@ -28,30 +28,30 @@ pub(crate) struct FlushMark {
 
 /// A store's two flush proofs.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct FlushMarks {
+pub(crate) struct FlushProofs {
     /// The newest intact proof, followed by the other one.
-    found: [Option<FlushMark>; 2],
+    found: [Option<FlushProof>; 2],
 }
 
-impl FlushMarks {
+impl FlushProofs {
     /// Reads both proofs. A damaged or unreadable proof counts as missing.
-    pub(crate) fn read(medium: &impl Medium, layout: &Layout, salt: u64) -> Result<FlushMarks, Error> {
+    pub(crate) fn read(medium: &impl Medium, layout: &Layout, salt: u64) -> Result<FlushProofs, Error> {
         let mut found = [None; 2];
-        for (mark, at) in found.iter_mut().zip(layout.flush_marks) {
+        for (proof, at) in found.iter_mut().zip(layout.flush_proofs) {
             let mut bytes = [0; BYTES];
             let is_read = read_whole(medium, at, &mut bytes).map_err(Error::io("reading the flush mark"))?;
             if is_read {
-                *mark = FlushMark::decode(salt, &bytes);
+                *proof = FlushProof::decode(salt, &bytes);
             }
         }
 
         // Sort the newest proof first, and a missing one last.
-        found.sort_by_key(|mark: &Option<FlushMark>| std::cmp::Reverse(mark.map(|mark| mark.sequence)));
-        Ok(FlushMarks { found })
+        found.sort_by_key(|proof: &Option<FlushProof>| std::cmp::Reverse(proof.map(|proof| proof.sequence)));
+        Ok(FlushProofs { found })
     }
 
     /// The newest intact proof.
-    pub(crate) fn newest(&self) -> Option<FlushMark> {
+    pub(crate) fn newest(&self) -> Option<FlushProof> {
         self.found[0]
     }
 
@@ -67,13 +67,13 @@ impl FlushMarks {
     }
 }
 
-impl FlushMark {
+impl FlushProof {
     /// Returns `None` if the bytes are not an intact proof, or contain numbers that no store can reach.
-    fn decode(salt: u64, bytes: &[u8; BYTES]) -> Option<FlushMark> {
-        if u32_at(bytes, 0) != checksum(salt, &bytes[4..]) || &bytes[48..56] != MARK {
+    fn decode(salt: u64, bytes: &[u8; BYTES]) -> Option<FlushProof> {
+        if u32_at(bytes, 0) != checksum(salt, &bytes[4..]) || &bytes[48..56] != MAGIC {
             return None;
         }
-        let mark = FlushMark {
+        let proof = FlushProof {
             sequence: u64_at(bytes, 8),
             opening: u32_at(bytes, 4),
             durable_position: u64_at(bytes, 16),
@@ -81,8 +81,8 @@ impl FlushMark {
             control_sequence: u64_at(bytes, 32),
             reach: u64_at(bytes, 40),
         };
-        let has_possible_positions = is_possible_position(mark.durable_position) && is_possible_position(mark.reach);
-        if has_possible_positions && mark.durable_op < u64::MAX { Some(mark) } else { None }
+        let has_possible_positions = is_possible_position(proof.durable_position) && is_possible_position(proof.reach);
+        if has_possible_positions && proof.durable_op < u64::MAX { Some(proof) } else { None }
     }
 
     /// How far frames may extend once this proof is durable. There is no limit before the first proof.
@@ -99,10 +99,10 @@ impl FlushMark {
         put(&mut bytes, 24, &self.durable_op.to_le_bytes());
         put(&mut bytes, 32, &self.control_sequence.to_le_bytes());
         put(&mut bytes, 40, &self.reach.to_le_bytes());
-        put(&mut bytes, 48, MARK);
+        put(&mut bytes, 48, MAGIC);
         let sum = checksum(salt, &bytes[4..]);
         put(&mut bytes, 0, &sum.to_le_bytes());
-        let at = layout.flush_marks[(self.sequence & 1) as usize];
+        let at = layout.flush_proofs[(self.sequence & 1) as usize];
         write_over(medium, at, &bytes).map_err(Error::io("writing the flush mark"))
     }
 }
