@@ -111,7 +111,7 @@ fn crash_at_each_event(
         search.choices.each(pieces, |keep| {
             visited += 1;
             count.images += 1;
-            let mark = media.mark();
+            let savepoint = media.savepoint();
             apply_kept(&media, pieces, keep);
             let deep = visited % search.deep_every == search.choices.seed % search.deep_every;
             let checked = if deep {
@@ -119,7 +119,7 @@ fn crash_at_each_event(
             } else {
                 open(&media).and_then(|found| run.model.explain(&found, bounds).map(drop))
             };
-            media.go_back(mark);
+            media.go_back(savepoint);
             checked.map_err(|why| format!("event {at} of {}, kept {}: {why}", events.len(), shown(keep)))
         })
     })?;
@@ -137,10 +137,10 @@ fn open(media: &UndoMedia) -> Result<StoreContents, String> {
 /// Opening the store with `skip_covered` must return the same contents. It may skip only frames that the snapshot
 /// covers, and those must still be readable afterwards.
 fn skips_what_the_snapshot_covers(media: &UndoMedia, whole: &StoreContents) -> Result<(), String> {
-    let mark = media.mark();
+    let savepoint = media.savepoint();
     let opened = skipped::open(media.media());
     let read = opened.and_then(|(_, short)| Ok((skipped::read(&short, &media.media())?, short)));
-    media.go_back(mark);
+    media.go_back(savepoint);
     let (skipped, short) = read?;
     let snapshot_op = whole.snapshot.as_ref().map_or(0, |(meta, _)| meta.op);
     let is_covered = skipped.iter().all(|frame| frame.last_op() <= snapshot_op);
@@ -167,7 +167,7 @@ fn life_after(
     then: &[Step],
     count: &mut Count,
 ) -> Result<(), String> {
-    let before = media.mark();
+    let before = media.savepoint();
     let (found, events) = media.recording(|| open(media));
     media.go_back(before);
     let found = found?;
@@ -182,11 +182,11 @@ fn life_after(
         Choices::FEWEST.each(pieces, |keep| {
             count.images += 1;
             count.second_crashes += 1;
-            let mark = media.mark();
+            let savepoint = media.savepoint();
             apply_kept(media, pieces, keep);
             // The contents may change until a successful open has returned them.
             let again = open(media);
-            media.go_back(mark);
+            media.go_back(savepoint);
             let again = again.map_err(|why| format!("second opening, event {at}: {why}"))?;
             run.model.explain(&again, bounds).map_err(|why| format!("second opening, event {at}: {why}"))?;
             if at == events.len() && !same(&again) {
@@ -217,10 +217,10 @@ fn second_life(search: Search, mut next: Run, then: &[Step], count: &mut Count) 
         for pattern in [|_: usize| true, |_| false, |piece| piece % 2 == 0, |piece| piece % 2 == 1] {
             count.images += 1;
             let keep: Vec<bool> = (0..pieces.len()).map(pattern).collect();
-            let mark = media.mark();
+            let savepoint = media.savepoint();
             apply_kept(&media, pieces, &keep);
             let found = open(&media);
-            media.go_back(mark);
+            media.go_back(savepoint);
             let explained = found.and_then(|found| model.explain(&found, model.bounds(at)));
             explained.map_err(|why| format!("second life, event {at}: {why}"))?;
         }
@@ -244,10 +244,10 @@ pub(super) fn unflushed_then_reopened(search: Search) -> Result<Count, String> {
     walk(&media, search.tearing.unit_bytes(), &events, |at, pieces| {
         search.choices.each(pieces, |keep| {
             count.images += 1;
-            let mark = media.mark();
+            let savepoint = media.savepoint();
             apply_kept(&media, pieces, keep);
             let found = open(&media);
-            media.go_back(mark);
+            media.go_back(savepoint);
             let explained = found.and_then(|found| run.model.explain(&found, run.model.bounds(at)));
             explained.map(drop).map_err(|why| format!("event {at}: {why}"))
         })

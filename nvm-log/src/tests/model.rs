@@ -87,7 +87,7 @@ impl Log {
 }
 
 /// The end of a step: the number of events, what is known to be durable, and what was requested.
-type Mark = (usize, Progress, Progress);
+type StepEnd = (usize, Progress, Progress);
 
 #[derive(Clone, Debug)]
 pub(super) struct Model {
@@ -95,7 +95,7 @@ pub(super) struct Model {
     /// The log before the first log call, and after each one.
     logs: Vec<Log>,
     recorded: Vec<Recorded>,
-    marks: Vec<Mark>,
+    step_ends: Vec<StepEnd>,
 }
 
 impl Model {
@@ -105,7 +105,7 @@ impl Model {
             log_ops: Vec::new(),
             logs: vec![Log::default()],
             recorded: vec![Recorded::default()],
-            marks: Vec::new(),
+            step_ends: Vec::new(),
         }
     }
 
@@ -133,19 +133,19 @@ impl Model {
     }
 
     pub(super) fn acked(&self) -> Progress {
-        self.marks.last().map_or(Progress::default(), |mark| mark.1)
+        self.step_ends.last().map_or(Progress::default(), |end| end.1)
     }
 
     /// Records the end of a step. If `flushed` is set, everything requested is durable.
-    pub(super) fn mark(&mut self, events: usize, flushed: bool) {
+    pub(super) fn end_step(&mut self, events: usize, flushed: bool) {
         let asked = self.asked();
-        self.marks.push((events, if flushed { asked } else { self.acked() }, asked));
+        self.step_ends.push((events, if flushed { asked } else { self.acked() }, asked));
     }
 
     /// Marks the whole model as durable, before the first event.
     pub(super) fn start(&mut self) {
-        self.marks.clear();
-        self.mark(0, true);
+        self.step_ends.clear();
+        self.end_step(0, true);
     }
 
     /// Lower and upper bounds on what survives a crash after this many events.
@@ -156,9 +156,9 @@ impl Model {
             log_ops: progress.log_ops.min(self.log_ops.len()),
             record: progress.record.min(self.recorded.len() - 1),
         };
-        let acked = self.marks.iter().rev().find(|mark| mark.0 <= events).map_or(Progress::default(), |mark| mark.1);
-        let last = self.marks.last().map_or(Progress::default(), |mark| mark.2);
-        let asked = self.marks.iter().find(|mark| mark.0 > events).map_or(last, |mark| mark.2);
+        let acked = self.step_ends.iter().rev().find(|end| end.0 <= events).map_or(Progress::default(), |end| end.1);
+        let last = self.step_ends.last().map_or(Progress::default(), |end| end.2);
+        let asked = self.step_ends.iter().find(|end| end.0 > events).map_or(last, |end| end.2);
         (possible(acked), possible(asked))
     }
 

@@ -73,9 +73,9 @@ impl Oracle {
         let disk = run.disk.clone();
         run.store.close().map_err(text)?;
         let media = UndoMedia::new(disk.visible());
-        let mark = media.mark();
+        let savepoint = media.savepoint();
         let whole = open(&media)?.1;
-        media.go_back(mark);
+        media.go_back(savepoint);
         if whole.outcome != Outcome::Clean {
             return Err(format!("the store is not whole: {:?}", whole.outcome));
         }
@@ -84,15 +84,15 @@ impl Oracle {
 
     /// Damages the media, checks the store and undoes everything.
     pub(super) fn judge(&self, spoil: impl FnOnce(&UndoMedia)) -> Result<Verdict, String> {
-        let mark = self.media.mark();
+        let savepoint = self.media.savepoint();
         spoil(&self.media);
-        let spoilt = self.media.mark();
+        let spoilt = self.media.savepoint();
         let judged = [false, true].into_iter().try_fold(Verdict::Exact, |_, skip_covered| {
             let verdict = self.judge_opening(skip_covered).map_err(|why| format!("skip_covered {skip_covered}: {why}"));
             self.media.go_back(spoilt);
             verdict
         });
-        self.media.go_back(mark);
+        self.media.go_back(savepoint);
         judged
     }
 

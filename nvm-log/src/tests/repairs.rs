@@ -112,10 +112,10 @@ fn crash_in_repair(media: &UndoMedia, tearing: Tearing, frames: &[Frame], count:
     walk(&under_repair, tearing.unit_bytes(), &events, |at, pieces| {
         Choices::FEWEST.each(pieces, |keep| {
             count.images += 1;
-            let mark = under_repair.mark();
+            let savepoint = under_repair.savepoint();
             apply_kept(&under_repair, pieces, keep);
             let again = open(&under_repair).map(|(_, again)| again);
-            under_repair.go_back(mark);
+            under_repair.go_back(savepoint);
             let again = again?;
             let is_repaired = again.outcome == Outcome::Clean && again.frames == frames;
             let is_as_before = again.outcome == found.outcome && again.frames == found.frames;

@@ -124,7 +124,7 @@ impl Run {
                 true
             }
         };
-        self.model.mark(self.disk.events(), flushed);
+        self.model.end_step(self.disk.events(), flushed);
         Ok(())
     }
 
@@ -184,7 +184,7 @@ impl Run {
         let Some((meta, data)) = self.parts.take() else { return Ok(false) };
         self.model.tell(|recorded| recorded.snapshot = Some((meta, data)));
         self.store.finish_snapshot().map_err(text)?;
-        self.model.mark(self.disk.events(), true);
+        self.model.end_step(self.disk.events(), true);
         let released = meta.op.saturating_sub(keep);
         self.store.release_prefix(released).map_err(text)?;
         self.model.tell(|recorded| recorded.released = recorded.released.max(released));

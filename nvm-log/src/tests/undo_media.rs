@@ -37,7 +37,7 @@ pub(super) struct UndoMedium {
 
 /// A point in time that the media can be rolled back to.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Mark(usize);
+pub(super) struct Savepoint(usize);
 
 impl UndoMedia {
     pub(super) fn new(images: Images) -> UndoMedia {
@@ -65,14 +65,14 @@ impl UndoMedia {
         self.state.borrow().images.clone()
     }
 
-    pub(super) fn mark(&self) -> Mark {
-        Mark(self.state.borrow().undo.len())
+    pub(super) fn savepoint(&self) -> Savepoint {
+        Savepoint(self.state.borrow().undo.len())
     }
 
     /// Undoes all changes since the savepoint.
-    pub(super) fn go_back(&self, mark: Mark) {
+    pub(super) fn go_back(&self, savepoint: Savepoint) {
         let state = &mut *self.state.borrow_mut();
-        while state.undo.len() > mark.0 {
+        while state.undo.len() > savepoint.0 {
             let Some((which, offset, len, size)) = state.undo.pop() else { break };
             let image = &mut state.images[which];
             image.resize(size, 0);
@@ -80,7 +80,7 @@ impl UndoMedia {
             image[offset..offset + len].copy_from_slice(&state.old[from..]);
             state.old.truncate(from);
         }
-        while let Some((_, before)) = state.bad_before.pop_if(|(at, _)| *at >= mark.0) {
+        while let Some((_, before)) = state.bad_before.pop_if(|(at, _)| *at >= savepoint.0) {
             state.bad_pages = before;
         }
     }
