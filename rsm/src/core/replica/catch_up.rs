@@ -131,7 +131,7 @@ impl<M: StateMachine> Replica<M> {
 
     pub(super) fn offer_snapshot(&mut self, now: Micros, to: MemberId, out: &mut Output) {
         let view = self.view_number();
-        let Some(image) = self.snapshots.newest().filter(|image| !self.is_mark(image)) else { return };
+        let Some(image) = self.snapshots.newest().filter(|image| !self.is_witness_placeholder(image)) else { return };
         let viewstamp = image.viewstamp;
         let bytes = image.size_bytes();
         let hash = image.digest();
@@ -150,7 +150,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Whether this is a witness's empty placeholder snapshot, from which no member can start.
-    fn is_mark(&self, image: &SnapshotImage) -> bool {
+    fn is_witness_placeholder(&self, image: &SnapshotImage) -> bool {
         self.is_witness() && image.size_bytes() == 0
     }
 
@@ -274,7 +274,8 @@ impl<M: StateMachine> Replica<M> {
         out: &mut Output,
     ) {
         let view = self.view_number();
-        let Some(image) = self.snapshots.find(viewstamp).filter(|image| !self.is_mark(image)).cloned() else {
+        let Some(image) = self.snapshots.find(viewstamp).filter(|image| !self.is_witness_placeholder(image)).cloned()
+        else {
             return self.offer_snapshot(now, from, out);
         };
         let mut bytes = Vec::new();

@@ -95,7 +95,7 @@ impl<M: StateMachine> State<M> {
     }
 
     /// Records how much of its log a witness has dropped.
-    pub(super) fn mark(&mut self, viewstamp: Viewstamp) {
+    pub(super) fn set_dropped(&mut self, viewstamp: Viewstamp) {
         self.executed = viewstamp;
     }
 

@@ -329,7 +329,7 @@ impl<M: StateMachine> Replica<M> {
             self.snapshots.under_way = None;
             self.state.machine_mut().abandon_snapshot();
             if self.is_witness() {
-                self.state.mark(self.snapshots.covered());
+                self.state.set_dropped(self.snapshots.covered());
             }
             self.snapshots.wanted = self.snapshots.wanted.max(viewstamp);
             self.snapshots.no_room_since = Some(now);

@@ -87,7 +87,7 @@ impl<M: StateMachine> Replica<M> {
         let release = viewstamp.op;
         let record_number = self.persist(Record::Snapshot { image: Arc::clone(&image), release }, out);
         self.snapshots.store(image, release, record_number);
-        self.state.mark(viewstamp);
+        self.state.set_dropped(viewstamp);
     }
 
     /// Asks the primary for a snapshot if the log is more than half full and nothing may be
