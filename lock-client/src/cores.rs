@@ -1,5 +1,5 @@
-//! The parts of the client that the simulator, the tests and the load generator need. **Not the API of programs**: it
-//! may change with any version.
+//! The parts of the client that the simulator, the tests and the load generator need. **This is not an API for
+//! applications**: it may change in any version.
 //!
 //! [`Opening`] opens a session. [`SimulatedClient`] then runs the client on one
 //! thread, with a clock that its owner sets.
@@ -22,7 +22,7 @@ pub use crate::shell::drop_wait::set_drop_wait;
 pub use crate::shell::permits::held::HeldPermit;
 pub use crate::shell::simulated::{ClientEffect, Companion, HookCall, SimulatedClient};
 
-/// Lets the client's clerk run on this thread. The client still has a connection of its own.
+/// Runs the client's clerk on this thread. The client still has its own connection.
 #[must_use]
 pub fn on_thread(mut builder: crate::Builder, thread: &ClerkThread) -> crate::Builder {
     builder.thread = Some(thread.clone());

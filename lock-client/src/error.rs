@@ -1,4 +1,4 @@
-//! Errors of the client's functions. Each names its cause.
+//! The errors that the client returns. Each states its cause.
 
 use std::fmt;
 use std::io;
@@ -11,7 +11,7 @@ use wire::{EndpointError, readable};
 use crate::fork;
 pub use wire::route::{Cause, Tried};
 
-/// Names each distinct answer once, after the servers that gave it.
+/// Lists each distinct answer once, after the servers that gave it.
 pub(crate) fn list(tried: &[Tried]) -> String {
     let mut answers: Vec<(&str, Vec<String>)> = Vec::new();
     for Tried { endpoint, answer, .. } in tried {
@@ -48,7 +48,7 @@ fn describe_thread_failure(error: &io::Error) -> String {
 /// See [`ConnectError::is_outage`].
 fn is_outage(tried: &[Tried]) -> bool {
     let count = |cause| tried.iter().filter(|tried| tried.cause == cause).count();
-    // The other members can serve without a minority of outdated ones.
+    // The remaining members can run the cluster if only a minority is outdated.
     let is_outdated = count(Cause::Outdated) > tried.len() / 2;
     !is_outdated && count(Cause::TlsMismatch) == 0 && count(Cause::DataLost) == 0
 }
@@ -143,7 +143,7 @@ pub enum AcquireError {
     Denied(String),
 }
 
-/// The reason of an [`AcquireError::Timeout`] if the server or a local user has reported that.
+/// The reason given in an [`AcquireError::Timeout`] if the server or a local user reported the lock in use.
 pub(crate) const IN_USE: &str = "it is in use; retry later, or increase the timeout";
 
 impl AcquireError {

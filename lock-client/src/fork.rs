@@ -1,12 +1,11 @@
 //! Keeps a forked process from using its parent's clients (L29).
 //!
-//! A child of `fork()` has a copy of each client's memory and descriptors, but none of its threads.
-//! The copy of the cache says that the locks are held, and a mutex may be locked by a thread that
-//! does not exist in the child. The sockets and the runtime's event queue still belong to the
-//! parent, too.
+//! A forked child has a copy of each client's memory and descriptors, but none of its threads. Its copy of the cache
+//! says that the locks are held, and a mutex may be locked by a thread that does not exist in the child. The sockets
+//! and the runtime's event queue also still belong to the parent.
 //!
-//! So every function and every drop first checks its [`Origin`]. In a child it reads only fields
-//! that never change, returns an error, and leaks the client's state.
+//! Every function and every drop therefore checks its [`Origin`] first. In a child, it reads only fields that never
+//! change, returns an error, and leaks the client's state.
 
 use std::future::poll_fn;
 use std::io;
@@ -16,10 +15,10 @@ use std::task::Poll;
 
 use futures::FutureExt;
 
-/// The process that made the first client.
+/// The process that created the first client.
 static FIRST: OnceLock<Origin> = OnceLock::new();
 
-/// Identifies the process in which a client was made.
+/// Identifies the process in which a client was created.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Origin(forkguard::Guard);
 
@@ -35,18 +34,18 @@ impl Origin {
     /// no system call.
     #[inline]
     pub(crate) fn is_forked(&self) -> bool {
-        // `detected_fork` reports a fork only once, so it gets a copy.
+        // `detected_fork` reports a fork only once, so call it on a copy.
         self.0.clone().detected_fork()
     }
 
-    /// Runs a future in this process only. In a forked process, the result is the error `forked`, and
-    /// the future is neither polled nor dropped. This also holds if it was waiting at the fork.
+    /// Runs a future in this process only. In a forked process, the result is the `forked` error, and the future is
+    /// neither polled nor dropped, even if it was pending at the time of the fork.
     pub(crate) fn confine<T, E>(
         &self,
         forked: E,
         future: impl Future<Output = Result<T, E>>,
     ) -> impl Future<Output = Result<T, E>> {
-        // An async function would keep room for the future beside the box.
+        // An async function would reserve space for the future in addition to the box.
         let mut confined = Confined { origin: self, future: Some(Box::pin(future)) };
         let result = poll_fn(move |context| match &mut confined.future {
             Some(future) if !confined.origin.is_forked() => future.as_mut().poll(context).map(Some),
@@ -70,8 +69,8 @@ impl<F> Drop for Confined<'_, F> {
     }
 }
 
-/// End of the message of an error that an inherited client returns. It is empty unless the current
-/// process has inherited a client.
+/// The suffix for error messages from an inherited client. It is empty unless the current process has inherited a
+/// client.
 pub(crate) fn hint() -> &'static str {
     match FIRST.get().is_some_and(Origin::is_forked) {
         true => " (a client created before fork() cannot be used in the child process)",

@@ -15,7 +15,8 @@ pub use crate::shell::locks::sections::{BlockedLock, LockId, Pass, RunningSectio
 use crate::shell::validity;
 use crate::{FencingToken, LockClient, LockGuard, OnceError, Run, Ticket, TransferError};
 
-/// Starts the hooks' thread without tokio's I/O, so no hook of this client may use it. Call this before you set a hook.
+/// Starts the hook thread without tokio's I/O driver, so none of this client's hooks may use it. Call this before you
+/// set a hook.
 ///
 /// A close does not wait for that thread. Without I/O, it has no file descriptor that could outlive the close (C9).
 pub fn start_hooks_without_io(client: &LockClient) {
@@ -24,22 +25,22 @@ pub fn start_hooks_without_io(client: &LockClient) {
     }
 }
 
-/// The lock with this name, if critical sections run under it.
+/// The lock with this name, if critical sections are running under it.
 pub fn blocked_lock(client: &LockClient, name: &str) -> Option<BlockedLock> {
     client.parts().locks.table.find(name).and_then(BlockedLock::of)
 }
 
-/// Whether a user of this client has the lock.
+/// Whether a user of this client holds the lock.
 pub fn has_lock(client: &LockClient, name: &str) -> bool {
     client.parts().locks.table.find(name).is_some_and(|local| local.look(CachedLock::has_users))
 }
 
-/// Whether a user of this client has a permit of the semaphore.
+/// Whether a user of this client holds a permit for the semaphore.
 pub fn has_permit(client: &LockClient, name: &crate::LockName) -> bool {
     client.parts().permits.is_granted(name)
 }
 
-/// All locks under which critical sections run.
+/// All locks under which critical sections are running.
 pub fn blocked_locks(client: &LockClient) -> Vec<BlockedLock> {
     client.parts().locks.table.locals().into_iter().filter_map(BlockedLock::of).collect()
 }
@@ -49,7 +50,7 @@ pub fn end_grant(client: &LockClient, name: &str, token: FencingToken) -> bool {
     client.parts().locks.table.find(name).is_none_or(|local| local.end_grant(token, || true))
 }
 
-/// Runs `wait`. Once a lease term has ended, it calls `check` at the start and at each change of the lease.
+/// Runs `wait`. Once a lease term has ended, this calls `check` at the start and whenever the lease changes.
 pub async fn after_losses<T>(client: &LockClient, check: impl Fn(), wait: impl Future<Output = T>) -> T {
     let lease = &client.shared().lease;
     let goes_on = || {
@@ -62,7 +63,8 @@ pub async fn after_losses<T>(client: &LockClient, check: impl Fn(), wait: impl F
     }
 }
 
-/// Like [`LockGuard::transfer`], for a guard that a critical section has borrowed. Its drop then has no effect.
+/// Like [`LockGuard::transfer`], for a guard that a critical section has borrowed. Dropping the guard then has no
+/// effect.
 pub async fn park(guard: &LockGuard, within: Duration) -> Result<Ticket, TransferError> {
     guard.park(within).await
 }
@@ -73,7 +75,7 @@ pub fn is_transferred(guard: &LockGuard) -> bool {
     guard.is_transferred()
 }
 
-/// Reports that a run has failed. Unlike [`Run::end`], it does not wait through an outage.
+/// Reports that a run has failed. Unlike [`Run::end`], it does not wait out an outage.
 pub async fn fail_promptly(run: &Run) -> Result<(), OnceError> {
     run.fail_promptly().await
 }

@@ -1,23 +1,24 @@
-//! The class of a refusal. Only its text shows it, and that text crosses the wire or is part of a hashed reply.
+//! Classifies a rejection. Only its text reveals the class, and that text is sent over the wire or is part of a hashed
+//! reply.
 
 use lock_protocol::phrases::{AT_MOST, CONNECTION_WATCHES, CONNECTIONS, NO_RULE, PREFIXES, QUOTA, WATCHES};
 use lock_protocol::reservation::OTHER_WEIGHT;
 
-/// What a member's refusal means for the caller.
+/// What a member's rejection means for the caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RefusalClass {
-    /// A limit or a quota is reached.
+    /// A limit or quota has been reached.
     Limit,
-    /// The access rules do not allow the call.
+    /// The access rules deny the call.
     Denied,
-    /// The holder has a reservation with another weight.
+    /// The holder has a reservation with a different weight.
     OtherWeight,
-    /// Any other refusal.
+    /// Any other rejection.
     Other,
 }
 
 impl RefusalClass {
-    /// `answer` is the refusal as `Display` writes it.
+    /// `answer` is the rejection as formatted by `Display`.
     pub fn of(answer: &str) -> Self {
         let (text, limits) = match answer.strip_prefix("busy: ") {
             Some(text) => (text, [AT_MOST, WATCHES, PREFIXES]),

@@ -1,7 +1,7 @@
-//! A child of `fork()` cannot use or disturb its parent's client (L29).
+//! A forked child cannot use or disturb its parent's client (L29).
 //!
-//! The tests run one after the other, so that a child inherits only the threads' state of its own
-//! test. The cluster runs in the parent.
+//! The tests run sequentially, so that a child inherits only the thread state of its own test. The cluster runs in the
+//! parent.
 #![allow(unsafe_code, reason = "there is no safe call for fork")]
 
 use std::assert_matches;
@@ -23,7 +23,7 @@ use nix::unistd::{ForkResult, fork};
 use test_cluster::fake::Cluster;
 use test_size::short_or_long;
 
-/// Far more than a child takes on a busy machine.
+/// Far longer than a child takes on a busy machine.
 const CHILD_TIMEOUT: Duration = Duration::from_secs(20);
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -52,8 +52,8 @@ fn main() -> ExitCode {
     libtest_mimic::run(&Arguments { test_threads: Some(1), ..Arguments::from_args() }, tests).exit_code()
 }
 
-/// Runs `child` in a forked process with its copy of `inherited`, and waits for its success. Returns
-/// the parent's copy.
+/// Runs `child` in a forked process with its copy of `inherited`, and waits for it to succeed. Returns the parent's
+/// copy.
 fn in_child<T>(inherited: T, child: impl FnOnce(T)) -> T {
     // SAFETY: The child allocates memory and starts threads, which the C libraries of all supported
     // systems allow. It never returns to the caller.
@@ -199,7 +199,7 @@ fn l29_drops_in_a_child_wait_for_no_thread_of_the_parent_and_leave_its_session_a
     let guard = block_on(client.acquire("l", Shared)).expect("the lock");
     let is_done = AtomicBool::new(false);
     let (client, guard) = std::thread::scope(|scope| {
-        // These threads hold the mutex of the lock for much of their time.
+        // These threads hold the lock's mutex much of the time.
         for _ in 0..2 {
             let busy = block_on(client.acquire("l", Shared)).expect("the lock");
             let is_done = &is_done;
@@ -259,7 +259,7 @@ fn c4_a_child_stays_with_the_cluster_of_its_parent() {
     assert_eq!((foreign.control.hellos.load(Ordering::SeqCst), foreign.control.grants()), (1, 0));
 }
 
-/// It runs in a child, whose descriptors no other thread changes.
+/// This runs in a child, where no other thread changes the descriptors.
 fn c9_a_client_has_no_descriptor_after_its_close_and_drop() {
     let cluster = Cluster::start(1);
     in_child(cluster.addresses(), |addresses| {
@@ -267,7 +267,7 @@ fn c9_a_client_has_no_descriptor_after_its_close_and_drop() {
             block_on(connect(&addresses).close()).expect("a clean close");
             std::fs::read_dir("/dev/fd").expect("the system lists descriptors").count()
         };
-        // Other crates of a build can make tokio open descriptors for signals, once.
+        // Other crates in the build can make tokio open descriptors for signals, once.
         let first = after_a_client();
         assert_eq!([(); 10].map(|()| after_a_client()), [first; 10]);
     });

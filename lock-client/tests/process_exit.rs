@@ -1,7 +1,7 @@
-//! Programs that end without [`LockClient::close`] leave no locks behind.
+//! Processes that exit without [`LockClient::close`] leave no locks behind.
 //!
-//! Each test starts this same program as child processes, one after the other. The cluster of these
-//! tests never ends a lease, so a lock that a child leaves behind stays taken for good.
+//! Each test runs this same binary as a series of child processes. The test cluster never expires a lease, so a lock
+//! that a child leaves behind stays held forever.
 
 use std::error::Error;
 use std::process::{Command, ExitCode, Stdio};
@@ -16,15 +16,15 @@ use test_cluster::fake::Cluster;
 type AnyError = Box<dyn Error + Send + Sync>;
 type Outcome = Result<(), AnyError>;
 
-/// Environment variables of a child: its program, and the cluster's endpoints.
+/// A child's environment variables: the program to run, and the cluster's endpoints.
 const PROGRAM: &str = "PLUMERIA_TEST_PROGRAM";
 const ENDPOINTS: &str = "PLUMERIA_TEST_ENDPOINTS";
-/// Runs of each program, one after the other.
+/// How many times each program runs, one after the other.
 const RUNS: usize = 2;
-/// Far more than a free lock takes on a busy machine.
+/// Far longer than it takes to acquire a free lock on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Name, main function and expected exit status of a program.
+/// A program's name, main function and expected exit status.
 type Program = (&'static str, fn() -> Outcome, i32);
 
 const PROGRAMS: [Program; 14] = [
@@ -85,7 +85,7 @@ fn leaves_no_lock_behind(name: &str, status: i32) -> Result<(), Failed> {
     let cluster = Cluster::start(1);
     for ended in 0..RUNS {
         run(name, &cluster, status)?;
-        // What was sent may arrive after the process has ended.
+        // What was sent may arrive after the process has exited.
         let sent = Instant::now();
         while cluster.control.closes.load(Ordering::SeqCst) <= ended {
             if sent.elapsed() > TIMEOUT {
@@ -97,8 +97,7 @@ fn leaves_no_lock_behind(name: &str, status: i32) -> Result<(), Failed> {
     Ok(())
 }
 
-/// A thread may write under the lock until the process has ended, so the session is not ended
-/// before.
+/// A thread may write under the lock until the process has exited, so the session is not ended before that.
 fn a_lock_in_use_at_the_exit() -> Result<(), Failed> {
     let cluster = Cluster::start(1);
     run(IN_USE_AT_EXIT, &cluster, 0)?;
@@ -108,7 +107,7 @@ fn a_lock_in_use_at_the_exit() -> Result<(), Failed> {
     Ok(())
 }
 
-/// The server receives the end of the session, and does not answer.
+/// The server receives the request to end the session, but does not answer.
 fn a_drop_without_an_answer_returns_soon() -> Result<(), Failed> {
     let cluster = Cluster::start(1);
     let client = block_on(LockClient::builder(cluster.addresses()).connect())?;
@@ -209,7 +208,7 @@ async fn guards_last() -> Outcome {
     Ok(())
 }
 
-/// Tasks that never end own handles and guards.
+/// Tasks that never finish own handles and guards.
 fn leak_tasks(runtime: tokio::runtime::Runtime) -> Outcome {
     runtime.block_on(async {
         let client = connect().await?;
@@ -225,7 +224,7 @@ fn leak_tasks(runtime: tokio::runtime::Runtime) -> Outcome {
     })
 }
 
-/// A task waits for a lock that another user of the same client has.
+/// A task waits for a lock that another user of the same client holds.
 fn leak_acquire(runtime: tokio::runtime::Runtime) -> Outcome {
     runtime.block_on(async {
         let client = connect().await?;

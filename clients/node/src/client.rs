@@ -1,4 +1,4 @@
-//! The client, its held locks and its end.
+//! The client, the locks it holds, and its shutdown.
 
 use std::cell::RefCell;
 use std::pin::pin;
@@ -19,7 +19,8 @@ use crate::rows::{Change, Decision, Ending, Grant, LockState, Loss, Observed, Re
 use crate::settings::{Arguments, Schedule, from_ms, outage_grace, to_ms};
 use crate::table::{Key, Table};
 
-/// Longest wait for the cluster when the thread or process ends. After it, the locks end with their lease.
+/// How long to wait for the cluster when the thread or process exits. After that, the locks are left to expire with
+/// their lease.
 const CONFIRM_MAX: Duration = Duration::from_secs(2);
 
 #[napi]
@@ -57,13 +58,13 @@ impl Client {
         self.client.state().as_str()
     }
 
-    /// The result is the next change of the session, or null when the client has ended.
+    /// Resolves to the next session event, or null once the client is closed.
     #[napi]
     pub fn next_event(&self) -> Key {
         self.pending.start(self.client.events().next().map(|event| Ok(event.map(SessionEvent::from))))
     }
 
-    /// The result is true when an event waits for the listener, and false when the client has ended.
+    /// Resolves to true when an event is ready for the listener, or false once the client is closed.
     #[napi]
     pub fn until_observed(&self) -> Key {
         self.pending.start(self.client.observed().ready().map(|ready| Ok(ready.is_some())))
@@ -81,14 +82,14 @@ impl Client {
         uses.map(|it| (it.name.to_string(), it.kind.as_str())).collect()
     }
 
-    /// Returns a change of the session that has already happened.
+    /// Returns a session event that has already happened, without waiting.
     #[napi]
     pub fn take_event(&self) -> Option<SessionEvent> {
         self.client.events().try_next().map(Into::into)
     }
 
-    /// Keeps a lock that is cached and free under `key`, and returns its token. Leaves a wrong name to `acquire`.
-    /// JavaScript chooses the key, because a result of two numbers would need an array.
+    /// Acquires a cached, free lock, stores it under `key`, and returns its token. An invalid name is left for
+    /// `acquire` to report. JavaScript chooses the key, because returning two numbers would need an array.
     #[napi]
     pub fn acquire_cached(
         &self,
@@ -105,7 +106,7 @@ impl Client {
         Some(token)
     }
 
-    /// A timeout of 0 is a try.
+    /// A timeout of 0 makes this a try-acquire.
     #[napi]
     #[allow(clippy::too_many_arguments, reason = "an object would slow down each acquire")]
     pub fn acquire(
@@ -160,7 +161,7 @@ impl Client {
         self.try_start(|| Ok(client.cancel_ticket(ticket.parse().map_err(Error::invalid)?)))
     }
 
-    /// Ends the acquisition, unless it throws. The result is the ticket.
+    /// Ends the acquisition, unless it throws. Resolves to the ticket.
     #[napi]
     pub fn transfer(&self, key: Key, within_ms: f64) -> napi::Result<Key, Code> {
         self.try_start(|| self.with_held(key, |held| held.transfer(from_ms(Some(within_ms))?.unwrap_or_default())))
@@ -216,19 +217,20 @@ impl Client {
         self.try_start(|| self.with_held(key, |held| Ok(held.succeeded())))
     }
 
-    /// Notes that the program has read the token.
+    /// Records that the application has read the token.
     #[napi]
     pub fn token_was_read(&self, key: Key) {
         self.held.with(key, |held| held.token());
     }
 
-    /// Ends a grant whose token is read after its acquisition ends. Returns false if another acquisition has the grant.
+    /// Ends a grant whose token was read after its acquisition had ended. Returns false if another acquisition is using
+    /// the grant.
     #[napi]
     pub fn end_grant(&self, name: String, token: f64) -> bool {
         self.client.end_grant(&name, token as u64)
     }
 
-    /// Whether a callback has lost this lock and still runs.
+    /// Whether a callback that lost this lock is still running.
     #[napi]
     pub fn has_stale_section(&self, name: String) -> bool {
         LockName::new(name).is_ok_and(|name| self.client.has_stale_section(&name))
@@ -240,19 +242,20 @@ impl Client {
         self.with_held(key, |held| check_not_lost(held)).err().map(Into::into)
     }
 
-    /// Returns why the lock is invalid, or null. Call it only if the program asks, which then has seen the answer.
+    /// Returns why the lock is invalid, or null. Call this only when the application asks, because the answer then
+    /// counts as seen.
     #[napi]
     pub fn check(&self, key: Key) -> Option<Loss> {
         self.with_held(key, |held| if held.is_valid() { Ok(()) } else { Err(held.loss()) }).err().map(Into::into)
     }
 
-    /// Returns whether the library's confirmation of a step would wait. Throws if it would fail.
+    /// Returns whether the library would have to wait to confirm a step. Throws if the confirmation would fail.
     #[napi]
     pub fn must_wait(&self, key: Key) -> napi::Result<bool, Code> {
         self.with_held(key, |held| Ok(held.confirm_step().now_or_never().transpose()?.is_none())).map_err(thrown)
     }
 
-    /// `lib/native.d.ts` has the numbers of `confirmation`.
+    /// The values of `confirmation` are defined in `lib/native.d.ts`.
     #[napi]
     pub fn confirm(&self, key: Key, confirmation: u32, is_in_transaction: bool) -> napi::Result<Key, Code> {
         let start = |held: &mut Held| {
@@ -270,7 +273,7 @@ impl Client {
         self.try_start(|| self.with_held(key, start))
     }
 
-    /// Makes a close wait for the release. Returns the same as `loss`.
+    /// Makes closing the client wait until this lock is released. Returns the same as `loss`.
     #[napi]
     pub fn begin_section(&self, key: Key) -> Option<Loss> {
         self.with_held(key, |held| if held.begin_section() { check_not_lost(held) } else { Err(held.loss()) })
@@ -278,7 +281,7 @@ impl Client {
             .map(Into::into)
     }
 
-    /// Takes back `begin_section`.
+    /// Undoes `begin_section`.
     #[napi]
     pub fn end_section(&self, key: Key) {
         self.held.with(key, |held| held.end_section());
@@ -350,7 +353,7 @@ impl Client {
         self.watches.remove(key);
     }
 
-    /// The result is the next lock that needs the hook, or null when the client has ended.
+    /// Resolves to the next lock that needs the revoke hook, or null once the client is closed.
     #[napi]
     pub fn next_revocation(&self) -> Key {
         let next = self.client.revocations().next();
@@ -379,7 +382,7 @@ impl Client {
         self.pending.start(self.client.close())
     }
 
-    /// Ends the session as if it had expired, for the tests of a program.
+    /// Ends the session as if it had expired, for use in application tests.
     #[napi]
     pub fn lose_locks(&self) -> Key {
         self.pending.start(self.client.lose_locks())
@@ -391,8 +394,8 @@ impl Client {
         self.pending.start(self.client.end_session(true))
     }
 
-    /// Ends the session without the event loop, when no more JavaScript will run. Unfinished work,
-    /// which is a held lock or a hook that cannot run, counts as a crash and starts the lock delay.
+    /// Ends the session without the event loop, once no more JavaScript will run. Unfinished work (a held lock, or a
+    /// hook that cannot run) counts as a crash and starts the lock delay.
     #[napi]
     pub fn exit(&self) {
         let is_finished = self.held.is_empty() && !self.has_revoke_hook;
@@ -402,7 +405,8 @@ impl Client {
         while ending.poll_unpin(&mut Context::from_waker(&waker)).is_pending()
             && let Some(left) = deadline.checked_duration_since(Instant::now())
         {
-            // The end waits for these. They stay until the first poll has stopped all new grants and releases.
+            // Ending the session waits for these, but they must be kept until the first poll has stopped all new grants
+            // and releases.
             self.held.clear();
             self.revocation.take();
             thread::park_timeout(left);
@@ -424,14 +428,14 @@ impl Client {
     }
 }
 
-/// Node drops the client when its worker thread ends. `Worker.terminate` runs no JavaScript for that.
+/// Node drops the client when its worker thread exits. `Worker.terminate` runs no JavaScript on the way out.
 impl Drop for Client {
     fn drop(&mut self) {
         self.exit();
     }
 }
 
-/// `lib/native.d.ts` has the numbers.
+/// The numbers are defined in `lib/native.d.ts`.
 fn purpose_of(number: u32) -> Purpose {
     match number {
         0 => Purpose::Guard,

@@ -1,14 +1,14 @@
-//! Errors as JavaScript gets them. `lib/errors.js` chooses their class by the code.
+//! Errors as JavaScript sees them. `lib/errors.js` picks the error class from the code.
 
 use plumeria::binding::{Error, ErrorKind};
 
-/// The kind of an error. After a slash follows the cause of a loss, or `unavailable` if the error is that, too.
-/// After `unknown/` follows the ticket, and after `held/` the holder as JSON.
+/// The kind of an error, optionally followed by a slash and a detail: the cause of a loss, or `unavailable` if the
+/// error also counts as that kind. `unknown/` is followed by the ticket, and `held/` by the holder as JSON.
 pub(crate) type Code = String;
 
 /// Converts an error to the one that JavaScript catches.
 pub(crate) fn thrown(error: Error) -> napi::Error<Code> {
-    // A transfer got no answer. With its ticket, the program can get the lock back.
+    // A transfer went unanswered. The application can use the ticket to get the lock back.
     if let Some(ticket) = error.ticket() {
         return napi::Error::new(format!("unknown/{ticket}"), error.message());
     }
@@ -45,7 +45,7 @@ fn kind_in_code(error: &Error) -> &'static str {
     }
 }
 
-/// The message with this library's spelling of the options that it names.
+/// The error message, with option names spelled the way this library spells them.
 pub(crate) fn message(error: &Error) -> String {
     error
         .message()

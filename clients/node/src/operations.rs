@@ -17,7 +17,7 @@ use crate::table::{Key, Table};
 /// Converts the result of a future.
 type Conversion = Box<dyn FnOnce(&Env) -> napi::Result<Unknown<'_>>>;
 
-/// Calls a JavaScript function with a key, from any thread. It starts as a weak handle of the event loop.
+/// Calls a JavaScript function with a key, from any thread. Initially it does not keep the event loop alive.
 type Doorbell = ThreadsafeFunction<Key, (), Key, Status, false, true>;
 
 /// The futures that have not finished.
@@ -32,7 +32,7 @@ impl Pending {
     }
 }
 
-/// The operations of all clients of one thread.
+/// The operations of all clients on one thread.
 #[napi]
 pub struct Operations {
     pub(crate) pending: Pending,
@@ -46,15 +46,15 @@ struct Ring {
 
 impl Wake for Ring {
     fn wake(self: Arc<Self>) {
-        // The queue has no limit, because an operation rings only as often as it is polled. The call
-        // fails only if the event loop has ended.
+        // The queue is unbounded, because an operation rings only as often as it is polled. The call fails only if the
+        // event loop has exited.
         self.doorbell.lock().call(self.key, ThreadsafeFunctionCallMode::NonBlocking);
     }
 }
 
 #[napi]
 impl Operations {
-    /// `wake` gets the key of each operation that can go on.
+    /// `wake` is called with the key of each operation that can make progress.
     #[napi(constructor)]
     pub fn new(wake: Function<'_, Key, ()>) -> napi::Result<Self> {
         let doorbell = wake.build_threadsafe_function().weak::<true>().build()?;
@@ -75,7 +75,7 @@ impl Operations {
         Ok(Some(vec![value]))
     }
 
-    /// Drops the future. An acquire leaves the queue, and frees a lock that has just been granted.
+    /// Drops the future. A cancelled acquire leaves the queue, and releases the lock if it has just been granted.
     #[napi]
     pub fn cancel(&self, key: Key) {
         self.pending.remove(key);

@@ -59,7 +59,7 @@ pub struct Ending {
     pub sent: Option<Key>,
 }
 
-/// A change of the session.
+/// A change in the session's state.
 #[napi(object, object_from_js = false)]
 pub struct SessionEvent {
     pub kind: &'static str,
@@ -232,7 +232,7 @@ impl From<SemaphoreEntry> for SemaphoreState {
     }
 }
 
-/// Removes the entry at a position of a lock's holders or waiters, or inserts one there.
+/// Removes or inserts one entry in a lock's list of holders or waiters.
 #[napi(object, object_from_js = false)]
 pub struct Splice {
     pub list: &'static str,

@@ -1,4 +1,4 @@
-//! The options of `connect` and `runOnce`, and times in ms.
+//! The options of `connect` and `runOnce`, and conversions to and from milliseconds.
 
 use std::time::Duration;
 

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::Rc;
 
-/// A number that is used once in its table. JavaScript's numbers are exact up to 2^53.
+/// A number that is never reused within its table. JavaScript numbers are exact up to 2^53.
 pub(crate) type Key = i64;
 
 /// Clones refer to the same table.

@@ -1,19 +1,19 @@
 //! Acquires locks and records their holds.
 //!
-//! The call that obtains a lock also records its hold, so Python can end the hold with `_undo` wherever a signal
-//! handler raises.
+//! The call that obtains a lock also records its hold, so that Python can undo the hold with `_undo` no matter where a
+//! signal handler raises.
 //!
 //! - A *hold* is the client's record of one successful acquire of one lock.
-//! - `section` is the place that enters a critical section (a `with` statement or a run-once job), or `None` for a call
-//!   of `acquire()`.
+//! - `section` is the call site that enters a critical section (a `with` statement or a run-once job), or `None` for a
+//!   call to `acquire()`.
 //! - `this` is the Python lock object, and `caller` is the id of the calling thread or task.
-//! - `empty` has the `Held` objects that Python has made in advance. The acquire fills them.
+//! - `empty` contains the `Held` objects that Python has created in advance, for the acquire to fill.
 //!
 //! A section is identified by its frame rather than its thread or task, because FastAPI enters and exits the same
 //! section on different pool threads.
 //!
-//! `Request::holds` locks a mutex, under which no Python code may run. Because examining a frame can run Python code,
-//! these functions first copy the holds that they need, and then examine the copies.
+//! `Request::holds` locks a mutex, under which no Python code may run. Inspecting a frame can run Python code, so these
+//! functions first copy the holds they need and then inspect the copies.
 
 use std::slice;
 use std::sync::atomic::Ordering;
@@ -56,7 +56,7 @@ impl Periods {
 
 /// The fast path of an acquire, which never waits: reenters a reentrant lock, or takes a lock that is cached and free.
 ///
-/// Returns the object of the new hold, which for a reentry is that of the outer hold. After `None`, Python takes the
+/// Returns the new hold's object, or the outer hold's object for a reentry. If this returns `None`, Python takes the
 /// slow path, which leads to [`begin`].
 pub(crate) fn take(
     this: &Bound<'_, Request>,
@@ -74,7 +74,7 @@ pub(crate) fn take(
         Kind::Locks => {}
         Kind::Reentrant => {
             if let Some(held) = reenter(this, caller)? {
-                // During an outage, the slow path first waits until the outer use is valid again (C14).
+                // During an outage, the slow path first waits until the outer acquisition is valid again (C14).
                 if held.get().get()?.is_suspended() {
                     return Ok(None);
                 }
@@ -85,7 +85,7 @@ pub(crate) fn take(
         }
     }
 
-    // Only the slow path refuses an acquire by the revoke hook, and sets an outage grace.
+    // Only the slow path can reject an acquire from the revoke hook, or set an outage grace period.
     let client = request.client.get();
     if client.is_hook_running.load(Ordering::Relaxed) || !request.grace.is_zero() {
         return Ok(None);
@@ -101,10 +101,10 @@ pub(crate) fn take(
     Ok(Some(empty))
 }
 
-/// Starts the slow path of an acquire. Python polls the returned operation, whose success records the holds.
+/// Starts the slow path of an acquire. Python polls the returned operation, which records the holds when it succeeds.
 ///
 /// # Errors
-/// The wait would certainly deadlock.
+/// Fails if the wait is certain to deadlock.
 pub(crate) fn begin(
     this: &Bound<'_, Request>,
     empty: Vec<Py<Held>>,
@@ -148,8 +148,8 @@ pub(crate) fn begin(
     Ok(Operation::converting(acquired, record))
 }
 
-/// Starts the decision whether the caller runs a job. The operation returns a status, and the client of another run.
-/// With the status "ran", it has recorded the hold, and the caller must run the job.
+/// Starts deciding whether the caller should run a job. The operation returns a status and, if there is another run,
+/// that run's client. If the status is "ran", the hold has been recorded and the caller must run the job.
 pub(crate) fn begin_once(
     this: &Bound<'_, Request>,
     empty: Py<Held>,
@@ -178,9 +178,9 @@ pub(crate) fn begin_once(
 
 /// Decides how a new critical section treats stale critical sections of its locks (C11).
 ///
-/// A plain `Section` waits until they end. That would deadlock inside such a section, so a `NestedSection` does not
-/// wait. If the nesting is only possible, the result is `MaybeNestedSection`, which fails after one lease without a
-/// timeout.
+/// A plain `Section` waits for them to finish. That would deadlock inside one of them, so a `NestedSection` does not
+/// wait. If nesting is possible but not certain, the result is `MaybeNestedSection`, which fails after one lease if it
+/// has no timeout.
 fn purpose_of_section(this: &Bound<'_, Request>, caller: Caller) -> Purpose {
     let mut purpose = Purpose::Section;
     for name in this.get().names() {
@@ -192,7 +192,7 @@ fn purpose_of_section(this: &Bound<'_, Request>, caller: Caller) -> Purpose {
                 _ => {}
             }
         } else if is_inside_own_section(this, name, caller) {
-            // The enclosing critical section is not lost, but it can lose its lock during this wait.
+            // The enclosing critical section still has its lock, but could lose it during this wait.
             return Purpose::NestedSection;
         }
     }
@@ -222,24 +222,24 @@ fn is_inside_own_section(this: &Bound<'_, Request>, name: &LockName, caller: Cal
     sections.iter().any(|hold| hold.ends_in_its_frame(py) && hold.is_used_by(py, caller, &Stack::current(py)))
 }
 
-/// Copies the holds of a lock that `is_wanted` selects. That function runs under the mutex.
+/// Copies the lock's holds that match `is_wanted`, which is called under the mutex.
 fn copy_holds(this: &Bound<'_, Request>, name: &LockName, is_wanted: impl Fn(&Hold) -> bool) -> Vec<Hold> {
     let mut holds = this.get().holds();
     holds.of(name).iter().filter(|hold| is_wanted(hold)).map(|hold| hold.clone_ref(this.py())).collect()
 }
 
-/// Whether this task has started the calling one after it had entered a critical section.
+/// Whether `task` started the calling task after entering a critical section.
 fn descends_from(py: Python<'_>, task: Caller) -> PyResult<bool> {
     py.import("plumeria._async_locks")?.getattr("_section_tasks")?.call_method0("get")?.contains(task)
 }
 
-/// Warns if one of the locks has a hold that the program cannot end, because only holds refer to its lock object.
-/// For example, `client.lock(name).acquire()` leaves such a hold.
+/// Warns if one of the locks has a hold that the application can no longer release, because only holds refer to its
+/// lock object. For example, `client.lock(name).acquire()` leaves such a hold.
 fn warn_of_dropped(this: &Bound<'_, Request>) -> PyResult<()> {
     let py = this.py();
     for name in this.get().names() {
         let Some(hold) = oldest_manual_hold(this, name) else { continue };
-        // The program still has the object of this call, and a lost hold does not keep its lock.
+        // The application still references this call's lock object, and a lost hold no longer keeps its lock.
         if hold.request.is(this) || hold.lock().is_lost() {
             continue;
         }
@@ -258,17 +258,17 @@ fn warn_of_dropped(this: &Bound<'_, Request>) -> PyResult<()> {
     Ok(())
 }
 
-/// Returns a copy of the oldest hold that `acquire()` has made for a plain lock or a set.
+/// Returns a copy of the oldest hold that `acquire()` created for a plain lock or a set.
 fn oldest_manual_hold(this: &Bound<'_, Request>, name: &LockName) -> Option<Hold> {
     let mut holds = this.get().holds();
     let oldest = holds.of(name).iter().find(|hold| hold.section.is_none() && matches!(hold.kind, Kind::Locks))?;
     Some(oldest.clone_ref(this.py()))
 }
 
-/// Whether the only references to a lock object are those of its holds, one for each name, and that of `copy`.
+/// Whether a lock object is referenced only by its holds (one per name) and by `copy`.
 fn is_lock_object_dropped(py: Python<'_>, copy: &Hold) -> PyResult<bool> {
-    // The count can include references of the counting call itself. A new list shows the count of an object with one
-    // reference, which stands for that of `copy`.
+    // The count can include references from the counting call itself. A new list gives the baseline for an object with
+    // a single reference, which corresponds to the one from `copy`.
     let baseline = pyo3::types::PyList::empty(py);
     let hold_count = Request::of(py, copy).names().count();
     Ok(references(copy.request.bind(py))? == references(&baseline)? + hold_count)
@@ -289,10 +289,10 @@ fn add_all(
     acquisitions::record(this, empty, caller)
 }
 
-/// Records a hold. For a reentry, `held` is the object of the outer hold, and `unused` is the one that stays empty.
+/// Records a hold. For a reentry, `held` is the outer hold's object, and `unused` is the one that stays empty.
 ///
 /// # Errors
-/// A critical section must not begin, because the client is being closed. The hold is recorded all the same.
+/// Fails if a critical section cannot begin because the client is closing. The hold is recorded even then.
 fn add(
     this: &Bound<'_, Request>,
     held: Py<Held>,
@@ -311,17 +311,18 @@ fn add(
     let context_marker = if matches!(kind, Kind::Reentrant) { ContextMarker::set(this.py()) } else { None };
     let hold = Hold { caller, owner, context_marker, section, held, unused, request, kind };
 
-    // A close either waits for the critical section, or the section does not begin (B5).
+    // Either a close waits for the critical section, or the section does not begin (B5).
     let may_begin = hold.section.is_none() || hold.lock().begin_section();
     this.get().holds().add(hold);
     if may_begin { Ok(()) } else { Err(about(this.get().name(), Class::Closed.new_err("the client is closed"))) }
 }
 
-/// Returns the lock if the caller holds it already. A nested acquire must not go to the cache,
-/// where it would wait for its own outer use after a revoke.
+/// Returns the lock if the caller already holds it. A nested acquire must not go to the cache, where a revoke would
+/// leave it waiting for its own outer acquisition.
 ///
 /// # Errors
-/// The outer use is lost, belongs to other code on this thread, or is shared while this request is exclusive.
+/// Fails if the outer acquisition is lost, belongs to other code on this thread, or is shared while this request is
+/// exclusive.
 fn reenter(this: &Bound<'_, Request>, caller: Caller) -> PyResult<Option<Py<Held>>> {
     let request = this.get();
     let (name, mode) = &request.request.locks[0];
@@ -339,8 +340,8 @@ fn reenter(this: &Bound<'_, Request>, caller: Caller) -> PyResult<Option<Py<Held
     }
     check_is_nested(this, &outer)?;
 
-    // The nested acquisition shares the outage grace of the outer one, so the end of its critical section must confirm
-    // the lock (C14).
+    // The nested acquisition shares the outer one's outage grace period, so the lock must be confirmed when its
+    // critical section ends (C14).
     if outer.lock().has_grace() {
         request.has_joined_grace.store(true, Ordering::Relaxed);
     }
@@ -383,14 +384,15 @@ fn check_is_nested(this: &Bound<'_, Request>, outer: &Hold) -> PyResult<()> {
     Ok(())
 }
 
-/// Returns the wait until the caller's outer use is valid, or `None` if it has no outer use.
+/// Returns an operation that waits until the caller's outer acquisition is valid, or `None` if there is no outer
+/// acquisition.
 pub(crate) fn confirm_outer(this: &Bound<'_, Request>, caller: Caller) -> PyResult<Option<Operation>> {
     let Some(held) = reenter(this, caller)? else { return Ok(None) };
     let waiting = confirm::begin(this.py(), this.get().name(), held.get().get()?.confirm_step())?;
     Ok(Some(waiting.unwrap_or_else(|| Operation::new(async { Ok(()) }))))
 }
 
-/// Raises `Deadlock` if a wait without a timeout could never end (C8).
+/// Raises `Deadlock` if a wait without a timeout could never finish (C8).
 ///
 /// A deadlock is certain only if the request conflicts with critical sections that cannot end before this call returns.
 /// These are the enclosing sections, and those of coroutines whose thread the call blocks.
@@ -398,7 +400,7 @@ fn check_no_deadlock(this: &Bound<'_, Request>, caller: Caller) -> PyResult<()> 
     let request = this.get();
     let py = this.py();
     for (name, mode) in &request.request.locks {
-        // The usual case needs no walk over the stack.
+        // In the common case, there is no need to walk the stack.
         if request.holds().of(name).is_empty() {
             continue;
         }
@@ -418,7 +420,7 @@ fn check_no_deadlock(this: &Bound<'_, Request>, caller: Caller) -> PyResult<()> 
     Ok(())
 }
 
-/// Returns copies of the holds that certainly keep this lock until the current call returns.
+/// Returns copies of the holds that are certain to keep this lock until the current call returns.
 fn holds_that_outlast_call(this: &Bound<'_, Request>, name: &LockName, caller: Caller, stack: &Stack<'_>) -> Vec<Hold> {
     let py = this.py();
     let mut holds = Vec::new();
@@ -427,22 +429,22 @@ fn holds_that_outlast_call(this: &Bound<'_, Request>, name: &LockName, caller: C
         if !belongs_to_caller {
             continue;
         }
-        // A maximum hold frees the lock by itself, and a nested acquire does not wait for a stale critical section
-        // (C11).
+        // A maximum hold time frees the lock automatically, and a nested acquire does not wait for a stale critical
+        // section (C11).
         if Request::of(py, hold).request.max_hold.is_none() && !hold.lock().is_lost() {
             holds.push(hold.clone_ref(py));
         }
     }
 
-    // This step examines frames, so it must run after the loop has released the mutex.
+    // This step inspects frames, so it must run after the loop has released the mutex.
     holds.retain(|hold| cannot_end_during_call(py, hold, caller, stack));
     holds
 }
 
-/// Whether only the frame of its critical section can end this hold of the caller, and that frame waits for the current
-/// call.
+/// Whether this hold of the caller can only be released by its critical section's frame, and that frame is waiting for
+/// the current call.
 fn cannot_end_during_call(py: Python<'_>, hold: &Hold, caller: Caller, stack: &Stack<'_>) -> bool {
-    // Another thread can end a hold that `acquire()` or an `ExitStack` has made (C8).
+    // Another thread can release a hold that was created by `acquire()` or an `ExitStack` (C8).
     let Some(site) = &hold.section else { return false };
     if !site.ends_in_its_frame(py) {
         return false;
@@ -451,8 +453,8 @@ fn cannot_end_during_call(py: Python<'_>, hold: &Hold, caller: Caller, stack: &S
         return true;
     }
 
-    // The critical section is suspended. A generator can continue on another thread, but a coroutine needs this
-    // thread's event loop. After an error in these checks, the deadlock is not certain.
+    // The critical section is suspended. A generator can resume on another thread, but a coroutine needs this thread's
+    // event loop. If one of these checks fails with an error, the deadlock is not certain.
     site.is_coroutine(py).unwrap_or(false) && blocks_its_thread(py, caller).unwrap_or(false)
 }
 
@@ -466,7 +468,7 @@ fn encloses_call(hold: &Hold, stack: &Stack<'_>) -> bool {
     hold.section.as_ref().is_some_and(|site| stack.contains(site))
 }
 
-/// Returns why a request cannot be granted beside these holds, as the end of a message, or `None` if it can.
+/// Returns why a request cannot be granted alongside these holds, as the last part of a message, or `None` if it can.
 fn describe_conflict(kind: Kind, mode: Mode, holds: &[Hold]) -> Option<String> {
     if let Kind::Permit(size) = kind {
         let used: u64 = holds.iter().map(|hold| weight(hold.kind)).sum();

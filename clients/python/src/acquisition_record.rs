@@ -1,4 +1,4 @@
-//! What the commit check needs to know about one acquisition. `acquisitions.rs` explains its use.
+//! What the commit check needs to know about one acquisition. See `acquisitions.rs` for how it is used.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,7 +14,7 @@ pub(crate) struct Acquisition {
     /// The latest result of `tick` before the acquisition.
     pub(crate) acquired_at: AtomicU64,
     pub(crate) is_transferred: AtomicBool,
-    /// The transactions of the code that has released the lock. Set only after a statement.
+    /// The transactions of the code that released the lock. Only set if a statement has run.
     pub(crate) transactions_at_release: OnceLock<Py<PyAny>>,
     pub(crate) has_statement: AtomicBool,
     /// A lost lock counts as held until the application releases it.

@@ -1,12 +1,13 @@
-//! Tells `plumeria._commit_order` under which locks a statement runs, and which transactions a release concerns.
+//! Tells `plumeria._commit_order` which locks a statement runs under, and which transactions a release affects.
 //!
-//! A context variable lists the acquisitions that exclude other holders. So the list follows a request into
+//! A context variable lists the acquisitions that exclude other holders, so the list follows a request into
 //! `sync_to_async` and SQLAlchemy's greenlets, but not into the next request on the same thread. Setting a variable
-//! would slow down a cached lock, so each thread or task sets it once, and then changes its list in place.
+//! would slow down a cached lock, so each thread or task sets it once and then updates its list in place.
 //!
-//! Background work inherits the list too. To tell it from the critical section, a second variable has the transactions
-//! in which the current code has run a statement, and the release saves its value. A background task sets that variable
-//! only in its own copy of the context, whereas `sync_to_async` copies it back to the task that has awaited the call.
+//! Background work inherits the list too. To distinguish it from the critical section, a second variable holds the
+//! transactions in which the current code has run a statement, and the release saves its value. A background task sets
+//! that variable only in its own copy of the context, whereas `sync_to_async` copies it back to the task that awaited
+//! the call.
 //!
 //! No function here runs Python code, so no signal handler can interrupt an acquire or a release.
 
@@ -23,7 +24,7 @@ use crate::interpreter::Interpreter;
 use crate::owner::Caller;
 use crate::request::Request;
 
-/// Most acquisitions that one list has. Each statement examines all of them.
+/// Maximum number of acquisitions in one list. Every statement checks all of them.
 const LISTED_MAX: usize = 16;
 
 /// Orders the acquisitions and database snapshots of all threads and tasks.
@@ -34,11 +35,13 @@ static CLOCK: AtomicU64 = AtomicU64::new(0);
 struct Acquisitions {
     /// The only thread or task that adds to this list.
     caller: Caller,
-    /// Oldest first. An acquisition can end in another context than it began, so the next one removes it.
+    /// Oldest first. An acquisition can end in a different context from the one it began in, so it is removed by the
+    /// next acquisition.
     list: Mutex<Vec<Py<Held>>>,
 }
 
-/// Lists a new acquisition in the current context, if it excludes other holders. `objects` has one for each name.
+/// Adds a new acquisition to the current context's list, if it excludes other holders. `objects` has one entry per
+/// name.
 pub(crate) fn record(this: &Bound<'_, Request>, objects: &[Py<Held>], caller: Caller) -> PyResult<()> {
     let py = this.py();
     let Some(position) = first_exclusive(this.get()) else { return Ok(()) };
@@ -72,7 +75,7 @@ pub(crate) fn tick() -> u64 {
     CLOCK.fetch_add(1, Ordering::Relaxed) + 1
 }
 
-/// The position of the first name that no other holder can have at the same time.
+/// The index of the first name that no one else can hold at the same time.
 fn first_exclusive(request: &Request) -> Option<usize> {
     if let Kind::Permit(size) = request.kind {
         let is_only_permit = size.weight() > size.limit() / 2;
@@ -85,7 +88,7 @@ fn of_context(py: Python<'_>) -> PyResult<Option<Bound<'_, Acquisitions>>> {
     Ok(Interpreter::get().get_acquisitions.bind(py).call0()?.cast_into_exact().ok())
 }
 
-/// Replaces a list that the context has inherited from another thread or task with a copy.
+/// Returns the caller's list, copying it first if the context inherited it from another thread or task.
 fn of_caller(py: Python<'_>, caller: Caller) -> PyResult<Bound<'_, Acquisitions>> {
     let inherited = match of_context(py)? {
         Some(own) if own.get().caller == caller => return Ok(own),

@@ -1,4 +1,4 @@
-//! Conversions of arguments whose errors name the argument. Those of PyO3 do not.
+//! Argument conversions whose errors include the argument's name, unlike PyO3's own.
 
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
@@ -6,18 +6,18 @@ use pyo3::types::PyString;
 
 use crate::errors::invalid;
 
-/// Returns the text of the argument `what`. An error shows only the type, because the value may contain a secret.
+/// Returns the argument `what` as a string. An error shows only the type, because the value may contain a secret.
 pub(crate) fn text<'a>(what: &str, value: &'a Bound<'_, PyAny>) -> PyResult<&'a str> {
     let Ok(string) = value.cast::<PyString>() else { return Err(wrong_type(what, "a str", value)) };
     string.to_str().map_err(|_| invalid(format!("{what} must be valid Unicode")))
 }
 
-/// Returns the value of the argument `what`, which is true or false.
+/// Returns the argument `what` as a boolean.
 pub(crate) fn flag(what: &str, value: &Bound<'_, PyAny>) -> PyResult<bool> {
     value.extract().map_err(|_| wrong_type(what, "a bool", value))
 }
 
-/// Returns the value of the argument `what`, which counts a semaphore's units.
+/// Returns the argument `what` as a number of semaphore units.
 pub(crate) fn units(what: &str, value: &Bound<'_, PyAny>) -> PyResult<u32> {
     value.extract().map_err(|error: PyErr| {
         if error.is_instance_of::<PyTypeError>(value.py()) {

@@ -1,4 +1,4 @@
-//! The client and its end.
+//! The client and its shutdown.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,14 +24,14 @@ use crate::watch::{Watch, lock_row, semaphore_row};
 pub(crate) struct Client {
     pub(crate) client: plumeria::binding::Client,
     pub(crate) holds: Mutex<Holds>,
-    /// Semaphores have names of their own.
+    /// Semaphores have their own namespace.
     pub(crate) permits: Mutex<Holds>,
-    /// While the revoke hook runs, each acquire takes the slow path, which refuses those of the hook.
+    /// While the revoke hook runs, every acquire takes the slow path, which rejects those made by the hook.
     pub(crate) is_hook_running: AtomicBool,
     /// Whether the checks of fenced transactions raise errors instead of logging warnings.
     #[pyo3(get)]
     pub(crate) is_strict: bool,
-    /// The module `threading`.
+    /// The `threading` module.
     pub(crate) threading: Py<PyModule>,
 }
 
@@ -128,15 +128,15 @@ impl Client {
         self.client.state().as_str()
     }
 
-    /// Whether other code than that of `caller` holds a lock or permit that is not lost.
+    /// Whether any code other than `caller` holds a lock or permit that is not lost.
     fn is_used_by_others(&self, py: Python<'_>, caller: Caller) -> bool {
         let stack = Stack::current(py);
         self.all_holds(py).iter().any(|hold| !hold.lock().is_lost() && !hold.is_used_by(py, caller, &stack))
     }
 
-    /// Frees the locks that the code of `caller` uses. Their later release raises `LockLost`.
+    /// Frees the locks that `caller` is using. Releasing them later raises `LockLost`.
     ///
-    /// `is_alone` says that there is no other thread or task. Then no other code can resume a generator whose critical
+    /// `is_alone` means that there is no other thread or task, so no other code can resume a generator whose critical
     /// section the caller has entered.
     fn free_own_locks(&self, py: Python<'_>, caller: Caller, is_alone: bool) {
         let stack = Stack::current(py);
@@ -146,7 +146,7 @@ impl Client {
         }
     }
 
-    /// Frees all locks, at the end of the process.
+    /// Frees all locks when the process exits.
     fn free_all_locks(&self, py: Python<'_>) {
         self.all_holds(py).iter().for_each(|hold| drop(hold.lock().release()));
     }

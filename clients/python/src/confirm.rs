@@ -1,4 +1,4 @@
-//! Confirming an acquisition that has an outage grace (C14).
+//! Confirming an acquisition that has an outage grace period (C14).
 
 use futures::FutureExt;
 use lock_client::LockName;
@@ -8,10 +8,11 @@ use pyo3::prelude::*;
 use crate::errors::exception;
 use crate::operation::Operation;
 
-/// Returns the wait for a confirmation, or `None` if it has succeeded at once. Call this without a mutex.
+/// Returns an operation that waits for a confirmation, or `None` if it succeeded immediately. Do not hold a mutex when
+/// calling this.
 ///
 /// # Errors
-/// The confirmation has failed, or it would wait inside a fenced transaction.
+/// Fails if the confirmation fails, or would have to wait inside a fenced transaction.
 pub(crate) fn begin(
     py: Python<'_>,
     name: &LockName,

@@ -12,7 +12,7 @@ use crate::owner::Caller;
 use crate::release::{self, Released};
 use crate::request::Request;
 
-/// Like [`begin`], for one confirmation of each lock of a request.
+/// Like [`begin`], but confirms every lock in a request.
 fn begin_all(
     this: &Bound<'_, Request>,
     all: Vec<BoxFuture<'static, Result<(), Error>>>,
@@ -20,7 +20,7 @@ fn begin_all(
     begin(this.py(), this.get().name(), try_join_all(all).map_ok(drop))
 }
 
-/// The program's confirmation of the locks that a set holds for `caller`.
+/// Confirms, at the application's request, the locks that a set holds for `caller`.
 pub(crate) fn of_set(this: &Bound<'_, Request>, caller: Caller) -> PyResult<Option<Operation>> {
     let confirm = |name| {
         let held = release::shown(this, name, caller).ok_or_else(|| release::not_held(this.get(), name))?;
@@ -30,7 +30,7 @@ pub(crate) fn of_set(this: &Bound<'_, Request>, caller: Caller) -> PyResult<Opti
 }
 
 /// The end of a critical section whose work has succeeded. Its holds stay in the client's list until `release`, which
-/// must follow each outcome of the confirmation (C12).
+/// must be called whatever the outcome of the confirmation (C12).
 #[pyclass(frozen, module = "plumeria._native")]
 pub(crate) struct Ending {
     request: Py<Request>,
@@ -68,7 +68,7 @@ impl Ending {
     fn confirm(&self, py: Python<'_>) -> PyResult<Option<Operation>> {
         let confirm = |hold: &Hold| {
             let is_same_acquisition = |other: &&Hold| other.held.is(&hold.held);
-            // The work of a reentrant lock ends only with its last hold.
+            // The work under a reentrant lock ends only with its last hold.
             let is_last =
                 self.request.get().holds().of(hold.lock().name()).iter().filter(is_same_acquisition).count() == 1;
             if is_last { hold.lock().confirm_end().boxed() } else { hold.lock().confirm_step().boxed() }

@@ -1,12 +1,12 @@
-//! Tells nested acquisitions of a reentrant lock from other requests that a pool runs on the holder's thread.
+//! Distinguishes nested acquisitions of a reentrant lock from other requests that a pool runs on the holder's thread.
 //!
 //! Each hold leaves a marker in a context variable. The code that the holder calls sees that marker, also in a copy of
 //! the context, or after asgiref has copied the variables back. anyio runs each call in a copy that it then discards.
 //!
-//! A missing marker causes an error instead of a wait. A holder can also run nested code in an older or empty context,
-//! and that code would wait forever.
+//! A missing marker causes an error instead of a wait, because a holder can also run nested code in an older or empty
+//! context, and that code would wait forever.
 //!
-//! No function here runs Python code, so no signal handler can raise between an acquire and the record of its hold.
+//! No function here runs Python code, so no signal handler can raise between acquiring a lock and recording its hold.
 
 use std::sync::{Arc, Weak};
 
@@ -15,12 +15,12 @@ use pyo3::prelude::*;
 
 use crate::interpreter::Interpreter;
 
-/// The value of the context variable. A hold can end in a different context from its start, so it cannot remove its
-/// marker.
+/// The value of the context variable. A hold can end in a different context from the one it began in, so it cannot
+/// remove its own marker.
 #[pyclass(frozen, module = "plumeria._native")]
 struct Markers(Vec<Weak<()>>);
 
-/// The marker of one hold. The address of the allocation identifies it.
+/// The marker of one hold, identified by the address of its allocation.
 #[derive(Clone)]
 pub(crate) struct ContextMarker(Arc<()>);
 

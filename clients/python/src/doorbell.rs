@@ -1,4 +1,4 @@
-//! A descriptor that becomes readable when an operation can go on.
+//! A file descriptor that becomes readable when an operation can make progress.
 //!
 //! Python waits on a descriptor so that signals, asyncio and gevent work as they do with sockets. Callbacks from Rust
 //! threads would need the GIL, and can crash an interpreter that is shutting down.
@@ -18,7 +18,7 @@ use pyo3::prelude::*;
 pub(crate) struct Doorbell(ProcessLocal<Arc<Bell>>);
 
 struct Bell {
-    /// Reader and writer. `None` after the close, because a waker can outlive its wait.
+    /// The reader and writer. `None` once closed, because a waker can outlive its wait.
     sockets: Mutex<Option<(UnixStream, UnixStream)>>,
     /// Keys of the operations that were woken. The first one adds a byte to the socket.
     woken: Mutex<Vec<usize>>,
@@ -37,7 +37,7 @@ impl Wake for Ring {
             woken.len() == 1
         };
         if is_first && let Some((_, writer)) = &mut *self.bell.sockets.lock() {
-            // A full socket is readable already.
+            // A full socket is already readable.
             drop(writer.write(&[0]));
         }
     }
@@ -68,14 +68,14 @@ impl Doorbell {
         }))))
     }
 
-    /// Closes the descriptors. A forked child leaves those of its parent alone.
+    /// Closes the descriptors. A forked child leaves its parent's descriptors alone.
     fn close(&self) {
         if let Some(bell) = self.0.get() {
             *bell.sockets.lock() = None;
         }
     }
 
-    /// Returns -1 after the close, and in a forked child.
+    /// Returns -1 once closed, and in a forked child.
     fn fileno(&self) -> i32 {
         self.0.get().and_then(|bell| Some(bell.sockets.lock().as_ref()?.0.as_raw_fd())).unwrap_or(-1)
     }
@@ -83,7 +83,7 @@ impl Doorbell {
     /// Returns the keys of the operations that were woken since the last call.
     fn drain(&self) -> PyResult<Vec<usize>> {
         let bell = self.bell()?;
-        // The read comes first. Otherwise it could take the byte of a key that is added later.
+        // Read first. Otherwise the read could consume the byte for a key that is added later.
         if let Some((reader, _)) = &mut *bell.sockets.lock() {
             drop(reader.read(&mut [0; 16]));
         }

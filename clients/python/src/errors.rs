@@ -8,7 +8,7 @@ use crate::interpreter::Interpreter;
 
 macro_rules! classes {
     ($($name:ident)+) => {
-        /// Stands for the class of this name.
+        /// Identifies the exception class of the same name.
         #[derive(Clone, Copy)]
         pub(crate) enum Class {
             $($name),+
@@ -29,7 +29,7 @@ impl Class {
         Python::attach(|py| PyErr::from_type(self.get(py).clone(), message.into()))
     }
 
-    /// Whether `error` has this class or a subclass.
+    /// Whether `error` is an instance of this class or a subclass.
     pub(crate) fn matches(self, error: &Bound<'_, PyAny>) -> bool {
         error.get_type().is_subclass(self.get(error.py())).unwrap_or(false)
     }
@@ -41,13 +41,13 @@ impl Class {
 
 /// Converts an error to its Python exception, with the attributes `ticket`, `holder` and `name` if it has them.
 ///
-/// Making an exception can start the garbage collector, so call this without a mutex.
+/// Creating an exception can trigger garbage collection, so do not hold a mutex when calling this.
 pub(crate) fn exception(error: Error) -> PyErr {
     let ticket = error.ticket();
     let class = if error.is_spent() {
         Class::TicketSpent
     } else if ticket.is_some() {
-        // A transfer got no answer. With its ticket, the program can get the lock back.
+        // A transfer went unanswered. The application can use the ticket to get the lock back.
         Class::TransferUnknown
     } else {
         class_for_kind(&error)
@@ -82,14 +82,15 @@ fn class_for_kind(error: &Error) -> Class {
     }
 }
 
-/// Sets the attribute `name` of an exception.
+/// Sets an exception's `name` attribute.
 pub(crate) fn about(name: impl std::fmt::Display, error: PyErr) -> PyErr {
     with_attribute(error, "name", name.to_string())
 }
 
 fn with_attribute(error: PyErr, key: &str, value: impl for<'py> IntoPyObject<'py>) -> PyErr {
     Python::attach(|py| {
-        // This makes the object. `value` alone would attach again for that, which panics while the interpreter exits.
+        // This creates the exception object. `value` alone would attach again to do so, which panics while the
+        // interpreter is exiting.
         error.restore(py);
         let error = PyErr::fetch(py);
         error.value(py).setattr(key, value).err().unwrap_or(error)
@@ -100,7 +101,7 @@ pub(crate) fn invalid(problem: impl std::fmt::Display) -> PyErr {
     exception(Error::invalid(problem))
 }
 
-/// Logs a mistake of the program. It runs Python code, so the caller must hold no mutex.
+/// Logs a mistake made by the application. This runs Python code, so the caller must not hold a mutex.
 pub(crate) fn warn(py: Python<'_>, message: &str) -> PyResult<()> {
     py.import("logging")?.call_method1("getLogger", ("plumeria",))?.call_method1("warning", ("%s", message)).map(drop)
 }

@@ -1,4 +1,4 @@
-//! The events of a client, for the log and for the program's listener.
+//! A client's events, for the log and for the application's listener.
 
 use plumeria::binding::listener::Event;
 use plumeria::binding::{self, CurrentUses, ProcessLocal, Queue};
@@ -12,7 +12,7 @@ pub(crate) struct Events(pub(crate) ProcessLocal<binding::Events>);
 
 #[pymethods]
 impl Events {
-    /// The result is the kind, whether it is a warning, and the message. It is `None` at the end of the queue.
+    /// Resolves to the kind, whether it is a warning, and the message, or to `None` at the end of the queue.
     fn next(&self) -> Operation {
         let next = self.0.get().map(|events| events.clone().next());
         let event = async move { next?.await };
@@ -29,14 +29,14 @@ type Row = (Option<(String, &'static str, f64, f64)>, &'static str);
 
 #[pymethods]
 impl Observed {
-    /// The result is true when an event waits, and `None` at the end of the queue.
+    /// Resolves to true when an event is ready, or to `None` at the end of the queue.
     fn ready(&self) -> Operation {
         let ready = self.0.get().map(|(queue, _)| queue.ready());
         let ready = async move { ready?.await };
         Operation::new(async move { Ok(ready.await.map(|()| true)) })
     }
 
-    /// Takes all events that wait.
+    /// Takes all pending events.
     fn take(&self) -> Vec<Row> {
         let row = |event| match event {
             Event::Use(it) => {

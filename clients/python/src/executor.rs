@@ -1,4 +1,4 @@
-//! A thread that runs futures while no Python code waits for them.
+//! A thread that runs futures while no Python code is waiting for them.
 
 use std::io;
 use std::sync::{Arc, LazyLock, Weak};

@@ -15,17 +15,17 @@ use crate::errors::{Class, exception, warn};
 use crate::operation::Operation;
 use crate::owner::Caller;
 
-/// Base of `plumeria.Held`. Python makes an empty one, and a `Request` fills it.
+/// Base class of `plumeria.Held`. Python creates an empty one, and a `Request` fills it.
 #[pyclass(frozen, subclass, module = "plumeria._native")]
 pub(crate) struct Held {
     lock: OnceLock<binding::Held>,
-    /// Whether the attribute `held` of a lock object has returned this object.
+    /// Whether this object has been returned by a lock object's `held` attribute.
     pub(crate) is_shown: AtomicBool,
     /// Whether its client is strict.
     pub(crate) is_strict: AtomicBool,
     /// The checks that its lock objects disable.
     pub(crate) allowed: AtomicU8,
-    /// Whether the log has the warning of a token that was read too late.
+    /// Whether the warning about a token that was read too late has been logged.
     has_warned: AtomicBool,
     pub(crate) acquisition: Acquisition,
 }
@@ -149,18 +149,20 @@ impl Held {
         Ok(self.get()?.has_grace())
     }
 
-    /// The program's confirmation. Returns its wait, or `None` if the acquisition is valid.
+    /// A confirmation requested by the application. Returns an operation to wait for, or `None` if the acquisition is
+    /// valid.
     fn _confirm(&self, py: Python<'_>) -> PyResult<Option<Operation>> {
         confirm::begin(py, self.get()?.name(), self.get()?.confirm())
     }
 
-    /// Like `_confirm`, for the library. It does nothing without a grace period.
+    /// Like `_confirm`, but for the library's own use. Does nothing without a grace period.
     fn _confirm_step(&self, py: Python<'_>) -> PyResult<Option<Operation>> {
         let held = self.get()?;
         if held.has_grace() { confirm::begin(py, held.name(), held.confirm_step()) } else { Ok(None) }
     }
 
-    /// Like `check`, for the library inside a transaction. It raises `Unavailable` if the acquisition is suspended.
+    /// Like `check`, but for the library's own use inside a transaction. Raises `Unavailable` if the acquisition is
+    /// suspended.
     fn _check_step(&self) -> PyResult<()> {
         let held = self.get()?;
         held.confirm_step().now_or_never().unwrap_or_else(|| Err(Error::in_transaction(held.name()))).map_err(exception)
@@ -168,7 +170,7 @@ impl Held {
 
     fn _publish(&self, py: Python<'_>, value: &Bound<'_, PyAny>) -> PyResult<Operation> {
         let value = text("the value", value)?.to_owned();
-        // The publication waits by itself. This refuses that wait inside a fenced transaction.
+        // Publishing does its own waiting. This call rejects that wait inside a fenced transaction.
         self._confirm_step(py)?;
         let published = self.get()?.publish(value);
         Ok(Operation::new(async move { published.await.map(|()| true) }))

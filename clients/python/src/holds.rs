@@ -1,7 +1,7 @@
 //! Tracks which of a client's critical sections or `acquire` calls holds each lock.
 //!
-//! The list belongs to the client, not to a lock object. So a lock stays held if the program drops
-//! that object, and a hold is recognised through every object with the same name.
+//! The list belongs to the client, not to a lock object, so a lock stays held if the application drops that object, and
+//! a hold is recognised through any object with the same name.
 
 use hashbrown::HashMap;
 use lock_client::{LockName, PermitSize};
@@ -17,32 +17,32 @@ pub(crate) enum Kind {
     /// One lock or a set.
     Locks,
     Reentrant,
-    /// A permit of the semaphore whose name is the only one of the request.
+    /// A permit of the semaphore that is the request's only name.
     Permit(PermitSize),
 }
 
 /// One successful acquire of one lock.
 pub(crate) struct Hold {
-    /// The thread or task that made the hold. It owns only a reentrant lock. For other locks, it
-    /// selects one of several holds that a release could mean.
+    /// The thread or task that created the hold. It is the owner only for a reentrant lock. For other locks, it decides
+    /// which of several holds a release refers to.
     pub(crate) caller: Caller,
-    /// Tells the caller from a later one with the same id.
+    /// Distinguishes the caller from a later one with the same id.
     pub(crate) owner: Owner,
     /// Set for a reentrant lock.
     pub(crate) context_marker: Option<ContextMarker>,
-    /// `None` if `acquire` made the hold.
+    /// `None` if the hold was created by `acquire`.
     pub(crate) section: Option<Site>,
     /// Nested holds of a reentrant lock share this object.
     pub(crate) held: Py<Held>,
-    /// For a nested hold, the object that the acquire brought and that stayed empty.
+    /// For a nested hold, the object that was passed to the acquire and stayed empty.
     pub(crate) unused: Option<Py<Held>>,
-    /// The lock object. It refers to the client, so a client with holds is never collected.
+    /// The lock object. It references the client, so a client with holds is never garbage-collected.
     pub(crate) request: Py<PyAny>,
     pub(crate) kind: Kind,
 }
 
 impl Hold {
-    /// The object that identifies this hold: the one that its acquire brought.
+    /// The object that identifies this hold: the one that was passed to its acquire.
     pub(crate) fn key(&self) -> &Py<Held> {
         self.unused.as_ref().unwrap_or(&self.held)
     }
@@ -51,7 +51,7 @@ impl Hold {
         self.held.get().filled().expect("a hold has a lock")
     }
 
-    /// A copy that can be examined without the mutex of the list.
+    /// A copy that can be inspected without holding the list's mutex.
     pub(crate) fn clone_ref(&self, py: Python<'_>) -> Self {
         Hold {
             caller: self.caller,
@@ -65,17 +65,17 @@ impl Hold {
         }
     }
 
-    /// Whether a `with` statement or a job made the hold. Call this without the mutex.
+    /// Whether the hold was created by a `with` statement or a job. Do not hold the mutex when calling this.
     pub(crate) fn ends_in_its_frame(&self, py: Python<'_>) -> bool {
         self.section.as_ref().is_some_and(|site| site.ends_in_its_frame(py))
     }
 
-    /// Whether the running thread or greenlet, whose id is `caller`, has made the hold.
+    /// Whether the hold was created by the current thread or greenlet, whose id is `caller`.
     pub(crate) fn is_made_by(&self, py: Python<'_>, caller: Caller) -> bool {
         self.caller == caller && self.owner.still_has_its_id(py)
     }
 
-    /// Whether the code that uses the hold is the one that calls. Call this without the mutex.
+    /// Whether the calling code is the code that uses the hold. Do not hold the mutex when calling this.
     pub(crate) fn is_used_by(&self, py: Python<'_>, caller: Caller, stack: &Stack<'_>) -> bool {
         match &self.section {
             Some(site) if site.ends_in_its_frame(py) => stack.contains(site),
@@ -88,7 +88,8 @@ impl Hold {
 /// returns the holds that it removes.
 #[derive(Default)]
 pub(crate) struct Holds {
-    /// The last hold, until another call looks at the list. A critical section in a tight loop ends before that.
+    /// The most recent hold, kept here until another call looks at the list. A critical section in a tight loop ends
+    /// before that happens.
     newest: Option<Hold>,
     by_name: HashMap<LockName, Vec<Hold>>,
 }

@@ -3,8 +3,8 @@
 //! A process can run several interpreters, as under mod_wsgi. PyO3 would share the native classes between them, which
 //! corrupts Python's method cache: a method of one class is then found on another.
 //!
-//! The objects are fetched when the module is imported, because a later import would run Python code, and fail while
-//! the interpreter exits.
+//! The objects are fetched when the module is imported, because importing them later would run Python code, and would
+//! fail while the interpreter is exiting.
 
 use std::sync::OnceLock;
 
@@ -12,7 +12,7 @@ use pyo3::exceptions::PyImportError;
 use pyo3::prelude::*;
 use pyo3::types::{IntoPyDict, PyDict, PyTuple, PyType};
 
-/// It is never freed, because a destructor can call us at any point of an exit.
+/// Never freed, because a destructor can call into this module at any point during shutdown.
 static INTERPRETER: OnceLock<Interpreter> = OnceLock::new();
 
 const SECOND_INTERPRETER: &str = "plumeria supports only one Python interpreter per process, and another one has \
@@ -30,9 +30,9 @@ pub(crate) struct Interpreter {
     pub(crate) get_refcount: Py<PyAny>,
     /// `opcode.opname`
     pub(crate) instruction_names: Py<PyAny>,
-    /// The context variable of [`crate::context_marker`].
+    /// The context variable used by [`crate::context_marker`].
     pub(crate) context_markers: Py<PyAny>,
-    /// The context variables of [`crate::acquisitions`].
+    /// The context variables used by [`crate::acquisitions`].
     pub(crate) acquisitions: Py<PyAny>,
     pub(crate) transactions: Py<PyAny>,
     /// `acquisitions.get`, which each acquire calls.
@@ -40,7 +40,7 @@ pub(crate) struct Interpreter {
 }
 
 impl Interpreter {
-    /// The interpreter that has imported this module. This runs no Python code.
+    /// The interpreter that imported this module. This runs no Python code.
     pub(crate) fn get() -> &'static Self {
         INTERPRETER.get().expect("only an interpreter that has imported this module calls it")
     }
@@ -48,7 +48,7 @@ impl Interpreter {
     /// Fetches the objects of the interpreter that is importing this module.
     ///
     /// # Errors
-    /// Another interpreter has imported it, even one that has ended since.
+    /// Fails if another interpreter has already imported it, even one that has since exited.
     pub(crate) fn register(py: Python<'_>, error_names: &[&str]) -> PyResult<()> {
         let errors = py.import("plumeria.errors")?;
         let sys = py.import("sys")?;

@@ -1,13 +1,13 @@
-//! The module `plumeria._native`, on which the Python package is built.
+//! The `plumeria._native` module, on which the Python package is built.
 //!
-//! This module calls no Python code, except for signal handlers, gevent's replacement of `threading.get_ident`, and
-//! the wait for a suspended use:
+//! This module calls no Python code, except for signal handlers, gevent's replacement for `threading.get_ident`, and
+//! the wait for a suspended acquisition:
 //!
-//! - Each call that can wait returns an `Operation`. Python polls it, and waits for the descriptor
-//!   of a `Doorbell` in between. So Ctrl-C, asyncio and gevent work as they do with sockets.
-//! - No Rust thread takes the GIL. A Python thread releases it inside Rust only for the first 50 ms of
-//!   a wait, and for at most 1 s after a release. It then holds no mutex of this module. So no mutex
-//!   that only Python threads use is locked at a fork, and the interpreter can end at any time.
+//! - Each call that can wait returns an `Operation`. Python polls it, and waits on a `Doorbell` descriptor between
+//!   polls, so Ctrl-C, asyncio and gevent work as they do with sockets.
+//! - No Rust thread takes the GIL. A Python thread releases it inside Rust only for the first 50 ms of a wait and for
+//!   at most 1 s after a release, and holds none of this module's mutexes while it does. As a result, a mutex that only
+//!   Python threads use is never locked during a fork, and the interpreter can exit at any time.
 
 mod acquire;
 mod acquisition_record;
@@ -64,7 +64,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("VERSION", env!("CARGO_PKG_VERSION"))
 }
 
-/// Returns a duration in the form that messages use.
+/// Formats a duration the way messages do.
 #[pyfunction]
 fn readable(seconds: f64) -> PyResult<String> {
     plumeria::binding::duration("seconds", seconds).map(plumeria::binding::readable).map_err(errors::exception)

@@ -1,4 +1,4 @@
-//! The bases of the lock classes, as Python calls them. [`crate::acquire`] and [`crate::release`] do the work.
+//! The base classes of the lock classes, as Python calls them. [`crate::acquire`] and [`crate::release`] do the work.
 
 use std::time::Duration;
 
@@ -97,7 +97,7 @@ pub(crate) struct SetRequest;
 
 #[pymethods]
 impl SetRequest {
-    /// Each name comes with whether its lock is shared.
+    /// Each name is paired with a flag that says whether its lock is shared.
     #[new]
     fn new(
         client: Py<Client>,
@@ -136,17 +136,18 @@ enum Leaving {
     Unconfirmed(Ending),
 }
 
-/// In these methods, `frame` is the frame that enters a critical section, or `None` for `acquire`. `empty` has
-/// new objects, which the acquire fills.
+/// In these methods, `frame` is the frame that enters a critical section, or `None` for `acquire`. `empty` contains new
+/// objects for the acquire to fill.
 #[pymethods]
 impl Request {
-    /// The names, each once and in order.
+    /// The names, in order and without duplicates.
     #[getter]
     fn _names(&self) -> Vec<&str> {
         self.names().map(LockName::as_str).collect()
     }
 
-    /// Lets `pickle` make an equal object that holds nothing. A decorated function contains its lock object.
+    /// Lets `pickle` create an equal object that holds nothing. This is needed because a decorated function contains
+    /// its lock object.
     fn __getnewargs__<'py>(this: &Bound<'py, Self>) -> PyResult<Bound<'py, PyTuple>> {
         let py = this.py();
         let Request { client, request, kind, timeout_s, grace, allowed, ticket, .. } = this.get();
@@ -177,7 +178,7 @@ impl Request {
         acquire::take(this, empty, caller, frame.map(Site::of_caller).transpose()?)
     }
 
-    /// Starts an acquire. A timeout of 0 is a try.
+    /// Starts an acquire. A timeout of 0 makes it a try-acquire.
     fn _begin(
         this: &Bound<'_, Self>,
         empty: Vec<Py<Held>>,
@@ -199,8 +200,8 @@ impl Request {
         confirm_request::of_set(this, caller)
     }
 
-    /// Asks for the turn of the job with this name. The result is the status and the client of another run.
-    /// The calling frame must end the run.
+    /// Asks whether the caller should run the job with this name. Resolves to the status and, if there is another run,
+    /// that run's client. The calling frame must end the run.
     fn _begin_once(
         this: &Bound<'_, Self>,
         empty: Py<Held>,
@@ -211,12 +212,12 @@ impl Request {
         acquire::begin_once(this, empty, &periods, retry, caller, calling_frame(this.py()).map(Site::of_library))
     }
 
-    /// Ends the holds that an acquire has made with `empty`, if any. An exception has ended that acquire.
+    /// Ends any holds that an acquire created with `empty`, after an exception interrupted that acquire.
     fn _undo(&self, empty: Vec<Py<Held>>) {
         release::undo(self, &empty);
     }
 
-    /// Ends the hold of a run, if it has begun. `error` is the exception that ends the job.
+    /// Ends a run's hold, if the run has begun. `error` is the exception that ends the job.
     fn _undo_run(&self, run: Py<Held>, error: &Bound<'_, PyAny>) -> Released {
         if run.get().filled().is_none() {
             return Released::default();
@@ -229,24 +230,25 @@ impl Request {
         release::of_objects(self, &[held])
     }
 
-    /// Ends the holds that a call of `release` means, and waits until that has left the process.
+    /// Ends the holds that a call to `release` refers to, and waits until the release has left the process.
     fn _release(this: &Bound<'_, Self>, caller: Caller) -> PyResult<()> {
         release::of_call(this, caller).wait(this.py())
     }
 
-    /// Like `_release`, without the wait.
+    /// Like `_release`, but does not wait.
     fn _release_soon(this: &Bound<'_, Self>, caller: Caller) -> PyResult<()> {
         release::of_call(this, caller).check(this.py())
     }
 
-    /// Ends the holds of the critical section whose `__aexit__` calls. `error` is the exception that ends the section.
-    /// A section that needs a confirmation keeps its holds, and the result is its `Ending`.
+    /// Ends the holds of the critical section whose `__aexit__` is calling. `error` is the exception that ends the
+    /// section. If the section needs a confirmation, it keeps its holds and this returns its `Ending`.
     fn _leave(this: &Bound<'_, Self>, caller: Caller, error: Option<&Bound<'_, PyAny>>) -> PyResult<Option<Leaving>> {
-        // The innermost frame is that of `__aexit__`. Its caller has the `async with`, and identifies the critical
-        // section.
+        // The innermost frame belongs to `__aexit__`. Its caller contains the `async with`, and so identifies the
+        // critical section.
         let frame = || calling_frame(this.py())?.getattr("f_back").ok();
 
-        // With an outage grace, a critical section whose work has succeeded waits until its lock is valid again (C14).
+        // With an outage grace period, a critical section whose work has succeeded waits until its lock is valid again
+        // (C14).
         if error.is_none()
             && let Some(ending) = Ending::of_section(this, frame, || Some(caller))
         {
@@ -258,7 +260,7 @@ impl Request {
         Ok(released.unless_done()?.map(Leaving::Released))
     }
 
-    /// `__exit__` for threads. It is native, so no signal handler can keep it from the release.
+    /// `__exit__` for threads. It is native so that no signal handler can prevent the release.
     #[pyo3(signature = (_kind, error, _traceback, /))]
     fn _exit(
         this: &Bound<'_, Self>,
@@ -270,8 +272,8 @@ impl Request {
         // gevent and eventlet replace this function, so each call looks it up.
         let caller = || this.get().client.get().threading.call_method0(py, "get_ident").ok()?.extract(py).ok();
 
-        // With an outage grace, a critical section whose work has succeeded waits until its lock is valid again (C14).
-        // The `Ending` then releases it.
+        // With an outage grace period, a critical section whose work has succeeded waits until its lock is valid again
+        // (C14). The `Ending` then releases it.
         if error.is_none()
             && let Some(ending) = Ending::of_section(this, || calling_frame(py), caller)
         {
@@ -283,12 +285,12 @@ impl Request {
         released.wait(py)
     }
 
-    /// The object that a release by `caller` would end, unless several could be meant.
+    /// The object that a release by `caller` would end, unless that is ambiguous.
     fn _held(this: &Bound<'_, Self>, caller: Caller) -> Option<Py<Held>> {
         release::shown(this, this.get().name(), caller)
     }
 
-    /// Whether any thread or task holds a lock through this object that is not lost.
+    /// Whether any thread or task holds a lock through this object and has not lost it.
     fn _is_locked(this: &Bound<'_, Self>) -> bool {
         let mut holds = this.get().holds();
         this.get().names().any(|name| holds.of(name).iter().any(|hold| hold.request.is(this) && !hold.lock().is_lost()))

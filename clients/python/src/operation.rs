@@ -15,7 +15,7 @@ use pyo3::prelude::*;
 use crate::doorbell::Doorbell;
 use crate::errors::exception;
 
-/// Longest wait without a doorbell. Most answers of the cluster arrive within it.
+/// How long to wait without a doorbell. Most replies from the cluster arrive within this time.
 const BRIEF_WAIT: Duration = Duration::from_millis(50);
 
 /// Converts the result of a future while the GIL is held.
@@ -23,7 +23,7 @@ type Conversion = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
 
 type Pending = BoxFuture<'static, Result<Conversion, Error>>;
 
-/// A call that may wait. The future is `None` when it has finished or was cancelled.
+/// A call that may wait. The future is `None` once it has finished or been cancelled.
 #[pyclass(frozen, module = "plumeria._native")]
 pub(crate) struct Operation(ProcessLocal<Mutex<Option<Pending>>>);
 
@@ -73,8 +73,8 @@ impl Operation {
         self.poll_with(&doorbell.waker(key)?)?.map(|convert| Ok((convert(py)?,))).transpose()
     }
 
-    /// Returns `(result,)`, or `None` after [`BRIEF_WAIT`]. Other threads run during the wait, but
-    /// greenlets of this thread do not. A signal does not shorten the wait.
+    /// Returns `(result,)`, or `None` after [`BRIEF_WAIT`]. Other threads run during the wait, but this thread's
+    /// greenlets do not. A signal does not cut the wait short.
     fn wait_briefly(&self, py: Python<'_>) -> PyResult<Option<(Py<PyAny>,)>> {
         let finished = self.poll_for(BRIEF_WAIT, |left| {
             py.detach(|| thread::park_timeout(left));
@@ -84,8 +84,8 @@ impl Operation {
         finished.map(|convert| Ok((convert(py)?,))).transpose()
     }
 
-    /// Waits without releasing the GIL, and discards the result. This is for the end of the
-    /// interpreter, when neither signal handlers nor an event loop can run.
+    /// Waits without releasing the GIL, and discards the result. This is meant for interpreter shutdown, when neither
+    /// signal handlers nor an event loop can run.
     fn block(&self, limit_ms: u64) -> PyResult<()> {
         let park = |left| {
             thread::park_timeout(left);
@@ -94,9 +94,9 @@ impl Operation {
         self.poll_for(Duration::from_millis(limit_ms), park).map(drop)
     }
 
-    /// Drops the future. An acquire leaves the queue, and frees a lock that has just been granted.
+    /// Drops the future. A cancelled acquire leaves the queue, and releases the lock if it has just been granted.
     fn cancel(&self) {
-        // The drop can run Python code, so it follows the unlock.
+        // Dropping can run Python code, so unlock first.
         drop(self.0.get().and_then(|future| future.lock().take()));
     }
 }

@@ -1,14 +1,14 @@
 //! Ends holds, either on `release` or when a critical section exits.
 //!
-//! A hold belongs to its critical section or to its acquire (C8). The end of a section ends that section's hold, on
-//! any thread. `release` ends the caller's own hold or one that `acquire` made, but never the section
-//! of another thread or task.
+//! A hold belongs to its critical section or to its acquire (C8). Exiting a section ends that section's hold, on any
+//! thread. `release` ends the caller's own hold or one created by `acquire`, but never another thread's or task's
+//! section.
 //!
 //! `this` is the Python lock object, which several threads or tasks can share.
 //!
-//! A *transfer* passes a lock on to another client, and so ends an acquisition without a `release` (C13).
-//! `Request::transferred` lists the callers that began such an acquisition with `acquire`, until a `release` counts for
-//! it. A section keeps its hold.
+//! A transfer passes a lock on to another client, and so ends an acquisition without a `release` (C13).
+//! `Request::transferred` lists the callers that began such an acquisition with `acquire`, until a `release` is matched
+//! to it. A section keeps its hold.
 
 use std::sync::atomic::Ordering;
 
@@ -24,7 +24,7 @@ use crate::operation::Operation;
 use crate::owner::Caller;
 use crate::request::Request;
 
-/// What is left of a release: the wait until it has left the process (C2), and its error.
+/// The remaining steps of a release: waiting until it has left the process (C2), and raising its error.
 #[derive(Default)]
 #[must_use]
 #[pyclass(frozen, module = "plumeria._native")]
@@ -36,12 +36,12 @@ pub(crate) struct Released {
 
 #[pymethods]
 impl Released {
-    /// Raises the error of the release, without a wait.
+    /// Raises the release's error, if any, without waiting.
     pub(crate) fn check(&self, py: Python<'_>) -> PyResult<()> {
         self.error.as_ref().map_or(Ok(()), |error| Err(error.clone_ref(py)))
     }
 
-    /// Blocks the thread for at most 1 s, then raises the error of the release.
+    /// Blocks the thread for at most 1 s, then raises the release's error, if any.
     pub(crate) fn wait(&self, py: Python<'_>) -> PyResult<()> {
         if !self.sending.is_empty() {
             py.detach(|| self.locks().for_each(|lock| lock.wait_sent()));
@@ -57,7 +57,7 @@ impl Released {
 }
 
 impl Released {
-    /// A loss does not replace an exception that ends the task or the program, or that reports a loss.
+    /// A loss does not replace an exception that terminates the task or the process, or that already reports a loss.
     pub(crate) fn after(mut self, error: Option<&Bound<'_, PyAny>>) -> Self {
         if error.is_some_and(|error| !error.is_instance_of::<PyException>() || Class::LockLost.matches(error)) {
             self.error = None;
@@ -65,7 +65,7 @@ impl Released {
         self
     }
 
-    /// Returns `None` in the usual case of a cached lock, which then needs no Python object.
+    /// Returns `None` in the common case of a cached lock, so that no Python object is needed.
     pub(crate) fn unless_done(self) -> PyResult<Option<Self>> {
         if self.sending.is_empty() { self.error.map_or(Ok(None), Err) } else { Ok(Some(self)) }
     }
@@ -78,7 +78,7 @@ impl Released {
         self.error.get_or_insert(error);
     }
 
-    /// Frees the lock of a hold that was the last one to use it.
+    /// Frees the lock when the last hold that uses it ends.
     fn free(&mut self, hold: Hold) {
         hold.held.get().acquisition.note_release();
         if let Err(error) = hold.lock().release() {
@@ -89,7 +89,8 @@ impl Released {
         }
     }
 
-    /// Ends the hold that `choose` selects. Returns whether it was a critical section's, or `None` without one.
+    /// Ends the hold that `choose` selects. Returns whether it belonged to a critical section, or `None` if there is no
+    /// such hold.
     fn end(
         &mut self,
         request: &Request,
@@ -121,7 +122,7 @@ impl Released {
         Some(was_section)
     }
 
-    /// Like [`Released::end`], for the hold whose acquire has brought this object.
+    /// Like [`Released::end`], for the hold whose acquire was given this object.
     fn end_by_key(&mut self, request: &Request, name: &LockName, key: &Py<Held>) -> Option<bool> {
         self.end(request, name, |holds| holds.iter().position(|hold| hold.key().is(key)))
     }
@@ -139,7 +140,7 @@ pub(crate) fn not_held(request: &Request, name: &LockName) -> PyErr {
     about(name, Class::NotHeld.new_err(message))
 }
 
-/// Ends the holds that were made with these objects, one for each name.
+/// Ends the holds that were created with these objects, one per name.
 pub(crate) fn of_objects(request: &Request, objects: &[Py<Held>]) -> Released {
     let mut released = Released::default();
     for (name, object) in request.names().zip(objects) {
@@ -154,14 +155,14 @@ pub(crate) fn of_objects(request: &Request, objects: &[Py<Held>]) -> Released {
     released
 }
 
-/// Like [`of_objects`], for an acquire that may have made no hold.
+/// Like [`of_objects`], for an acquire that may not have created a hold.
 pub(crate) fn undo(request: &Request, objects: &[Py<Held>]) {
     for (name, object) in request.names().zip(objects) {
         Released::default().end_by_key(request, name, object);
     }
 }
 
-/// The usual case, which needs no search: one lock has one hold, which `is_meant` accepts.
+/// The common case, which needs no search: a single lock with a single hold, which `is_meant` accepts.
 fn of_only_hold(this: &Bound<'_, Request>, is_meant: impl Fn(&Hold) -> bool) -> Option<Released> {
     let [(name, _)] = this.get().request.locks.as_slice() else { return None };
     let hold = this.get().holds().remove_only(name, |hold| hold.request.is(this) && is_meant(hold))?;
@@ -170,7 +171,7 @@ fn of_only_hold(this: &Bound<'_, Request>, is_meant: impl Fn(&Hold) -> bool) -> 
     Some(released)
 }
 
-/// Ends the holds that a call of `release` means, one for each name. An error for one name does not stop the others.
+/// Ends the holds that a call to `release` refers to, one per name. An error for one name does not stop the others.
 pub(crate) fn of_call(this: &Bound<'_, Request>, caller: Caller) -> Released {
     if let Some(released) = of_only_hold(this, |hold| is_of_caller(this.py(), hold, caller) && hold.section.is_none()) {
         return released;
@@ -183,17 +184,17 @@ pub(crate) fn of_call(this: &Bound<'_, Request>, caller: Caller) -> Released {
     released
 }
 
-/// Ends the acquisition of one lock that a call of `release` means, or adds an error to `released`.
+/// Ends the acquisition of one lock that a call to `release` refers to, or adds an error to `released`.
 ///
-/// The caller's own acquisition comes before that of another thread or task. If a transfer has already ended an
-/// acquisition, the program may still release it once. That release must not end any other hold.
+/// The caller's own acquisition takes precedence over that of another thread or task. If a transfer has already ended
+/// an acquisition, the application may still release it once, and that release must not end any other hold.
 fn end_hold_of_call(this: &Bound<'_, Request>, name: &LockName, caller: Caller, released: &mut Released) {
     let request = this.get();
     let own_ended = released.end(request, name, |holds| own(holds, this, caller));
     if let Some(was_section) = own_ended {
         if was_section {
-            // The critical section runs on without a hold. At its end, `of_section` must not take another section's
-            // hold for its own.
+            // The critical section continues without a hold. When it ends, `of_section` must not mistake another
+            // section's hold for its own.
             request.has_released_section.store(true, Ordering::Relaxed);
         }
         return;
@@ -203,8 +204,8 @@ fn end_hold_of_call(this: &Bound<'_, Request>, name: &LockName, caller: Caller, 
         return;
     }
 
-    // The caller releases for another thread or task. If both a transferred use and a hold could be meant, a wrong
-    // guess would free a lock that is still in use.
+    // The caller is releasing on behalf of another thread or task. If it could mean either a transferred acquisition or
+    // a hold, a wrong guess would free a lock that is still in use.
     let may_mean_transfer = !request.transferred.lock().is_empty();
     if may_mean_transfer && handed_over(request.holds().of(name), this).is_some() {
         let advice = "use a separate lock object for each acquisition";
@@ -220,15 +221,15 @@ fn end_hold_of_call(this: &Bound<'_, Request>, name: &LockName, caller: Caller, 
     if other_ended.is_some() {
         return;
     }
-    // No hold exists that the caller is allowed to end. So this call counts as the one release of another caller's
-    // transferred use, if any.
+    // There is no hold that the caller may end, so this call counts as the one permitted release of another caller's
+    // transferred acquisition, if there is one.
     let other_transferred = request.transferred.lock().pop_first();
     if other_transferred.is_none() {
         released.fail(not_held(request, name));
     }
 }
 
-/// Ends the holds of a critical section, one for each name. A name without a hold makes the result fail with `NotHeld`.
+/// Ends the holds of a critical section, one per name. If a name has no hold, the result fails with `NotHeld`.
 ///
 /// `frame` returns the Python frame that leaves the section, and `caller` its thread or task. They are functions
 /// because the usual case needs neither. Each returns `None` if Python cannot provide the value.
@@ -281,11 +282,11 @@ fn of_frame(holds: &[Hold], this: &Bound<'_, Request>, frame: Option<&Bound<'_, 
     holds.iter().rposition(|hold| hold.request.is(this) && hold.section.as_ref().is_some_and(|site| site.is_at(frame)))
 }
 
-/// The hold of a critical section that ends in a different frame from the one that entered it, as with `ExitStack`, or
-/// whose code has released the lock and acquired it again. It is never the hold of another `with` statement.
+/// The hold of a critical section that exits in a different frame from the one that entered it, as with `ExitStack`, or
+/// whose code released the lock and acquired it again. This is never the hold of another `with` statement.
 fn without_frame(this: &Bound<'_, Request>, name: &LockName, caller: Caller) -> Option<Hold> {
     let py = this.py();
-    // Examining a frame can run Python code, which must not happen under the mutex. So this works on copies.
+    // Inspecting a frame can run Python code, which must not happen under the mutex, so work on copies.
     let mut holds: Vec<_> = this.get().holds().of(name).iter().map(|hold| hold.clone_ref(py)).collect();
     holds.retain(|hold| !hold.ends_in_its_frame(py));
 
@@ -300,7 +301,7 @@ fn without_frame(this: &Bound<'_, Request>, name: &LockName, caller: Caller) -> 
     Some(holds.swap_remove(at))
 }
 
-/// The value of the attribute `held`: the caller's own hold, or the only one of this object.
+/// The value of the `held` attribute: the caller's own hold, or this object's only hold.
 pub(crate) fn shown(this: &Bound<'_, Request>, name: &LockName, caller: Caller) -> Option<Py<Held>> {
     let mut holds = this.get().holds();
     let holds = holds.of(name);
@@ -310,7 +311,8 @@ pub(crate) fn shown(this: &Bound<'_, Request>, name: &LockName, caller: Caller) 
     Some(held.clone_ref(this.py()))
 }
 
-/// The position of the only hold through this object. `None` for a reentrant lock, whose hold belongs to its owner.
+/// The index of the only hold acquired through this object. `None` for a reentrant lock, whose hold belongs to its
+/// owner.
 fn only_of_object(holds: &[Hold], this: &Bound<'_, Request>) -> Option<usize> {
     if matches!(this.get().kind, Kind::Reentrant) {
         return None;
@@ -321,7 +323,8 @@ fn only_of_object(holds: &[Hold], this: &Bound<'_, Request>) -> Option<usize> {
     if second.is_none() { Some(first) } else { None }
 }
 
-/// The position of the caller's newest hold through this object. A reentrant lock also accepts any other object.
+/// The index of the caller's newest hold acquired through this object. For a reentrant lock, any other object counts
+/// too.
 fn own(holds: &[Hold], this: &Bound<'_, Request>, caller: Caller) -> Option<usize> {
     let py = this.py();
     let of_object = holds.iter().rposition(|hold| is_of_caller(py, hold, caller) && hold.request.is(this));
@@ -331,7 +334,8 @@ fn own(holds: &[Hold], this: &Bound<'_, Request>, caller: Caller) -> Option<usiz
     holds.iter().rposition(|hold| is_of_caller(py, hold, caller) && matches!(hold.kind, Kind::Reentrant))
 }
 
-/// A reentrant lock needs its owner. For other locks the id is enough, because a task can move between threads.
+/// For a reentrant lock, the caller must be the owner. For other locks the id is enough, because a task can move
+/// between threads.
 fn is_of_caller(py: Python<'_>, hold: &Hold, caller: Caller) -> bool {
     match hold.kind {
         Kind::Reentrant => hold.is_made_by(py, caller),
@@ -339,15 +343,16 @@ fn is_of_caller(py: Python<'_>, hold: &Hold, caller: Caller) -> bool {
     }
 }
 
-/// The position of the oldest hold that another thread or task has made with `acquire` through this object. Returns
-/// `None` if there is none, or if the caller may not end it. Call this after [`own`] has found nothing.
+/// The index of the oldest hold that another thread or task created by calling `acquire` on this object. Returns `None`
+/// if there is none, or if the caller may not end it. Call this only after [`own`] has found nothing.
 fn handed_over(holds: &[Hold], this: &Bound<'_, Request>) -> Option<usize> {
     let acquired = (0..holds.len()).filter(|at| holds[*at].request.is(this) && holds[*at].section.is_none());
     match this.get().kind {
         Kind::Locks => {}
-        // Only its owner releases a reentrant lock (C8).
+        // Only the owner may release a reentrant lock (C8).
         Kind::Reentrant => return None,
-        // Permits differ in their slots, but only for a program that has looked at one. It must then name the permit.
+        // Permits differ in their slots, but that only matters once the application has looked at one. It must then say
+        // which permit to release.
         Kind::Permit(_) => {
             let has_several = acquired.clone().count() > 1;
             if has_several && acquired.clone().any(|at| holds[at].held.get().is_shown.load(Ordering::Relaxed)) {

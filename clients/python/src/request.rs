@@ -20,33 +20,35 @@ pub(crate) struct Request {
     pub(crate) client: Py<Client>,
     pub(crate) request: binding::Request,
     pub(crate) kind: Kind,
-    /// Default of the timeout in s.
+    /// The default timeout, in seconds.
     #[pyo3(get, name = "_timeout")]
     pub(crate) timeout_s: Option<f64>,
-    /// The outage grace of each acquisition.
+    /// The outage grace period of each acquisition.
     pub(crate) grace: Duration,
-    /// The checks that each acquisition disables, as the bits of `plumeria._mistakes`.
+    /// The checks that each acquisition disables, as bit flags from `plumeria._mistakes`.
     #[pyo3(get, name = "_allowed")]
     pub(crate) allowed: u8,
-    /// Whether this reentrant lock has joined an outer use that has an outage grace.
+    /// Whether this reentrant lock has joined an outer acquisition that has an outage grace period.
     pub(crate) has_joined_grace: AtomicBool,
-    /// Whether `release` has ended the hold of a critical section. The only hold may then be another section's.
+    /// Whether `release` has ended a critical section's hold. If so, the only remaining hold may belong to another
+    /// section.
     pub(crate) has_released_section: AtomicBool,
     /// Set if the object claims its lock.
     pub(crate) ticket: Option<Box<Ticket>>,
     /// Whether it also waits for the lock like an object without a ticket.
     pub(crate) waits: bool,
-    /// The callers of `acquire` whose holds a transfer has ended. Each may still call `release`, which must not
-    /// end the hold of another caller.
+    /// The callers of `acquire` whose holds were ended by a transfer. Each may still call `release`, which must not end
+    /// another caller's hold.
     pub(crate) transferred: Mutex<BTreeSet<Caller>>,
 }
 
-/// The arguments `timeout`, `cache`, `max_hold`, `outage_grace` and `allow` of all lock objects. Keywords would be slow.
+/// The `timeout`, `cache`, `max_hold`, `outage_grace` and `allow` arguments common to all lock objects. Keyword
+/// arguments would be slow.
 #[derive(FromPyObject)]
 pub(crate) struct RequestOptions(Option<f64>, Option<bool>, Option<f64>, Option<f64>, Option<Py<PyAny>>);
 
 impl Request {
-    /// The lock object that has made a hold.
+    /// The lock object that created a hold.
     pub(crate) fn of<'a>(py: Python<'a>, hold: &'a Hold) -> &'a Self {
         hold.request.cast_bound::<Request>(py).expect("only a request makes holds").get()
     }

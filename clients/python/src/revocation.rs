@@ -1,4 +1,4 @@
-//! The locks that wait for the program's revoke hook.
+//! The locks that are waiting for the application's revoke hook.
 
 use futures::FutureExt;
 use lock_client::Mode;
@@ -13,7 +13,7 @@ pub(crate) struct Revocations(pub(crate) ProcessLocal<plumeria::binding::Revocat
 
 #[pymethods]
 impl Revocations {
-    /// The result is a `Revocation`, or `None` at the end of the queue.
+    /// Resolves to a `Revocation`, or to `None` at the end of the queue.
     fn next(&self) -> Operation {
         let queue = self.0.get().cloned();
         Operation::new(async move { Some(Revocation::new(queue?.next().await?)) }.map(Ok))
@@ -35,7 +35,7 @@ pub(crate) struct Revocation {
     /// Whether the client keeps the lock in shared mode, so that cached data stays valid.
     #[pyo3(get)]
     keeps_shared: bool,
-    /// `None` when the hook has ended.
+    /// `None` once the hook has finished.
     pending: ProcessLocal<Mutex<Option<PendingRevocation>>>,
 }
 

@@ -1,35 +1,35 @@
-//! The place in the program at which a critical section was entered.
+//! The call site at which a critical section was entered.
 //!
 //! Python tells `__exit__` nothing about its section, and threads share lock objects. But a `with`
 //! statement calls `__enter__` and `__exit__` from one frame, even if a generator moves to another
 //! thread in between. So the frame identifies the section.
 //!
-//! Reading an attribute of a frame can start the garbage collector, which runs Python code. Only
-//! [`Site::is_at`] and [`Stack::contains`] may be called under a mutex.
+//! Reading a frame's attribute can trigger garbage collection, which runs Python code. Only [`Site::is_at`] and
+//! [`Stack::contains`] may be called under a mutex.
 
 use pyo3::intern;
 use pyo3::prelude::*;
 
 use crate::interpreter::Interpreter;
 
-/// The instruction that looks up `__enter__` or `__aenter__` in CPython 3.15. If a later version uses another one, no
-/// critical section counts as a `with` statement, and no deadlock is reported.
+/// The instruction that looks up `__enter__` or `__aenter__` in CPython 3.15. If a later version uses a different one,
+/// no critical section is recognised as a `with` statement, and no deadlock is reported.
 const WITH: &str = "LOAD_SPECIAL";
 /// The instructions that then call and await that method.
 const CALL: [&str; 7] = ["CACHE", "CALL", "EXTENDED_ARG", "GET_AWAITABLE", "LOAD_COMMON_CONSTANT", "PUSH_NULL", "SEND"];
-/// Flags of a code object.
+/// Code object flags.
 const CO_COROUTINE: u32 = 0x80;
 const CO_ASYNC_GENERATOR: u32 = 0x200;
 /// Length of an instruction in bytes.
 const INSTRUCTION_BYTES: usize = 2;
 
-/// The result of `sys.getrefcount`, which may include references of the call itself.
+/// The result of `sys.getrefcount`, which may include references from the call itself.
 pub(crate) fn references(object: &Bound<'_, PyAny>) -> PyResult<usize> {
     Interpreter::get().get_refcount.bind(object.py()).call1((object,))?.extract()
 }
 
 pub(crate) struct Site {
-    /// The reference keeps another frame from getting this address.
+    /// Holding the reference stops another frame from reusing this address.
     frame: Py<PyAny>,
     /// Offset of the instruction that entered the critical section. `None` for the library's own sections.
     offset: Option<usize>,
@@ -42,7 +42,7 @@ impl Site {
         Ok(Site { frame: frame.unbind(), offset: Some(offset) })
     }
 
-    /// A frame of the library that ends the critical section before it returns.
+    /// A library frame that ends the critical section before it returns.
     pub(crate) fn of_library(frame: Bound<'_, PyAny>) -> Self {
         Site { frame: frame.unbind(), offset: None }
     }
@@ -55,8 +55,8 @@ impl Site {
         self.frame.is(frame)
     }
 
-    /// Whether only this frame can end the critical section. That is unknown after a plain call of `__enter__`,
-    /// as `ExitStack` makes it.
+    /// Whether only this frame can end the critical section. That is unknown after a direct call to `__enter__`, such
+    /// as `ExitStack` makes.
     pub(crate) fn ends_in_its_frame(&self, py: Python<'_>) -> bool {
         self.offset.is_none_or(|offset| self.is_with_statement(py, offset).unwrap_or(false))
     }
@@ -88,12 +88,12 @@ impl Site {
     }
 }
 
-/// The innermost Python frame, which has called this module.
+/// The innermost Python frame, which is the one that called this module.
 pub(crate) fn calling_frame(py: Python<'_>) -> Option<Bound<'_, PyAny>> {
     Interpreter::get().get_frame.bind(py).call0().ok()
 }
 
-/// The frames that cannot go on until the current call returns.
+/// The frames that cannot continue until the current call returns.
 pub(crate) struct Stack<'py>(Vec<Bound<'py, PyAny>>);
 
 impl<'py> Stack<'py> {

@@ -11,9 +11,10 @@ use crate::holds::{Hold, Kind};
 use crate::operation::Operation;
 use crate::request::Request;
 
-/// Ends the acquisition of a lock. The result of the operation is the ticket.
+/// Ends the acquisition of a lock. The operation resolves to the ticket.
 ///
-/// `clients` are all clients of the process. `held` does not refer to its own one, which it would keep alive.
+/// `clients` lists all clients in the process. `held` has no reference to its own client, because that would keep the
+/// client alive.
 #[pyfunction]
 pub(crate) fn begin_transfer(held: &Bound<'_, Held>, within: f64, clients: Vec<Py<Client>>) -> PyResult<Operation> {
     let lock = held.get().get()?;
@@ -27,8 +28,8 @@ pub(crate) fn begin_transfer(held: &Bound<'_, Held>, within: f64, clients: Vec<P
     let transfer = lock.transfer(within).map_err(exception)?;
     held.get().acquisition.note_transfer();
 
-    // A critical section ends its own hold. After `acquire`, the program need not call `release`. If it does, the entry
-    // in `transferred` keeps that call from failing, and from ending the hold of another caller.
+    // A critical section ends its own hold. After `acquire`, the application need not call `release`. If it does, the
+    // entry in `transferred` stops that call from failing or from ending another caller's hold.
     if let Some(hold) = remove_manual_hold(&clients, name, held) {
         Request::of(held.py(), &hold).transferred.lock().insert(hold.caller);
     }
@@ -46,7 +47,7 @@ fn has_reentrant_hold(clients: &[Py<Client>], name: &LockName, held: &Bound<'_, 
     false
 }
 
-/// Removes and returns the hold of this acquisition, if `acquire` has made it.
+/// Removes and returns this acquisition's hold, if it was created by `acquire`.
 fn remove_manual_hold(clients: &[Py<Client>], name: &LockName, held: &Bound<'_, Held>) -> Option<Hold> {
     for client in clients {
         let mut holds = client.get().holds.lock();

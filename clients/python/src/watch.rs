@@ -1,4 +1,4 @@
-//! Watches, and the state of a lock as tuples, from which `plumeria._watch` makes its classes.
+//! Watches, and a lock's state as tuples, which `plumeria._watch` turns into its own classes.
 
 use std::io;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::operation::Operation;
 
 /// Client, host, process id, and whether the mode is shared.
 type WaiterRow = (String, String, u32, bool);
-/// The same, then token and value.
+/// The same fields, followed by token and value.
 type HolderRow = (String, String, u32, bool, u64, Option<String>);
 type LockRow = (String, Vec<HolderRow>, Vec<WaiterRow>);
 /// Client, host, process id, weight, token and slot.
@@ -38,7 +38,7 @@ impl Watch {
 
 #[pymethods]
 impl Watch {
-    /// The result is the number of the update, its kind, the locks of a state, and the edits of a change.
+    /// Resolves to the update's number and kind, plus the locks for a state update and the edits for a change.
     fn next(&self) -> PyResult<Operation> {
         let forked =
             || Class::Closed.new_err("the watch belongs to the parent process; create a new watch after the fork");
@@ -61,11 +61,11 @@ impl Watch {
 
 struct Updates {
     watch: binding::Watch,
-    /// The request for the next update. It outlives a cancelled wait, or waits that are shorter than a round trip
+    /// The request for the next update. It outlives a cancelled wait, because otherwise waits shorter than a round trip
     /// would never get an answer.
     request: Mutex<Option<RemoteHandle<Result<Update, Error>>>>,
     next_number: AtomicU64,
-    /// A request that nobody polled would keep one of the connection's few slots from the other watches.
+    /// A request that nobody polled would tie up one of the connection's few slots, which the other watches need.
     executor: Arc<Executor>,
 }
 

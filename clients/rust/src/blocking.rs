@@ -92,7 +92,7 @@ impl Client {
             Some(guard) => Guards::of_one(guard),
             None => Guards::of_all(block_on(self.0.acquire(plan, Purpose::Section, Wait::of(plan.options.timeout)))?),
         };
-        // In this order, a critical section that panics ends after its guards.
+        // With this order, a critical section that panics ends only after its guards are dropped.
         let _running = sessions.enter_section()?;
         let guards = guards;
         let result = nesting::run(guards.guards(), || block(&guards));

@@ -1,4 +1,4 @@
-//! The settings of a client.
+//! Client settings.
 
 use std::fmt::{self, Display};
 use std::future::ready;
@@ -30,7 +30,7 @@ impl Builder {
     pub(crate) fn new() -> Self {
         let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
         let mut name = program.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        // The application has not chosen this name, so its length must not be an error.
+        // The application did not choose this name, so its length must not cause an error.
         while name.len() > lock_client::LockName::MAX_BYTES {
             name.pop();
         }
@@ -166,7 +166,7 @@ impl Builder {
     /// Creates the client, which connects on first use.
     ///
     /// # Errors
-    /// A setting or environment variable is invalid or out of range, or a TLS file cannot be read.
+    /// Fails if a setting or environment variable is invalid or out of range, or if a TLS file cannot be read.
     pub fn build(self) -> Result<Client, Error> {
         let Builder { options, credentials, on_revoke, on_session_lost, listener, is_strict } = self;
         let settings = Settings::with_credentials(&options, credentials.as_deref())?;
@@ -190,7 +190,7 @@ impl Builder {
 
 impl fmt::Debug for Builder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The other options are not checked yet, so they can contain a secret.
+        // The other options have not been validated yet, so they could contain a secret.
         f.debug_struct("Builder").field("name", &self.options.name).finish_non_exhaustive()
     }
 }
@@ -200,7 +200,7 @@ fn on_event(Event { kind, message }: &Event, on_session_lost: Option<&Notice>) {
         true => tracing::warn!(target: "plumeria", event = kind.as_str(), "{message}"),
         false => tracing::info!(target: "plumeria", event = kind.as_str(), "{message}"),
     }
-    // The thread that reports an event may be the one that renews the lease, so it runs no code of the program.
+    // The thread that reports an event may be the one that renews the lease, so it must not run application code.
     if let (EventKind::Lost, Some(notice)) = (kind, on_session_lost.cloned())
         && let Err(error) = std::thread::Builder::new().name("plumeria-notice".to_owned()).spawn(move || notice())
     {

@@ -15,7 +15,7 @@ use crate::request::{Plan, RequestOptions, What};
 use crate::sql::Examination;
 use crate::{Async, Builder, Claim, Error, ErrorKind, Form, Guard, Request, State, Watch, nesting};
 
-/// Longest wait of a close for the listener.
+/// How long a close waits for the listener at most.
 const LISTENER_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// A client for the lock service. Create one per process; clones are cheap and share the session.
@@ -31,7 +31,7 @@ struct Inner {
     /// The first session, which is usually the only one. Threads reach its cache without sharing a mutex.
     first: OnceLock<Arc<Session>>,
     hook: Option<HookId>,
-    /// Closes when the listener has got its last event. `None` without a listener.
+    /// Closes once the listener has received its last event. `None` if there is no listener.
     listening: Option<Receiver<()>>,
     is_strict: bool,
 }
@@ -40,7 +40,7 @@ impl Client {
     /// Creates a client from the `LOCK_` environment variables. It connects on first use.
     ///
     /// # Errors
-    /// A variable is invalid, or a TLS file cannot be read.
+    /// Fails if a variable is invalid or a TLS file cannot be read.
     pub fn new() -> Result<Self, Error> {
         Client::builder().build()
     }
@@ -93,7 +93,7 @@ impl Client {
     /// Opens the session now, so that your application can fail at startup if the cluster is unreachable.
     ///
     /// # Errors
-    /// No primary opened a session within the connect timeout.
+    /// Fails if no primary opens a session within the connect timeout.
     pub async fn connect(&self) -> Result<(), Error> {
         self.sessions()?.connect().await
     }
@@ -120,7 +120,7 @@ impl Client {
             return Ok(Guards::of_one(guard));
         }
         let wait = Wait::of(plan.options.timeout);
-        // The boxes keep the future small for a cached lock.
+        // Boxing keeps the future small for the cached-lock case.
         let Some((inner, name, mode)) = self.plain(&plan) else {
             return Box::pin(self.acquire(plan, Purpose::Guard, wait)).await.map(Guards::of_all);
         };
@@ -156,7 +156,7 @@ impl Client {
     /// does not stop a queued job.
     ///
     /// # Errors
-    /// The ticket is corrupt or belongs to another cluster, or no primary responded.
+    /// Fails if the ticket is corrupt or belongs to another cluster, or if no primary responds.
     pub async fn cancel_ticket(&self, ticket: impl AsRef<str>) -> Result<bool, Error> {
         let ticket = ticket.as_ref().parse().map_err(Error::invalid)?;
         self.sessions_outside_hook()?.cancel_ticket(&ticket).await
@@ -177,8 +177,8 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// The lock was not acquired, or was lost before the closure finished. In the latter case, an [`ErrorKind::Lost`]
-    /// error replaces the closure's result.
+    /// Fails if the lock was not acquired, or was lost before the closure finished. In the latter case, an
+    /// [`ErrorKind::Lost`] error replaces the closure's result.
     pub async fn with_lock<R: Request, T>(
         &self,
         request: R,
@@ -192,7 +192,7 @@ impl Client {
                 Guards::of_all(Box::pin(self.acquire(plan, Purpose::Section, Wait::of(plan.options.timeout))).await?)
             }
         };
-        // In this order, a cancelled critical section ends after its guards.
+        // With this order, a cancelled critical section ends only after its guards are dropped.
         let _running = sessions.enter_section()?;
         let guards = guards;
         let result = nesting::poll(guards.guards(), block(&guards)).await;
@@ -205,7 +205,7 @@ impl Client {
     /// Returns a lock's holders and waiters, with their values.
     ///
     /// # Errors
-    /// The name is invalid, no primary responded, or the access rules deny the query.
+    /// Fails if the name is invalid, no primary responds, or the access rules deny the query.
     pub async fn inspect(&self, name: impl AsRef<str>) -> Result<WatchedLock, Error> {
         let name = LockName::new(name).map_err(Error::invalid)?;
         self.sessions()?.inspect(&name).await.map_err(|error| error.about(&name))
@@ -231,7 +231,7 @@ impl Client {
     /// Watches the lock with exactly this name.
     ///
     /// # Errors
-    /// The name is invalid.
+    /// Fails if the name is invalid.
     pub fn watch(&self, name: impl Into<String>) -> Result<Watch, Error> {
         Watch::new(self.sessions()?, name.into(), false)
     }
@@ -239,7 +239,7 @@ impl Client {
     /// Watches all locks whose names begin with `prefix`.
     ///
     /// # Errors
-    /// The client was inherited through `fork()`.
+    /// Fails if the client was inherited through `fork()`.
     pub fn watch_prefix(&self, prefix: impl Into<String>) -> Result<Watch, Error> {
         Watch::new(self.sessions()?, prefix.into(), true)
     }
@@ -262,7 +262,7 @@ impl Client {
     /// lease expires. For that reason, do not call this inside a critical section.
     ///
     /// # Errors
-    /// No primary confirmed the close, or the hook failed. In the latter case, you can call `close` again.
+    /// Fails if no primary confirms the close, or if the hook fails. In the latter case, you can call `close` again.
     pub async fn close(&self) -> Result<(), Error> {
         let sessions = self.sessions_outside_hook()?;
         let listening = self.inner()?.listening.clone().and_then(|ended| Some((ended, sessions.timer().ok()?)));
@@ -297,7 +297,7 @@ impl Client {
         guard.map(|guard| Guard::plain(guard, Examination::of(inner.is_strict, plan.options.allows_no_table)))
     }
 
-    /// The only lock of the request, if its acquisition needs no [`Held`].
+    /// The request's only lock, if acquiring it needs no [`Held`].
     #[inline]
     fn plain<'a>(&self, plan: &Plan<'a>) -> Option<(&Inner, &'a str, Mode)> {
         let (What::Lock(name, mode), None, Duration::ZERO) = (plan.what, plan.options.max_hold, plan.options.grace)
@@ -342,7 +342,7 @@ impl Client {
                 if purpose == Purpose::Section {
                     purpose = nesting::purpose(sessions, [ticket.name()]);
                 }
-                // The boxes keep the future small for a lock.
+                // Boxing keeps the future small for an ordinary lock.
                 return Ok(vec![guard(Box::pin(sessions.claim(ticket, None, max_hold, purpose, limits)).await?)]);
             }
             What::Permit { name, limit, weight } => {

@@ -43,7 +43,7 @@ pub struct Guard<F: Form = Async> {
 }
 
 enum Acquisition {
-    /// A lock without a maximum hold, an outage grace or a listener. It needs no allocation and no mutex.
+    /// A lock with no maximum hold time, outage grace period or listener. It needs neither an allocation nor a mutex.
     Plain(LockGuard),
     Held(Box<Held>),
 }
@@ -58,7 +58,7 @@ impl<F: Form> Guard<F> {
         Guard { using: Some(Acquisition::Held(Box::new(held))), section: None, examination, form: PhantomData }
     }
 
-    /// Turns the guard of a cached lock into that of a critical section. Returns `None` if a stale critical section may
+    /// Converts a cached lock's guard into a critical section's guard. Returns `None` if a stale critical section may
     /// be in the way.
     #[inline]
     pub(crate) fn for_section(mut self, sessions: &Sessions) -> Option<Self> {
@@ -147,7 +147,7 @@ impl<F: Form> Guard<F> {
     /// Like [`Guard::is_valid`], but returns a `Result` for use with `?`.
     ///
     /// # Errors
-    /// The guard is invalid. [`Error::loss`] gives the cause.
+    /// Fails if the guard is invalid. [`Error::loss`] gives the cause.
     pub fn check(&self) -> Result<(), Error> {
         if self.is_valid() { Ok(()) } else { Err(self.loss()) }
     }
@@ -169,11 +169,11 @@ impl<F: Form> Guard<F> {
             Acquisition::Held(held) => held.lost().await,
         }
         let error = self.loss();
-        // Work that is raced against a loss must go on after its own transfer.
+        // Work that is raced against a loss must keep running after it transfers the lock itself.
         if error.loss() == Some(Loss::Transferred) { std::future::pending().await } else { error }
     }
 
-    /// Like [`Guard::check`], but for the library: a suspension is no error.
+    /// Like [`Guard::check`], but for the library's own use: a suspension is not an error.
     fn check_not_lost(&self) -> Result<(), Error> {
         match self.using() {
             Acquisition::Held(held) if !held.is_lost() => Ok(()),
@@ -196,7 +196,7 @@ impl<F: Form> Guard<F> {
         matches!(self.using(), Acquisition::Held(held) if held.is_suspended())
     }
 
-    /// Confirms the guard with one of the methods of [`Held`].
+    /// Confirms the guard using one of the [`Held`] methods.
     pub(crate) async fn confirm_with<W>(&self, confirm: impl FnOnce(&Held) -> W) -> Result<(), Error>
     where
         W: Future<Output = Result<(), Error>>,
@@ -236,7 +236,7 @@ impl<F: Form> Guard<F> {
         held.succeeded().await.map_err(|error| self.explained(error))
     }
 
-    /// Prefers the loss, whose error has the cause.
+    /// Prefers the error for the loss, because it includes the cause.
     fn explained(&self, error: Error) -> Error {
         self.check_not_lost().err().unwrap_or_else(|| error.about(self.lock_name()))
     }
@@ -260,7 +260,7 @@ impl Guard {
     /// valid, returns immediately without sending a request.
     ///
     /// # Errors
-    /// The guard is lost, or the call would wait inside a fenced transaction.
+    /// Fails if the guard is lost, or if the call would wait inside a fenced transaction.
     pub async fn confirm(&self) -> Result<(), Error> {
         self.confirm_all().await
     }
@@ -274,7 +274,7 @@ impl Guard {
     /// acquisition ends.
     ///
     /// # Errors
-    /// The lock is lost, the value is too long, or no primary responded. Permits cannot have values.
+    /// Fails if the lock is lost, the value is too long, or no primary responds. Permits cannot have values.
     pub async fn publish(&self, value: impl AsRef<str>) -> Result<(), Error> {
         self.publish_value(value.as_ref()).await
     }
@@ -284,9 +284,9 @@ impl Guard {
     /// hour). It may also stay parked if you drop this future.
     ///
     /// # Errors
-    /// The lock is lost or not exclusive, the cluster rejects the transfer, or no primary responds within the lease or
-    /// 5 s, whichever is longer. If the error carries a [ticket](Error::ticket), the lock may be parked; otherwise, the
-    /// client releases it.
+    /// Fails if the lock is lost or not exclusive, the cluster rejects the transfer, or no primary responds within the
+    /// lease or 5 s, whichever is longer. If the error carries a [ticket](Error::ticket), the lock may be parked;
+    /// otherwise, the client releases it.
     pub async fn transfer(self, within: Duration) -> Result<String, Error> {
         self.park_lock(within).await
     }
@@ -303,7 +303,7 @@ impl Guard {
     /// Releases the lock, and waits up to 1 s for the release to be sent.
     ///
     /// # Errors
-    /// The guard was invalid before this call.
+    /// Fails if the guard was already invalid.
     pub async fn release(self) -> Result<(), Error> {
         Guards::release(self).await
     }
@@ -349,7 +349,7 @@ impl<F: Form> GuardSet<F> {
     /// See [`Guard::check`].
     ///
     /// # Errors
-    /// One of the guards is invalid.
+    /// Fails if any of the guards is invalid.
     pub fn check(&self) -> Result<(), Error> {
         self.iter().try_for_each(Guard::check)
     }
@@ -363,7 +363,7 @@ impl GuardSet {
     /// See [`Guard::confirm`].
     ///
     /// # Errors
-    /// One of the guards is lost, or the call would wait inside a fenced transaction.
+    /// Fails if any of the guards is lost, or if the call would wait inside a fenced transaction.
     pub async fn confirm(&self) -> Result<(), Error> {
         self.confirm_all().await
     }
@@ -376,7 +376,7 @@ impl GuardSet {
     /// See [`Guard::release`].
     ///
     /// # Errors
-    /// One of the guards was invalid before this call.
+    /// Fails if any of the guards was already invalid.
     pub async fn release(self) -> Result<(), Error> {
         Guards::release(self).await
     }
@@ -413,7 +413,7 @@ pub trait Guards<F: Form>: Sized + Send + Sync {
 
     fn guards(&self) -> &[Guard<F>];
 
-    /// Releases all locks before it returns, so that their waits overlap.
+    /// Releases all locks before returning, so that their waits overlap.
     fn finish_all(&mut self) -> impl Iterator<Item = Releasing> + Send;
 
     fn release(mut self) -> impl Future<Output = Result<(), Error>> + Send {
@@ -426,12 +426,12 @@ pub trait Guards<F: Form>: Sized + Send + Sync {
         }
     }
 
-    /// For the blocking form, whose drop waits.
+    /// For blocking guards, which wait when they are dropped.
     fn release_blocking(self) -> Result<(), Error> {
         self.guards().iter().try_for_each(Guard::check_end)
     }
 
-    /// The program's confirmation.
+    /// A confirmation requested by the application.
     fn confirm_all(&self) -> impl Future<Output = Result<(), Error>> + Send {
         try_join_all(self.guards().iter().map(|guard| guard.confirm_with(Held::confirm))).map_ok(drop)
     }

@@ -1,4 +1,4 @@
-//! The revoke hook of a Rust program, and the rule that it must not call its own client.
+//! A Rust application's revoke hook, and the rule that it must not call its own client.
 
 use std::cell::Cell;
 use std::fmt::Display;
@@ -12,7 +12,7 @@ use lock_client::{FlushError, LockClient, Revocation};
 use crate::engine::Hook;
 
 thread_local! {
-    /// The hook whose future this thread polls.
+    /// The hook whose future this thread is polling.
     static RUNNING: Cell<Option<HookId>> = const { Cell::new(None) };
 }
 
@@ -32,7 +32,7 @@ impl HookId {
         RUNNING.get() == Some(self)
     }
 
-    /// Turns the program's function into what a new session needs.
+    /// Wraps the application's function in the form that a new session needs.
     pub(crate) fn wrap<H, Fut, E>(self, hook: Arc<H>) -> Hook
     where
         H: Fn(Revocation) -> Fut + Send + Sync + 'static,
@@ -58,7 +58,7 @@ impl HookId {
     }
 }
 
-/// Restores the earlier value, also after a panic.
+/// Restores the previous value, even after a panic.
 struct Running(Option<HookId>);
 
 impl Drop for Running {

@@ -13,7 +13,7 @@ pub use crate::engine::EventKind as Change;
 use crate::engine::Queue;
 use crate::{Error, ErrorKind};
 
-/// Shortest time between two reports of a listener's panic.
+/// Minimum interval between two reports of a listener panic.
 const PANIC_INTERVAL: Duration = Duration::from_secs(60);
 
 /// An event passed to a listener.
@@ -131,11 +131,11 @@ pub fn trace(event: &Event) {
 
 pub(crate) type Function = Arc<dyn Fn(&Event) + Send + Sync>;
 
-/// Starts the listener's thread. The channel closes when that thread has passed on the last event.
+/// Starts the listener thread. The channel closes once that thread has delivered the last event.
 pub(crate) fn start(listener: Function, queue: Queue<Event>) -> Result<watch::Receiver<()>, Error> {
     let (running, ended) = watch::channel(());
     let deliver = move || {
-        // The drop of the sender closes the channel.
+        // Dropping the sender closes the channel.
         let _running = running;
         deliver_events(&listener, &queue);
     };
@@ -148,7 +148,7 @@ pub(crate) fn start(listener: Function, queue: Queue<Event>) -> Result<watch::Re
     }
 }
 
-/// Passes each event to the listener, until the queue ends. A panic of the listener does not stop later events.
+/// Passes each event to the listener until the queue closes. A panic in the listener does not stop later events.
 fn deliver_events(listener: &Function, queue: &Queue<Event>) {
     let mut next_report = Instant::now();
     while let Some(events) = block_on(queue.next_all()) {

@@ -12,8 +12,8 @@ use crate::engine::{Purpose, Sessions};
 use crate::{Form, Guard};
 
 thread_local! {
-    /// The locks of the critical sections that this thread runs or polls, outermost first. A section that runs in the
-    /// destructor of another thread-local value may find it gone.
+    /// The locks of the critical sections that this thread is running or polling, outermost first. A section that runs
+    /// in another thread-local's destructor may find it already destroyed.
     static ENCLOSING: RefCell<Vec<LockId>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -41,7 +41,7 @@ pub(crate) async fn poll<T>(guards: &[Guard], section: impl Future<Output = T>) 
     poll_fn(|context| run(guards, || section.as_mut().poll(context))).await
 }
 
-/// Restores this number of enclosing locks, also after a panic.
+/// Restores the list of enclosing locks to this length, even after a panic.
 struct Outer(usize);
 
 impl Drop for Outer {

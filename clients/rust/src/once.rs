@@ -123,8 +123,8 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// The job's own error, or a client error. [`Lost`](crate::ErrorKind::Lost) means that the job
-    /// succeeded, but lost its lock before it finished.
+    /// Returns the job's own error or a client error. [`Lost`](crate::ErrorKind::Lost) means that the job succeeded,
+    /// but lost its lock before it finished.
     pub async fn run_once<T, E: From<Error>>(
         &self,
         job: &Job,
@@ -142,7 +142,7 @@ impl Client {
         Ok(Outcome::Ran(value))
     }
 
-    /// Returns the guard of the run, or why the job is skipped.
+    /// Returns the run's guard, or the reason the job is skipped.
     pub(crate) async fn begin_run<F: Form, T>(&self, job: &Job) -> Result<Result<Guard<F>, Outcome<T>>, Error> {
         let name = LockName::new(&job.name).map_err(Error::invalid)?;
         let period = job.current_period().map_err(|error| error.about(&name))?;

@@ -1,4 +1,4 @@
-//! What a program can acquire: a lock, a lock set, a permit or a parked lock.
+//! What an application can acquire: a lock, a lock set, a permit or a parked lock.
 //!
 //! Options go into the request rather than a builder that `lock` returns, so that `let _guard = client.lock(name)`
 //! takes the lock in a blocking client, as it would for a `Mutex`.
@@ -19,7 +19,7 @@ pub trait Request {
     fn plan(&self) -> Plan<'_>;
 }
 
-/// A request without its type. Other crates cannot name it, so they cannot implement [`Request`].
+/// A type-erased request. Other crates cannot name it, so they cannot implement [`Request`].
 #[allow(unreachable_pub, reason = "it is in the signature of a hidden method")]
 #[derive(Clone, Copy, Debug)]
 pub struct Plan<'a> {
@@ -215,7 +215,7 @@ impl<N: AsRef<str>> Semaphore<N> {
 #[derive(Clone, Debug)]
 pub struct Claim {
     pub(crate) ticket: Result<Ticket, TicketError>,
-    /// The lock for which the request waits if the ticket is spent.
+    /// The lock to wait for if the ticket is spent.
     pub(crate) fallback: Option<(String, Mode)>,
     options: RequestOptions,
 }

@@ -41,7 +41,7 @@ impl Cluster {
     /// Starts 1 to 9 members, and waits until the cluster is available.
     ///
     /// # Errors
-    /// The binary is missing, or the cluster failed to start.
+    /// Fails if the binary is missing or the cluster does not start.
     pub fn start(members: u16) -> Result<Self, Error> {
         let program = std::env::var_os("PLUMERIA_SERVER").filter(|program| !program.is_empty());
         Cluster::start_with(program.unwrap_or_else(|| "lock-server".into()), members)
@@ -80,7 +80,7 @@ impl Cluster {
     /// Kills a member. Members are numbered from 1. Without a majority, the cluster is unavailable.
     ///
     /// # Errors
-    /// The cluster has no such member.
+    /// Fails if the cluster has no such member.
     pub fn stop_member(&self, number: u16) -> Result<(), Error> {
         self.process.lock().execute(&format!("stop {number}"))
     }
@@ -88,7 +88,7 @@ impl Cluster {
     /// Restarts a stopped member with its data, and waits until it responds.
     ///
     /// # Errors
-    /// The cluster has no such member, or the member failed to start.
+    /// Fails if the cluster has no such member, or the member does not start.
     pub fn start_member(&self, number: u16) -> Result<(), Error> {
         self.process.lock().execute(&format!("start {number}"))
     }
@@ -100,7 +100,7 @@ impl Cluster {
     /// dropped.
     ///
     /// # Errors
-    /// No primary confirmed the end of the session.
+    /// Fails if no primary confirms that the session has ended.
     pub fn lose_locks(&self, client: &impl AsRef<Client>) -> Result<(), Error> {
         lock_client::blocking::block_on(client.as_ref().sessions()?.lose_locks())
     }
@@ -120,7 +120,7 @@ impl AsRef<Client> for blocking::Client {
 
 impl Process {
     fn execute(&mut self, command: &str) -> Result<(), Error> {
-        // If the process has ended, the read reports why.
+        // If the process has exited, the read reports why.
         drop(self.child.stdin.as_mut().map(|input| writeln!(input, "{command}")));
         self.read_line()?.strip_prefix("error ").map_or(Ok(()), |problem| Err(failure(problem.to_owned())))
     }
@@ -137,7 +137,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // The wait closes stdin, at whose end the cluster stops.
+        // Waiting closes stdin, and the cluster stops when it sees end of file.
         drop(self.child.wait());
     }
 }

@@ -1,4 +1,4 @@
-//! Following one lock, or all locks with a prefix.
+//! Watching one lock, or all locks with a prefix.
 
 use std::fmt;
 use std::sync::Arc;
@@ -45,7 +45,7 @@ impl Watch {
     /// Each update has a copy of the lock's queue. If you only need the leader, [`Watch::next_value`] is cheaper.
     ///
     /// # Errors
-    /// No primary reported the initial state, the access rules deny the watch, or the client is closed.
+    /// Fails if no primary reports the initial state, the access rules deny the watch, or the client is closed.
     pub async fn next(&mut self) -> Result<Update, Error> {
         let watching = self.watching()?;
         Ok(match watching.next().await? {

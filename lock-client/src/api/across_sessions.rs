@@ -1,17 +1,17 @@
-//! Decides what a call does across sessions: when it opens one, how long it waits out an outage, and when it starts
-//! again (C6). The `plumeria` crate, `lockctl` and the HTTP service all acquire through [`across_sessions`].
+//! Decides how a call behaves across sessions: when it opens one, how long it waits out an outage, and when it retries
+//! (C6). The `plumeria` crate, `lockctl` and the HTTP service all acquire through [`across_sessions`].
 
 use std::time::{Duration, Instant, SystemTime};
 
 use crate::{AcquireError, PermitError, QueryError};
 
-/// Runs `attempt` in the current session, and again until it succeeds or fails for good.
+/// Runs `attempt` in the current session, retrying until it succeeds or fails permanently.
 ///
-/// A lost session is replaced however often that happens, because the call has not had its answer yet. Only an outage
-/// counts against `limit`. There is no pause between attempts, so each must do its own waiting.
+/// A lost session is replaced as often as necessary, because the call has not been answered yet. Only an outage counts
+/// against `limit`. There is no pause between attempts, so each must do its own waiting.
 ///
 /// # Errors
-/// The error of the last attempt, or the source's [explanation](SessionSource::explain) of why it has no session.
+/// Returns the last attempt's error, or the source's [explanation](SessionSource::explain) of why it has no session.
 pub async fn across_sessions<S: SessionSource, T, F>(
     source: &S,
     limit: OutageLimit,
@@ -23,7 +23,7 @@ where
     loop {
         let session = match source.current()? {
             Some(session) => session,
-            // The box keeps the future small for an open session.
+            // Boxing keeps the future small when a session is already open.
             None => Box::pin(open(source, limit)).await?,
         };
         match attempt(session.clone()).await {
@@ -50,7 +50,8 @@ async fn search_repeatedly<S: SessionSource>(
 ) -> Result<S::Session, NoSession<S::OpenError>> {
     let began = Instant::now();
     let allowed = limit.left();
-    // `allowed` is the time for this outage. The limit is read again, because the wall clock can jump past its end.
+    // `allowed` is the time budget for this outage. The limit is read again because the wall clock can jump past its
+    // end.
     let left = || limit.left().min(allowed.saturating_sub(began.elapsed()));
     let mut last = None;
     loop {
@@ -78,11 +79,11 @@ async fn search_repeatedly<S: SessionSource>(
     }
 }
 
-/// Keeps the current session of [`across_sessions`], and opens the next one.
+/// Holds the current session for [`across_sessions`], and opens the next one.
 pub trait SessionSource {
     /// A handle to an open session, such as a [`LockClient`](crate::LockClient).
     type Session: Clone;
-    /// Why one search for a primary has opened no session.
+    /// Why a search for a primary failed to open a session.
     type OpenError;
     /// The error of a call.
     type Error;
@@ -90,28 +91,29 @@ pub trait SessionSource {
     /// Returns the open session, if there is one.
     ///
     /// # Errors
-    /// The source accepts no more calls.
+    /// Fails if the source no longer accepts calls.
     fn current(&self) -> Result<Option<Self::Session>, Self::Error>;
 
     /// Searches for a primary once, and makes the new session the current one.
     fn open(&self) -> impl Future<Output = Result<Self::Session, Self::OpenError>>;
 
-    /// Like [`SessionSource::open`], but ends after `limit`. By default, it then drops the search and returns `None`,
-    /// which needs a tokio runtime. Only `None` ends the searches of an [`OutageLimit::deadline`].
+    /// Like [`SessionSource::open`], but gives up after `limit`. The default implementation, which needs a tokio
+    /// runtime, then drops the search and returns `None`. With an [`OutageLimit::deadline`], only `None` stops further
+    /// searches.
     fn open_within(&self, limit: Duration) -> impl Future<Output = Option<Result<Self::Session, Self::OpenError>>> {
         async move { tokio::time::timeout(limit, self.open()).await.ok() }
     }
 
-    /// Returns whether the error can pass by itself, so that another search is worthwhile.
+    /// Returns whether the error may be transient, so that another search is worthwhile.
     fn is_outage(&self, error: &Self::OpenError) -> impl Future<Output = bool>;
 
-    /// Called each time that the call continues despite an outage. `search` is `None` if it has a session.
+    /// Called each time the call continues despite an outage. `search` is `None` if the call has a session.
     fn on_outage(&self, _search: Option<&Self::OpenError>) {}
 
     /// Drops a session that has ended, unless another one has already replaced it.
     fn forget(&self, ended: &Self::Session);
 
-    /// Returns the error of a call that has got no session in the time `waited`.
+    /// Returns the error for a call that has no session after waiting for `waited`.
     fn explain(&self, reason: NoSession<Self::OpenError>, waited: Duration) -> impl Future<Output = Self::Error>;
 }
 
@@ -119,13 +121,13 @@ pub trait SessionSource {
 #[derive(Clone, Copy, Debug)]
 pub struct OutageLimit {
     started: Instant,
-    /// Counts from `started`.
+    /// Measured from `started`.
     total: Duration,
-    /// Counts from the start of each outage.
+    /// Measured from the start of each outage.
     each: Duration,
-    /// Unlike the other limits, it follows the wall clock.
+    /// Unlike the other limits, this one follows the wall clock.
     end: Option<SystemTime>,
-    /// Whether even the first search ends at the limit.
+    /// Whether the limit applies even to the first search.
     is_deadline: bool,
 }
 
@@ -159,28 +161,28 @@ impl OutageLimit {
     }
 }
 
-/// Why a call has got no session.
+/// Why a call could not get a session.
 #[derive(Debug)]
 pub enum NoSession<E> {
-    /// A search has failed, and there is no time or no reason for another.
+    /// A search failed, and there is either no time or no reason to try again.
     Failed(E),
-    /// The limit has expired during a search.
+    /// The limit expired during a search.
     TimedOut {
-        /// The time that all searches together had.
+        /// The total time allowed for all searches.
         allowed: Duration,
-        /// The error of the previous search. It is `None` only with [`OutageLimit::deadline`].
+        /// The previous search's error. This is `None` only with [`OutageLimit::deadline`].
         last: Option<E>,
     },
 }
 
-/// Why one attempt of a call has failed, which decides what [`across_sessions`] does next.
+/// Why one attempt at a call failed, which determines what [`across_sessions`] does next.
 #[derive(Debug)]
 pub enum AttemptError<E> {
-    /// The call starts again in a new session.
+    /// The call is retried in a new session.
     SessionEnded,
-    /// A grant was lost before the caller got it. The call starts again in the same session.
+    /// A grant was lost before the caller received it. The call is retried in the same session.
     GrantLost,
-    /// No primary responded. The call starts again, or fails with this error if its limit has expired.
+    /// No primary responded. The call is retried, or fails with this error if its limit has expired.
     Unanswered(E),
     /// The call fails with this error.
     Failed(E),
@@ -224,7 +226,7 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3600);
     const OUTAGE: Result<u32, &str> = Err("outage");
 
-    /// Opens the sessions of a script. After its end, a search never finishes.
+    /// Opens sessions according to a script. Once the script runs out, a search never finishes.
     struct Scripted {
         searches: RefCell<VecDeque<Result<u32, &'static str>>>,
         current: Cell<Option<u32>>,

@@ -11,10 +11,9 @@ use crate::api::members::dial_member;
 use crate::error::QueryError;
 use crate::shell::connection::dial::{broke, context};
 
-/// Longest wait for the member to collect its state. It does so in small parts and serves clients
-/// in between.
+/// How long to wait for the member to collect its state. It does so in small parts, serving clients in between.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(300);
-/// Longest wait for one part of the state.
+/// How long to wait for one part of the state.
 const PART_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a backup failed.
@@ -50,17 +49,17 @@ pub async fn fetch_backup<W: Write>(
     let BackupAnswer::Begun(header) = ask(BackupRequest::Begin, BEGIN_TIMEOUT).await? else {
         return Err(other());
     };
-    // A restore learns the old cluster's members from the member's *view*. It warns if that view is older than the
-    // state, so the view is read second.
+    // A restore learns the old cluster's members from this member's view, and warns if that view is older than the
+    // state. The view is therefore read second.
     let answer = answer_within(PART_TIMEOUT, endpoint, service.auxiliary(context(), AuxiliaryCall::BackupView)).await?;
     let AuxiliaryAnswer::BackupView(view) = answer else { return Err(other()) };
 
     let mut writer = BackupWriter::begin(place()?, header.clone(), &view)?;
     while writer.written() < header.state_bytes {
-        // The op number identifies the state that the member has collected for `Begin`.
+        // The op number identifies the state that the member collected for `Begin`.
         let request = BackupRequest::Part { op: header.op, offset: writer.written() };
         match ask(request, PART_TIMEOUT).await? {
-            // Empty parts would keep this loop from ending.
+            // Accepting empty parts could make this loop run forever.
             BackupAnswer::Part(part) if !part.is_empty() => writer.part(&part)?,
             _ => return Err(other()),
         }

@@ -36,17 +36,17 @@ pub fn block_on<F: Future>(future: F) -> F::Output {
 
 /// Like [`block_on`], but returns `None` at the deadline.
 pub fn block_until<F: Future>(deadline: Option<Instant>, future: F) -> Option<F::Output> {
-    // Within a task, tokio's channels stop being ready after some operations, until the task
-    // yields. This call cannot yield, so its operations must not count.
+    // Within a task, tokio's channels stop being ready after a number of operations, until the task yields. This call
+    // cannot yield, so its operations must not count towards that budget.
     let mut future = std::pin::pin!(tokio::task::coop::unconstrained(future));
-    // A cached lock is ready at once. It needs no waker.
+    // A cached lock is ready immediately, and needs no waker.
     if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
         return Some(output);
     }
     let waker = thread_waker();
     let mut context = Context::from_waker(&waker);
     loop {
-        // An unpark before the park makes the park return at once.
+        // If the unpark comes before the park, the park returns immediately.
         match (future.as_mut().poll(&mut context), deadline) {
             (Poll::Ready(output), _) => return Some(output),
             (Poll::Pending, None) => std::thread::park(),

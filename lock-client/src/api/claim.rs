@@ -35,13 +35,14 @@ impl LockClient {
         shared.confine(AcquireError::SessionLost, claim).await?
     }
 
-    /// Claims the lock at once, and again as often as a waiting session renews, because the transfer can still be on
-    /// its way (C13). It has no timeout. Poll it before an ordinary acquire of the same lock, and drop the slower one.
+    /// Tries to claim the lock immediately, and retries as often as a waiting session renews, because the transfer may
+    /// still be in flight (C13). There is no timeout. Poll this before an ordinary acquire of the same lock, and drop
+    /// whichever is slower.
     ///
-    /// A ticket from before a restore is spent, so the call never ends for it.
+    /// A ticket from before a restore is spent, so the call never completes with one.
     ///
     /// # Errors
-    /// Any [`ClaimError`] except `Spent`.
+    /// Fails with any [`ClaimError`] except `Spent`.
     pub async fn keep_claiming(&self, ticket: &Ticket) -> Result<LockGuard, ClaimError> {
         if ticket.may_precede(self.shared().calls.cluster_id()) {
             return std::future::pending().await;

@@ -1,4 +1,4 @@
-//! The client, and the handle of one lock.
+//! The client, and the handle to a single lock.
 
 use std::fmt;
 use std::sync::Arc;
@@ -54,7 +54,7 @@ pub struct LockClient {
 struct ClientHandle {
     parts: Arc<SessionParts>,
     link: Arc<Link>,
-    /// Keeps the timers of waiting users valid.
+    /// Keeps the timers of waiting callers valid.
     runtime: Arc<Background>,
     /// Closes when the clerk has let go of the session.
     served: watch::Receiver<()>,
@@ -65,7 +65,7 @@ impl Drop for ClientHandle {
         let SessionParts { shared, locks, .. } = &*self.parts;
         if shared.lease.origin.is_forked() {
             std::mem::forget((Arc::clone(&self.parts), Arc::clone(&self.link), Arc::clone(&self.runtime)));
-            // The drop of the last receiver would lock a mutex.
+            // Dropping the last receiver would lock a mutex.
             std::mem::forget(self.served.clone());
         } else if !shared.is_over() {
             shared.lease.set_orphaned();
@@ -119,7 +119,7 @@ impl LockClient {
     /// Returns a handle to a lock, which speeds up repeated acquisitions.
     ///
     /// # Errors
-    /// The name is not a valid lock name.
+    /// Fails if the name is not a valid lock name.
     pub fn lock(&self, name: impl AsRef<str>) -> Result<Lock, AcquireError> {
         Ok(Lock { local: self.local(name.as_ref())?, client: self.clone() })
     }
@@ -215,13 +215,13 @@ impl LockClient {
         self.end(self.parts().close_unused()).await
     }
 
-    /// Ends the session, and waits for the clerk. So the drop of the last handle closes the client's last
-    /// descriptors, and no thread does that later (C9).
+    /// Ends the session and waits for the clerk, so that the client's last descriptors are closed when the last handle
+    /// is dropped, rather than later by another thread (C9).
     async fn end(&self, ending: impl Future<Output = Result<(), CloseError>>) -> Result<(), CloseError> {
         let ended = async {
             let result = ending.await;
             if self.shared().is_over() {
-                // The channel has no messages, so this returns when it is closed.
+                // Nothing is ever sent on the channel, so this returns when it closes.
                 self.handle.served.clone().changed().await.ok();
             }
             result
@@ -243,7 +243,7 @@ impl LockClient {
     /// passed.
     ///
     /// # Errors
-    /// No primary confirmed the request. The locks are freed when the lease expires.
+    /// Fails if no primary confirms the request. The locks are then freed when the lease expires.
     pub async fn abandon_now(&self) -> Result<(), CloseError> {
         self.end(self.parts().abandon_now()).await
     }

@@ -1,4 +1,4 @@
-//! The settings of a client, and the start of its threads.
+//! Configuring a client and starting its threads.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -30,14 +30,14 @@ use crate::shell::platform::host_name;
 use crate::shell::shared::Shared;
 use crate::shell::state::{Observer, StateChange};
 
-/// Longest name of a client or host in the protocol.
+/// Maximum length of a client or host name in the protocol.
 const IDENTITY_MAX_BYTES: usize = 255;
-/// How often a session that has opened late looks for its first renewal.
+/// How often a session that opened late checks for its first renewal.
 const RENEWAL_CHECK: Duration = Duration::from_millis(2);
-/// How often [`LockClient::until_lease_is_fresh`] looks at the lease.
+/// How often [`LockClient::until_lease_is_fresh`] checks the lease.
 const FRESH_CHECK: Duration = Duration::from_millis(20);
 
-/// The recovery group and its hook, or why the group's name is not valid.
+/// The recovery group and its hook, or the reason the group's name is invalid.
 type Recovery = Result<RecoveryHook, NameError>;
 
 /// Configures a client; see [`LockClient::builder`].
@@ -224,7 +224,7 @@ impl Builder {
         self
     }
 
-    /// Keeps the last answer of each server in `answers` while the client searches for a primary.
+    /// Stores each server's latest response in `answers` while the client searches for a primary.
     #[must_use]
     pub fn report_answers(mut self, answers: watch::Sender<String>) -> Self {
         self.answers = Some(answers);
@@ -266,7 +266,7 @@ impl Builder {
                 let is_first = link.join(Join { search, start: self.start(Arc::clone(&link), answer) })?;
                 match connected.await {
                     Ok(connected) => return Ok(with_fresh_lease(connected?).await),
-                    // The thread of the shared connection has ended with its last session.
+                    // The shared connection's thread exited when its last session ended.
                     Err(_) if !is_first && started.elapsed() < self.connect_timeout => {}
                     Err(_) => return Err(ConnectError::ThreadEnded),
                 }
@@ -297,8 +297,8 @@ impl Builder {
         Ok(Arc::new(Link::new(cluster, self.thread.clone())?))
     }
 
-    /// Returns the function that the clerk's thread calls when the session is open or has failed. That function sends
-    /// the client or the error to `answer`, and returns the session that the clerk has to serve.
+    /// Returns the function that the clerk thread calls once the session has opened or failed to open. That function
+    /// sends the client or the error to `answer`, and returns the session for the clerk to serve.
     fn start(&self, link: Arc<Link>, answer: oneshot::Sender<Result<LockClient, ConnectError>>) -> Start {
         let releaser = Releaser::on_demand(self.flush_limit);
         let recoverer = Recoverer::new(self.recovery_hook(), self.recovery_limit);
@@ -308,7 +308,7 @@ impl Builder {
         let seen = cluster.identity.greatest_number();
         let started = Instant::now();
         Box::new(move |opened| {
-            // The clerk drops `in_use` when it has let go of the session. The client notices that through `served`.
+            // The clerk drops `in_use` when it has let go of the session, which the client detects through `served`.
             let (in_use, served) = watch::channel(());
             let client = opened.map(|(session, context, runtime)| {
                 tracing::debug!(session = %session.id(), "opened a session");
@@ -317,15 +317,16 @@ impl Builder {
                 LockClient::new(SessionParts::new(shared, releaser, recoverer, limits), runtime, link, served)
             });
 
-            // The clerk serves the session even if the check below refuses it, because the clerk has to close it.
+            // The clerk serves the session even if the check below rejects it, because the clerk has to close it.
             let parts = client.as_ref().ok().map(|client| Arc::clone(client.parts()));
-            // Session ids and tokens only grow. An id that is not above `seen` shows that the cluster has lost data.
+            // Session ids and tokens only increase, so an id that is not above `seen` shows that the cluster has lost
+            // data.
             let client = client.and_then(|client| match cluster.check_session(client.session(), seen) {
                 Ok(()) => Ok(client),
-                // The drop of the client ends the session.
+                // Dropping the client ends the session.
                 Err(tried) => Err(ConnectError::NoPrimary { waited: started.elapsed(), tried }),
             });
-            // The program never gets a refused session, so its observer gets no reports about it.
+            // The application never sees a rejected session, so its observer gets no reports about it.
             if client.is_err() {
                 observer = None;
             }
@@ -345,16 +346,16 @@ impl Builder {
         self.recovery.as_ref().and_then(|recovery| recovery.as_ref().ok()).cloned()
     }
 
-    /// The clerk's thread chooses the nonce. This thread's random generator may be a copy from before a
-    /// fork, so two processes could get the same nonce, and with it the same session (L3).
+    /// The clerk thread chooses the nonce. This thread's random number generator may be a copy from before a fork, so
+    /// two processes could get the same nonce, and with it the same session (L3).
     fn opening(&self) -> Opening {
         let identity = ClientIdentity { client: cut(&self.name), host: cut(&host_name()), pid: std::process::id() };
         Opening::without_nonce(u64::try_from(self.lease.as_millis()).unwrap_or(u64::MAX), identity)
     }
 }
 
-/// The lease counts from the first attempt to open the session (L3). If much of it is gone, this waits for the first
-/// renewal, which the clerk sends at once. The wait ends with the lease.
+/// The lease is measured from the first attempt to open the session (L3). If much of it has already passed, this waits
+/// for the first renewal, which the clerk sends immediately. The wait ends when the lease expires.
 async fn with_fresh_lease(client: LockClient) -> LockClient {
     let shared = client.shared();
     let (left, first_ns) = shared.lease.left_and_deadline();
@@ -369,8 +370,8 @@ async fn with_fresh_lease(client: LockClient) -> LockClient {
 impl LockClient {
     /// Waits until three fifths of the lease are left, or the session has ended.
     ///
-    /// Directly after an outage, a grant can arrive before the renewal. A slow cluster never leaves
-    /// three fifths, so the wait also ends when the lease has been in force for its whole length.
+    /// Right after an outage, a grant can arrive before the renewal. With a slow cluster there are never three fifths
+    /// left, so the wait also ends once the lease has been in force for its full length.
     pub async fn until_lease_is_fresh(&self) {
         let shared = self.shared();
         let mut in_force_for = Duration::ZERO;

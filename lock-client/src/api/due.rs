@@ -1,11 +1,11 @@
 //! Decides whether a caller needs a job's lock at all, and how long it waits for it (L35).
 //!
-//! Most callers only learn that their period is done. So a caller *looks* at the job's latest run while it requests
-//! the lock, and leaves the queue once it knows enough. A look can only make a caller skip: the right to run always
-//! comes from [`LockGuard::begin_run`].
+//! Most callers only learn that their period is done, so a caller looks up the job's latest run while it requests the
+//! lock, and leaves the queue once it knows enough. A lookup can only make a caller skip the job: the right to run
+//! always comes from [`LockGuard::begin_run`].
 //!
-//! A busy lock alone is no reason to skip. Its holder may be another caller that is about to find the period done, or
-//! a program that is no run of the job, and the period would then lose its run.
+//! A busy lock alone is no reason to skip. Its holder may be another caller that is about to find the period done, or a
+//! process that is not running the job at all, and the period would then miss its run.
 
 use std::pin::pin;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -23,14 +23,14 @@ use crate::shell::locks::unused::Unused;
 
 /// How long a job that is due waits for its lock, if the holder is not running the job.
 pub const JOB_WAIT: Duration = Duration::from_secs(5);
-/// The pause between two looks doubles from the first of these to the second.
+/// The pause between lookups doubles from the first of these values up to the second.
 const LOOK_PAUSE_MIN: Duration = Duration::from_millis(10);
 const LOOK_PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// The result of [`LockClient::acquire_if_due`].
 #[derive(Debug)]
 pub enum Due {
-    /// The caller has the lock, and continues with [`LockGuard::begin_run`].
+    /// The caller holds the lock, and continues with [`LockGuard::begin_run`].
     Maybe {
         /// The job's lock.
         guard: LockGuard,
@@ -39,7 +39,7 @@ pub enum Due {
         /// The latest run before the lock was granted, if it is known.
         latest: Option<Job>,
     },
-    /// The job has had its run in exactly this period, and that run has ended.
+    /// The job has already run in exactly this period, and that run has finished.
     Done(Mark),
     /// The lock is in use.
     Busy {
@@ -68,7 +68,7 @@ impl LockClient {
     }
 }
 
-/// One call of a job.
+/// A single attempt to run a job.
 struct Caller<'a> {
     client: &'a LockClient,
     lock: Acquire<'a>,
@@ -81,7 +81,7 @@ impl Caller<'_> {
     async fn acquire_or_skip(&self, unused: Unused) -> Result<Due, AcquireError> {
         let first_look = Box::pin(self.look()).shared();
         let acquired = {
-            // The look is polled first, so that its commit is not behind that of the acquire.
+            // The lookup is polled first, so that its commit does not queue behind the acquire's.
             let skip = pin!(self.until_skipped(first_look.clone()));
             let acquire = pin!(self.lock.attempt_for_job(self.wait.max(self.holder_wait())));
             match select(skip, acquire).await {
@@ -91,7 +91,7 @@ impl Caller<'_> {
         };
 
         let Some(guard) = acquired else {
-            // The mark covers the whole lock, so it would hide a local run from other clients.
+            // The `unused` mark covers the whole lock, so it would hide a local run from other clients.
             drop(unused);
             let (latest, holder) = join(self.client.latest_run(self.name), self.holder()).await;
             let done = latest.as_ref().ok().and_then(|latest| self.finished_run(latest.as_ref()));
@@ -104,7 +104,7 @@ impl Caller<'_> {
         })
     }
 
-    /// Resolves once the looks show that waiting for the lock is pointless.
+    /// Resolves once the lookups show that waiting for the lock is pointless.
     async fn until_skipped(&self, first_look: impl Future<Output = Option<Job>>) -> Due {
         let began = Instant::now();
         let mut latest = first_look.await;
@@ -114,8 +114,8 @@ impl Caller<'_> {
                 return Due::Done(mark);
             }
 
-            // Only the holder knows whether it has finished. The cluster calls a run "running" until its release
-            // arrives, and cannot tell a cached lock from a used one.
+            // Only the holder knows whether it has finished. The cluster reports a run as "running" until its release
+            // arrives, and cannot tell a cached lock from one that is in use.
             let wait_left = self.wait.saturating_sub(began.elapsed());
             if wait_left.is_zero() && self.lock.is_queued_behind_user().await {
                 if let Some(running) = latest.as_ref().filter(|job| job.outcome == RunOutcome::Running) {
@@ -140,7 +140,7 @@ impl Caller<'_> {
         end.duration_since(SystemTime::now()).map_or(JOB_WAIT, |left| left.clamp(TRY_WAIT, JOB_WAIT))
     }
 
-    /// An error is ignored, because the acquire reports it too.
+    /// Errors are ignored, because the acquire reports them too.
     async fn look(&self) -> Option<Job> {
         self.client.latest_run(self.name).await.ok().flatten()
     }
@@ -149,14 +149,14 @@ impl Caller<'_> {
         self.client.inspect(self.name).await.ok()?.holders.into_iter().next()
     }
 
-    /// Only the cluster may judge a mark of any other period, because the job's schedule can have changed.
+    /// Only the cluster may judge a mark for any other period, because the job's schedule may have changed.
     fn finished_run(&self, latest: Option<&Job>) -> Option<Mark> {
         let job = latest.filter(|job| job.is_marked && job.outcome != RunOutcome::Running)?;
         (job.run.period == self.period).then(|| job.run.clone())
     }
 }
 
-/// Describes a running job as the holder of its lock, which saves the commit of a query.
+/// Describes a running job as the holder of its lock, which saves committing a query.
 fn holder_of(run: &Mark) -> Option<Holder> {
     let started = UNIX_EPOCH + Duration::from_millis(run.started_ms);
     let age = SystemTime::now().duration_since(started).unwrap_or_default();

@@ -1,17 +1,16 @@
-//! The resource's side of a lock: it refuses late writes.
+//! The resource's side of a lock, which rejects late writes.
 //!
-//! A holder can be stopped between its last call of [`crate::LockGuard::is_valid`] and the arrival
-//! of its write: by the scheduler, a full network queue or a paused virtual machine. In that time
-//! its lease can end, and another holder can write. Neither the lock service nor the holder can
-//! prevent this. The resource can, because it sees both holders. Each grant of a lock has a greater
-//! fencing token than the one before, so the resource stores the greatest token that it has seen,
-//! and refuses smaller ones (Burrows, "The Chubby lock service for loosely-coupled distributed
+//! A holder can be stalled between its last call to [`crate::LockGuard::is_valid`] and the arrival of its write,
+//! whether by the scheduler, a full network queue or a paused virtual machine. In that time its lease can expire, and
+//! another holder can write. Neither the lock service nor the holder can prevent this, but the resource can, because it
+//! sees both holders. Each grant of a lock has a higher fencing token than the one before, so the resource stores the
+//! highest token it has seen and rejects lower ones (Burrows, "The Chubby lock service for loosely-coupled distributed
 //! systems", OSDI 2006, section 2.4).
 //!
-//! **A holder presents its token with each read and each write.** A check of the writes alone loses
-//! updates: 33 reads, 34 reads, 33 writes, 34 writes, and both writes pass. So a read also refuses
-//! the writes of earlier grants. It does not refuse their reads, because shared holders have
-//! different tokens. `docs/guides/fencing.md` has the same rule for databases.
+//! **A holder presents its token with every read and every write.** Checking only the writes loses updates: 33 reads,
+//! 34 reads, 33 writes, 34 writes, and both writes pass. After a read, the resource therefore also rejects writes from
+//! earlier grants. It does not reject their reads, because shared holders have different tokens.
+//! `docs/guides/fencing.md` gives the same rule for databases.
 //!
 //! ```
 //! use lock_client::{FencedStore, FencingToken, StaleToken};
@@ -57,9 +56,9 @@ pub struct FencedStore<T> {
 
 #[derive(Debug)]
 struct State<T> {
-    /// Greatest token that has written.
+    /// The highest token used for a write.
     written: FencingToken,
-    /// Greatest token that has read or written. It is at least `written`.
+    /// The highest token used for a read or write. It is at least `written`.
     seen: FencingToken,
     resource: T,
 }
@@ -86,7 +85,7 @@ impl<T> FencedStore<T> {
     /// Modifies the resource under an exclusive lock. From then on, the store rejects lower tokens.
     ///
     /// # Errors
-    /// A higher token was already used for a read or write. Nothing was changed.
+    /// Fails, without changing anything, if a higher token was already used for a read or write.
     pub fn write<R>(&self, token: FencingToken, write: impl FnOnce(&mut T) -> R) -> Result<R, StaleToken> {
         let mut state = unpoisoned(self.state.lock());
         check(token, state.seen)?;
@@ -98,7 +97,7 @@ impl<T> FencedStore<T> {
     /// Reads the resource under a lock. From then on, the store rejects writes with lower tokens.
     ///
     /// # Errors
-    /// A higher token was already used for a write.
+    /// Fails if a higher token was already used for a write.
     pub fn read<R>(&self, token: FencingToken, read: impl FnOnce(&T) -> R) -> Result<R, StaleToken> {
         let mut state = unpoisoned(self.state.lock());
         check(token, state.written)?;

@@ -4,18 +4,18 @@ use std::time::Duration;
 
 use crate::{ClusterIdentity, FencingToken, LockGuard, LockName, Loss, Permit, Releasing, Run};
 
-/// One guard of any kind. Each method is that of [`LockGuard`] with the same name.
+/// A guard of any kind. Each method behaves like the [`LockGuard`] method of the same name.
 #[derive(Debug)]
 pub enum Hold {
     /// A lock.
     Lock(LockGuard),
-    /// A permit of a semaphore.
+    /// A semaphore permit.
     Permit(Box<Permit>),
-    /// The run of a job.
+    /// A job run.
     Run(Box<Run>),
 }
 
-/// Evaluates the call with the permit, or with the guard of the lock.
+/// Evaluates the call on the permit, or on the lock's guard.
 macro_rules! with_guard {
     ($hold:expr, |$guard:ident| $call:expr) => {
         match $hold {
@@ -30,7 +30,7 @@ macro_rules! with_guard {
 }
 
 impl Hold {
-    /// The guard of the lock, or `None` for a permit.
+    /// The lock's guard, or `None` for a permit.
     #[inline]
     pub fn lock(&self) -> Option<&LockGuard> {
         match self {
@@ -40,7 +40,7 @@ impl Hold {
         }
     }
 
-    /// The slot of a permit.
+    /// The slot, if this is a permit.
     pub fn slot(&self) -> Option<u32> {
         if let Hold::Permit(permit) = self { Some(permit.slot()) } else { None }
     }
@@ -55,7 +55,7 @@ impl Hold {
         with_guard!(self, |guard| guard.token())
     }
 
-    /// Time for which it is certainly held.
+    /// How long it is guaranteed to stay held.
     #[inline]
     pub fn valid_for(&self) -> Duration {
         with_guard!(self, |guard| guard.valid_for())
@@ -72,7 +72,7 @@ impl Hold {
         with_guard!(self, |guard| guard.cluster())
     }
 
-    /// Whether it is invalid for good.
+    /// Whether it is permanently invalid.
     #[inline]
     pub fn is_lost(&self) -> bool {
         with_guard!(self, |guard| guard.is_lost())
@@ -88,7 +88,7 @@ impl Hold {
         with_guard!(self, |guard| guard.confirm().await)
     }
 
-    /// Does nothing for a run, which has its grace period from its request.
+    /// Does nothing for a run, which takes its grace period from its request.
     pub fn set_outage_grace(&mut self, grace: Duration) {
         match self {
             Hold::Lock(guard) => guard.set_outage_grace(grace),

@@ -1,4 +1,4 @@
-//! Hooks: functions of the program that the client calls.
+//! Hooks: application callbacks that the client invokes.
 
 use std::sync::Arc;
 

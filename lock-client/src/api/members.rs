@@ -1,4 +1,4 @@
-//! Requests to one member, without a session.
+//! Requests to a single member, without a session.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::shell::connection::calls::QUERY_TIMEOUT;
 use crate::shell::connection::dial::{Connected, SLOW_DIAL_TIMEOUT, broke, context, dial_service};
 use crate::shell::connection::line::Service;
 
-/// Timeout of a change of the members. It needs several flushes in a row, on disks that may be slow.
+/// Timeout for a membership change, which needs several consecutive flushes on disks that may be slow.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Opens and closes a connection to one member. Call it after a failure to get the cause as a typed error.
@@ -45,7 +45,7 @@ pub async fn check_connection(endpoint: &str, tls: Option<&Tls>) -> Result<(), C
 /// [`Refusal::Invalid`]. Use [`Operator::change_members_data_destroyed`] for that.
 ///
 /// # Errors
-/// The endpoint is invalid, or the member could not be reached.
+/// Fails if the endpoint is invalid or the member cannot be reached.
 pub async fn change_members(
     endpoint: &str,
     tls: Option<&Tls>,
@@ -68,7 +68,7 @@ impl Operator {
     /// re-form the old cluster, and both clusters would grant the same locks.
     ///
     /// # Errors
-    /// The endpoint is invalid, or the member could not be reached.
+    /// Fails if the endpoint is invalid or the member cannot be reached.
     pub async fn change_members_data_destroyed(
         endpoint: &str,
         tls: Option<&Tls>,
@@ -85,7 +85,7 @@ async fn send_change(service: &Service, change: MemberChange) -> Result<u64, Ref
 }
 
 /// Refuses to drop a member that a restored cluster may be waiting for. That wait is all that keeps the old cluster
-/// from serving beside the new one, because no probe can see an old member behind a partition.
+/// from running alongside the new one, because no probe can see an old member behind a partition.
 fn check_not_awaited(member: u64, status: &MemberStatus) -> Result<(), Refusal> {
     let Some(view) = &status.view else { return Err(Refusal::NotPrimary { hint: None }) };
     let is_missing = view.members.iter().any(|listed| listed.id == member) && !view.in_sync.contains(&member);
@@ -93,8 +93,8 @@ fn check_not_awaited(member: u64, status: &MemberStatus) -> Result<(), Refusal> 
         return Ok(());
     }
 
-    // Only a serving primary reports the wait. Any other member must not get the change even to reject it, because
-    // it could be a serving primary by then.
+    // Only an active primary reports the wait. No other member may be sent the change, even just to reject it, because
+    // it could be an active primary by then.
     if status.role != Role::Primary {
         let primary = view.members.iter().find(|listed| listed.id == view.primary && !listed.address.is_empty());
         return Err(Refusal::NotPrimary { hint: primary.map(|primary| primary.address.clone()) });
@@ -115,7 +115,7 @@ fn check_not_awaited(member: u64, status: &MemberStatus) -> Result<(), Refusal> 
 /// Returns a member's self-reported status. Requires a tokio runtime.
 ///
 /// # Errors
-/// The endpoint is invalid, or the member did not respond.
+/// Fails if the endpoint is invalid or the member does not respond.
 pub async fn member_status(endpoint: &str, tls: Option<&Tls>) -> Result<MemberStatus, QueryError> {
     ask_member(endpoint, tls, |service| async move { service.status(context()).await }).await
 }
@@ -124,7 +124,7 @@ pub async fn member_status(endpoint: &str, tls: Option<&Tls>) -> Result<MemberSt
 /// runtime.
 ///
 /// # Errors
-/// The endpoint is invalid, or the member did not respond.
+/// Fails if the endpoint is invalid or the member does not respond.
 pub async fn member_activity(endpoint: &str, tls: Option<&Tls>) -> Result<Option<Activity>, QueryError> {
     ask_member(endpoint, tls, |service| async move { service.activity(context()).await }).await
 }
@@ -133,7 +133,7 @@ pub async fn member_activity(endpoint: &str, tls: Option<&Tls>) -> Result<Option
 /// tokio runtime.
 ///
 /// # Errors
-/// The endpoint is invalid, or the member did not respond.
+/// Fails if the endpoint is invalid or the member does not respond.
 pub async fn member_about(endpoint: &str, tls: Option<&Tls>) -> Result<Option<About>, QueryError> {
     ask_member(endpoint, tls, |service| async move { service.about(context()).await }).await.map(Some)
 }
@@ -142,7 +142,7 @@ pub async fn member_about(endpoint: &str, tls: Option<&Tls>) -> Result<Option<Ab
 /// runtime.
 ///
 /// # Errors
-/// The endpoint is invalid, or the member did not respond or is not the primary.
+/// Fails if the endpoint is invalid, or if the member does not respond or is not the primary.
 pub async fn member_kept(endpoint: &str, tls: Option<&Tls>) -> Result<(Vec<RetainedLocks>, bool), QueryError> {
     let limit = u32::try_from(PAGE_MAX_ENTRIES).unwrap_or(u32::MAX);
     let query = Query::Kept { after: None, limit };
@@ -231,7 +231,7 @@ mod tests {
             let mut connection = listener.accept().await.expect("a connection");
             connection.read_hello().await.expect("a hello");
             connection.welcome(&Welcome::Accepted { cluster: 7, member: 1 }).await.expect("written");
-            // The request has arrived. The member ends without an answer.
+            // The request has arrived. The member now exits without replying.
             connection.read_u8().await.expect("a request");
         };
         let (answer, ()) = tokio::join!(change_members(&endpoint, None, MemberChange::Promote { member: 3 }), member);

@@ -1,4 +1,4 @@
-//! What a program calls: clients, lock handles, watches and the operator calls.
+//! What an application calls: clients, lock handles, watches and operator calls.
 //!
 //! This directory uses `shell`, and `shell` uses `core`. No import points the other way.
 

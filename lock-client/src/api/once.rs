@@ -203,7 +203,8 @@ impl Run {
         if self.guard.has_grace() {
             drop(report.await);
         } else if let Ok(shared) = self.guard.exclusive_session() {
-            // The wait ends before the lease. Otherwise the caller would report a loss for finished work.
+            // The wait ends before the lease expires. Otherwise the caller would report a loss for work that has
+            // finished.
             let left = self.guard.time_left();
             let limit = left - lease_margin(shared.lease_length()).min(left / 2);
             drop(shared.confine((), async { shared.within(limit, report).await.ok_or(()) }).await);
@@ -235,7 +236,7 @@ impl Run {
         let is_stored = shared.ask(ask).await?;
         // The cluster has no record of a run that began before an upgrade, or that an operator has deleted.
         if !is_stored && self.retry == Retry::AfterFailure && outcome == RunOutcome::Succeeded {
-            // While the lock is held, only an earlier call of this function can have set a mark.
+            // While the lock is held, only an earlier call to this function can have set a mark.
             self.guard.set_mark(self.period, self.started).await?;
         }
         Ok(())
@@ -262,7 +263,7 @@ impl LockGuard {
         if let Some(other) = self.until_answered(ask).await? {
             return Ok(Err(other));
         }
-        // After an outage, this answer can come before that of the renewal.
+        // After an outage, this reply can arrive before the reply to the renewal.
         if self.has_grace() {
             self.confirm().await.map_err(|_| OnceError::NotHeld)?;
         }
@@ -270,13 +271,13 @@ impl LockGuard {
         Ok(Ok(Run { guard: self, period, started, retry, number, _active: active }))
     }
 
-    /// Repeats a request that gets no answer, until the guard is lost.
+    /// Retries an unanswered request until the guard is lost.
     async fn until_answered<T, F>(&self, ask: impl Fn() -> F) -> Result<T, OnceError>
     where
         F: Future<Output = Result<T, OnceError>>,
     {
         loop {
-            // Without a grace period, the last attempt gets its whole time.
+            // Without a grace period, the last attempt gets its full timeout.
             let answer = tokio::select! {
                 biased;
                 answer = ask() => answer,
@@ -319,7 +320,7 @@ impl LockGuard {
     }
 }
 
-/// A request with a new number that stores nothing.
+/// Builds a request that has a new number and stores nothing.
 fn check(shared: &Shared, name: LockName, token: FencingToken, period: Period) -> SetMark {
     let number = shared.calls.next_value.fetch_add(1, Ordering::Relaxed);
     SetMark { session: shared.session_id(), name, token, number, period, started_ms: 0, only_check: true }

@@ -1,8 +1,8 @@
-//! The wait until a release has left the process (C2).
+//! Waiting until a release has left the process (C2).
 //!
-//! If the connection is free, the user has written the release itself. Otherwise the clerk's thread does that,
-//! which can wait long for a core on a busy host. It also holds a release back while several
-//! submissions have no answer.
+//! If the connection is free, the releasing thread has already written the release itself. Otherwise the clerk thread
+//! writes it, and on a busy host that thread can wait a long time for a core. It also holds a release back while
+//! several submissions are unanswered.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use crate::shell::locks::guard::LockGuard;
 use crate::shell::shared::Shared;
 use crate::shell::sync::until;
 
-/// Longest wait for the write of a release. It is far above the scheduling delays of a busy host.
+/// How long to wait for a release to be written. This is far longer than the scheduling delays on a busy host.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 impl LockGuard {

@@ -73,7 +73,7 @@ impl LockClient {
     /// If clients use different limits for the same name, each request's own limit applies.
     ///
     /// # Errors
-    /// The name is not a valid lock name, or the limit is 0.
+    /// Fails if the name is not a valid lock name, or if the limit is 0.
     pub fn semaphore(&self, name: impl AsRef<str>, limit: u32) -> Result<Semaphore, PermitError> {
         Ok(Semaphore { name: LockName::new(name)?, size: PermitSize::new(limit, 1)?, client: self.clone() })
     }
@@ -104,7 +104,7 @@ impl Semaphore {
     /// Returns a handle whose permits take up `weight` units instead of one.
     ///
     /// # Errors
-    /// The weight is 0 or above the limit.
+    /// Fails if the weight is 0 or above the limit.
     pub fn with_weight(&self, weight: u32) -> Result<Semaphore, PermitError> {
         Ok(Semaphore { size: PermitSize::new(self.limit(), weight)?, ..self.clone() })
     }
@@ -164,7 +164,7 @@ impl Semaphore {
 /// limit until it is dropped, its session ends, or a forced release takes effect.
 #[must_use = "the permit is released as soon as it is dropped"]
 pub struct Permit {
-    /// Dropped before the client, so that the release comes before the end of the session.
+    /// Dropped before the client, so that the permit is released before the session ends.
     held: HeldPermit,
     semaphore: Semaphore,
 }
@@ -239,7 +239,7 @@ impl Permit {
     /// Like [`crate::LockGuard::confirm`].
     ///
     /// # Errors
-    /// The permit is lost.
+    /// Fails if the permit is lost.
     pub async fn confirm(&self) -> Result<(), Loss> {
         if self.held.until(GuardState::Valid).await { Ok(()) } else { Err(self.loss().unwrap_or(Loss::LeaseEnded)) }
     }
@@ -253,8 +253,7 @@ impl Permit {
     /// Like dropping the permit, but waits for the server to confirm the release.
     ///
     /// # Errors
-    /// The session has ended, or no primary responded in time. In the latter case, the client keeps
-    /// trying.
+    /// Fails if the session has ended, or if no primary responds in time. In the latter case, the client keeps trying.
     pub async fn release(self) -> Result<(), QueryError> {
         let Permit { held, semaphore } = self;
         let shared = semaphore.client.shared();

@@ -1,4 +1,4 @@
-//! Acquiring several locks in one step.
+//! Acquiring several locks atomically.
 
 use std::borrow::Borrow;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The steps of a try, for a caller that acquires the locks itself, for example to show its progress.
+//! The steps of a try-acquire, for a caller that acquires the locks itself, for example to show its progress.
 
 use lock_protocol::Mode;
 
@@ -7,14 +7,16 @@ use crate::shell::locks::tries;
 use crate::shell::locks::unused::Unused;
 
 impl LockClient {
-    /// Asks once, before an acquire, whether another session uses one of these locks. False also means "unknown".
+    /// Asks once, before an acquire, whether another session is using one of these locks. False can also mean
+    /// "unknown".
     pub async fn is_used_elsewhere(&self, locks: &[(&str, Mode)]) -> bool {
         // The acquire reports the error.
         let Ok((_wanted, locals)) = self.locals(locks) else { return false };
         tries::ask_before_acquire(&self.parts().locks, &locals).await
     }
 
-    /// Resolves when an acquire of these locks waits, and the primary says that another session uses one of them.
+    /// Resolves when an acquire of these locks is waiting, and the primary reports that another session is using one of
+    /// them.
     pub async fn until_used_elsewhere(&self, locks: &[(&str, Mode)]) {
         match self.locals(locks) {
             Ok((_wanted, locals)) => tries::until_used_elsewhere(&self.parts().locks, &locals).await,
@@ -23,8 +25,8 @@ impl LockClient {
         }
     }
 
-    /// Lets other clients' tries wait for this lock instead of failing; see [`Unused`]. Returns `None` if no such lock
-    /// can exist.
+    /// Makes other clients' try-acquires wait for this lock instead of failing; see [`Unused`]. Returns `None` if no
+    /// such lock can exist.
     pub fn mark_unused(&self, name: &str) -> Option<Unused> {
         self.wanted(name).ok().map(|wanted| Unused::new(wanted.local()))
     }

@@ -16,17 +16,17 @@ use crate::shell::locks::sets;
 pub enum Wait {
     /// Until the lock is granted.
     Unlimited,
-    /// At most this time.
+    /// At most this long.
     AtMost(Duration),
-    /// Only until it is known that the lock is in use.
+    /// Only until the lock is known to be in use.
     Try,
 }
 
 impl Wait {
-    /// The longest timeout, 30 years. [`Wait::of`] shortens longer ones, so that no deadline overflows.
+    /// The longest timeout, 30 years. [`Wait::of`] clamps longer ones, so that no deadline overflows.
     pub const TIMEOUT_MAX: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
 
-    /// No timeout means no limit, and a timeout of 0 is a try.
+    /// No timeout means no limit, and a timeout of 0 means a try-acquire.
     pub fn of(timeout: Option<Duration>) -> Self {
         match timeout {
             None => Wait::Unlimited,
@@ -35,7 +35,7 @@ impl Wait {
         }
     }
 
-    /// Returns the rest of a wait that began at `started`.
+    /// Returns what remains of a wait that began at `started`.
     #[must_use]
     pub fn since(self, started: Instant) -> Self {
         match self {
@@ -47,17 +47,18 @@ impl Wait {
 
 impl LockClient {
     /// Acquires one lock like [`LockClient::acquire`], or several like [`LockClient::acquire_all`], but waits only as
-    /// long as `wait` allows. Unlike [`LockClient::try_acquire`], a try does not wait for a holder in this client.
+    /// long as `wait` allows. Unlike [`LockClient::try_acquire`], a try-acquire here does not wait for a holder in this
+    /// client.
     ///
     /// # Errors
-    /// See [`AcquireError`]. A try fails with `Timeout` too, and [`AcquireError::is_unavailable`] tells an outage from
-    /// a lock in use.
+    /// See [`AcquireError`]. A try-acquire also fails with `Timeout`, and [`AcquireError::is_unavailable`]
+    /// distinguishes an outage from a lock that is in use.
     pub async fn acquire_with<N: AsRef<str>>(
         &self,
         locks: &[(N, Mode)],
         wait: Wait,
     ) -> Result<Vec<LockGuard>, AcquireError> {
-        // The box keeps the future small for a single lock.
+        // Boxing keeps the future small for a single lock.
         let [(name, mode)] = locks else { return Box::pin(self.acquire_set(locks, wait)).await };
         let wanted = self.wanted(name.as_ref())?;
         let request = self.request(wanted.local(), *mode);

@@ -16,11 +16,10 @@ use crate::shell::connection::calls::{CallKind, QUERY_TIMEOUT};
 use crate::shell::connection::dial::context;
 use crate::shell::connection::line::{Answer, Service};
 
-/// Timeout of a request with its retries while the calls of the client take turns.
+/// The timeout for a request, including its retries, while the client's calls are taking turns.
 const IN_TURN_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long the server may wait for a change while other watches of the client wait for their turn,
-/// in ms. A server forgets a watch that has not asked for a minute. With this limit, 10,000 watches
-/// can take turns within that time.
+/// How long the server may wait for a change while the client's other watches are waiting their turn, in ms. A server
+/// forgets a watch that has not polled for a minute, and this limit lets 10,000 watches take turns within that time.
 const WAIT_IN_TURN_MS: u32 = 250;
 
 /// A watch on one lock, or on all locks with a given prefix; see [`LockClient::watch`].
@@ -36,7 +35,7 @@ impl Watch {
     /// Dropping the future never loses an event.
     ///
     /// # Errors
-    /// The access rules deny the watch, or the session has ended.
+    /// Fails if the access rules deny the watch, or if the session has ended.
     pub async fn next(&mut self) -> Result<WatchEvent, QueryError> {
         next_event(&self.operator, &mut self.watching).await
     }
@@ -59,17 +58,17 @@ impl SemaphoreWatch {
     }
 }
 
-/// The core of a watch, with its calls to the primary.
+/// A watch's core, together with its calls to the primary.
 trait Asks {
     type State: Watched;
 
     fn follower(&mut self) -> &mut Follower<Self::State>;
 
-    /// Asks the next question, and takes in its answer.
+    /// Sends the next request, and processes the reply.
     async fn ask(&mut self, operator: &Operator) -> Result<(), QueryError>;
 }
 
-/// Asks the primary until the watch has an event, and returns it. An outage becomes an event, not an error.
+/// Polls the primary until the watch has an event, and returns it. An outage is reported as an event, not an error.
 async fn next_event<W: Asks>(
     operator: &Operator,
     watching: &mut W,
@@ -80,12 +79,12 @@ async fn next_event<W: Asks>(
                 return Ok(event);
             }
 
-            // During a reported outage, the watch asks nothing. A new outage ends the wait for an answer.
+            // The watch sends no requests during a reported outage, and a new outage ends the wait for a reply.
             if watching.follower().is_silent() {
                 until_silence_is(false, operator).await;
             }
             let silence = pin!(until_silence_is(true, operator));
-            // `Left` is the outage, and `Right` is the result of the question.
+            // `Left` is the outage, and `Right` is the result of the request.
             let is_answered = match select(silence, pin!(watching.ask(operator))).await {
                 Either::Right((Ok(()), _)) => true,
                 Either::Left(_) | Either::Right((Err(QueryError::NoPrimary { .. }), _)) => false,
@@ -105,16 +104,16 @@ async fn next_event<W: Asks>(
         }
     };
     match &operator.0 {
-        // In a child of `fork()`, the calls of an inherited session fail at once (L29).
+        // In a forked child, calls on an inherited session fail immediately (L29).
         Via::Session(client) => client.shared().confine(QueryError::Closed, next).await,
         Via::Sessionless(_) => next.await,
     }
 }
 
-/// Renewals and probes show whether a primary serves, because they need a commit. An answer to the
-/// watch does not: a primary that is cut off from the other members also reports no changes.
+/// Renewals and probes show whether there is an active primary, because they need a commit. A reply to the watch does
+/// not: a primary that is cut off from the other members also reports no changes.
 ///
-/// With `wanted`, this waits until they show an outage. Without it, this waits until they show none.
+/// If `wanted` is true, this waits until they show an outage. Otherwise it waits until they show none.
 async fn until_silence_is(wanted: bool, operator: &Operator) {
     match &operator.0 {
         Via::Session(client) => {
@@ -126,7 +125,7 @@ async fn until_silence_is(wanted: bool, operator: &Operator) {
     }
 }
 
-/// Makes a call of a watch. Its timeout matters only if the primary serves and refuses the watch.
+/// Makes a call on behalf of a watch. Its timeout matters only if the primary is active and rejects the watch.
 async fn call<R, Fut: Answer<R>>(
     operator: &Operator,
     kind: CallKind,
@@ -146,7 +145,7 @@ async fn call<R, Fut: Answer<R>>(
     operator.call_within(kind, timeout, ask).await
 }
 
-/// The fetch, with a shorter wait if other watches wait for their turn.
+/// Returns the fetch, with a shorter wait if other watches are waiting their turn.
 fn in_turn(operator: &Operator, fetch: &FetchChanges) -> FetchChanges {
     let limit_ms = if operator.calls().is_full(CallKind::Fetch) { WAIT_IN_TURN_MS } else { WATCH_WAIT_MAX_MS };
     FetchChanges { wait_ms: fetch.wait_ms.min(limit_ms), ..fetch.clone() }
@@ -214,7 +213,7 @@ impl Operator {
     /// See [`LockClient::watch_exact`].
     ///
     /// # Errors
-    /// The name is not a valid lock name.
+    /// Fails if the name is not a valid lock name.
     pub fn watch_exact(&self, name: impl AsRef<str>) -> Result<Watch, QueryError> {
         Ok(Watch { operator: self.clone(), watching: Watching::exact(&LockName::new(name)?) })
     }
@@ -270,7 +269,7 @@ impl LockClient {
     /// Like [`LockClient::watch`], but for the lock with exactly this name.
     ///
     /// # Errors
-    /// The name is not a valid lock name.
+    /// Fails if the name is not a valid lock name.
     pub fn watch_exact(&self, name: impl AsRef<str>) -> Result<Watch, QueryError> {
         self.operator().watch_exact(name)
     }

@@ -1,11 +1,12 @@
-//! What a client knows about the way to the members: its configured addresses, and the last view of a primary.
+//! What a client knows about how to reach the members: its configured addresses, and the last view that a primary
+//! reported.
 
 use std::time::Duration;
 
 use lock_protocol::{Role, ViewSummary};
 use wire::Endpoint;
 
-/// Most members that are stored. A cluster has fewer.
+/// Maximum number of members to store. Every cluster has fewer.
 const MEMBERS_MAX: usize = 16;
 
 /// The other end of a connection.
@@ -13,9 +14,9 @@ const MEMBERS_MAX: usize = 16;
 pub struct Peer {
     /// The address that was dialled.
     pub endpoint: Endpoint,
-    /// The member id in the welcome.
+    /// The member id from the welcome message.
     pub member: u64,
-    /// Whether the welcome allows spare connections at the forwarding port.
+    /// Whether the welcome message allows spare connections to the forwarding port.
     pub allows_spares: bool,
 }
 
@@ -37,7 +38,7 @@ pub struct Addresses {
     /// Number of the last view, and its members.
     pub(crate) view: u64,
     pub(crate) members: Vec<Member>,
-    /// Duration of the last successful dial.
+    /// How long the last successful dial took.
     pub(crate) last_dial: Duration,
 }
 
@@ -50,7 +51,7 @@ impl Addresses {
         Some(Addresses { configured, view: 0, members: Vec::new(), last_dial: Duration::ZERO })
     }
 
-    /// The primary has reported its view, which replaces the last one.
+    /// Replaces the last view with the one that the primary has reported.
     pub(crate) fn on_view(&mut self, view: &ViewSummary) {
         let members = view.members.iter().take(MEMBERS_MAX).map(|listed| Member {
             id: listed.id,
@@ -62,8 +63,8 @@ impl Addresses {
         self.members = members.collect();
     }
 
-    /// The configured addresses and then the reported ones. So the client finds the cluster even if all configured
-    /// members were replaced.
+    /// The configured addresses followed by the reported ones, so that the client finds the cluster even if all
+    /// configured members have been replaced.
     pub(crate) fn all(&self) -> Vec<Endpoint> {
         let mut reported: Vec<_> = self.reported().filter(|it| !self.configured.contains(it)).cloned().collect();
         reported.sort_by_key(Endpoint::to_string);
@@ -71,14 +72,14 @@ impl Addresses {
         [self.configured.clone(), reported].concat()
     }
 
-    /// All addresses, in the order in which to dial them if this member fails. Its own comes last.
+    /// All addresses, in the order to dial them if this member fails. The member's own address comes last.
     pub(crate) fn after(&self, left: &Peer) -> Vec<Endpoint> {
         let mut all = self.all();
         if let Some(index) = all.iter().position(|endpoint| *endpoint == left.endpoint) {
             all.rotate_left(index + 1);
         }
         if !self.is_direct(left) {
-            // A client that has another address for this member may be unable to reach the reported ones.
+            // A client that uses a different address for this member may be unable to reach the reported ones.
             all.sort_by_key(|endpoint| (*endpoint == left.endpoint, !self.configured.contains(endpoint)));
         } else if let Some(successor) = self.successor_of(left.member)
             && let Some(index) = all.iter().position(|endpoint| endpoint == successor)
@@ -88,7 +89,8 @@ impl Addresses {
         all
     }
 
-    /// The member with the next greater id usually becomes the primary. The smallest id follows the greatest.
+    /// The member with the next higher id usually becomes the primary, wrapping around from the highest id to the
+    /// lowest.
     fn successor_of(&self, id: u64) -> Option<&Endpoint> {
         let others = self.members.iter().filter(|other| other.id != id);
         others.min_by_key(|other| (other.id < id, other.id))?.address.as_ref()
@@ -98,27 +100,27 @@ impl Addresses {
         self.members.iter().find(|member| member.id == id)
     }
 
-    /// The address that the members use for this one.
+    /// The address that the other members use for this one.
     pub(crate) fn of(&self, id: u64) -> Option<&Endpoint> {
         self.member(id)?.address.as_ref()
     }
 
-    /// Whether the client has dialled this member's own address, and not a load balancer, a tunnel or an alias.
+    /// Whether the client dialled this member's own address, rather than a load balancer, tunnel or alias.
     pub(crate) fn is_direct(&self, peer: &Peer) -> bool {
         self.of(peer.member) == Some(&peer.endpoint)
     }
 
-    /// Whether a primary has named this address.
+    /// Whether a primary has reported this address.
     pub(crate) fn is_reported(&self, endpoint: &Endpoint) -> bool {
         self.reported().any(|reported| reported == endpoint)
     }
 
-    /// Whether this connection has come through a forwarding port.
+    /// Whether this connection goes through a forwarding port.
     pub(crate) fn is_forwarded(&self, peer: &Peer) -> bool {
         self.member(peer.member).is_some_and(|member| member.address.is_none())
     }
 
-    /// Whether the client knows an address that is not one of this member's.
+    /// Whether the client knows an address that does not belong to this member.
     pub(crate) fn has_other_than(&self, peer: &Peer) -> bool {
         let own = self.of(peer.member);
         self.configured.iter().chain(self.reported()).any(|other| *other != peer.endpoint && Some(other) != own)

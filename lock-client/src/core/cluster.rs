@@ -1,20 +1,18 @@
 //! When a client may leave its cluster for another one (C4).
 
-/// A short form of a cluster's id, which fits into an atomic. Ids are random, so it differs between
-/// clusters.
+/// A short form of a cluster's id that fits into an atomic. Ids are random, so it differs between clusters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Fingerprint(pub(crate) u64);
 
 impl Fingerprint {
-    /// The fingerprint of the id in a welcome. `None` for the id 0, which a member without a cluster
-    /// gives.
+    /// The fingerprint of the id in a welcome message. `None` for id 0, which a member without a cluster reports.
     pub(crate) fn of(id: u128) -> Option<Self> {
         (id != 0).then(|| Fingerprint(((id >> 64) as u64 ^ id as u64).max(1)))
     }
 }
 
-/// The cluster that has replaced `own`, if any. `configured` and `members` have the answer of each
-/// configured endpoint and of each other known address. The caller checks that its lease has ended.
+/// The cluster that has replaced `own`, if any. `configured` holds the answer from each configured endpoint, and
+/// `members` the answer from every other known address. The caller checks that its lease has expired.
 pub(crate) fn replacement(
     own: Fingerprint,
     configured: &[Option<Fingerprint>],

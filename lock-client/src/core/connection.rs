@@ -1,13 +1,12 @@
-//! One connection to one server: what its sessions share.
+//! The state that sessions share on one connection to one server.
 //!
-//! The number of calls under way is limited for the whole connection, because a server accepts only
-//! 256 of them. Sessions that find no room wait in the order of their arrival. Those that free something
-//! have a queue of their own, which gets every second turn. Keep-alives have room of their own, so
-//! requests never delay a renewal.
+//! The number of calls in flight is limited for the whole connection, because a server accepts only 256. Sessions that
+//! find no room wait in order of arrival. Those that free something have their own queue, which gets every second turn.
+//! Keep-alives have their own allowance, so requests never delay a renewal.
 //!
-//! The connection is *silent* if nothing has arrived for the silence timeout, although even a status call is waiting.
-//! Its member may hang, or a firewall may have dropped it. A member that is merely slow to commit is not silent,
-//! because a status call needs no commit.
+//! The connection is *silent* if nothing has arrived within the silence timeout, even though a status call is
+//! outstanding. Its member may be hung, or a firewall may have dropped it. A member that is merely slow to commit is
+//! not silent, because a status call needs no commit.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -20,19 +19,19 @@ use crate::core::outbox::BatchId;
 use crate::core::pace::Pace;
 use crate::core::session::{SILENCE_MAX, nanoseconds};
 
-/// Most submissions, lists of waits, reports and requests to end a session that are under way.
+/// Maximum number of calls in flight, counting submissions, wait listings, reports and requests to end a session.
 const CALLS_MAX: usize = 32;
-/// Number of such calls from which users leave their requests to the clerk, which sends them in batches. One
-/// user that takes one lock after the other stays below it: only its last release has no answer.
+/// Once this many such calls are in flight, users leave their requests to the clerk, which sends them in batches. A
+/// single user that takes one lock after another stays below this, because only its last release is unanswered.
 const CALLS_BUSY: usize = 2;
-/// Most messages with keep-alives that are under way. Further keep-alives wait for the next answer,
-/// which comes with the server's next tick, and then share one message.
+/// Maximum number of keep-alive messages in flight. Further keep-alives wait for the next answer, which comes with the
+/// server's next tick, and then share one message.
 const RENEWALS_MAX: usize = 16;
-/// Sessions of one connection do their periodic work up to this part of its interval early, so that
-/// they do it together.
+/// Sessions on one connection do their periodic work early by up to one part in this many of its interval, so that they
+/// do it together.
 const EARLY_PART: u64 = 4;
 
-/// A call that needs room, among those of its session.
+/// Identifies a call that needs room, among its session's calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum CallKey {
     Submission(BatchId),
@@ -42,36 +41,37 @@ pub(crate) enum CallKey {
     Waits,
 }
 
-/// A queue of sessions that wait for room among the calls.
+/// A queue of sessions that are waiting for room to make a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Priority {
     Normal,
-    /// The session frees something.
+    /// The session is freeing something.
     Urgent,
 }
 
 /// How a connection became the current one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// It has opened the first session.
+    /// It opened the first session.
     Open,
     Reconnect,
 }
 
-/// How well the server answers.
+/// How well the server is responding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Health {
     Prompt,
-    /// An answer is [late](crate::core::lateness). The client searches for another primary, but does not dial this one.
+    /// An answer is [late](crate::core::lateness). The client searches for another primary, but does not redial this
+    /// one.
     Late,
     Silent,
 }
 
-/// The request of [`ClerkEffect::Attach`](crate::core::clerk::ClerkEffect::Attach) that is under way.
+/// The [`ClerkEffect::Attach`](crate::core::clerk::ClerkEffect::Attach) request that is in flight.
 #[derive(Debug)]
 struct Attaching {
     sessions: Vec<SessionId>,
-    /// Boot time at which it was sent, ns.
+    /// The boot time at which it was sent, in ns.
     sent_ns: u64,
 }
 
@@ -81,38 +81,40 @@ pub(crate) struct Connection {
     /// Sessions that the server has to be told about.
     unattached: BTreeSet<SessionId>,
     attaching: Option<Attaching>,
-    /// Boot time before which a busy server is not asked to attach sessions, ns.
+    /// The boot time before which a busy server is not asked to attach sessions again, in ns.
     attach_again_ns: Option<u64>,
     /// Whether the server has accepted a request to attach sessions, and so was the primary.
     is_primary: bool,
     /// Whether the server has accepted all sessions that existed when the connection was opened.
     is_serving: bool,
-    /// Boot time at which each call under way was sent, ns.
+    /// The boot time at which each call in flight was sent, in ns.
     calls: BTreeMap<(SessionId, CallKey), u64>,
-    /// Sessions that wait for room among the calls, by [`Priority`].
+    /// Sessions that are waiting for room to make a call, by [`Priority`].
     blocked: [VecDeque<SessionId>; 2],
     last_turn: Priority,
-    /// Keep-alives that are not sent yet. A session adds at most eight before it leaves the server.
+    /// Keep-alives that have not been sent yet. A session adds at most eight before it leaves the server.
     unsent: VecDeque<KeepAlive>,
-    /// Boot time at which each unanswered message with keep-alives was sent, ns.
+    /// The boot time at which each unanswered keep-alive message was sent, in ns.
     renewals: VecDeque<u64>,
-    /// Time after which the answer to such a message is due. A slow answer also raises it for those under way.
+    /// How long until the answer to such a message is due. A slow answer also raises this for messages already in
+    /// flight.
     pub(crate) renewal_due: Duration,
-    /// Whether to ask the server for the members. Each new connection does, because a reconnect can mean that they are
-    /// being replaced.
+    /// Whether to ask the server for the member list. Every new connection does, because a reconnect can mean that
+    /// members are being replaced.
     pub(crate) needs_view: bool,
-    /// Boot time of the question for the members that the server has not answered, and of its due answer, ns.
+    /// The boot times at which the unanswered member list request was sent and its answer is due, in ns.
     members_ns: Option<(u64, u64)>,
-    /// Sessions that wait for a lock or cache one.
+    /// Sessions that are waiting for a lock or caching one.
     alert: BTreeSet<SessionId>,
-    /// Time without an answer after which they need a probe. `None` while the client knows no other member to ask.
+    /// How long they can go without an answer before they need a probe. `None` while the client knows no other member
+    /// to ask.
     pub(crate) probe_interval: Option<Duration>,
-    /// Boot time of the last answer, ns.
+    /// The boot time of the last answer, in ns.
     answered_ns: u64,
-    /// Boot time at which anything last arrived, including notices, ns.
+    /// The boot time at which anything last arrived, including notices, in ns.
     pub(crate) heard_ns: u64,
     pub(crate) silence_timeout: Duration,
-    /// Boot time at which the connection was opened, ns.
+    /// The boot time at which the connection was opened, in ns.
     pub(crate) opened_ns: u64,
     pub(crate) origin: Origin,
     pub(crate) is_shared: bool,
@@ -120,7 +122,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// A connection that has become the current one at this boot time, ns.
+    /// Creates the state for a connection that became the current one at boot time `now_ns`.
     pub(crate) fn new(now_ns: u64, sessions: BTreeSet<SessionId>, origin: Origin, pace: &Pace) -> Self {
         let mut lateness = Lateness::default();
         if origin == Origin::Reconnect {
@@ -152,24 +154,24 @@ impl Connection {
         }
     }
 
-    /// Plans to attach a session, for the first time or again.
+    /// Schedules a session to be attached, for the first time or again.
     pub(crate) fn attach(&mut self, session: SessionId) {
         self.unattached.insert(session);
     }
 
-    /// Plans to attach all sessions again. The server serves when it has accepted them.
+    /// Schedules all sessions to be attached again. The server counts as serving once it has accepted them.
     pub(crate) fn attach_all(&mut self, sessions: impl Iterator<Item = SessionId>) {
         self.unattached.extend(sessions);
         self.is_serving = false;
     }
 
-    /// Ends the pause after a busy server's refusal of an attach, if its time is over.
+    /// Ends the pause that follows a busy server's rejection of an attach, if it has elapsed.
     pub(crate) fn expire_attach_pause(&mut self, now_ns: u64) {
         self.attach_again_ns.take_if(|again_ns| now_ns >= *again_ns);
     }
 
-    /// Whether to ask the server to attach sessions. Until it serves, it is asked even without sessions, because new
-    /// ones are opened only after its answer.
+    /// Whether to ask the server to attach sessions. Until it is serving, it is asked even if there are no sessions,
+    /// because new ones are opened only after it answers.
     pub(crate) fn is_attach_due(&self) -> bool {
         let may_ask = self.attaching.is_none() && self.attach_again_ns.is_none();
         may_ask && (!self.is_serving || !self.unattached.is_empty())
@@ -180,7 +182,7 @@ impl Connection {
         std::iter::from_fn(|| self.unattached.pop_first()).take(SESSIONS_IN_CALL_MAX).collect()
     }
 
-    /// The request to attach these sessions is under way.
+    /// Records that the request to attach these sessions is in flight.
     pub(crate) fn on_attach_sent(&mut self, sessions: Vec<SessionId>, now_ns: u64) {
         for session in &sessions {
             self.unattached.remove(session);
@@ -188,14 +190,14 @@ impl Connection {
         self.attaching = Some(Attaching { sessions, sent_ns: now_ns });
     }
 
-    /// The server was too busy to attach sessions. It is asked again at this boot time, ns.
+    /// Records that the server was too busy to attach sessions. It is asked again at boot time `again_ns`.
     pub(crate) fn on_attach_postponed(&mut self, again_ns: u64) {
         self.unattached.extend(self.attaching.take().into_iter().flat_map(|attaching| attaching.sessions));
         self.attach_again_ns = Some(again_ns);
     }
 
-    /// The server has accepted the request to attach sessions. Returns them, and whether they are the
-    /// last of those that existed when the connection was opened.
+    /// Records that the server accepted the request to attach sessions. Returns them, and whether they are the last of
+    /// those that existed when the connection was opened.
     pub(crate) fn on_attached(&mut self) -> (Vec<SessionId>, bool) {
         let begins_to_serve = !self.is_serving && self.unattached.is_empty();
         self.is_primary = true;
@@ -208,7 +210,7 @@ impl Connection {
         self.calls.len() < CALLS_MAX
     }
 
-    /// Whether a session that has not waited may send a call.
+    /// Whether a session that has not been waiting may send a call.
     pub(crate) fn has_spare_room(&self) -> bool {
         self.has_room() && self.blocked.iter().all(VecDeque::is_empty)
     }
@@ -231,12 +233,12 @@ impl Connection {
         }
     }
 
-    /// The session has calls to send, and waits for its turn.
+    /// Queues a session that has calls to send until its turn comes.
     pub(crate) fn block(&mut self, session: SessionId, priority: Priority) {
         self.blocked[priority as usize].push_back(session);
     }
 
-    /// The session whose turn it is, and the queue in which it has waited.
+    /// The session whose turn it is, and the queue it was waiting in.
     pub(crate) fn unblock(&mut self) -> Option<(SessionId, Priority)> {
         if !self.has_room() {
             return None;
@@ -254,7 +256,7 @@ impl Connection {
         None
     }
 
-    /// Plans to send a keep-alive.
+    /// Queues a keep-alive.
     pub(crate) fn renew(&mut self, keep_alive: KeepAlive) {
         self.unsent.push_back(keep_alive);
     }
@@ -269,23 +271,23 @@ impl Connection {
         Some(self.unsent.drain(..count).collect())
     }
 
-    /// A message with keep-alives was answered. The server answers them in their order.
+    /// Records that a keep-alive message was answered. The server answers them in order.
     pub(crate) fn on_renewed(&mut self, now_ns: u64) {
         self.answered_ns = now_ns;
         self.renewals.pop_front();
     }
 
-    /// Boot time for periodic work that is due at `due_ns` and has this interval, ns.
+    /// The boot time, in ns, at which to do periodic work that is due at `due_ns` and has this interval.
     pub(crate) fn align(&self, due_ns: u64, interval_ns: u64) -> u64 {
         if !self.is_shared {
             return due_ns;
         }
-        // All sessions round down to the same grid, which begins when the connection was opened.
+        // All sessions round down to the same grid, which starts when the connection was opened.
         let early_ns = due_ns.saturating_sub(self.opened_ns).checked_rem(interval_ns / EARLY_PART);
         due_ns - early_ns.unwrap_or(0)
     }
 
-    /// Whether this session waits for a lock or caches one.
+    /// Sets whether this session is waiting for a lock or caching one.
     pub(crate) fn set_alert(&mut self, session: SessionId, is_alert: bool) {
         if is_alert {
             self.alert.insert(session);
@@ -294,8 +296,8 @@ impl Connection {
         }
     }
 
-    /// Boot time of the next status call, ns. One is sent halfway to a silence, to tell a slow server from a silent
-    /// one.
+    /// The boot time of the next status call, in ns. One is sent halfway through the silence timeout, to tell a slow
+    /// server from a silent one.
     fn next_members_ns(&self) -> Option<u64> {
         if self.members_ns.is_some() {
             return None;
@@ -304,7 +306,7 @@ impl Connection {
         halfway_ns.into_iter().chain(self.next_probe_ns()).min()
     }
 
-    /// Boot time of the next question for the members, which is also the probe, ns.
+    /// The boot time of the next member list request, which doubles as the probe, in ns.
     fn next_probe_ns(&self) -> Option<u64> {
         if !self.is_primary {
             return None;
@@ -318,7 +320,7 @@ impl Connection {
         Some(after(self.answered_ns, self.probe_interval?))
     }
 
-    /// Whether to ask the server for the members now.
+    /// Whether to ask the server for the member list now.
     pub(crate) fn asks_members(&mut self, now_ns: u64, pace: &Pace) -> bool {
         let is_due = self.next_members_ns().is_some_and(|next_ns| now_ns >= next_ns);
         if is_due {
@@ -327,7 +329,7 @@ impl Connection {
         is_due
     }
 
-    /// The server has answered the question for the members.
+    /// Records that the server has answered the member list request.
     pub(crate) fn on_members(&mut self, now_ns: u64) {
         let Some((sent_ns, _)) = self.members_ns.take() else { return };
         self.answered_ns = now_ns;
@@ -335,7 +337,7 @@ impl Connection {
         self.lateness.on_status(now_ns.saturating_sub(sent_ns));
     }
 
-    /// Next boot time at which the connection has something to send, ns. It may be in the past.
+    /// The next boot time at which the connection has something to send, in ns. It may be in the past.
     pub(crate) fn next_ns(&self) -> Option<u64> {
         self.attach_again_ns.into_iter().chain(self.next_members_ns()).min()
     }
@@ -350,20 +352,20 @@ impl Connection {
         }
     }
 
-    /// Boot time from which the connection is silent if nothing arrives, ns.
+    /// The boot time at which the connection becomes silent if nothing arrives, in ns.
     pub(crate) fn silent_ns(&self) -> Option<u64> {
         let (status_ns, _) = self.members_ns?;
         let timeout_ns = nanoseconds(self.silence_timeout);
-        // After a pause of this process, the status call still gets its time.
+        // If this process was paused, the status call still gets its full time.
         Some(self.awaited_since_ns()?.saturating_add(timeout_ns).max(status_ns.saturating_add(timeout_ns / 2)))
     }
 
-    /// Boot time since which the client has waited for an answer and received nothing, ns.
+    /// The boot time since which the client has been waiting for an answer without receiving anything, in ns.
     fn awaited_since_ns(&self) -> Option<u64> {
         Some(self.oldest_call_ns()?.max(self.heard_ns))
     }
 
-    /// Boot time at which the oldest unanswered call was sent, ns.
+    /// The boot time at which the oldest unanswered call was sent, in ns.
     pub(crate) fn oldest_call_ns(&self) -> Option<u64> {
         let attach_ns = self.attaching.as_ref().map(|attaching| attaching.sent_ns);
         let status_ns = self.members_ns.map(|(sent_ns, _)| sent_ns);
@@ -371,10 +373,10 @@ impl Connection {
         self.calls.values().copied().chain(others).min()
     }
 
-    /// Boot time from which the connection is late if no answer arrives, ns.
+    /// The boot time at which the connection becomes late if no answer arrives, in ns.
     pub(crate) fn late_ns(&self, pace: &Pace) -> Option<u64> {
-        // Only the first attach can be late. An overloaded primary gets another after each silence, and would then
-        // cause a new search at once.
+        // Only the first attach can be late. An overloaded primary gets another after every silence, which would
+        // otherwise trigger a new search immediately.
         let attach_ns = match &self.attaching {
             Some(attaching) if !self.is_primary => Some(attaching.sent_ns),
             _ => None,

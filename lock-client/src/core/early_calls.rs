@@ -1,18 +1,18 @@
-//! Calls of a run-once job that come just before its period.
+//! Calls to a run-once job that arrive just before its period starts.
 //!
 //! A scheduler that ticks at the start of each period is often a few ms early. If such a call counted towards the
-//! period that is about to end, the job would be skipped, or run twice in a row. So it counts towards the new period,
-//! and waits for its start.
+//! period that is about to end, the job would be skipped, or run twice in a row. It therefore counts towards the new
+//! period, and waits for that to start.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use lock_protocol::{Period, PeriodError};
 
-/// Longest time by which a call can be early. It is also at most a tenth of the period.
+/// How early a call can be at most. It is also limited to a tenth of the period.
 const EARLY_MAX: Duration = Duration::from_secs(1);
 
-/// Returns the repeating period that a call at the time `now` counts towards. Use [`wait_before_run`] before you ask
-/// for its run.
+/// Returns the repeating period that a call made at `now` counts towards. Use [`wait_before_run`] before you request
+/// its run.
 ///
 /// # Errors
 /// See [`Period::containing`].
@@ -20,8 +20,8 @@ pub fn period_of_call(now: SystemTime, length: Duration, offset: Duration) -> Re
     Period::containing(now + EARLY_MAX.min(length / 10), length, offset)
 }
 
-/// Returns how long an early call must still wait for its period, or `None` if it may go on. Ask again after the wait,
-/// because timers do not follow the wall clock.
+/// Returns how long an early call must still wait for its period, or `None` if it may proceed. Call this again after
+/// the wait, because timers do not follow the wall clock.
 ///
 /// No call waits for a period that is more than a second away, so a clock that is set back cannot stall it.
 pub fn wait_before_run(period: Period, now: SystemTime) -> Option<Duration> {

@@ -1,13 +1,12 @@
 //! What one session sends on one connection, and when.
 //!
-//! A change of the primary is harmless: unanswered requests go back to the outbox, and the next
-//! connection sends them again under the same numbers. The servers execute each number once,
-//! because they replicate the session table. A lost notice is harmless, too, see
-//! [`wait_check`](crate::core::wait_check).
+//! A change of primary is harmless: unanswered requests go back to the outbox, and the next connection resends them
+//! under the same numbers. The servers execute each number only once, because they replicate the session table. A lost
+//! notice is harmless too; see [`wait_check`](crate::core::wait_check).
 //!
-//! It is also harmless if the server sends the session's notices to a connection that is dead:
-//! revokes also come with the answers to keep-alives. If such a revoke is new to the client and no
-//! notice follows, the client attaches the session again (L16).
+//! It is also harmless if the server sends the session's notices to a dead connection, because revokes also arrive with
+//! keep-alive answers. If such a revoke is new to the client and no notice follows, the client attaches the session
+//! again (L16).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,15 +23,15 @@ use crate::core::session_events::{self, Stage};
 use crate::core::shared_session::{LockTable, SharedSession};
 use crate::core::wait_check::WaitCheck;
 
-/// As a last resort, the client leaves a server that has not answered this many keep-alives of a session.
+/// As a last resort, the client leaves a server that has not answered this many of a session's keep-alives.
 const UNANSWERED_MAX: usize = 8;
-/// Pause after a server said that it is busy.
+/// How long to pause after a server reports that it is busy.
 pub(crate) const BUSY_PAUSE: Duration = Duration::from_millis(20);
-/// Pause before a server that did not end the session is asked again.
+/// How long to pause before asking again when a server did not end the session.
 const CLOSE_PAUSE: Duration = Duration::from_millis(50);
 /// If the answer to a keep-alive contains a new revoke, a notice must follow within this time.
 const NOTICE_GRACE: Duration = Duration::from_millis(200);
-/// Shortest interval between two searches of a cache that is too large.
+/// Minimum interval between two sweeps of a cache that is too large.
 const SWEEP_FULL: Duration = Duration::from_millis(500);
 
 /// Why the client leaves a server.
@@ -40,7 +39,7 @@ const SWEEP_FULL: Duration = Duration::from_millis(500);
 pub(crate) enum Departure {
     /// The server has rejected a call. Its connection stays open.
     Rejected(Rejection),
-    /// The connection is of no further use, for this reason.
+    /// The connection is no longer usable, for this reason.
     Failed(String),
 }
 
@@ -59,7 +58,7 @@ impl Departure {
 impl From<Refusal> for Departure {
     fn from(refusal: Refusal) -> Self {
         match refusal {
-            // The member would accept an attach on this connection, and then refuse the call again.
+            // The member would accept an attach on this connection, and then reject the call again.
             Refusal::Denied(_) | Refusal::Invalid(_) => Departure::Failed(refusal.to_string()),
             _ => Departure::Rejected(refusal.into()),
         }
@@ -73,22 +72,22 @@ pub(crate) struct Exchange {
     /// Each unanswered submission.
     submissions: BTreeMap<BatchId, Vec<Request>>,
     pub(crate) wait_check: WaitCheck,
-    /// Boot times, ns.
+    /// Boot times, in ns.
     sweep_ns: u64,
     swept_ns: u64,
-    /// Boot time before which no submission is sent, ns.
+    /// The boot time before which no submission is sent, in ns.
     hold_until_ns: u64,
-    /// Boot time at which the session is attached again unless a notice comes, ns.
+    /// The boot time at which the session is attached again unless a notice arrives, in ns.
     attach_ns: Option<u64>,
-    /// Boot time from which the server may be asked to end the session, ns. `None` while such a
-    /// request is unanswered.
+    /// The boot time from which the server may be asked to end the session, in ns. `None` while such a request is
+    /// unanswered.
     close_ns: Option<u64>,
-    /// Whether the session waits for room on the connection, by [`Priority`].
+    /// Whether the session is waiting for room on the connection, by [`Priority`].
     is_blocked: [bool; 2],
 }
 
 impl Exchange {
-    /// A server has attached the session at this boot time, ns.
+    /// Creates the exchange for a session that a server attached at boot time `now_ns`.
     pub(crate) fn new(locks: &impl SharedSession, now_ns: u64, connection: &Connection) -> Self {
         let session = locks.session().id();
         locks.session().on_connected();
@@ -110,7 +109,7 @@ impl Exchange {
     /// Does the periodic work that is due.
     ///
     /// # Errors
-    /// Too many keep-alives are unanswered, so the client must leave the server.
+    /// Fails if too many keep-alives are unanswered, in which case the client must leave the server.
     pub(crate) fn on_time(
         &mut self,
         locks: &impl SharedSession,
@@ -120,7 +119,7 @@ impl Exchange {
         let now_ns = now.boot_ns;
         self.sweep_if_due(locks, now_ns, connection);
 
-        // A renewal has brought a new revoke, and no notice has followed. The notices may go elsewhere (L16).
+        // A renewal brought a new revoke, and no notice followed, so the notices may be going elsewhere (L16).
         if let Some(attach_ns) = self.attach_ns
             && now_ns >= attach_ns
         {
@@ -139,21 +138,21 @@ impl Exchange {
         Ok(())
     }
 
-    /// Begins or continues a *sweep*, which releases cached locks that are idle for too long or exceed the limit.
+    /// Begins or continues a *sweep*, which releases cached locks that have been idle for too long or exceed the limit.
     fn sweep_if_due(&mut self, locks: &impl SharedSession, now_ns: u64, connection: &Connection) {
         let is_due = now_ns >= self.next_sweep_ns(locks);
         if is_due {
             self.swept_ns = now_ns;
             self.sweep_ns = next_turn_ns(connection, now_ns, locks.table().sweep_interval());
         }
-        // One call examines only some of the locks, because this thread also renews the lease.
+        // Each call examines only some of the locks, because this thread also renews the lease.
         if is_due || locks.table().is_sweeping() {
             locks.table().sweep();
         }
     }
 
-    /// Sends the calls that are due, as far as the connection has room. `turn` is the queue in which the
-    /// session has waited for that.
+    /// Sends the calls that are due, as long as the connection has room. `turn` is the queue in which the session
+    /// waited for that room.
     pub(crate) fn send(
         &mut self,
         locks: &impl SharedSession,
@@ -161,7 +160,7 @@ impl Exchange {
         (connection, turn): (&mut Connection, Option<Priority>),
         effects: &mut Vec<ClerkEffect>,
     ) {
-        // A turn is good for one call. Any other call needs room for which no other session waits.
+        // A turn is good for one call. Any other call needs room that no other session is waiting for.
         let mut has_room = turn.is_some() || connection.has_spare_room();
         if let Some(priority) = turn {
             self.is_blocked[priority as usize] = false;
@@ -174,7 +173,7 @@ impl Exchange {
         }
 
         // The session may have more to send, so it waits for a turn, at most once in each queue. A close or a release
-        // is urgent, because other sessions may wait for its locks.
+        // is urgent, because other sessions may be waiting for its locks.
         let is_urgent = locks.stage() == Stage::Leaving || locks.outbox().is_urgent();
         let priority = if is_urgent { Priority::Urgent } else { Priority::Normal };
         if !self.is_blocked[priority as usize] {
@@ -183,8 +182,8 @@ impl Exchange {
         }
     }
 
-    /// Takes the next call that is due, which the caller must send. The order is: reports on recoveries, the request
-    /// for the list of waits, submissions, and the end of the session.
+    /// Takes the next call that is due, which the caller must send. The order is: recovery reports, the request to list
+    /// waits, submissions, and the request to end the session.
     fn next_call(&mut self, locks: &impl SharedSession, now_ns: u64) -> Option<(CallKey, ClerkEffect)> {
         let session = self.session;
         if let Some(report) = locks.recoveries().report(now_ns, session) {
@@ -205,7 +204,7 @@ impl Exchange {
         }
         drop(outbox);
 
-        // `close_ns` is `None` while a close is unanswered, so that only one is under way.
+        // `close_ns` is `None` while a close is unanswered, so that only one is in flight.
         let is_close_due = now_ns >= self.close_ns? && locks.stage() == Stage::Leaving;
         if !is_close_due {
             return None;
@@ -226,10 +225,10 @@ impl Exchange {
         Some((id, Submission { session: self.session, floor, requests }))
     }
 
-    /// The answer to a submission. After a refusal, its requests go back to the outbox.
+    /// Handles the answer to a submission. If it was rejected, its requests go back to the outbox.
     ///
     /// # Errors
-    /// The client must leave the server.
+    /// Fails if the client must leave the server.
     pub(crate) fn on_submitted(
         &mut self,
         locks: &impl SharedSession,
@@ -252,10 +251,10 @@ impl Exchange {
         }
     }
 
-    /// The answer to the request for the list of waits.
+    /// Handles the answer to the request to list waits.
     ///
     /// # Errors
-    /// The client must leave the server.
+    /// Fails if the client must leave the server.
     pub(crate) fn on_listed(
         &mut self,
         locks: &impl SharedSession,
@@ -274,22 +273,22 @@ impl Exchange {
         }
     }
 
-    /// A keep-alive was answered.
+    /// Handles the answer to a keep-alive.
     pub(crate) fn on_renewed(&mut self, locks: &impl SharedSession, now: Clocks, renewed: Renewed) {
         if session_events::on_renewed(locks, now, renewed) {
             self.attach_ns.get_or_insert(now.boot_ns.saturating_add(nanoseconds(NOTICE_GRACE)));
         }
     }
 
-    /// Notices for the session have come on the connection.
+    /// Records that notices for the session have arrived on the connection.
     pub(crate) fn on_notified(&mut self) {
         self.attach_ns = None;
     }
 
-    /// The answer to the request to end the session.
+    /// Handles the answer to the request to end the session.
     ///
     /// # Errors
-    /// The client must leave the server.
+    /// Fails if the client must leave the server.
     pub(crate) fn on_closed(
         &mut self,
         locks: &impl SharedSession,
@@ -308,10 +307,10 @@ impl Exchange {
         Ok(())
     }
 
-    /// A request of the session was refused.
+    /// Handles the rejection of one of the session's requests.
     ///
     /// # Errors
-    /// The client must leave the server.
+    /// Fails if the client must leave the server.
     pub(crate) fn on_refusal(
         &mut self,
         locks: &impl SharedSession,
@@ -326,22 +325,22 @@ impl Exchange {
         Ok(())
     }
 
-    /// Next boot time at which [`Exchange::on_time`] or [`Exchange::send`] may have something to do,
-    /// ns. It may be in the past.
+    /// The next boot time at which [`Exchange::on_time`] or [`Exchange::send`] may have work to do, in ns. It may be in
+    /// the past.
     pub(crate) fn next_ns(&self, locks: &impl SharedSession, now_ns: u64, connection: &Connection) -> u64 {
         let call_ns = self.next_call_ns(locks, now_ns);
         let always = self.next_sweep_ns(locks).min(keep_alive_ns(locks, connection));
         call_ns.into_iter().chain(self.attach_ns).fold(always, u64::min)
     }
 
-    /// Earliest boot time at which a call that waits for its time can be sent, ns.
+    /// The earliest boot time at which a delayed call can be sent, in ns.
     fn next_call_ns(&self, locks: &impl SharedSession, now_ns: u64) -> Option<u64> {
         let hold_ns = if self.hold_until_ns > now_ns { Some(self.hold_until_ns) } else { None };
         let is_closing = self.close_ns.is_some() && locks.stage() == Stage::Leaving;
         let close_ns = if is_closing { self.close_ns } else { None };
         let report_ns = locks.recoveries().next_ns();
 
-        // A session that waits for room can send nothing before its turn.
+        // A session that is waiting for room can send nothing until its turn.
         if self.is_blocked.contains(&true) {
             return None;
         }
@@ -357,7 +356,7 @@ impl Exchange {
     }
 }
 
-/// Boot time at which periodic work with this interval is due again, ns.
+/// The boot time at which periodic work with this interval is next due, in ns.
 fn next_turn_ns(connection: &Connection, now_ns: u64, interval: Duration) -> u64 {
     connection.align(now_ns.saturating_add(nanoseconds(interval)), nanoseconds(interval))
 }

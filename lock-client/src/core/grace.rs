@@ -1,15 +1,15 @@
-//! The outage grace of an acquisition, and the outages that it is compared with (C14).
+//! An acquisition's outage grace period, and the outages that it is compared with (C14).
 //!
-//! An *outage* lasts from the end of a session's lease to its next renewal. An acquisition with a grace period is
-//! suspended in that time. **It is valid again only if its grant has never ended.** This rests on the
-//! same proof as a lock that stays cached through an outage:
+//! An *outage* lasts from the expiry of a session's lease until its next renewal. An acquisition with a grace period is
+//! suspended during that time. **It becomes valid again only if its grant never ended.** The proof is the same as for a
+//! lock that stays cached through an outage:
 //!
-//! - A primary renews no session that has expired or was evicted (L7, L38).
-//! - The answer to a renewal has all forced releases, and the client applies them first (L23).
+//! - A primary never renews a session that has expired or been evicted (L7, L38).
+//! - The answer to a renewal includes all forced releases, and the client applies them first (L23).
 //! - The client itself keeps the grant, because the acquisition still counts: see `cache/suspension.rs`.
 //!
-//! An outage begins at the deadline in boot time, even if a step of real time has ended the lease
-//! earlier. So every guarantee of an acquisition has ended when its grace period is over (L28).
+//! An outage begins at the deadline in boot time, even if a jump in wall-clock time expired the lease earlier. As a
+//! result, all of an acquisition's guarantees have expired by the time its grace period is over (L28).
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ pub const OUTAGE_GRACE_MIN: Duration = Duration::from_secs(1);
 /// Maximum grace period.
 pub const OUTAGE_GRACE_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// The longest outage that an acquisition survives, ms.
+/// The longest outage that an acquisition survives, in ms.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Grace(u32);
 
@@ -26,7 +26,7 @@ impl Grace {
     /// The acquisition is lost when the lease runs out.
     pub const NONE: Grace = Grace(0);
 
-    /// Rounds up to whole ms, and to at most [`OUTAGE_GRACE_MAX`].
+    /// Rounds up to whole milliseconds, and caps the result at [`OUTAGE_GRACE_MAX`].
     pub(crate) fn new(grace: Duration) -> Self {
         Grace(grace.min(OUTAGE_GRACE_MAX).as_nanos().div_ceil(1_000_000) as u32)
     }
@@ -45,21 +45,21 @@ impl Grace {
 /// The outages of one session.
 #[derive(Debug, Default)]
 pub(crate) struct Outages {
-    /// The lease term that each earlier outage has ended, and the outage's length in ns. An outage replaces
-    /// those before it that are not longer, so the list stays short and needs no limit.
+    /// For each past outage, the lease term that it ended and its length in ns. An outage replaces earlier ones that
+    /// were no longer than it, so the list stays short and needs no limit.
     past: Vec<(u64, u64)>,
-    /// The lease term that the current outage has ended, and the boot time of its start in ns.
+    /// The lease term that the current outage ended, and the boot time at which the outage began, in ns.
     current: Option<(u64, u64)>,
     has_ended: bool,
 }
 
 impl Outages {
-    /// The lease of this term has run out. `deadline_ns` is its end in boot time.
+    /// Records that the lease has run out in this term. `deadline_ns` is its expiry in boot time.
     pub(crate) fn on_suspended(&mut self, term: u64, deadline_ns: u64) {
         self.current.get_or_insert((term, deadline_ns));
     }
 
-    /// The lease is in force again at this boot time, ns.
+    /// Records that the lease is in force again as of boot time `now_ns`.
     pub(crate) fn on_resumed(&mut self, now_ns: u64) {
         let Some((term, began_ns)) = self.current.take() else { return };
         let length_ns = now_ns.saturating_sub(began_ns);
@@ -67,7 +67,7 @@ impl Outages {
         self.past.push((term, length_ns));
     }
 
-    /// The session is lost, or its close has begun. No grace period outlasts that.
+    /// Records that the session is lost or has begun to close. No grace period outlasts that.
     pub(crate) fn on_ended(&mut self) {
         self.has_ended = true;
     }
@@ -82,7 +82,7 @@ impl Outages {
         self.past.iter().chain(&current).any(|(term, length_ns)| began <= *term && *length_ns >= grace.ns())
     }
 
-    /// Boot time at which the current outage outlasts this grace period, ns.
+    /// The boot time at which the current outage outlasts this grace period, in ns.
     pub(crate) fn end_of_grace_ns(&self, grace: Grace) -> Option<u64> {
         self.current.map(|(_, began_ns)| began_ns.saturating_add(grace.ns()))
     }

@@ -1,47 +1,47 @@
 //! Decides whether a client reuses its locks often enough to cache them (C1).
 //!
-//! Only acquisitions that needed a new grant count. Such an acquisition is a *repeat* if the client has recently
-//! released the same lock. The client is hot after [`REPEATS`] repeats within a second. On a slow
-//! cluster they may take longer, if their users waited for half of that time.
+//! Only acquisitions that needed a new grant count. Such an acquisition is a *repeat* if the client recently released
+//! the same lock. The client becomes hot after [`REPEATS`] repeats within a second. On a slow cluster they may take
+//! longer, provided that their users spent half of that time waiting.
 //!
-//! The repeats of all locks count together, because a loop over many locks uses each of them rarely
-//! until they are cached. `spec/hot-locks.txt` has the traces that all three clients follow.
+//! Repeats are counted across all locks, because a loop over many locks uses each of them only rarely until they are
+//! cached. `spec/hot-locks.txt` contains the traces that all three clients follow.
 //!
-//! A name is known only by its hash. A collision counts as a repeat, which affects only the speed.
+//! Names are tracked only by their hash. A collision counts as a repeat, which only affects performance.
 
 use hashbrown::HashTable;
 
-/// Repeats that make the client hot.
+/// The number of repeats that makes the client hot.
 const REPEATS: u32 = 100;
-/// Time in which the repeats must occur, ns. A name stays recent for one to two such periods.
+/// The window in which the repeats must occur, in ns. A name stays recent for one to two such periods.
 const PERIOD_NS: u64 = 1_000_000_000;
-/// Most names that are stored in one period. A loop over more locks could not keep them hot.
+/// Maximum number of names stored per period. A loop over more locks than this could not keep them hot.
 const NAMES_MAX: usize = 16_384;
 
-/// The recent uses of one client.
+/// One client's recent acquisitions.
 #[derive(Debug, Default)]
 pub(crate) struct Heat {
-    /// Hashes of the names of this period and of the one before.
+    /// Hashes of the names seen in this period and the previous one.
     recent: [HashTable<u64>; 2],
-    /// Number of this period since boot.
+    /// This period's number, counted from boot.
     period: u64,
     series: Series,
-    /// Boot time until which the client is hot, ns.
+    /// The boot time until which the client is hot, in ns.
     hot_until_ns: u64,
 }
 
 /// The repeats that count towards [`REPEATS`].
 #[derive(Debug, Default)]
 struct Series {
-    /// Boot time of the first repeat, ns.
+    /// The boot time of the first repeat, in ns.
     began_ns: u64,
     repeats: u32,
-    /// Time for which their users have waited, ns.
+    /// How long their users have waited, in ns.
     waited_ns: u64,
 }
 
 impl Heat {
-    /// An acquisition has ended that waited `waited_ns` for its grant. Returns whether the lock is hot.
+    /// Records the end of an acquisition that waited `waited_ns` for its grant. Returns whether the lock is hot.
     pub(crate) fn on_acquisition(&mut self, name_hash: u64, now_ns: u64, waited_ns: u64) -> bool {
         let is_repeat = self.remember(name_hash, now_ns);
         if is_repeat {
@@ -50,9 +50,9 @@ impl Heat {
         is_repeat && now_ns < self.hot_until_ns
     }
 
-    /// Stores the name for the current period. Returns whether this period or the one before had it already.
+    /// Stores the name for the current period. Returns whether it was already seen in this period or the previous one.
     fn remember(&mut self, name_hash: u64, now_ns: u64) -> bool {
-        // Threads read the clock before they get here, so the time can go back a little.
+        // Threads read the clock before they get here, so time can go backwards slightly.
         let period = self.period.max(now_ns / PERIOD_NS);
         // Each new period drops the older table. After two periods, both are empty.
         for _ in 0..(period - self.period).min(2) {

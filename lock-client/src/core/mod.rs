@@ -1,4 +1,4 @@
-//! The parts of the client that decide, without I/O, clocks or threads.
+//! The client's decision logic, without I/O, clocks or threads.
 
 pub(crate) mod addresses;
 pub(crate) mod cache;

@@ -1,14 +1,14 @@
 //! Opening a session.
 //!
-//! The client sends the same nonce to all servers and with each retry. So if a server has opened
-//! the session but its answer was lost, a retry returns the same session. The lease counts from the
-//! first transmission of the nonce (L3).
+//! The client sends the same nonce to all servers and with every retry, so if a server has opened the session but its
+//! answer was lost, a retry returns the same session. The lease is measured from the first transmission of the nonce
+//! (L3).
 //!
-//! The client takes a new nonce if too little of that lease would be left:
+//! The client picks a new nonce if too little of that lease would be left:
 //!
-//! - after an answer that arrived after the end of the lease. The unused session ends by itself.
-//!   The server that answered is the primary, so the client asks it again at once. If the client
-//!   tried dead servers first, a short lease could end again.
+//! - after an answer that arrived once the lease had expired. The unused session expires on its own. The server that
+//!   answered is the primary, so the client asks it again immediately. If the client tried dead servers first, a short
+//!   lease could expire again.
 //! - before a retry that is sent more than one lease after the first transmission.
 //! - before a retry that is sent more than a quarter of the lease after the first transmission, if
 //!   the last answer was "busy". A busy server has opened no session, and it can stay busy for a
@@ -19,30 +19,29 @@ use lock_protocol::{ClientIdentity, Open, Opened, Refusal};
 use crate::core::clock::Clocks;
 use crate::core::session::Session;
 
-/// The attempt to open a session, with all retries.
+/// An attempt to open a session, including all retries.
 #[derive(Debug)]
 pub struct Opening {
     open: Open,
     first_sent: Option<Clocks>,
-    /// Boot time of the last transmission, ns.
+    /// The boot time of the last transmission, in ns.
     last_sent_ns: u64,
     /// The last answer was "busy".
     is_busy: bool,
-    /// The session of this nonce cannot be used, so the next transmission needs a new nonce.
+    /// The session for this nonce cannot be used, so the next transmission needs a new nonce.
     is_spent: bool,
 }
 
 /// What the client does after an answer to an open request.
 #[derive(Debug)]
 pub enum OpenStep {
-    /// The session and its nonce, which proves its owner on later connections.
+    /// The session and its nonce, which proves ownership on later connections.
     Opened(Session, u128),
     /// This server cannot open the session now.
     Again(Refusal),
-    /// Ask the same server again, with a new nonce. It is the primary, but the session of the old
-    /// nonce cannot be used.
+    /// Ask the same server again, with a new nonce. It is the primary, but the old nonce's session cannot be used.
     Anew {
-        /// Answer of this server, for error messages.
+        /// This server's answer, for error messages.
         answer: String,
     },
     /// The server rejected the request itself, for this reason.
@@ -75,12 +74,12 @@ impl Opening {
     }
 
     /// Whether this is the nonce of the last transmission. An answer to any other nonce must not be used, because its
-    /// lease has begun earlier (L3).
+    /// lease began earlier (L3).
     pub(crate) fn has_nonce(&self, nonce: u128) -> bool {
         self.open.nonce == nonce
     }
 
-    /// The answer to a transmission with the current nonce.
+    /// Handles the answer to a transmission with the current nonce.
     pub fn on_answer(&mut self, answer: Result<Opened, Refusal>, now: Clocks) -> OpenStep {
         match answer {
             Ok(opened) => match self.session_of(opened, now) {
@@ -109,7 +108,7 @@ impl Opening {
         age_ns / 1_000_000 > most_ms
     }
 
-    /// The session of an answer, if its lease is valid.
+    /// The session from an answer, if its lease is still valid.
     fn session_of(&self, opened: Opened, now: Clocks) -> Result<Session, String> {
         let Some(first_sent) = self.first_sent else {
             return Err("the member sent an unexpected response; this is a bug, so please report it".to_owned());

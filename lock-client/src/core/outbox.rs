@@ -1,24 +1,20 @@
-//! The requests of a session that have no answer: numbers, floor, window and batches.
+//! A session's unanswered requests: their numbers, floor, window and batches.
 //!
-//! A request gets its number when it is put in, and keeps it when it is sent again. So a request
-//! whose answer was lost is executed once. Numbering and insertion are one step. Otherwise the
-//! floor could pass a number that is not inserted yet, and the server would refuse that request for
-//! ever.
+//! A request gets its number when it is added, and keeps it when it is resent, so a request whose answer was lost is
+//! executed only once. Numbering and insertion are a single step. Otherwise the floor could pass a number that has not
+//! been inserted yet, and the server would reject that request forever.
 //!
-//! Several submissions may be in flight, and the server may execute them in any order. That is
-//! harmless for requests about different locks. A request therefore waits while another one about
-//! its lock is in flight ([`Outbox::take`] ensures that), and within one submission they have the
-//! order of their numbers. There are two harmless exceptions. The server does not execute the
-//! repetition of a queued acquire again, and a plain acquire that overtakes a release changes nothing (L13).
+//! Several submissions may be in flight, and the server may execute them in any order. That is only harmless for
+//! requests about different locks, so a request waits while another one about its lock is in flight ([`Outbox::take`]
+//! ensures that), and within a submission requests are ordered by number. There are two harmless exceptions: the server
+//! does not execute a resent queued acquire again, and a plain acquire that overtakes a release changes nothing (L13).
 //!
-//! At most one acquire, downgrade or upgrade, one release and one cancel of a lock are unanswered.
-//! Releases of grants that the client does not use can be added. So the outbox has few requests for
-//! each lock.
+//! Each lock has at most one unanswered acquire, downgrade or upgrade, one release and one cancel, plus any releases of
+//! grants that the client is not using. The outbox therefore holds only a few requests per lock.
 //!
-//! **A request that frees something does not wait behind acquires.** Requests are sent in the order of
-//! their numbers, because the server accepts only numbers near the floor. So the acquires of a backlog
-//! take only the multiples of [`SPACING`], and a later release takes the first gap that is still ahead.
-//! Under any load, acquires keep their share of the numbers.
+//! **A request that frees something does not wait behind acquires.** Requests are sent in numerical order, because the
+//! server accepts only numbers near the floor. Acquires in a backlog therefore take only multiples of [`SPACING`], and
+//! a later release takes the first gap that is still ahead. Under any load, acquires keep their share of the numbers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,17 +25,17 @@ use lock_protocol::{
 use crate::core::queued::QueuedAcquires;
 use crate::core::tickets::{GrantKey, Tickets, Transfer};
 
-/// Most submissions of a session in flight. More than one hides the round trip, and a small number
+/// Maximum number of submissions in flight per session. Having more than one hides the round trip, while a small number
 /// lets batches grow under load.
 pub(crate) const SUBMISSIONS_IN_FLIGHT: usize = 4;
-/// Number of unsent requests from which acquires leave gaps.
+/// The number of unsent requests at which acquires start to leave gaps.
 const BACKLOG: usize = 32;
-/// Distance between the numbers of such acquires. The window still holds four full batches of them.
+/// The distance between the numbers of such acquires. The window still holds four full batches of them.
 const SPACING: u64 = 4;
-/// Most repeated acquires in a batch.
+/// Maximum number of resent acquires in a batch.
 const REPEATS_MAX: usize = 48;
 
-/// Identifies a batch, for its answer.
+/// Identifies a batch, to match it with its answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BatchId(u64);
 
@@ -54,25 +50,25 @@ pub struct Batch {
     pub requests: Vec<Request>,
 }
 
-/// The requests without an answer.
+/// The unanswered requests.
 #[derive(Debug)]
 pub struct Outbox {
     next_number: u64,
-    /// From this number on, no request was sent, and only multiples of [`SPACING`] are taken.
+    /// No request from this number on has been sent, and only multiples of [`SPACING`] are taken.
     gaps_from: u64,
     next_batch: u64,
-    /// By number. The lowest is the floor.
+    /// Keyed by number. The lowest is the floor.
     unanswered: BTreeMap<RequestNumber, Command>,
-    /// Unanswered requests that are in no batch.
+    /// Unanswered requests that are not in any batch.
     unsent: BTreeSet<RequestNumber>,
     /// Unsent requests that were in a batch before. The server may have executed them.
     doubtful: BTreeSet<RequestNumber>,
     /// Unanswered releases that were written to a socket.
     written: BTreeSet<RequestNumber>,
-    /// A wait for the write of a release has expired, and no batch was answered since.
+    /// A wait for a release to be written has timed out, and no batch has been answered since.
     is_stalled: bool,
     batches: BTreeMap<BatchId, Vec<RequestNumber>>,
-    /// How many requests in batches name each lock.
+    /// How many requests in batches refer to each lock.
     names_in_flight: BTreeMap<LockName, u32>,
     /// Queued acquires. Their numbers may be below the floor.
     pub(crate) queued: QueuedAcquires,
@@ -86,7 +82,7 @@ impl Default for Outbox {
 }
 
 impl Outbox {
-    /// An empty outbox.
+    /// Creates an empty outbox.
     pub fn new() -> Self {
         Outbox {
             next_number: 1,
@@ -104,7 +100,7 @@ impl Outbox {
         }
     }
 
-    /// Puts a command in, and returns its number.
+    /// Adds a command, and returns its number.
     pub fn send(&mut self, command: Command) -> RequestNumber {
         let number = RequestNumber(self.choose_number(&command));
         self.next_number = self.next_number.max(number.0 + 1);
@@ -114,10 +110,10 @@ impl Outbox {
         number
     }
 
-    /// The number for a new request. Without a backlog, it is the next one. In a backlog, a request that frees
-    /// something takes the first gap, and any other request the next multiple of [`SPACING`].
+    /// Chooses the number for a new request. Without a backlog, it is simply the next one. With a backlog, a request
+    /// that frees something takes the first gap, and any other request takes the next multiple of [`SPACING`].
     fn choose_number(&mut self, command: &Command) -> u64 {
-        // The cancel of a set can follow an acquire that is still in the backlog.
+        // A set's cancel can follow an acquire that is still in the backlog.
         let follows = matches!(command, Command::Cancel { acquire, .. } if acquire.0 >= self.gaps_from);
         let number = if self.unsent.len() < BACKLOG {
             self.next_number
@@ -131,8 +127,7 @@ impl Outbox {
         number
     }
 
-    /// Removes a request that was never sent. Returns false if it was. Its number is not used
-    /// again.
+    /// Removes a request that was never sent. Returns false if it has been sent. Its number is not reused.
     pub fn withdraw(&mut self, number: RequestNumber) -> bool {
         let is_fresh = !self.doubtful.contains(&number) && self.unsent.remove(&number);
         if is_fresh {
@@ -142,8 +137,8 @@ impl Outbox {
         is_fresh
     }
 
-    /// The caller of a transfer stops waiting. A transfer that was never sent becomes a plain release, and the
-    /// result is [`Transfer::Planned`].
+    /// Called when the caller of a transfer stops waiting. A transfer that was never sent becomes a plain release, and
+    /// the result is [`Transfer::Planned`].
     pub(crate) fn end_transfer(&mut self, grant: &GrantKey) -> Option<Transfer> {
         match self.tickets.transfers.remove(grant)? {
             Transfer::Requested(number) if self.unsent.contains(&number) && !self.doubtful.contains(&number) => {
@@ -153,17 +148,17 @@ impl Outbox {
         }
     }
 
-    /// Whether a transfer or claim is in no batch yet.
+    /// Whether there is a transfer or claim that is not in a batch yet.
     pub(super) fn has_unsent_ticket(&self) -> bool {
         self.tickets.uses.keys().any(|number| self.unsent.contains(number))
     }
 
-    /// Repeats a queued acquire. The server does not execute it again, but reports its state.
+    /// Resends a queued acquire. The server does not execute it again, but reports its state.
     pub fn ask_again(&mut self, number: RequestNumber, name: LockName, mode: Mode) {
         self.queued.repeat(number, Command::Acquire { name, mode });
     }
 
-    /// The floor: every request below it is answered, and the server never executes it again.
+    /// The floor: every request below it has been answered, and the server never executes it again.
     pub fn floor(&self) -> RequestNumber {
         self.unanswered.first_key_value().map_or(RequestNumber(self.next_number), |(number, _)| *number)
     }
@@ -173,8 +168,8 @@ impl Outbox {
         !self.unsent.is_empty() || self.queued.has_due()
     }
 
-    /// Whether a user must send the unsent requests, or wake the clerk for that. At the limit of submissions, they
-    /// have to wait for an answer or a new connection. The clerk looks at the outbox after both.
+    /// Whether a user must send the unsent requests, or wake the clerk to do so. At the submission limit, they have to
+    /// wait for an answer or a new connection, and the clerk checks the outbox after either.
     pub(crate) fn needs_sender(&self) -> bool {
         self.has_unsent() && self.batches.len() < SUBMISSIONS_IN_FLIGHT
     }
@@ -184,8 +179,8 @@ impl Outbox {
         self.unsent.iter().take(2 * BACKLOG).filter_map(|number| self.unanswered.get(number)).any(frees)
     }
 
-    /// Takes the next batch: first repetitions of queued acquires, then unsent requests. It leaves out requests that
-    /// must wait for an unanswered batch, and requests beyond the window. Returns `None` if nothing is left.
+    /// Takes the next batch: resent queued acquires first, then unsent requests. It leaves out requests that must wait
+    /// for an unanswered batch, and requests beyond the window. Returns `None` if nothing is left.
     pub fn take(&mut self) -> Option<Batch> {
         let floor = self.floor();
         let mut requests: Vec<_> = std::iter::from_fn(|| self.queued.next_due()).take(REPEATS_MAX).collect();
@@ -195,7 +190,7 @@ impl Outbox {
             return None;
         }
 
-        // The repetitions do not count as in flight, because the server does not execute them again.
+        // Resent acquires do not count as in flight, because the server does not execute them again.
         let mut numbers = Vec::new();
         for Request { number, command } in &requests[repeats..] {
             debug_assert!((floor.0..floor.0 + REQUEST_WINDOW).contains(&number.0), "L20");
@@ -214,10 +209,10 @@ impl Outbox {
         Some(Batch { id, floor, requests })
     }
 
-    /// Appends the unsent requests that may be sent, in the order of their numbers, until the batch is full.
+    /// Appends the unsent requests that may be sent, in numerical order, until the batch is full.
     fn append_sendable(&self, floor: RequestNumber, requests: &mut Vec<Request>) {
         for number in &self.unsent {
-            // The server executes no number beyond the window (L20).
+            // The server does not execute numbers beyond the window (L20).
             if requests.len() >= SUBMISSION_MAX_REQUESTS || number.0 >= floor.0 + REQUEST_WINDOW {
                 break;
             }
@@ -233,25 +228,25 @@ impl Outbox {
         }
     }
 
-    /// This release was written to the socket.
+    /// Records that this release was written to the socket.
     pub fn on_written(&mut self, number: RequestNumber) {
         if self.unanswered.contains_key(&number) {
             self.written.insert(number);
         }
     }
 
-    /// Whether a user should wait for the write of this release (C2). False if it has left the process
-    /// or was withdrawn. Also false after an expired wait, so that an outage delays the users only once.
+    /// Whether a user should wait for this release to be written (C2). False if it has left the process or was
+    /// withdrawn. Also false after a wait has timed out, so that an outage delays users only once.
     pub fn is_worth_waiting(&self, number: RequestNumber) -> bool {
         !self.is_stalled && self.unanswered.contains_key(&number) && !self.written.contains(&number)
     }
 
-    /// A user's wait for the write of this release has reached its time limit.
+    /// Records that a user's wait for this release to be written has timed out.
     pub fn on_wait_expired(&mut self, number: RequestNumber) {
         self.is_stalled |= self.is_worth_waiting(number);
     }
 
-    /// The server answered every request of the batch.
+    /// Records that the server answered every request in the batch.
     pub fn on_answered(&mut self, id: BatchId) {
         self.is_stalled = false;
         for number in self.batches.remove(&id).unwrap_or_default() {
@@ -262,10 +257,10 @@ impl Outbox {
         }
     }
 
-    /// Like [`Outbox::on_answered`], and returns the requests whose outcome is final.
+    /// Like [`Outbox::on_answered`], but also returns the requests whose outcome is final.
     ///
-    /// A full cluster has a small window, and does not execute a request beyond it. A request that only
-    /// frees something is sent again under its number. It holds the floor, so the window reaches it.
+    /// A full cluster has a small window, and does not execute a request beyond it. A request that only frees something
+    /// is resent under the same number. It holds the floor back, so the window reaches it.
     pub(crate) fn on_outcomes(
         &mut self,
         id: BatchId,
@@ -276,7 +271,7 @@ impl Outbox {
         let mut final_requests = Vec::new();
         let mut final_outcomes = Vec::new();
         for (request, outcome) in requests.into_iter().zip(outcomes) {
-            // Any outcome of a transfer or claim is final, because its caller gets the refusal.
+            // Every outcome of a transfer or claim is final, because its caller receives the rejection.
             let has_ticket = self.tickets.on_outcome(&request, &outcome);
             let only_frees =
                 frees(&request.command) && !matches!(request.command, Command::Release { requeue: Some(_), .. });
@@ -293,8 +288,7 @@ impl Outbox {
         (final_requests, final_outcomes)
     }
 
-    /// The server may have executed the batch or not. Its requests are sent again under the same
-    /// numbers.
+    /// Handles a batch that the server may or may not have executed. Its requests are resent under the same numbers.
     pub fn on_unanswered(&mut self, id: BatchId) {
         for number in self.batches.remove(&id).unwrap_or_default() {
             if let Some(command) = self.unanswered.get(&number) {
@@ -305,7 +299,7 @@ impl Outbox {
         }
     }
 
-    /// The connection has ended, and no batch on it will be answered.
+    /// Called when the connection has closed, so that no batch on it will be answered.
     pub fn on_disconnected(&mut self) {
         let ids: Vec<BatchId> = self.batches.keys().copied().collect();
         for id in ids {
@@ -323,7 +317,7 @@ fn end_flight(names_in_flight: &mut BTreeMap<LockName, u32>, command: &Command) 
     }
 }
 
-/// Whether other sessions may wait for this command.
+/// Whether other sessions may be waiting for this command.
 fn frees(command: &Command) -> bool {
     matches!(
         command,

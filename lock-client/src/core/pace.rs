@@ -1,7 +1,7 @@
-//! The times of the connection rules (L32). `spec/pacing.txt` has the traces that all three clients follow.
+//! The timings for the connection rules (L32). `spec/pacing.txt` contains the traces that all three clients follow.
 //!
 //! With each renewal, the primary announces a *spread*: the time that another member would need to take over all its
-//! connections. Most times in this file grow with it. A *welcome* is a member's first answer on a new connection.
+//! connections. Most timings in this file grow with it. A *welcome* is a member's first message on a new connection.
 
 use std::time::Duration;
 
@@ -13,43 +13,44 @@ use crate::core::session::{DEFAULT_LEASE, SILENCE_MAX, Session};
 
 /// The spread is at most the shortest lease divided by this number.
 const SPREAD_PART: u32 = 5;
-/// A session that is this old opens its spare connections, unless a fifth of its lease is shorter.
+/// The age at which a session opens its spare connections, unless a fifth of its lease is shorter.
 const FIRST_UPKEEP_MAX: Duration = Duration::from_secs(3);
-/// The same after a reconnect. The members are busy then, and list a failed primary as in sync for 10 s more.
+/// The same after a reconnect, when the members are busy and list a failed primary as in sync for another 10 s.
 const UPKEEP_AFTER_RECONNECT: Duration = Duration::from_secs(15);
-/// They follow after a random delay of at most this multiple of the announced spread.
+/// Spare connections are opened after a further random delay of at most this multiple of the announced spread.
 const SPARE_DELAY_FACTOR: f64 = 8.0;
-/// Interval of the status calls on all connections. It is below the usual idle timeouts of load balancers.
+/// The interval between status calls on all connections. It is shorter than typical load balancer idle timeouts.
 pub(crate) const UPKEEP_INTERVAL: Duration = Duration::from_secs(30);
-/// Longest pause between two attempts to open the missing spare connections.
+/// The maximum pause between attempts to open the missing spare connections.
 const FILL_PAUSE_MAX: Duration = Duration::from_secs(3600);
-/// Dials for each missing member in the first attempt, if the addresses may lead to any member.
+/// The number of dials per missing member in the first attempt, if the addresses may lead to any member.
 const BLIND_DIALS_MAX: usize = 8;
-/// While the lease is valid, a search dials a possible load balancer at least this often in one lease.
+/// While the lease is valid, a search dials a possible load balancer at least this many times per lease.
 const REDIALS_IN_LEASE: u32 = 15;
-/// Longest wait for a welcome, unless half of the lease is shorter. A firewall may have dropped the connection.
+/// How long to wait for a welcome, unless half the lease is shorter. A firewall may have dropped the connection.
 const WELCOME_MAX: Duration = Duration::from_secs(10);
-/// Time for an answer that may come late. A quiet cluster needs less to replace a silent primary.
+/// The time allowed for an answer that may arrive late. A quiet cluster needs less than this to replace a silent
+/// primary.
 const LATE_ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
-/// Longest further wait before an answer counts as late, apart from the spread.
+/// The maximum extra wait before an answer counts as late, not counting the spread.
 const SEARCH_DELAY_MAX: Duration = Duration::from_millis(100);
-/// Pause before a search tries again. It doubles each time.
+/// The pause before a search retries. It doubles each time.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(25);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Shortest time without an answer after which a client that waits or caches sends a probe.
+/// The minimum time without an answer before a client that is waiting or caching sends a probe.
 const PROBE_MIN: Duration = Duration::from_millis(250);
-/// Connections for which a primary announces a spread of 1 ms. It must equal the server's constant in
+/// The number of connections for which a primary announces a spread of 1 ms. It must match the server's constant in
 /// `lock-server/src/shell/edge/limits/seats.rs`.
 const CONNECTIONS_PER_MS: u32 = 6;
-/// Like [`CONNECTIONS_PER_MS`], for connections with TLS.
+/// Like [`CONNECTIONS_PER_MS`], for TLS connections.
 const TLS_CONNECTIONS_PER_MS: u32 = 2;
 
-/// What the times of a client follow from.
+/// The inputs from which a client's timings are derived.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pace {
-    /// The shortest lease of the sessions.
+    /// The shortest lease among the sessions.
     pub(crate) lease: Duration,
-    /// Random number from 0 to 1, which orders this client among the others.
+    /// A random number from 0 to 1, which determines this client's place among the others.
     pub(crate) lot: f64,
     pub(crate) has_tls: bool,
     /// See [`lock_protocol::Load::spread_ms`]. It shrinks slowly, because a new primary has few connections at first.
@@ -57,14 +58,14 @@ pub(crate) struct Pace {
 }
 
 impl Default for Pace {
-    /// Without a session, no lease is at risk. So even a client that wants a short one has time for a slow link.
+    /// Without a session, no lease is at risk, so even a client that wants a short lease has time for a slow link.
     fn default() -> Self {
         Pace { lease: DEFAULT_LEASE, lot: 0.0, has_tls: false, announced: Duration::ZERO }
     }
 }
 
 impl Pace {
-    /// A renewal has announced this spread.
+    /// Records the spread that a renewal announced.
     pub(crate) fn on_renewed(&mut self, spread: Duration) {
         self.announced = spread.max(self.announced / 4 * 3);
     }
@@ -73,12 +74,12 @@ impl Pace {
         self.announced.min(self.lease / SPREAD_PART)
     }
 
-    /// This client's part of the spread.
+    /// This client's share of the spread.
     pub(crate) fn own_delay(&self) -> Duration {
         self.spread().mul_f64(self.lot)
     }
 
-    /// Age of the current connection at which the client opens its spare ones. A short job has ended by then.
+    /// The age of the current connection at which the client opens its spare ones. A short job has finished by then.
     pub(crate) fn first_upkeep(&self, origin: Origin) -> Duration {
         let least = match origin {
             Origin::Open => (self.lease / 5).min(FIRST_UPKEEP_MAX),
@@ -87,70 +88,71 @@ impl Pace {
         least + self.announced.mul_f64(SPARE_DELAY_FACTOR * self.lot)
     }
 
-    /// All clients of a member that hangs notice it at the same time, so each waits for a time of its own.
+    /// All clients of a hung member notice it at the same time, so each waits for a different delay.
     pub(crate) fn search_delay(&self) -> Duration {
         self.jitter(SEARCH_DELAY_MAX)
     }
 
-    /// Pause after this many rejections or rounds. A session must find the primary within its lease.
+    /// The pause after this many rejections or rounds. A session must find the primary within its lease.
     pub(crate) fn retry_pause(&self, count: u32) -> Duration {
         self.jitter(doubled(RETRY_PAUSE_MIN, count.saturating_sub(1)).min(RETRY_PAUSE_MAX).min(self.lease / 10))
     }
 
-    /// From half of a pause to all of it plus the spread.
+    /// A value between half the pause and the whole pause plus the spread.
     fn jitter(&self, pause: Duration) -> Duration {
         pause / 2 + (pause / 2 + self.spread()).mul_f64(self.lot)
     }
 
-    /// Time for which a connection can postpone dials while a lease is at risk. With less, clients dial a new primary
-    /// that is only short of CPU time. With more, too little of the lease is left to replace a lost connection.
+    /// How long a connection can postpone dials while a lease is at risk. Any less, and clients would dial a new
+    /// primary that is merely short of CPU time. Any more, and too little of the lease would be left to replace a lost
+    /// connection.
     pub(crate) fn dial_postponement(&self) -> Duration {
         (self.lease / 5).min(SILENCE_MAX) + self.spread()
     }
 
-    /// Time between two dials of a possible load balancer. It can choose a member that hangs several times in a row, so
+    /// The interval between dials to a possible load balancer. It can pick a hung member several times in a row, so
     /// many dials must fit into the rest of the lease, even if the spread is long.
     pub(crate) fn redial_interval(&self) -> Duration {
         (self.lease / REDIALS_IN_LEASE).min(DIAL_TIMEOUT_MAX)
     }
 
-    /// Time for which a dial that has connected continues while the client tries other members.
+    /// How long a dial that has connected is kept going while the client tries other members.
     pub(crate) fn welcome_timeout(&self) -> Duration {
         (self.lease / 2).min(WELCOME_MAX)
     }
 
-    /// Time after a reconnect in which the members are busy with all clients that return.
+    /// How long after a reconnect the members are busy with all the reconnecting clients.
     pub(crate) fn quiet_time(&self) -> Duration {
         LATE_ANSWER_TIMEOUT + 2 * self.spread()
     }
 
-    /// Time without an answer before a probe: 1 ms for each connection of the primary, and at least [`PROBE_MIN`]. So
-    /// the primary gets at most about 1,000 probes per second, however many clients it has.
+    /// The time without an answer before a probe: 1 ms for each of the primary's connections, and at least
+    /// [`PROBE_MIN`]. The primary therefore gets at most about 1,000 probes per second, however many clients it has.
     pub(crate) fn probe_interval(&self) -> Duration {
         // The protocol does not carry the number of connections. The primary divides it by this rate to get the spread
-        // in ms, so the product restores it. For example, 6,000 connections give a spread of 1 s and a result of 6 s.
+        // in ms, so multiplying recovers it. For example, 6,000 connections give a spread of 1 s and a result of 6 s.
         let connections_per_ms = if self.has_tls { TLS_CONNECTIONS_PER_MS } else { CONNECTIONS_PER_MS };
         let one_ms_per_connection = self.announced * connections_per_ms;
         one_ms_per_connection.max(PROBE_MIN)
     }
 
-    /// Time after which the answer to a status call is due.
+    /// How long until the answer to a status call is due.
     pub(crate) fn status_slack(&self) -> Duration {
         self.probe_interval().saturating_sub(PROBE_MIN)
     }
 }
 
-/// Time after which the answer to a keep-alive is due. The primary holds it back until its next tick.
+/// How long until the answer to a keep-alive is due. The primary holds it back until its next tick.
 pub(crate) fn renewal_due(session: &Session, spread: Duration) -> Duration {
     session.timeout(tick_interval(session.lease()) + LATE_ANSWER_TIMEOUT) + spread
 }
 
-/// Pause after this many attempts in one view that have left a member without a spare connection.
+/// The pause after this many attempts in one view have left a member without a spare connection.
 pub(crate) fn fill_pause(failures: u32) -> Duration {
     doubled(UPKEEP_INTERVAL, failures.saturating_sub(1).saturating_mul(2)).min(FILL_PAUSE_MAX)
 }
 
-/// Number of dials for each missing member after this many such attempts.
+/// The number of dials per missing member after this many such attempts.
 pub(crate) fn blind_dials(failures: u32) -> usize {
     BLIND_DIALS_MAX.unbounded_shr(failures).max(1)
 }

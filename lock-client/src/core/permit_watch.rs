@@ -1,4 +1,4 @@
-//! Watching the semaphores with a common prefix, see [`follower`](crate::core::follower).
+//! Watching the semaphores with a common prefix; see [`follower`](crate::core::follower).
 
 use std::collections::BTreeMap;
 
@@ -61,7 +61,7 @@ pub enum SemaphoreEvent {
     Resumed,
 }
 
-/// A watch of semaphores.
+/// A watch on semaphores.
 pub(crate) type PermitWatching = Follower<WatchedPermits>;
 
 /// The permits that a watch has read.

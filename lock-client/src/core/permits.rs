@@ -1,13 +1,12 @@
-//! The permits that the users of one session hold or wait for (L34).
+//! The permits that one session's users hold or are waiting for (L34).
 //!
-//! A permit is identified by the number of its acquire. The client knows it from that acquire until
-//! its user drops it. Then the client sends a release, whatever it knows of the acquire's outcome.
-//! The server ends the permit in any state, and does not execute an acquire that arrives after its
-//! release. So no permit is left behind, and the client can ignore answers and notices about permits
-//! that it does not know.
+//! A permit is identified by the number of its acquire. The client tracks it from that acquire until its user drops it,
+//! and then sends a release regardless of what it knows about the acquire's outcome. The server ends the permit in any
+//! state, and does not execute an acquire that arrives after its release. No permit is therefore left behind, and the
+//! client can ignore answers and notices about permits that it does not know.
 //!
-//! The client never releases a permit that a user still has, even if the permit is invalid. So only
-//! the end of the session has to wait for a guarantee (L28).
+//! The client never releases a permit that a user still holds, even if the permit is invalid, so only the end of the
+//! session has to wait for a guarantee (L28).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,23 +14,23 @@ use lock_protocol::{Command, FencingToken, LockName, Outcome, PermitSize, Reques
 
 use crate::core::outbox::Outbox;
 
-/// What the client knows of a permit.
+/// What the client knows about a permit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PermitState {
-    /// The acquire has no answer.
+    /// The acquire has not been answered.
     Asked,
     Queued,
     Granted {
         token: FencingToken,
         slot: u32,
     },
-    /// An operator took it by force.
+    /// An operator forcibly released it.
     Forced,
     /// It would have to wait, and its user does not want to.
     Full,
-    /// The server refused it because of this limit.
+    /// The server rejected it because of this limit.
     Limited(String),
-    /// The access rules do not allow it, for this reason.
+    /// The access rules deny it, for this reason.
     Denied(String),
 }
 
@@ -40,18 +39,18 @@ struct Wanted<W> {
     name: LockName,
     state: PermitState,
     waker: Option<W>,
-    /// Boot time until which the user may rely on the permit, ns.
+    /// The boot time until which the user may rely on the permit, in ns.
     guaranteed_ns: u64,
 }
 
-/// A release without an answer: the semaphore, and the number of the first request for the release.
+/// An unanswered release: the semaphore, and the number of the first request sent for the release.
 pub(crate) type Release = (LockName, RequestNumber);
 
-/// The permits of a session. `W` wakes a waiting user.
+/// A session's permits. `W` wakes a waiting user.
 #[derive(Debug)]
 pub(crate) struct Permits<W> {
     wanted: BTreeMap<RequestNumber, Wanted<W>>,
-    /// By the number of the acquire.
+    /// Keyed by acquire number.
     releases: BTreeMap<RequestNumber, Release>,
     releases_by_name: BTreeSet<Release>,
 }
@@ -63,7 +62,7 @@ impl<W> Default for Permits<W> {
 }
 
 impl<W> Permits<W> {
-    /// Asks for a permit. The user must call [`Permits::end`] with the returned number.
+    /// Requests a permit. The user must call [`Permits::end`] with the returned number.
     pub(crate) fn acquire(
         &mut self,
         name: &LockName,
@@ -77,7 +76,7 @@ impl<W> Permits<W> {
         acquire
     }
 
-    /// The user has dropped the permit or stopped waiting. Returns the release, if one is needed.
+    /// Called when the user has dropped the permit or stopped waiting. Returns the release, if one is needed.
     pub(crate) fn end(&mut self, acquire: RequestNumber, outbox: &mut Outbox) -> Option<Release> {
         let Wanted { name, state, .. } = self.wanted.remove(&acquire)?;
         outbox.queued.remove(acquire, &name);
@@ -95,7 +94,7 @@ impl<W> Permits<W> {
         self.wanted.get(&acquire).map(|wanted| &wanted.state)
     }
 
-    /// Stores the waker that the next change of the permit returns.
+    /// Stores the waker to be returned when the permit next changes.
     pub(crate) fn wait(&mut self, acquire: RequestNumber, waker: W) {
         if let Some(wanted) = self.wanted.get_mut(&acquire) {
             wanted.waker = Some(waker);
@@ -107,7 +106,7 @@ impl<W> Permits<W> {
         self.wanted.values_mut().filter_map(|wanted| wanted.waker.take()).collect()
     }
 
-    /// The answer to a request, or to a queued acquire that was repeated.
+    /// Handles the answer to a request, or to a queued acquire that was resent.
     pub(crate) fn on_outcome(&mut self, request: Request, outcome: Outcome, outbox: &mut Outbox) -> Option<W> {
         if let Command::ReleasePermit { acquire, .. } = request.command {
             if let Some(release) = self.releases.remove(&acquire) {
@@ -131,7 +130,7 @@ impl<W> Permits<W> {
         waker
     }
 
-    /// Takes in what the server says of an acquire. A late answer changes nothing.
+    /// Applies the server's report on an acquire. A late answer changes nothing.
     pub(crate) fn on_answer(&mut self, acquire: RequestNumber, state: PermitState, outbox: &mut Outbox) -> Option<W> {
         let wanted = self.wanted.get_mut(&acquire)?;
         if !matches!(wanted.state, PermitState::Asked | PermitState::Queued) {
@@ -144,8 +143,8 @@ impl<W> Permits<W> {
         if wanted.state == PermitState::Queued { None } else { wanted.waker.take() }
     }
 
-    /// An operator took the permit. Returns `None` if the client knew that or has released the
-    /// permit, and otherwise the waker of its user, if the user waits.
+    /// Handles a permit that an operator has forcibly released. Returns `None` if the client already knew or has
+    /// released the permit, and otherwise its user's waker, if the user is waiting.
     pub(crate) fn on_forced(&mut self, acquire: RequestNumber, outbox: &mut Outbox) -> Option<Option<W>> {
         let wanted = self.wanted.get_mut(&acquire)?;
         outbox.queued.remove(acquire, &wanted.name);
@@ -160,34 +159,34 @@ impl<W> Permits<W> {
         }
     }
 
-    /// The first permit from this number on whose guarantee lasts beyond `now_ns`, and its end.
+    /// The first permit from this number on whose guarantee lasts beyond `now_ns`, and when that guarantee expires.
     pub(crate) fn next_guarantee(&self, from: RequestNumber, now_ns: u64) -> Option<(RequestNumber, u64)> {
         let mut guarantees = self.wanted.range(from..).map(|(&acquire, wanted)| (acquire, wanted.guaranteed_ns));
         guarantees.find(|(_, until_ns)| *until_ns > now_ns)
     }
 
-    /// Whether a user has a permit, valid or not.
+    /// Whether any user holds a permit, valid or not.
     pub(crate) fn has_users(&self) -> bool {
         self.wanted.values().any(|wanted| matches!(wanted.state, PermitState::Granted { .. } | PermitState::Forced))
     }
 
-    /// Whether a user has a permit of this semaphore.
+    /// Whether any user holds a permit for this semaphore.
     pub(crate) fn is_granted(&self, name: &LockName) -> bool {
         self.wanted.values().any(|wanted| wanted.name == *name && matches!(wanted.state, PermitState::Granted { .. }))
     }
 
-    /// Whether a release has no answer.
+    /// Whether any release is unanswered.
     pub(crate) fn is_releasing(&self) -> bool {
         !self.releases.is_empty()
     }
 
-    /// The latest release of this semaphore that has no answer.
+    /// The latest unanswered release for this semaphore.
     pub(crate) fn last_release(&self, name: &LockName) -> Option<Release> {
         let all = (name.clone(), RequestNumber(0))..=(name.clone(), RequestNumber(u64::MAX));
         self.releases_by_name.range(all).next_back().cloned()
     }
 
-    /// Whether this release and all earlier ones of its semaphore are answered.
+    /// Whether this release and all earlier ones for its semaphore have been answered.
     pub(crate) fn is_released(&self, release: &Release) -> bool {
         self.releases_by_name.range((release.0.clone(), RequestNumber(0))..=release.clone()).next().is_none()
     }

@@ -1,13 +1,13 @@
 //! The *spare connections*, which carry no session, and the dials that open them.
 //!
-//! Two activities use the pool: the [upkeep](crate::core::upkeep) while the primary answers promptly, and otherwise the
-//! [search](crate::core::search).
+//! Two activities use the pool: the [upkeep](crate::core::upkeep) while the primary is responsive, and the
+//! [search](crate::core::search) otherwise.
 //!
 //! # Invariants (L32)
 //!
-//! - **A member has at most one spare connection, with at most one unanswered call.** The id in the welcome identifies
-//!   the member, because one address can lead to all of them.
-//! - **A late answer never closes a connection**, because a new handshake would only add to the load of a slow member.
+//! - **A member has at most one spare connection, with at most one unanswered call.** The member is identified by the
+//!   id in its welcome, because one address can lead to any of them.
+//! - **A late answer never closes a connection**, because a new handshake would only add to a slow member's load.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use wire::route::{Cause, Tried};
 use crate::core::addresses::{Addresses, Peer};
 use crate::core::pace::Pace;
 
-/// Identifies a dial and the spare connection that it opens. A pool never uses a number twice.
+/// Identifies a dial and the spare connection that it opens. A pool never reuses a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SocketId(u64);
 
@@ -30,21 +30,21 @@ pub enum PoolEffect {
         socket: SocketId,
         /// The address.
         endpoint: Endpoint,
-        /// The members that may answer. If it is empty, the client needs the connection now, and any member may.
-        /// Otherwise the dial must fail while the process is short of file descriptors.
+        /// The members that may answer. If this is empty, the client needs the connection now, and any member may
+        /// answer. Otherwise the dial must fail while the process is short of file descriptors.
         wanted: Vec<u64>,
-        /// Timeout of the TCP connect.
+        /// The TCP connect timeout.
         timeout: Duration,
-        /// Longest wait for the welcome.
+        /// How long to wait for the welcome.
         limit: Duration,
     },
     /// Abandon this dial or close this connection, and report nothing more about it.
     Close(SocketId),
     /// Ask for the member's status.
     AskStatus(SocketId),
-    /// End this spare connection if the process is short of file descriptors.
+    /// Close this spare connection if the process is short of file descriptors.
     OfferDescriptor(SocketId),
-    /// Log how a server has failed the search.
+    /// Log why the search failed at a server.
     Report(Tried),
 }
 
@@ -53,36 +53,36 @@ pub enum PoolEffect {
 pub enum PoolEvent {
     /// The dial has succeeded.
     Welcomed {
-        /// Id of the member.
+        /// The member's id.
         member: u64,
         /// See [`Peer::allows_spares`].
         allows_spares: bool,
     },
     /// The dial has failed.
     DialFailed {
-        /// The reason, for people.
+        /// The reason, in human-readable form.
         answer: String,
         /// Whether waiting can help.
         cause: Cause,
-        /// Whether the address has not answered in time.
+        /// Whether the address failed to respond in time.
         is_timeout: bool,
     },
     /// The answer to [`PoolEffect::AskStatus`].
     Status {
-        /// Id of the primary, if the member is in contact with one.
+        /// The primary's id, if the member is in contact with one.
         primary: Option<u64>,
     },
-    /// The connection has ended for this reason.
+    /// The connection has closed for this reason.
     Ended(String),
 }
 
-/// The pool. All times in this file are boot times, ns.
+/// The pool. All times in this file are boot times, in ns.
 #[derive(Debug)]
 pub(crate) struct Pool {
     pub(crate) addresses: Addresses,
     pub(crate) pace: Pace,
     pub(crate) spares: Vec<Spare>,
-    /// The running dials, the oldest first.
+    /// The dials in progress, oldest first.
     pub(crate) dials: Vec<Dial>,
     pub(crate) effects: Vec<PoolEffect>,
     sockets_made: u64,
@@ -101,20 +101,20 @@ pub(crate) struct Spare {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Call {
-    /// The call of a search, which succeeds only at the primary.
+    /// A search's call, which succeeds only at the primary.
     Greeting,
     /// The status call after a rejection without a hint.
     Inquiry,
-    /// The status call that tells the named primary from a replaced host with the same id.
+    /// The status call that distinguishes the reported primary from a replaced host with the same id.
     Verification,
-    /// The status call of the upkeep.
+    /// The upkeep's status call.
     Check,
 }
 
 /// What the current search knows about a spare connection.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
-    /// When this search has opened it. `None` if it is older.
+    /// When this search opened it, or `None` if it is older than the search.
     pub(crate) opened_ns: Option<u64>,
     pub(crate) rejections: u32,
     pub(crate) next_greeting_ns: u64,
@@ -124,7 +124,7 @@ pub(crate) struct Progress {
 pub(crate) struct Dial {
     pub(crate) socket: SocketId,
     pub(crate) endpoint: Endpoint,
-    /// Whether it names the members that it wants. Any member may decline such a dial.
+    /// Whether it specifies which members it wants. Any member may decline such a dial.
     pub(crate) is_selective: bool,
     began_ns: u64,
     timeout: Duration,
@@ -161,7 +161,7 @@ impl Pool {
         self.dials.iter().filter(move |dial| dial.endpoint == *endpoint)
     }
 
-    /// Forgets a dial that has ended.
+    /// Forgets a dial that has finished.
     pub(crate) fn take_dial(&mut self, socket: SocketId) -> Option<Dial> {
         self.dials.extract_if(.., |dial| dial.socket == socket).next()
     }
@@ -171,7 +171,7 @@ impl Pool {
         self.effects.extend(cancelled.map(|dial| PoolEffect::Close(dial.socket)));
     }
 
-    /// Ends a dial that has succeeded. Pass its connection to [`Pool::add`] or [`Pool::close`].
+    /// Completes a successful dial. Pass its connection to [`Pool::add`] or [`Pool::close`].
     pub(crate) fn on_welcome(
         &mut self,
         now_ns: u64,
@@ -220,7 +220,7 @@ impl Pool {
         self.spare(socket)?.call.take().map(|(call, _)| call)
     }
 
-    /// Forgets a connection that has ended, or that now carries the sessions.
+    /// Forgets a connection that has closed, or that now carries the sessions.
     pub(crate) fn take(&mut self, socket: SocketId) -> Option<Spare> {
         self.spares.extract_if(.., |spare| spare.socket == socket).next()
     }

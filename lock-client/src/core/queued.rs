@@ -1,27 +1,27 @@
-//! The acquires of a session that wait in the server's queues, and which of them to repeat (L11).
+//! A session's acquires that are waiting in the server's queues, and which of them to resend (L11).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use lock_protocol::{Command, LockName, Request, RequestNumber};
 
-/// The locks of a set have the same number, and each is repeated alone.
+/// The locks in a set share one number, but each is resent separately.
 type Key = (RequestNumber, LockName);
 
 /// The queued acquires, as far as the client knows.
 #[derive(Debug, Default)]
 pub(crate) struct QueuedAcquires {
     all: BTreeMap<Key, Command>,
-    /// The part of `all` that has to be repeated.
+    /// The subset of `all` that has to be resent.
     due: BTreeSet<Key>,
 }
 
 impl QueuedAcquires {
-    /// The server has queued this acquire of one lock or permit.
+    /// Records that the server has queued this acquire for one lock or permit.
     pub(crate) fn insert(&mut self, number: RequestNumber, acquire: Command) {
         self.all.insert((number, acquire.name().clone()), acquire);
     }
 
-    /// The acquire was granted, refused or cancelled.
+    /// Removes an acquire that was granted, rejected or cancelled.
     pub(crate) fn remove(&mut self, number: RequestNumber, name: &LockName) {
         let key = (number, name.clone());
         self.all.remove(&key);
@@ -36,18 +36,18 @@ impl QueuedAcquires {
         !self.due.is_empty()
     }
 
-    /// Like [`QueuedAcquires::insert`], and repeats the acquire.
+    /// Like [`QueuedAcquires::insert`], but also resends the acquire.
     pub(crate) fn repeat(&mut self, number: RequestNumber, acquire: Command) {
         self.due.insert((number, acquire.name().clone()));
         self.insert(number, acquire);
     }
 
-    /// Repeats the acquires with these numbers.
+    /// Resends the acquires with these numbers.
     pub(crate) fn repeat_if(&mut self, is_stale: impl Fn(RequestNumber) -> bool) {
         self.due.extend(self.all.keys().filter(|(number, _)| is_stale(*number)).cloned());
     }
 
-    /// Takes the oldest acquire that has to be repeated.
+    /// Takes the oldest acquire that has to be resent.
     pub(crate) fn next_due(&mut self) -> Option<Request> {
         let key = self.due.pop_first()?;
         Some(Request { number: key.0, command: self.all.get(&key)?.clone() })

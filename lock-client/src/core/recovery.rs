@@ -1,12 +1,11 @@
 //! The recoveries that the server assigned to this session.
 //!
-//! The server gives and takes the right to recover a dead session. A notice with a newer token
-//! replaces an older one, and the answer "not assigned" stops the hook. A report whose answer was
-//! lost is sent again.
+//! The server grants and withdraws the right to recover a dead session. A notice with a newer token replaces an older
+//! one, and a "not assigned" answer stops the hook. A report whose answer was lost is resent.
 //!
-//! While a hook runs, the client reports progress, so that the server asks no other client. It does
-//! so for a limited time only: a hook that hangs must not keep the locks of the dead session for
-//! ever. Recoveries that have ended are remembered for a while, because a notice may be late.
+//! While a hook runs, the client reports progress, so that the server does not ask another client. It does so only for
+//! a limited time, because a hung hook must not keep the dead session's locks forever. Finished recoveries are
+//! remembered for a while, because a notice may arrive late.
 
 use std::collections::BTreeMap;
 
@@ -15,20 +14,20 @@ use lock_protocol::{
     SessionId,
 };
 
-/// Most recoveries at the same time. The server repeats the notices of the others.
+/// Maximum number of concurrent recoveries. The server repeats the notices for any others.
 const JOBS_MAX: usize = RECOVERIES_MAX;
-/// Most recoveries that are remembered after their end.
+/// Maximum number of finished recoveries to remember.
 const ENDED_MAX: usize = 1024;
-/// Interval between two reports of progress, ns.
+/// The interval between progress reports, in ns.
 const PROGRESS_NS: u64 = 10_000_000_000;
-/// Pause before the end of a hook is reported again to a busy server, ns.
+/// How long to pause before reporting a hook's outcome again to a busy server, in ns.
 const AGAIN_NS: u64 = 100_000_000;
 const _: () = assert!(2 * PROGRESS_NS < RECOVERY_TIMEOUT.as_nanos() as u64);
 
 /// What the shell has to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RecoveryEffect {
-    /// Run the program's hook, then call `Recoveries::on_hook_ended`.
+    /// Run the application's hook, then call `Recoveries::on_hook_ended`.
     Start(DeadSession),
     /// Stop the hook.
     Stop(SessionId, RecoveryToken),
@@ -37,18 +36,18 @@ pub enum RecoveryEffect {
 #[derive(Debug)]
 struct Job {
     token: RecoveryToken,
-    /// How the hook ended. It is reported until the server answers.
+    /// How the hook ended. This is reported until the server answers.
     ended: Option<RecoveryStep>,
     /// A report is unanswered.
     is_asking: bool,
-    /// Boot time at which the next report is due, ns.
+    /// The boot time at which the next report is due, in ns.
     due_ns: u64,
-    /// Boot time at which the hook is stopped, ns.
+    /// The boot time at which the hook is stopped, in ns.
     limit_ns: u64,
 }
 
 impl Job {
-    /// Boot time of the next report, ns. `None` while a report is unanswered.
+    /// The boot time of the next report, in ns. `None` while a report is unanswered.
     fn next_report_ns(&self) -> Option<u64> {
         if self.is_asking {
             return None;
@@ -67,13 +66,13 @@ impl Job {
 pub(crate) struct Recoveries {
     limit_ns: u64,
     jobs: BTreeMap<SessionId, Job>,
-    /// Token of the latest recovery that has ended, by dead session.
+    /// The token of the latest finished recovery, by dead session.
     ended: BTreeMap<SessionId, RecoveryToken>,
     effects: Vec<RecoveryEffect>,
 }
 
 impl Recoveries {
-    /// No recoveries. A hook may take `limit_ns`.
+    /// Starts with no recoveries. A hook may run for up to `limit_ns`.
     pub(crate) fn new(limit_ns: u64) -> Self {
         Recoveries { limit_ns, jobs: BTreeMap::new(), ended: BTreeMap::new(), effects: Vec::new() }
     }
@@ -83,7 +82,7 @@ impl Recoveries {
         std::mem::take(&mut self.effects)
     }
 
-    /// The server assigns the recovery of a dead session to this session. It may repeat the notice.
+    /// Handles the notice that assigns a dead session's recovery to this session. The server may repeat the notice.
     pub(crate) fn on_notice(&mut self, now_ns: u64, dead: DeadSession) {
         let session = dead.session;
         let token = dead.token;
@@ -100,7 +99,7 @@ impl Recoveries {
         }
     }
 
-    /// The program's hook has ended. It recovered the dead session, or it failed.
+    /// Called when the application's hook has finished, having either recovered the dead session or failed.
     pub(crate) fn on_hook_ended(&mut self, dead: SessionId, token: RecoveryToken, is_recovered: bool) {
         let job = self.jobs.get_mut(&dead).filter(|job| job.token == token && job.ended.is_none());
         if let Some(job) = job {
@@ -110,7 +109,7 @@ impl Recoveries {
 
     /// The next report to send now. Its answer goes to [`Recoveries::on_answer`].
     pub(crate) fn report(&mut self, now_ns: u64, session: SessionId) -> Option<RecoveryReport> {
-        // A hook that hangs must not keep the dead session's locks, so the client stops it and declines the recovery.
+        // A hung hook must not keep the dead session's locks, so the client stops it and declines the recovery.
         for (&dead, job) in &mut self.jobs {
             if job.ended.is_none() && now_ns >= job.limit_ns {
                 job.ends(RecoveryStep::Declined);
@@ -126,7 +125,7 @@ impl Recoveries {
         Some(RecoveryReport { session, dead, token: job.token, step })
     }
 
-    /// The answer to a report, or `None` if the server did not execute it.
+    /// Handles the answer to a report, which is `None` if the server did not execute it.
     pub(crate) fn on_answer(&mut self, report: &RecoveryReport, answer: Option<RecoveryAnswer>) {
         let Some(job) = self.jobs.get_mut(&report.dead).filter(|job| job.token == report.token) else { return };
         job.is_asking = false;
@@ -137,7 +136,7 @@ impl Recoveries {
         }
     }
 
-    /// There is a new connection, and reports on the old one may be lost.
+    /// Called for a new connection. Reports sent on the old one may have been lost.
     pub(crate) fn on_connected(&mut self) {
         for job in self.jobs.values_mut() {
             job.is_asking = false;
@@ -145,14 +144,14 @@ impl Recoveries {
         }
     }
 
-    /// The session is over, so all hooks stop.
+    /// Stops all hooks, because the session is over.
     pub(crate) fn on_over(&mut self) {
         while let Some(&dead) = self.jobs.keys().next() {
             self.stop(dead);
         }
     }
 
-    /// Boot time at which [`Recoveries::report`] has something if nothing happens before, ns.
+    /// The boot time at which [`Recoveries::report`] next has a report if nothing happens first, in ns.
     pub(crate) fn next_ns(&self) -> Option<u64> {
         self.jobs.values().filter_map(Job::next_report_ns).min()
     }

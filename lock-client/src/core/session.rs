@@ -1,9 +1,9 @@
-//! The lease as the client counts it.
+//! The lease as the client tracks it.
 //!
-//! The client's deadline lies before the server's. The server extends the lease when it executes a
-//! keep-alive. The client counts from the time at which it sent that keep-alive, which it
-//! identifies by its stamp. It keeps the latest deadline, so late, reordered and repeated answers
-//! are harmless. It also ends the lease early by a margin, because its clock may be slow.
+//! The client's deadline is earlier than the server's. The server extends the lease when it executes a keep-alive,
+//! whereas the client counts from when it sent that keep-alive, which it identifies by its stamp. It keeps the latest
+//! deadline, so late, reordered and duplicate answers are harmless. It also ends the lease early by a safety margin,
+//! because its clock may be slow.
 //!
 //! ```text
 //!                       deadline passed
@@ -13,10 +13,10 @@
 //! ```
 //! If the server answers `SessionGone` in either state, the session is lost.
 //!
-//! A forward step of real time counts as elapsed time, because the machine may have stood still (L9).
+//! A forward jump in wall-clock time counts as elapsed time, because the machine may have been paused (L9).
 //!
-//! If a renewal arrives after the deadline, the session is first suspended and then resumed, even
-//! if no timer noticed the deadline. So guards that were invalid for a moment stay invalid.
+//! If a renewal arrives after the deadline, the session is first suspended and then resumed, even if no timer noticed
+//! the deadline. Guards that were invalid even for a moment therefore stay invalid.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,9 +25,9 @@ use lock_protocol::{KeepAlive, LEASE_MAX, LEASE_MIN, Opened, RequestNumber, Sess
 
 use crate::core::clock::Clocks;
 
-/// The lease of a client that asks for no other.
+/// The lease of a client that does not request another.
 pub(crate) const DEFAULT_LEASE: Duration = Duration::from_secs(15);
-/// Longest silence timeout in a cluster that answers promptly.
+/// The maximum silence timeout in a cluster that responds promptly.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// Maximum number of stamps to remember. The client sends fewer within one lease.
 const STAMPS_MAX: usize = 64;
@@ -48,25 +48,25 @@ pub struct Session {
     id: SessionId,
     lease_ns: u64,
     margin_ns: u64,
-    /// Boot time from which the lease counts as over.
+    /// The boot time at which the lease counts as expired.
     deadline_ns: u64,
     /// [`Clocks::lead_ns`] when the client sent the keep-alive that set the deadline.
     lead_ns: i64,
     live: bool,
     next_stamp: u64,
-    /// The clocks at the last keep-alive. `None` if the next one is due at once.
+    /// The clocks at the last keep-alive. `None` if the next one is due immediately.
     last_sent: Option<Clocks>,
-    /// Longest recent time that a primary took to commit and answer a keep-alive or the open, ns. It
-    /// shrinks by a quarter with each faster answer.
+    /// The longest time that a primary has recently taken to commit and answer a keep-alive or the open request, in ns.
+    /// It shrinks by a quarter with each faster answer.
     answer_time_ns: u64,
     /// The clocks when each unanswered stamp was sent.
     sent: BTreeMap<u64, Clocks>,
 }
 
 impl Session {
-    /// A session that a server opened. The lease counts from the first transmission of the request,
-    /// because the server may have opened the session then. Returns `None` if the protocol does not
-    /// allow a lease of this length.
+    /// Creates the state for a session that a server opened. The lease is measured from the first transmission of the
+    /// request, because the server may have opened the session then. Returns `None` if the protocol does not allow a
+    /// lease of this length.
     pub fn opened(opened: Opened, first_sent: Clocks) -> Option<Self> {
         let lease = Duration::from_millis(opened.lease_ms);
         if !(LEASE_MIN..=LEASE_MAX).contains(&lease) {
@@ -108,17 +108,17 @@ impl Session {
         Duration::from_nanos(self.lease_ns)
     }
 
-    /// Boot time from which no guard is valid, ns.
+    /// The boot time from which no guard is valid, in ns.
     pub fn deadline_ns(&self) -> u64 {
         self.deadline_ns
     }
 
-    /// [`Clocks::lead_ns`] at the start of the lease, ns.
+    /// [`Clocks::lead_ns`] at the start of the lease, in ns.
     pub fn lead_ns(&self) -> i64 {
         self.lead_ns
     }
 
-    /// Boot time at which the lease runs out, after the steps of real time so far, ns.
+    /// The boot time at which the lease runs out, allowing for wall-clock jumps so far, in ns.
     pub(crate) fn end_ns(&self, now: Clocks) -> u64 {
         self.deadline_ns.saturating_sub(now.step_ns(self.lead_ns))
     }
@@ -135,15 +135,15 @@ impl Session {
         KeepAlive { session: self.id, stamp, floor }
     }
 
-    /// Boot time at which an unanswered keep-alive was sent, ns.
+    /// The boot time at which an unanswered keep-alive was sent, in ns.
     pub(crate) fn sent_ns(&self, stamp: u64) -> Option<u64> {
         self.sent.get(&stamp).map(|sent| sent.boot_ns)
     }
 
-    /// Extends the lease after the answer to the keep-alive with this stamp. Returns whether the lease has run out
-    /// before, and whether it has resumed. A stamp that is unknown, or older than an answered one, extends nothing.
+    /// Extends the lease when the keep-alive with this stamp is answered. Returns whether the lease had already run
+    /// out, and whether it has resumed. A stamp that is unknown, or older than one already answered, extends nothing.
     pub fn on_renewed(&mut self, stamp: u64, now: Clocks) -> LeaseChange {
-        // A deadline that has passed unnoticed must end the guards before the lease is extended (L10).
+        // A deadline that has passed unnoticed must invalidate the guards before the lease is extended (L10).
         let mut change = self.on_time(now);
 
         let Some(sent) = self.sent.get(&stamp).copied() else { return change };
@@ -151,16 +151,17 @@ impl Session {
         // Only later keep-alives can extend the lease further.
         self.sent = self.sent.split_off(&(stamp + 1));
 
-        // The lease counts from the sending, because the server cannot have renewed it earlier (L2).
+        // The lease is measured from when the keep-alive was sent, because the server cannot have renewed it earlier
+        // (L2).
         debug_assert!(sent.boot_ns <= now.boot_ns, "a lease must not begin in the future (L2)");
         let deadline_ns = sent.boot_ns.saturating_add(self.lease_ns - self.margin_ns);
         if deadline_ns >= self.deadline_ns {
             self.deadline_ns = deadline_ns;
-            // The lead is real time minus boot time. If it grows later, real time has stepped forward (L9).
+            // The lead is wall-clock time minus boot time. If it grows later, the wall clock has jumped forward (L9).
             self.lead_ns = sent.lead_ns();
         }
 
-        // An answer can be so late that the renewed lease is over, too. Then the session stays suspended.
+        // An answer can be so late that the renewed lease has expired too, in which case the session stays suspended.
         if !self.live && self.holds(now) {
             self.live = true;
             change.resumed = true;
@@ -168,23 +169,23 @@ impl Session {
         change
     }
 
-    /// A busy primary has refused the oldest keep-alive, so that one is not unanswered.
+    /// Records that a busy primary rejected the oldest keep-alive, which therefore no longer counts as unanswered.
     pub(crate) fn on_refused(&mut self) {
         self.sent.pop_first();
     }
 
-    /// A primary has committed and answered a request after this time, ns.
+    /// Records how long a primary took to commit and answer a request, in ns.
     pub fn on_answered(&mut self, time_ns: u64) {
         self.answer_time_ns = time_ns.max(self.answer_time_ns / 4 * 3);
     }
 
-    /// Timeout of a request that needs a commit. It is `least`, unless slow disks or links have made
-    /// recent answers take more than half of that. They raise it to at most one lease.
+    /// The timeout for a request that needs a commit. It is `least`, unless slow disks or links have made recent
+    /// answers take more than half of that. Slow answers raise it to at most one lease.
     pub fn timeout(&self, least: Duration) -> Duration {
         least.max(Duration::from_nanos(self.answer_time_ns.saturating_mul(2).min(self.lease_ns)))
     }
 
-    /// Suspends the session if its lease has run out. After a step of real time, a keep-alive is due at once.
+    /// Suspends the session if its lease has run out. After a jump in wall-clock time, a keep-alive is due immediately.
     pub fn on_time(&mut self, now: Clocks) -> LeaseChange {
         self.last_sent.take_if(|sent| now.step_ns(sent.lead_ns()) > self.margin_ns / 2);
         let suspended = self.live && !self.holds(now);
@@ -194,9 +195,9 @@ impl Session {
         LeaseChange { suspended, resumed: false }
     }
 
-    /// There is a new connection, and keep-alives on the old one will not be answered. If one is
-    /// unanswered, or if the lease is not in force, the next one is due at once. Otherwise it keeps its
-    /// time, so that a new primary does not get the keep-alives of all sessions together.
+    /// Called for a new connection, after which keep-alives on the old one will not be answered. If one is unanswered,
+    /// or if the lease is not in force, the next one is due immediately. Otherwise it keeps its schedule, so that a new
+    /// primary does not get keep-alives from all sessions at once.
     pub fn on_connected(&mut self) {
         if !self.sent.is_empty() || !self.live {
             self.last_sent = None;
@@ -204,33 +205,33 @@ impl Session {
         self.sent.clear();
     }
 
-    /// Time between two keep-alives that are answered, ns. Only a keep-alive shows a queued waiter that its
-    /// notice is lost. So a session that waits renews at least as often as one with the default lease.
+    /// The interval between keep-alives while they are being answered, in ns. Only a keep-alive can show a queued
+    /// waiter that its notice was lost, so a waiting session renews at least as often as one with the default lease.
     pub(crate) fn renewal_interval_ns(&self, is_waiting: bool) -> u64 {
         (if is_waiting { self.lease_ns.min(nanoseconds(DEFAULT_LEASE)) } else { self.lease_ns }) / 5
     }
 
-    /// Boot time at which a keep-alive is due after the last answered one, on whichever connection, ns.
+    /// The boot time at which a keep-alive is due after the last answered one, on any connection, in ns.
     pub(crate) fn renewal_due_ns(&self) -> u64 {
         let began_ns = self.deadline_ns.saturating_sub(self.lease_ns - self.margin_ns);
         began_ns.saturating_add(self.renewal_interval_ns(false))
     }
 
-    /// Boot time at which the next keep-alive is due with this interval, ns. While a keep-alive is
-    /// unanswered, the interval is a fifth of the lease, so a slow primary gets no more than a fast one (L32).
+    /// The boot time at which the next keep-alive is due with this interval, in ns. While a keep-alive is unanswered,
+    /// the interval is a fifth of the lease, so a slow primary gets no more of them than a fast one (L32).
     pub(crate) fn next_keep_alive_ns(&self, interval_ns: u64) -> u64 {
         let interval_ns = if self.sent.is_empty() { interval_ns } else { self.renewal_interval_ns(false) };
         self.last_sent.map_or(0, |sent| sent.boot_ns.saturating_add(interval_ns))
     }
 
-    /// Number of keep-alives without an answer on the current connection.
+    /// The number of unanswered keep-alives on the current connection.
     pub(crate) fn unanswered(&self) -> usize {
         self.sent.len()
     }
 
-    /// Time without any answer after which the client looks for another connection. It is a fifth of the lease, at most
-    /// [`SILENCE_MAX`], and at least two ticks of the server. Slow answers raise it to at most a third of the lease,
-    /// because the client must still have time to reconnect after a long pause of the cluster.
+    /// How long the client goes without any answer before it looks for another connection. This is a fifth of the
+    /// lease, but at most [`SILENCE_MAX`] and at least two server ticks. Slow answers raise it to at most a third of
+    /// the lease, because the client must still have time to reconnect after a long cluster pause.
     pub(crate) fn silence_timeout(&self) -> Duration {
         let two_ticks = tick_interval(self.lease()) * 2 + Duration::from_millis(100);
         let least = (self.lease() / 5).min(SILENCE_MAX).max(two_ticks);
@@ -242,7 +243,7 @@ impl Session {
     }
 }
 
-/// The duration in nanoseconds, at most [`u64::MAX`].
+/// The duration in nanoseconds, capped at [`u64::MAX`].
 pub(crate) fn nanoseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
@@ -253,7 +254,7 @@ mod tests {
 
     const SECOND: u64 = 1_000_000_000;
 
-    /// Seconds since boot, real time 1000 s ahead.
+    /// Seconds since boot, with the wall clock 1000 s ahead.
     fn at(seconds: u64) -> Clocks {
         Clocks { boot_ns: seconds * SECOND, real_ns: (seconds + 1000) * SECOND }
     }

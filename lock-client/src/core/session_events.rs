@@ -1,9 +1,8 @@
-//! How an event of the session reaches its locks.
+//! How a session event reaches the session's locks.
 //!
-//! A guard belongs to a *lease term* and is invalid when that term ends, see `shell/lease.rs`. When
-//! the lease runs out, its term ends, and no user gets a new guard. A lock learns this at its next
-//! use. When the lease is renewed, the client first extends the deadline, and then lets the locks
-//! serve their users.
+//! A guard belongs to a *lease term* and becomes invalid when that term ends; see `shell/lease.rs`. When the lease runs
+//! out, its term ends, and no user gets a new guard. A lock learns this the next time it is used. When the lease is
+//! renewed, the client first extends the deadline, and then lets the locks serve their users.
 
 use lock_protocol::{NOTICES_MAX, Notice, Outcome, Renewed, Request};
 
@@ -12,15 +11,15 @@ use crate::core::clock::Clocks;
 use crate::core::session::LeaseChange;
 use crate::core::shared_session::{LockTable, PermitEvents, SharedSession};
 
-/// How far a session's end has come.
+/// How far a session has progressed towards its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Stage {
     /// In use.
     Open = 0,
-    /// Nothing new is acquired. The lease is renewed for the hooks that flush.
+    /// Nothing new is acquired. The lease is still renewed so that hooks can flush.
     Closing = 1,
-    /// The server is asked to end the session.
+    /// The client is asking the server to end the session.
     Leaving = 2,
     /// The client closed or abandoned it.
     Closed = 3,
@@ -40,9 +39,9 @@ impl Stage {
         }
     }
 
-    /// Final stage of a session that is in the stage `self` and ends as `stage`. If the server does
-    /// not know the session while the client is leaving, it has ended the session as requested. So
-    /// the session is closed, not lost.
+    /// The final stage of a session that is in stage `self` and ends as `stage`. If the server does not know the
+    /// session while the client is leaving, it has ended the session as requested, so the session is closed rather than
+    /// lost.
     pub(crate) fn ended_as(self, stage: Stage) -> Stage {
         if self == Stage::Leaving && stage == Stage::Lost { Stage::Closed } else { stage }
     }
@@ -53,18 +52,18 @@ impl Stage {
     }
 }
 
-/// An event for the hooks of the program.
+/// An event for the application's hooks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SessionEvent {
     /// The lease ran out: all guards are invalid, and no user gets a new one.
     Suspended,
-    /// The lease is in force again, with the cached locks.
+    /// The lease is in force again, and the cached locks are still held.
     Resumed,
-    /// The server ended the session: what was not flushed is lost.
+    /// The server ended the session, so anything that was not flushed is lost.
     Lost,
 }
 
-/// Ends the lease if its time is over.
+/// Ends the lease if it has run out.
 pub(crate) fn on_time(locks: &impl SharedSession, now: Clocks) {
     let change = locks.session().on_time(now);
     on_lease_change(locks, change);
@@ -76,10 +75,9 @@ pub(crate) fn on_time(locks: &impl SharedSession, now: Clocks) {
     }
 }
 
-/// Takes in the answer to a keep-alive. Returns whether it brought a revoke that the client did not
-/// know.
+/// Handles the answer to a keep-alive. Returns whether it brought a revoke that was new to the client.
 pub(crate) fn on_renewed(locks: &impl SharedSession, now: Clocks, renewed: Renewed) -> bool {
-    // The server does not block a forced lock for the renewed lease. So its guards must be invalid
+    // The server does not block a forcibly released lock for the renewed lease, so its guards must be invalidated
     // before they can report the new deadline (L28).
     let (forced, others) = renewed.notices.into_iter().partition(Notice::is_forced);
     on_notices(locks, forced);
@@ -89,7 +87,7 @@ pub(crate) fn on_renewed(locks: &impl SharedSession, now: Clocks, renewed: Renew
     };
     on_lease_change(locks, change);
     let is_news = on_notices(locks, others);
-    // Only a complete list shows that a revoke has ended.
+    // Only a complete list shows that a revoke no longer applies.
     let asked_ns = if renewed.more { 0 } else { sent_ns.unwrap_or(0) };
     for name in locks.table().take_revoked() {
         locks.table().step(&name, false, |lock, step| lock.end_revoke_before(asked_ns, step));
@@ -109,14 +107,14 @@ fn on_lease_change(locks: &impl SharedSession, change: LeaseChange) {
     }
 }
 
-/// Ends all guards and waiters, but keeps each lock while it has a guard (C5).
+/// Invalidates all guards and fails all waiters, but keeps each lock while it has a guard (C5).
 pub(crate) fn interrupt(locks: &impl SharedSession) {
     let term = locks.end_guards();
     locks.table().step_all(|lock, step| lock.interrupt(term, step));
     locks.on_locks_closed();
 }
 
-/// Begins to close the session: ends all guards and waiters. If `flushes` is true, flushes the
+/// Begins to close the session, invalidating all guards and failing all waiters. If `flushes` is true, also flushes the
 /// locks that were used.
 pub(crate) fn begin_close(locks: &impl SharedSession, flushes: bool) {
     let term = locks.end_guards();
@@ -124,7 +122,7 @@ pub(crate) fn begin_close(locks: &impl SharedSession, flushes: bool) {
     locks.on_locks_closed();
 }
 
-/// The session has ended: guards and waiters end, and nothing more is flushed.
+/// Handles the end of the session: guards become invalid, waiters fail, and nothing more is flushed.
 pub(crate) fn end(locks: &impl SharedSession, stage: Stage) {
     let term = locks.end_term();
     locks.table().step_all(|lock, step| lock.close(term, false, step));
@@ -133,12 +131,12 @@ pub(crate) fn end(locks: &impl SharedSession, stage: Stage) {
     }
 }
 
-/// Takes in notices. Returns whether one of them was a revoke that the client did not know.
+/// Handles notices. Returns whether any of them was a revoke that was new to the client.
 pub(crate) fn on_notices(locks: &impl SharedSession, notices: Vec<Notice>) -> bool {
     let mut is_news = false;
     for notice in notices.into_iter().take(NOTICES_MAX) {
         match notice {
-            // A grant that the client does not know must be released, too (L12).
+            // Even a grant that the client does not know about must be released (L12).
             Notice::Revoke { name, token, target } => {
                 let revoked = locks.table().step(&name, true, |lock, step| lock.on_revoke(token, target, step));
                 is_news |= revoked.unwrap_or(false);
@@ -160,7 +158,7 @@ pub(crate) fn on_notices(locks: &impl SharedSession, notices: Vec<Notice>) -> bo
     is_news
 }
 
-/// Takes in the outcomes of a submission, in the order of its requests.
+/// Handles the outcomes of a submission, in the order of its requests.
 pub(crate) fn on_outcomes(locks: &impl SharedSession, requests: Vec<Request>, outcomes: Vec<Outcome>) {
     for (request, outcome) in requests.into_iter().zip(outcomes) {
         if outcome == Outcome::SessionGone {
@@ -176,12 +174,12 @@ pub(crate) fn on_outcomes(locks: &impl SharedSession, requests: Vec<Request>, ou
     }
 }
 
-/// Limits of the cache.
+/// Cache limits.
 #[derive(Clone, Copy, Debug)]
 pub struct CacheLimits {
-    /// Most locks that the client caches.
+    /// Maximum number of locks that the client caches.
     pub locks: usize,
-    /// Longest time for which an unused lock is cached, ns.
+    /// How long an unused lock may stay cached, in ns.
     pub idle_ns: u64,
     /// Which locks the client caches.
     pub caching: Caching,

@@ -1,4 +1,4 @@
-//! What the clerk needs of a session's shared state. The shell implements it with mutexes and atomics.
+//! What the clerk needs from a session's shared state. The shell implements it with mutexes and atomics.
 
 use std::collections::BTreeSet;
 use std::ops::DerefMut;
@@ -12,7 +12,7 @@ use crate::core::recovery::Recoveries;
 use crate::core::session::Session;
 use crate::core::session_events::{SessionEvent, Stage};
 
-/// The state of a session that its users, its hooks and the clerk share.
+/// The session state that is shared by its users, its hooks and the clerk.
 pub(crate) trait SharedSession {
     fn table(&self) -> &impl LockTable;
 
@@ -21,59 +21,58 @@ pub(crate) trait SharedSession {
     /// The lease.
     fn session(&self) -> impl DerefMut<Target = Session>;
 
-    /// The requests without an answer.
+    /// The unanswered requests.
     fn outbox(&self) -> impl DerefMut<Target = Outbox>;
 
-    /// This release was written to the socket.
+    /// Records that this release was written to the socket.
     fn on_written(&self, release: RequestNumber);
 
     /// The recoveries that the server assigned to this session.
     fn recoveries(&self) -> impl DerefMut<Target = Recoveries>;
 
-    /// The server assigned the recovery of `dead` to this session.
+    /// Called when the server has assigned the recovery of `dead` to this session.
     fn recover(&self, dead: DeadSession);
 
-    /// Tells the program about an event that the locks already know.
+    /// Notifies the application of an event that the locks already know about.
     fn tell(&self, event: SessionEvent);
 
-    /// The lease is in force again: lets every lock serve its users and continue postponed work.
-    /// One call handles only some of the locks. [`LockTable::settle_more`] handles the others.
+    /// Called when the lease is in force again, to let every lock serve its users and resume postponed work. One call
+    /// handles only some of the locks, and [`LockTable::settle_more`] handles the rest.
     fn settle_all(&self);
 
-    /// Earliest boot time at which a lock's guarantee to its stale users ends, ns.
+    /// The earliest boot time at which a lock's guarantee to its stale users expires, in ns.
     fn guarantee_end_ns(&self) -> Option<u64>;
 
-    /// Ends the lease and all guards, and returns the new lease term. Guards of earlier lease terms
-    /// stay invalid.
+    /// Ends the lease, invalidates all guards, and returns the new lease term. Guards from earlier lease terms stay
+    /// invalid.
     fn end_term(&self) -> u64;
 
-    /// Ends all guards, and returns the new lease term. The lease stays in force for the hooks that
-    /// flush.
+    /// Invalidates all guards, and returns the new lease term. The lease stays in force so that hooks can flush.
     fn end_guards(&self) -> u64;
 
-    /// To be called after [`SharedSession::end_guards`], when every lock is closed.
+    /// Must be called after [`SharedSession::end_guards`], once every lock is closed.
     fn on_locks_closed(&self);
 
     /// If the session is live, extends the validity of the current guards to the session's
     /// deadline.
     fn extend(&self);
 
-    /// How far the end of the session has come.
+    /// How far the session has progressed towards its end.
     fn stage(&self) -> Stage;
 
-    /// Message that ends the session at the server, see [`ClerkEffect::Close`].
+    /// The message that ends the session on the server; see [`ClerkEffect::Close`].
     ///
     /// [`ClerkEffect::Close`]: crate::core::clerk::ClerkEffect::Close
     fn close_message(&self) -> Option<SessionEnd>;
 
-    /// The server did not end the session.
+    /// Called when the server refuses to end the session.
     fn on_close_refused(&self, refusal: Refusal);
 
-    /// Ends the session on this side, with its guards and waiters. The clerk stops renewing it.
+    /// Ends the session locally, along with its guards and waiters. The clerk stops renewing it.
     fn end(&self, stage: Stage);
 }
 
-/// The locks of a session.
+/// A session's locks.
 pub(crate) trait LockTable {
     /// Identifies a local waiter.
     type Waiter;
@@ -90,7 +89,7 @@ pub(crate) trait LockTable {
     /// The answer to a [`lock_protocol::Question`] about this lock.
     fn is_in_use_against(&self, name: &LockName, mode: Mode) -> bool;
 
-    /// As [`LockTable::step`], for every lock that the client knows.
+    /// Like [`LockTable::step`], for every lock that the client knows.
     fn step_all(&self, decide: impl FnMut(&mut CachedLock<Self::Waiter>, &mut Step<'_, Self::Waiter>));
 
     /// The locks for which [`CachedLock::is_revoked_under_readers`] was true after a step, since the last call.
@@ -99,23 +98,23 @@ pub(crate) trait LockTable {
     /// Continues [`SharedSession::settle_all`] if there are locks left.
     fn settle_more(&self);
 
-    /// Earliest boot time at which a hot lock may have become cold, ns.
+    /// The earliest boot time at which a hot lock may have gone cold, in ns.
     fn cooling_ns(&self) -> Option<u64>;
 
-    /// Releases some of the hot locks that have become cold.
+    /// Releases some of the hot locks that have gone cold.
     fn cool(&self, now_ns: u64);
 
     /// Releases some of the cached locks that were idle for too long or exceed the cache's limit.
     fn sweep(&self);
 
-    /// Time between two sweeps.
+    /// The interval between sweeps.
     fn sweep_interval(&self) -> Duration;
 
-    /// The cluster is near its limit of lock entries. Begins a sweep for all locks that are not in
-    /// frequent use.
+    /// Called when the cluster is near its limit of lock entries. Begins a sweep of all locks that are not in frequent
+    /// use.
     fn on_near_lock_limit(&self);
 
-    /// Whether the last sweep ended at its limit and should continue.
+    /// Whether the last sweep stopped at its limit and should continue.
     fn is_sweeping(&self) -> bool;
 
     /// Whether the session keeps a lock beyond an acquisition.
@@ -125,14 +124,14 @@ pub(crate) trait LockTable {
     fn is_full(&self) -> bool;
 }
 
-/// What the server says about the permits of a session.
+/// Receives the server's messages about a session's permits.
 pub(crate) trait PermitEvents {
-    /// The answer to a request for a permit.
+    /// Handles the answer to a permit request.
     fn on_outcome(&self, request: Request, outcome: Outcome);
 
-    /// A queued permit was granted.
+    /// Called when a queued permit is granted.
     fn on_granted(&self, acquire: RequestNumber, token: FencingToken, slot: u32);
 
-    /// An operator took a permit by force.
+    /// Called when an operator forcibly releases a permit.
     fn on_forced(&self, acquire: RequestNumber);
 }

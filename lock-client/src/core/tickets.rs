@@ -1,12 +1,12 @@
-//! Which requests of a session are transfers or claims, and how far each transfer has come (C13).
+//! Tracks which of a session's requests are transfers or claims, and how far each transfer has progressed (C13).
 //!
-//! The session stores this instead of its locks, so that a lock needs no memory for it.
+//! This is stored in the session rather than in its locks, so that a lock needs no memory for it.
 
 use std::collections::BTreeMap;
 
 use lock_protocol::{Command, FencingToken, LockName, Outcome, Request, RequestNumber, TicketUse};
 
-/// The name of a lock and the token of its grant.
+/// A lock's name and the token of its grant.
 pub(crate) type GrantKey = (LockName, FencingToken);
 
 /// The progress of a transfer.
@@ -19,17 +19,17 @@ pub(crate) enum Transfer {
     Answered(Outcome),
 }
 
-/// The part of the outbox for transfers and claims.
+/// The part of the outbox that tracks transfers and claims.
 #[derive(Debug, Default)]
 pub(crate) struct Tickets {
-    /// The unanswered transfers and claims. Without its entry, a request is a plain release or acquire.
+    /// The unanswered transfers and claims. A request without an entry here is a plain release or acquire.
     pub(super) uses: BTreeMap<RequestNumber, TicketUse>,
-    /// The transfers for which a caller waits.
+    /// The transfers that a caller is waiting for.
     pub(super) transfers: BTreeMap<GrantKey, Transfer>,
 }
 
 impl Tickets {
-    /// The transfer of this grant, if its request was not made yet.
+    /// This grant's transfer, if it has not been requested yet.
     pub(super) fn planned(&self, name: &LockName, token: FencingToken) -> Option<TicketUse> {
         if self.transfers.is_empty() {
             return None;
@@ -61,7 +61,7 @@ impl Tickets {
         matches!(self.transfers.get(grant), Some(Transfer::Answered(_)))
     }
 
-    /// Whether a caller waits for the answer to a transfer.
+    /// Whether a caller is waiting for the answer to a transfer.
     pub(crate) fn is_transferring(&self) -> bool {
         self.transfers.keys().any(|grant| !self.is_answered(grant))
     }

@@ -1,11 +1,11 @@
 //! Keeps a spare connection to each member that can become the primary, so that a failover needs no handshake (L32).
 //!
-//! The upkeep works only while the current connection is prompt. At regular times it calls `status` on every
-//! connection, which also keeps load balancers and firewalls from dropping them. With the primary's answer it plans the
-//! dials for the missing members.
+//! The upkeep runs only while the current connection is responsive. It periodically calls `status` on every connection,
+//! which also keeps load balancers and firewalls from dropping them, and uses the primary's answer to plan dials to the
+//! missing members.
 //!
-//! **A spare connection never takes what a dial or the application needs.** There are none behind a load balancer
-//! unless the members allow them, and none while the process is short of file descriptors.
+//! **A spare connection never takes resources that a dial or the application needs.** There are none behind a load
+//! balancer unless the members allow them, and none while the process is short of file descriptors.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,27 +18,28 @@ use crate::core::connection::Connection;
 use crate::core::pace::{UPKEEP_INTERVAL, blind_dials, fill_pause};
 use crate::core::pool::{Call, Pool, PoolEffect, PoolEvent, SocketId};
 
-/// Shortest time between two checks whether the process is short of file descriptors.
+/// Minimum interval between checks for a shortage of file descriptors.
 const OFFER_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The state of the upkeep. All times in this file are boot times, ns.
+/// The upkeep's state. All times in this file are boot times, in ns.
 #[derive(Debug, Default)]
 pub(crate) struct Upkeep {
     /// When the last upkeep of the current connection began.
     last_ns: Option<u64>,
     awaits_view: bool,
-    /// From when the descriptors of the spare connections are offered again. It needs no timer of its own.
+    /// When the spare connections' descriptors may be offered again. This needs no timer of its own.
     offer_ns: u64,
     /// The addresses that are still to be dialled.
     plan: VecDeque<Endpoint>,
     view: u64,
-    /// Number of plans that have left a member missing in this view, and the time before which no further one begins.
+    /// The number of plans that have left a member missing in this view, and the earliest time at which another may
+    /// begin.
     failures: u32,
     not_before_ns: u64,
 }
 
 impl Upkeep {
-    /// The sessions have moved to another connection.
+    /// Called when the sessions have moved to another connection.
     pub(crate) fn restart(&mut self) {
         self.last_ns = None;
         self.awaits_view = false;
@@ -58,7 +59,7 @@ impl Upkeep {
         }
     }
 
-    /// Does what is due. `connection` leads to `current`.
+    /// Does whatever is due. `connection` leads to `current`.
     pub(crate) fn act(&mut self, pool: &mut Pool, now_ns: u64, current: &Peer, connection: &mut Connection) {
         if !may_keep_spares(pool, current) {
             pool.close_spares(|_| true);
@@ -124,7 +125,7 @@ impl Upkeep {
     }
 }
 
-/// Takes in an event outside a search. All failures are alike: the next upkeep finds the member missing.
+/// Handles an event outside a search. All failures are treated alike: the next upkeep finds the member missing.
 pub(crate) fn on_event(pool: &mut Pool, now_ns: u64, current: &Peer, socket: SocketId, event: &PoolEvent) {
     match *event {
         PoolEvent::Welcomed { member, allows_spares } => match pool.on_welcome(now_ns, socket, member, allows_spares) {
@@ -141,7 +142,7 @@ fn may_keep_spares(pool: &Pool, current: &Peer) -> bool {
     current.allows_spares || !pool.addresses.is_forwarded(current)
 }
 
-/// Calls `status` on each spare connection, and gives up those that have not answered since the last time.
+/// Calls `status` on each spare connection, and gives up on those that have not answered since last time.
 fn check_spares(pool: &mut Pool, now_ns: u64) {
     pool.close_spares(|spare| spare.call.is_some_and(|(_, sent_ns)| now_ns > after(sent_ns, UPKEEP_INTERVAL / 2)));
     let idle: Vec<SocketId> = pool.spares.iter().filter(|it| it.call.is_none()).map(|it| it.socket).collect();
@@ -150,13 +151,14 @@ fn check_spares(pool: &mut Pool, now_ns: u64) {
     }
 }
 
-/// The members that can become the primary and have no connection.
+/// The members that can become the primary but have no connection.
 fn missing(pool: &Pool, current: &Peer) -> impl Iterator<Item = u64> {
     let candidates = pool.addresses.members.iter().filter(|member| member.can_be_primary);
     candidates.filter(|member| member.id != current.member && !has_spare(pool, current, member)).map(|member| member.id)
 }
 
-/// For a client that uses the members' own addresses, a connection to another one may lead to a host that was replaced.
+/// If the client uses the members' own addresses, a connection to any other address may lead to a host that was
+/// replaced.
 fn has_spare(pool: &Pool, current: &Peer, member: &Member) -> bool {
     let Some(spare) = pool.spare_to(member.id) else { return false };
     let is_at_own_address = member.address.as_ref().is_some_and(|address| spare.endpoints.contains(address));

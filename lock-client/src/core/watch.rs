@@ -1,4 +1,4 @@
-//! Watching the locks with a common prefix, see [`follower`](crate::core::follower).
+//! Watching the locks with a common prefix; see [`follower`](crate::core::follower).
 
 use std::collections::BTreeMap;
 
@@ -45,7 +45,7 @@ impl WatchedState {
     }
 }
 
-/// The next question to the primary.
+/// The next request to the primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchQuestion {
     /// Read this page. The answer goes to [`Watching::on_page`].
@@ -83,7 +83,7 @@ impl Watched for WatchedState {
     }
 }
 
-/// A watch of locks.
+/// A watch on locks.
 #[derive(Debug)]
 pub struct Watching {
     pub(crate) follower: Follower<WatchedState>,
@@ -97,12 +97,12 @@ impl Watching {
         Watching { follower: Follower::new(prefix.into()), is_exact: false }
     }
 
-    /// Begins a watch of one lock. Servers know only prefixes, so the watch ignores longer names.
+    /// Begins a watch on a single lock. Servers only support prefixes, so the watch ignores longer names.
     pub fn exact(name: &LockName) -> Watching {
         Watching { is_exact: true, ..Watching::new(name.as_str()) }
     }
 
-    /// No primary answers.
+    /// Called when no primary is responding.
     pub fn on_silence(&mut self) {
         self.follower.on_silence();
     }
@@ -112,10 +112,10 @@ impl Watching {
         self.follower.next_event()
     }
 
-    /// What to ask the primary. To be called when [`Watching::next_event`] returns nothing, and again if
-    /// there was no answer.
+    /// What to ask the primary. Call this when [`Watching::next_event`] returns nothing, and again if there was no
+    /// answer.
     pub fn question(&self) -> WatchQuestion {
-        // A name comes before all longer names that begin with it.
+        // A name sorts before all longer names that begin with it.
         let limit = if self.is_exact { 1 } else { u32::try_from(PAGE_MAX_ENTRIES).unwrap_or(u32::MAX) };
         match self.follower.question() {
             Question::Read(after) => {
@@ -125,13 +125,13 @@ impl Watching {
         }
     }
 
-    /// The answer to [`WatchQuestion::Read`].
+    /// Handles the answer to [`WatchQuestion::Read`].
     pub fn on_page(&mut self, mut page: LocksPage) {
         page.locks.retain(|lock| self.covers(&lock.name));
         self.follower.on_page(page.op, page.locks, page.more && !self.is_exact, page.position);
     }
 
-    /// The answer to [`WatchQuestion::Fetch`].
+    /// Handles the answer to [`WatchQuestion::Fetch`].
     pub fn on_changes(&mut self, changes: Changes) {
         let Changes::Next { mut events, position } = changes else { return self.follower.read_again() };
         events.retain(|event| self.covers(&event.name));
@@ -188,7 +188,7 @@ mod tests {
         Changes::Next { events, position: WatchPosition { next, ..START } }
     }
 
-    /// The op of the state, and the holders' tokens by lock.
+    /// The state's op, and the holders' tokens by lock.
     fn state(watching: &mut Watching) -> (u64, String) {
         let Some(WatchEvent::State(state)) = watching.next_event() else { panic!("no state") };
         let locks = state.locks.values().map(|lock| format!("{}={}", lock.name, lock.holders[0].holder.token));
@@ -214,7 +214,7 @@ mod tests {
         watching.on_page(page(10, &[("a", 3), ("b", 4)], true, true));
         watching.on_page(page(20, &[("c", 5), ("d", 15)], true, false));
         watching.on_page(page(30, &[("e", 6)], false, false));
-        // "b" was released after its page, and "bb" is new. "d" is in its page already.
+        // "b" was released after its page was read, and "bb" is new. "d" is already in its page.
         let missed = vec![released(12, "b", 4), granted(15, "d"), granted(25, "bb")];
         watching.on_changes(changes(missed, 3));
         assert_eq!(watching.next_event(), None, "there may be more changes up to op 30");

@@ -1,11 +1,10 @@
-//! The runtime of one of the client's threads.
+//! The runtime for one of the client's threads.
 
 use std::io;
 
 use tokio::runtime::Runtime;
 
-/// A runtime. Its last owner may drop it inside another runtime, and such a drop must not
-/// wait for its tasks.
+/// A runtime that does not wait for its tasks when dropped, because its last owner may drop it inside another runtime.
 #[derive(Debug)]
 pub(crate) struct Background(Option<Runtime>);
 

@@ -1,8 +1,8 @@
-//! The clerk's thread: it opens the sessions of one connection, and serves them as
+//! The clerk thread, which opens one connection's sessions and serves them as
 //! [`core::clerk::Clerk`](crate::core::clerk::Clerk) decides.
 //!
-//! It is one task on a runtime of its own. So the client works under any executor or none, and no
-//! task of the program can keep a lease from being renewed. The thread ends with its last session.
+//! It is a single task on its own runtime, so the client works with any executor or none, and no application task can
+//! keep a lease from being renewed. The thread exits when its last session ends.
 //!
 //! While the connection is free, a user writes its own request ([`ShortPath`]). It holds the clerk's mutex for one
 //! write that cannot block, and never waits for that mutex. All answers arrive on the clerk's thread.
@@ -35,7 +35,7 @@ use crate::shell::shared::ClerkContext;
 use crate::shell::state::Observer;
 use crate::shell::sync::unpoisoned;
 
-/// Makes the state of a session that was opened, and passes the result to the program.
+/// Creates the state for a newly opened session, and passes the result to the application.
 pub(crate) type Start =
     Box<dyn FnOnce(Result<(Session, &ClerkContext, Arc<Background>), ConnectError>) -> Started + Send>;
 type Started = Option<Served>;
@@ -47,30 +47,30 @@ pub(crate) struct Served {
     pub(crate) in_use: InUse,
 }
 
-/// The clerk drops this when it has let go of a session. If that was its last one, it has closed its
-/// sockets and dropped its runtime before (C9).
+/// The clerk drops this when it has let go of a session. If that was its last session, it has already closed its
+/// sockets and dropped its runtime by then (C9).
 pub(crate) type InUse = watch::Sender<()>;
 
-/// The request for a session. The clerk drops it without an answer if its thread ends first.
+/// A request for a session. The clerk drops it unanswered if its thread exits first.
 pub(crate) struct Join {
     pub(crate) search: Search,
     pub(crate) start: Start,
 }
 
-/// The way to a cluster that several clients can share. It has a thread and a connection while it
-/// has sessions.
+/// A link to a cluster, which several clients can share. It has a thread and a connection for as long as it has
+/// sessions.
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) origin: Origin,
-    /// The thread that runs the clerk. Without it, the clerk has one of its own.
+    /// The thread that runs the clerk. If this is `None`, the clerk gets its own thread.
     thread: Option<ClerkThread>,
-    /// The queue needs no limit, because a caller waits for each request.
+    /// The queue needs no limit, because each request has a caller waiting for it.
     joins: Mutex<Option<mpsc::UnboundedSender<Join>>>,
 }
 
-/// A thread for the clerks of many connections. With it, a benchmark can stand in for thousands of
-/// client hosts. It runs until the process ends.
+/// A thread that runs the clerks for many connections, so that a benchmark can stand in for thousands of client hosts.
+/// It runs until the process exits.
 #[derive(Clone, Debug)]
 pub struct ClerkThread(Arc<Background>);
 
@@ -78,13 +78,13 @@ impl ClerkThread {
     /// Starts the thread.
     ///
     /// # Errors
-    /// The system refuses a thread or a runtime.
+    /// Fails if the system cannot create a thread or a runtime.
     pub fn start() -> io::Result<Self> {
         spawn(|_| std::future::pending::<()>()).map(ClerkThread)
     }
 }
 
-/// The thread drops the result of the work after its reference to the runtime.
+/// The thread drops the work's result only after it has dropped its reference to the runtime.
 fn spawn<F>(work: impl FnOnce(Arc<Background>) -> F + Send + 'static) -> io::Result<Arc<Background>>
 where
     F: Future<Output: Send> + Send + 'static,
@@ -92,7 +92,7 @@ where
     let runtime = Arc::new(Background::new()?);
     let own = Arc::clone(&runtime);
     let run = move || {
-        // Its own thread wakes a task without a system call, unlike the future of `block_on`.
+        // A task can be woken from its own thread without a system call, unlike the future passed to `block_on`.
         let result = own.runtime().block_on(own.runtime().spawn(work(Arc::clone(&own))));
         drop((own, result));
     };
@@ -105,12 +105,12 @@ impl Link {
         Ok(Link { cluster, origin: Origin::current()?, thread, joins: Mutex::new(None) })
     }
 
-    /// This link, or a new one to the same cluster if a fork has copied this one.
+    /// This link, or a new one to the same cluster if this one was copied by a fork.
     pub(crate) fn in_this_process(self: &Arc<Self>) -> io::Result<Arc<Self>> {
         if self.origin.is_forked() { Link::new(self.cluster.copy(), None).map(Arc::new) } else { Ok(Arc::clone(self)) }
     }
 
-    /// Passes the request to the clerk's thread. Returns whether it has started that thread.
+    /// Passes the request to the clerk thread. Returns whether it had to start that thread.
     pub(crate) fn join(self: &Arc<Self>, join: Join) -> Result<bool, ConnectError> {
         let mut joins = unpoisoned(self.joins.lock());
         let join = match &*joins {
@@ -126,15 +126,15 @@ impl Link {
         Ok(true)
     }
 
-    /// Drops the requests that have arrived, and refuses later ones. Without the lock, a request that is
-    /// sent at the same moment could stay in the channel, and its caller would wait for ever.
+    /// Drops the requests that have arrived, and rejects later ones. Without the lock, a request sent at the same
+    /// moment could stay in the channel, and its caller would wait forever.
     fn refuse(&self, mut joins: mpsc::UnboundedReceiver<Join>) {
         let no_sends = unpoisoned(self.joins.lock());
         joins.close();
         drop(no_sends);
     }
 
-    /// Starts a thread for this session. It also serves the requests of `later`.
+    /// Starts a thread for this session, which also serves the requests from `later`.
     fn start(self: &Arc<Self>, first: Join, later: mpsc::UnboundedReceiver<Join>) -> Result<(), ConnectError> {
         let link = Arc::clone(self);
         let work = move |runtime| run(link, runtime, first, later);
@@ -154,7 +154,7 @@ async fn run(
     mut joins: mpsc::UnboundedReceiver<Join>,
 ) -> Vec<InUse> {
     mark_clerk();
-    // Boxed, so that a connection does not keep the memory of the search.
+    // Boxed, so that a connection does not hold on to the search's memory.
     let (opened, found, addresses) = match Box::pin(search.run(&link.cluster)).await {
         Ok(found) => found,
         Err(error) => {
@@ -177,7 +177,7 @@ async fn run(
         let ended = task.turn(event.take(), &link.cluster);
         if task.served.is_empty() && opens.is_empty() {
             link.refuse(joins);
-            // The runtime must run once more to close all sockets. Handles can keep it for a long time.
+            // The runtime must run once more to close all sockets, because handles can keep it alive for a long time.
             drop(task);
             tokio::task::yield_now().await;
             return ended;
@@ -197,11 +197,12 @@ async fn run(
     }
 }
 
-/// What the clerk shares with the users that send. Its mutex comes before all others of the client.
+/// What the clerk shares with users that send their own requests. Its mutex must be locked before any of the client's
+/// others.
 struct ClerkState {
     core: Clerk<SessionParts>,
     line: Option<Line>,
-    /// Boot time at which the clerk's timer ends, ns.
+    /// The boot time at which the clerk's timer fires, in ns.
     timer_ns: u64,
 }
 
@@ -213,12 +214,12 @@ impl ShortPath for Mutex<ClerkState> {
         line.submit(batch, submission);
         let Some(written) = line.write() else { return false };
         core.on_event(now, written);
-        // The clerk must wake in time to notice a server that does not answer.
+        // The clerk must wake up in time to notice an unresponsive server.
         core.next_ns().is_none_or(|next_ns| next_ns >= *timer_ns)
     }
 }
 
-/// What only the clerk's thread uses.
+/// State that only the clerk thread uses.
 struct ClerkTask {
     state: Arc<Mutex<ClerkState>>,
     context: ClerkContext,
@@ -242,7 +243,7 @@ impl ClerkTask {
         }
     }
 
-    /// Takes in the event, does what is due, and returns the sessions that have ended.
+    /// Handles the event, does whatever is due, and returns the sessions that have ended.
     fn turn(&mut self, event: Option<ClerkEvent>, cluster: &Cluster) -> Vec<InUse> {
         let ClerkTask { state, context, connection, timer, served, .. } = self;
         let ClerkState { core, line, timer_ns } = &mut *unpoisoned(state.lock());
@@ -251,7 +252,7 @@ impl ClerkTask {
             core.on_event(Clocks::now(), event);
         }
 
-        // The inbox names the sessions for which users have left work.
+        // The inbox lists the sessions for which users have left work.
         context.inbox.take(|session| core.on_work(session));
 
         let now = Clocks::now();
@@ -260,7 +261,7 @@ impl ClerkTask {
         let visited = |SessionParts { shared, recoverer, .. }: &SessionParts| {
             let session = shared.session_id();
             let is_over = shared.is_over();
-            // The client must not move to another cluster before this lease has ended (C4).
+            // The client must not move to another cluster until this lease has expired (C4).
             cluster.on_lease(shared.session.lock().deadline_ns());
             if let Some(served) = served.get_mut(&session) {
                 served.report(connection);
@@ -268,7 +269,7 @@ impl ClerkTask {
             if is_over {
                 ended.extend(served.remove(&session).map(|served| served.in_use));
             } else {
-                // This starts and stops the program's hooks that recover dead sessions.
+                // This starts and stops the application's hooks that recover dead sessions.
                 recoverer.carry_out(shared);
             }
         };
@@ -291,14 +292,14 @@ impl ClerkTask {
     }
 }
 
-/// Makes the timer end in time for the core's next work. `timer_ns` is the boot time of that end.
+/// Makes the timer fire in time for the core's next work. `timer_ns` is the boot time at which it fires.
 fn set_timer(timer: Pin<&mut Sleep>, timer_ns: &mut u64, core: &Clerk<SessionParts>, now_ns: u64) {
     // At most a tenth of the lease, because tokio's clock stops while the machine is suspended. At least
     // 1 ms, so that the loop does not spin.
     let left = Duration::from_nanos(core.next_ns().unwrap_or(u64::MAX).saturating_sub(now_ns));
     let left = left.min(core.lease() / 10).max(Duration::from_millis(1));
 
-    // A timer that ends too early costs one turn. Moving it for each request costs more.
+    // A timer that fires too early costs one turn, whereas resetting it for every request costs more.
     let next = Instant::now() + left;
     if timer.is_elapsed() || next < timer.deadline() {
         timer.reset(next);
@@ -307,7 +308,7 @@ fn set_timer(timer: Pin<&mut Sleep>, timer_ns: &mut u64, core: &Clerk<SessionPar
 }
 
 impl Served {
-    /// Reports the session's state to the program's observer, if it has changed.
+    /// Reports the session's state to the application's observer, if it has changed.
     fn report(&mut self, connection: &Connection) {
         let Some(observer) = &mut self.observer else { return };
         let shared = &self.parts.shared;

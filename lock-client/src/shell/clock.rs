@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub(crate) use crate::core::clock::Clocks;
 use crate::shell::platform;
 
-/// The clocks of one client.
+/// One client's clocks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Clock(Option<Arc<Simulated>>);
 
-/// Simulated clocks. They use the standard library's atomics, so that the checker of the thread
-/// tests does not switch threads when a clock is read.
+/// Simulated clocks. They use the standard library's atomics, so that the concurrency checker in the thread tests does
+/// not switch threads when a clock is read.
 #[derive(Debug)]
 struct Simulated {
     boot_ns: AtomicU64,
@@ -48,8 +48,8 @@ impl Clock {
         }
     }
 
-    /// CLOCK_BOOTTIME, ns. Reading it takes tens of nanoseconds, and no system call if the kernel
-    /// supports that.
+    /// CLOCK_BOOTTIME, in ns. Reading it takes tens of nanoseconds, and needs no system call if the kernel supports
+    /// that.
     #[inline]
     pub(crate) fn boot_ns(&self) -> u64 {
         match &self.0 {

@@ -1,9 +1,7 @@
-//! How a client closes its session: it flushes the locks, asks the server to end the session, and
-//! then ends it on this side.
+//! How a client closes its session: it flushes the locks, asks the server to end the session, and then ends it locally.
 //!
-//! The end of a session sets the stage first, and then visits every lock. A waiter is added while
-//! the mutex of its lock is held, and the stage is read then. So either the waiter sees the stage,
-//! or the visit finds the waiter.
+//! Ending a session sets the stage first, and then visits every lock. A waiter is added, and the stage is read, while
+//! its lock's mutex is held. So either the waiter sees the stage, or the visit finds the waiter.
 
 use std::sync::Arc;
 
@@ -17,7 +15,7 @@ use crate::shell::locks::local_lock::Reply;
 use crate::shell::parts::{Leaving, SessionParts};
 use crate::shell::sync::until;
 
-/// Whether a user still relies on the grant although its guard is invalid.
+/// Whether a user still relies on the grant even though its guard is invalid.
 fn has_stale_users(cache: &CachedLock<Reply>) -> bool {
     cache.stale_until_ns().is_some() || cache.is_kept_for_section()
 }
@@ -30,7 +28,7 @@ fn awaits_release(cache: &CachedLock<Reply>) -> bool {
 }
 
 impl SessionParts {
-    /// Flushes everything, then ends the session at the server.
+    /// Flushes everything, then ends the session on the server.
     pub(crate) async fn close(&self) -> Result<(), CloseError> {
         if let Stage::Closed = self.flush_all().await? {
             return Ok(());
@@ -38,7 +36,7 @@ impl SessionParts {
         self.end_flushed().await
     }
 
-    /// Ends guards and waiters, but keeps each lock while it has a guard (C5).
+    /// Invalidates guards and fails waiters, but keeps each lock while it has a guard (C5).
     pub(crate) fn interrupt(&self) {
         if self.shared.advance(Stage::Closing) == Stage::Open {
             session_events::interrupt(self);
@@ -46,19 +44,19 @@ impl SessionParts {
         }
     }
 
-    /// Flushes and releases the locks without a guard. If other locks or permits remain, the session
-    /// ends only on this side, so that its lease and its lock delay apply (C5).
+    /// Flushes and releases the locks that have no guard. If other locks or permits remain, the session is only ended
+    /// locally, so that its lease and lock delay apply (C5).
     pub(crate) async fn close_unused(&self) -> Result<(), CloseError> {
         self.interrupt();
-        // All guards are invalid at this point, so each one that is not dropped counts as a stale user.
+        // All guards are invalid at this point, so each one that has not been dropped counts as a stale user.
         let is_in_use =
             self.permits.has_users() || self.locks.table.locals().iter().any(|local| local.look(has_stale_users));
         if self.shared.is_over() || !is_in_use {
             return self.close().await;
         }
 
-        // Ending the session at the server would also free the locks in use. So the client releases the others one by
-        // one, and waits for at most one lease.
+        // Ending the session on the server would also free the locks that are in use, so the client releases the others
+        // one by one, and waits for at most one lease.
         self.locks.step_all(CachedLock::uncache);
         let released = async {
             self.until_no_lock(awaits_release).await;
@@ -66,7 +64,7 @@ impl SessionParts {
         };
         let waited = self.shared.lease_length();
         let is_released = self.shared.within(waited, released).await.is_some();
-        // After this error the session stays, so that the revoke hook can still succeed.
+        // The session survives this error, so that the revoke hook can still succeed.
         if !is_released {
             self.check_flushed()?;
         }
@@ -82,19 +80,19 @@ impl SessionParts {
         Ok(())
     }
 
-    /// Ends the session at the server. There must be nothing left to flush.
+    /// Ends the session on the server. There must be nothing left to flush.
     async fn end_flushed(&self) -> Result<(), CloseError> {
         self.leave_server(self.recoverer.is_required().then_some(SessionEnd::Flushed)).await
     }
 
-    /// Ends the session on this side only.
+    /// Ends the session locally only.
     pub(crate) fn abandon(&self) {
         self.shared.note_abandoned();
         self.end(Stage::Closed);
     }
 
-    /// Ends guards and waiters, flushes nothing, and lets the server end the session as if its
-    /// lease had expired.
+    /// Invalidates guards, fails waiters, flushes nothing, and has the server end the session as if its lease had
+    /// expired.
     pub(crate) async fn abandon_now(&self) -> Result<(), CloseError> {
         self.shared.note_abandoned();
         self.shared.advance(Stage::Closing);
@@ -109,7 +107,7 @@ impl SessionParts {
         self.leave_server(Some(SessionEnd::Abandoned)).await
     }
 
-    /// Lets the clerk ask the primary to end the session, then ends it on this side.
+    /// Has the clerk ask the primary to end the session, then ends it locally.
     async fn leave_server(&self, message: Option<SessionEnd>) -> Result<(), CloseError> {
         *self.leaving.lock() = Leaving { message, refusal: None };
         self.shared.advance(Stage::Leaving);
@@ -131,8 +129,8 @@ impl SessionParts {
         }
     }
 
-    /// Ends guards and waiters, and waits until everything is flushed. Returns the stage of the
-    /// session, which is `Closed` if it has ended already.
+    /// Invalidates guards, fails waiters, and waits until everything is flushed. Returns the session's stage, which is
+    /// `Closed` if it has already ended.
     pub(crate) async fn flush_all(&self) -> Result<Stage, CloseError> {
         self.shared.advance(Stage::Closing);
         match self.stage() {
@@ -163,7 +161,7 @@ impl SessionParts {
         }
     }
 
-    /// Returns an error if the revoke hook of a lock has not succeeded yet.
+    /// Returns an error if the revoke hook has not yet succeeded for some lock.
     fn check_flushed(&self) -> Result<(), CloseError> {
         let mut flushing = self.locks.table.locals().into_iter().filter(|local| local.look(CachedLock::is_flushing));
         match flushing.next() {
@@ -172,12 +170,12 @@ impl SessionParts {
         }
     }
 
-    /// Ends the session of a client without handles as soon as its last guard is dropped.
+    /// Ends the session of a client that has no handles left, as soon as its last guard is dropped.
     pub(crate) async fn close_when_unused(&self) {
         self.unused().await;
         let is_done = || self.shared.is_over() || !self.shared.outbox.lock().tickets.is_transferring();
         until(&self.locks.context.stepped, is_done).await;
-        // Without a hook there is nothing to flush, and the program may be about to exit.
+        // Without a hook there is nothing to flush, and the process may be about to exit.
         let closed = if self.locks.context.has_revoke_hook() { self.close().await } else { self.end_flushed().await };
         if let Err(error) = closed {
             tracing::warn!(%error, "could not close a dropped client's session, so it will expire with its lease");
@@ -185,21 +183,21 @@ impl SessionParts {
         }
     }
 
-    /// Waits until no local user has a lock or waits for one. The client has no handles, so a lock
-    /// that is not in use stays unused. It is enough to check each lock once.
+    /// Waits until no local user holds or is waiting for a lock. The client has no handles, so a lock that is not in
+    /// use stays unused, and checking each lock once is enough.
     pub(crate) async fn unused(&self) {
         let check_interval = self.shared.lease_length() / 10;
         for local in self.locks.table.locals() {
             while local.look(CachedLock::is_wanted) {
                 let changed = self.shared.lease.changed.notified();
-                // While this lock is in use, the drops of other guards need not wait for the end of the session.
+                // While this lock is in use, dropping other guards need not wait for the session to end.
                 let used = Arc::clone(&local);
                 self.locks.context.drop_wait.in_use(move || used.look(CachedLock::is_wanted));
                 if self.shared.is_over() {
                     return;
                 }
 
-                // The user may have stopped before `changed` began to listen.
+                // The user may have stopped before `changed` began listening.
                 if local.look(CachedLock::is_wanted) {
                     self.shared.within(check_interval, changed).await;
                 }

@@ -1,13 +1,11 @@
-//! The drop of a client's last handle or guard waits a moment for the session to end at the server.
+//! Dropping a client's last handle or guard waits briefly for the session to end on the server.
 //!
-//! A program may end right after that drop, and its clerk's thread with it. If the server has not
-//! heard of the session's end by then, the locks stay taken until the lease ends. So the thread
-//! that drops the last use of a client blocks until the server has confirmed the end, at most
-//! [`WAIT_MAX_MS`].
+//! The process may exit right after that drop, taking the clerk thread with it. If the server has not heard that the
+//! session ended by then, the locks stay held until the lease expires. The thread that drops a client's last handle or
+//! guard therefore blocks until the server confirms, for at most [`WAIT_MAX_MS`].
 //!
-//! The clerk's thread checks one lock after the other, and records the first one that is in use.
-//! While that lock is in use, other drops return at once: the client still has a user, whose drop
-//! will wait.
+//! The clerk thread checks the locks one by one, and records the first one that is in use. While that lock is in use,
+//! other drops return immediately, because the client still has a user whose drop will wait.
 
 use std::cell::Cell as ThreadCell;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,29 +14,29 @@ use std::time::{Duration, Instant};
 
 use crate::shell::sync::unpoisoned;
 
-/// Longest wait of one drop. A server confirms the end within about a millisecond, and later if the
-/// machine is busy or the network is slow. The limit also bounds what a silent server, a slow flush
-/// hook or a very large cache can cost the thread, which may run an async executor.
+/// How long a single drop may wait. A server confirms the end within about a millisecond, or later if the machine is
+/// busy or the network is slow. The limit also bounds how long a silent server, a slow flush hook or a very large cache
+/// can block the thread, which may be running an async executor.
 static WAIT_MAX_MS: AtomicU64 = AtomicU64::new(50);
 
-/// Sets the longest wait of a drop for the whole process, so that a test does not depend on the machine's speed.
+/// Sets the maximum drop wait for the whole process, so that a test does not depend on the machine's speed.
 pub fn set_drop_wait(limit: Duration) {
     WAIT_MAX_MS.store(u64::try_from(limit.as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
 }
 
 #[derive(Default)]
 enum Progress {
-    /// The client has handles.
+    /// The client still has handles.
     #[default]
     NotBegun,
-    /// The clerk's thread looks for locks in use, or asks the server to end the session.
+    /// The clerk thread is looking for locks in use, or asking the server to end the session.
     Ending,
-    /// A local user has a lock, as long as this function returns true.
+    /// A local user holds a lock for as long as this function returns true.
     InUse(Box<dyn Fn() -> bool + Send>),
     Ended,
 }
 
-/// How far the end of a client without handles has come.
+/// Tracks the shutdown of a client that has no handles left.
 #[derive(Default)]
 pub(crate) struct DropWait {
     progress: Mutex<Progress>,
@@ -46,7 +44,7 @@ pub(crate) struct DropWait {
 }
 
 impl DropWait {
-    /// The last handle is being dropped.
+    /// Called when the last handle is being dropped.
     pub(crate) fn begin(&self) {
         let mut progress = unpoisoned(self.progress.lock());
         if matches!(*progress, Progress::NotBegun) {
@@ -54,7 +52,7 @@ impl DropWait {
         }
     }
 
-    /// The end waits for the local user of a lock.
+    /// Records that the shutdown is waiting for a lock's local user.
     pub(crate) fn in_use(&self, is_used: impl Fn() -> bool + Send + 'static) {
         let mut progress = unpoisoned(self.progress.lock());
         if matches!(*progress, Progress::Ending | Progress::InUse(_)) {
@@ -63,7 +61,7 @@ impl DropWait {
         }
     }
 
-    /// The session has ended: every drop returns at once.
+    /// Records that the session has ended, so that every drop returns immediately.
     pub(crate) fn end(&self) {
         *unpoisoned(self.progress.lock()) = Progress::Ended;
         self.changed.notify_all();
@@ -92,8 +90,8 @@ thread_local! {
     static IS_CLERK: ThreadCell<bool> = const { ThreadCell::new(false) };
 }
 
-/// Marks this thread as a clerk's thread. [`DropWait::wait`] does not block it, because the clerk
-/// itself has to end the session.
+/// Marks this thread as a clerk thread. [`DropWait::wait`] does not block it, because the clerk itself has to end the
+/// session.
 pub(crate) fn mark_clerk() {
     IS_CLERK.set(true);
 }

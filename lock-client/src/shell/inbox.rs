@@ -1,4 +1,4 @@
-//! How the users of a session reach its clerk.
+//! How a session's users reach its clerk.
 
 use std::sync::{Arc, Weak};
 
@@ -9,11 +9,11 @@ use crate::shell::sync::{Mutex, Notify};
 
 /// The part of a clerk that other threads can run.
 pub(crate) trait ShortPath: Send + Sync {
-    /// Writes the next requests of the session without waiting. Returns false if the clerk's thread is needed.
+    /// Writes the session's next requests without waiting. Returns false if the clerk thread is needed.
     fn try_send(&self, session: SessionId) -> bool;
 }
 
-/// The sessions of one clerk that have work.
+/// A clerk's sessions that have work.
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
     /// Each session with its flag for [`Inbox::add`].
@@ -40,7 +40,7 @@ impl Inbox {
         }
     }
 
-    /// Empties the list. The clerk must look at the sessions after this call.
+    /// Empties the list. The clerk must check the sessions after this call.
     pub(crate) fn take(&self, mut each: impl FnMut(SessionId)) {
         for (session, is_listed) in self.listed.lock().drain(..) {
             is_listed.swap(false, Ordering::SeqCst);

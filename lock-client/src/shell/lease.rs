@@ -1,23 +1,22 @@
-//! Whether the lease is in force, for the guards and the locks.
+//! Tells guards and locks whether the lease is in force.
 //!
-//! A **lease term** ends when the lease runs out, and when the session is closed or lost. A guard
-//! belongs to the lease term in which it was made, and dies with that term. A guard with an outage
-//! grace lives on while [`Outages`] has no outage that is too long for it (C14).
+//! A **lease term** ends when the lease runs out, and when the session is closed or lost. A guard belongs to the lease
+//! term in which it was created, and dies with that term. A guard with an outage grace period survives as long as
+//! [`Outages`] contains no outage that is too long for it (C14).
 //!
-//! The order of the atomic accesses matters. At the end of a term the writer clears the deadline and
-//! then increases the term. The deadline is extended later.
+//! The order of the atomic accesses matters. At the end of a term, the writer clears the deadline and then increments
+//! the term. The deadline is extended later.
 //!
-//! - [`Lease::live_term`] loads the term before the deadline. So it never returns a new term because
-//!   of an old deadline.
-//! - [`time_left`](crate::shell::validity::time_left) loads the deadline before the term. So an
-//!   extended deadline never makes a guard of an old term valid.
-//! - [`Outages`] learns of the end of a term before the term increases, and of the end of the outage
-//!   before the deadline is extended. So a guard whose grace period is over never reports the new deadline.
+//! - [`Lease::live_term`] loads the term before the deadline, so it never returns a new term on the strength of an old
+//!   deadline.
+//! - [`time_left`](crate::shell::validity::time_left) loads the deadline before the term, so an extended deadline never
+//!   makes a guard from an old term valid.
+//! - [`Outages`] learns that a term has ended before the term is incremented, and that the outage has ended before the
+//!   deadline is extended, so a guard whose grace period is over never reports the new deadline.
 //!
-//! If a step of real time uses up the lease, guards become invalid at once. The clerk ends the lease
-//! term when it looks at the clocks next, within a tenth of the lease. If real time is set back
-//! before that, the guards become valid again. This is harmless, because the lease did not run out
-//! in boot time.
+//! If a jump in wall-clock time uses up the lease, guards become invalid immediately. The clerk ends the lease term the
+//! next time it reads the clocks, within a tenth of the lease. If the wall clock is set back before that, the guards
+//! become valid again. This is harmless, because the lease did not run out in boot time.
 
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
@@ -28,40 +27,41 @@ use crate::shell::clock::{Clock, Clocks};
 use crate::shell::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use crate::shell::sync::{Notify, unpoisoned, until};
 
-/// Interval at which a task that waits for a change of the lease reads the clocks.
+/// How often a task that is waiting for the lease to change reads the clocks.
 pub(crate) const LOOK: Duration = Duration::from_millis(500);
 
-/// Deadline of a lease that has ended for good. Like 0, it lies before every clock reading.
+/// The deadline of a lease that has ended for good. Like 0, it is earlier than every clock reading.
 const ENDED_NS: u64 = 1;
 
-/// The state of the lease, which all threads of the client read.
+/// The lease's state, which all of the client's threads read.
 #[derive(Debug, Default)]
 pub(crate) struct Lease {
     pub(crate) clock: Clock,
     /// The lease is in force only in this process.
     pub(crate) origin: Origin,
-    /// Boot time, ns. 0 while the lease is not in force, and [`ENDED_NS`] when the session is over.
+    /// Boot time, in ns. 0 while the lease is not in force, and [`ENDED_NS`] once the session is over.
     deadline_ns: AtomicU64,
-    /// Deadline that was in force when the lease last ended, in boot time, ns. It lies in the future
-    /// if the lease ended because real time ran ahead.
+    /// The deadline that was in force when the lease last ended, as a boot time in ns. It is in the future if the lease
+    /// ended because the wall clock jumped ahead.
     lapsed_deadline_ns: AtomicU64,
     term: AtomicU64,
-    /// Lease term that a lock joins at its next acquisition. During a close it stays behind `term`, so that
-    /// no lock serves a user in the new term before it is closed.
+    /// The lease term that a lock joins at its next acquisition. During a close it lags behind `term`, so that no lock
+    /// serves a user in the new term before it is closed.
     lock_term: AtomicU64,
-    /// The client is closing its locks. If the lease runs out and is renewed meanwhile, the locks
-    /// must not join the new term. Otherwise they would serve users while the revoke hooks run.
+    /// Whether the client is closing its locks. If the lease runs out and is renewed in the meantime, the locks must
+    /// not join the new term, or they would serve users while the revoke hooks run.
     closing: AtomicBool,
-    /// [`Clocks::lead_ns`] at the start of the lease, ns.
+    /// [`Clocks::lead_ns`] at the start of the lease, in ns.
     lead_ns: AtomicI64,
     /// No other mutex is taken while this one is held.
     outages: Mutex<Outages>,
-    /// The program has dropped its last handle of the client. The session ends with the last guard.
+    /// Whether the application has dropped its last handle to the client. If so, the session ends with the last guard.
     orphaned: AtomicBool,
-    /// The cluster has ended the session, or the program has abandoned it. A guard can outlive the session's state.
+    /// Whether the cluster has ended the session, or the application has abandoned it. A guard can outlive the
+    /// session's state.
     pub(super) is_session_lost: AtomicBool,
-    /// Notified when a lease term ends, when the lease is in force again, and when a grant ends by
-    /// force or with its session. If the client is orphaned, also notified when a guard is dropped.
+    /// Notified when a lease term ends, when the lease is in force again, and when a grant is forcibly released or ends
+    /// with its session. If the client is orphaned, it is also notified when a guard is dropped.
     pub(crate) changed: Notify,
 }
 
@@ -70,9 +70,9 @@ impl Lease {
         Lease { clock, ..Lease::default() }
     }
 
-    /// Extends the lease to `deadline_ns`. Returns true if the old deadline had passed and the
-    /// lease term has not ended. In that case a user may have found the lease over, and may be
-    /// waiting for a lock that is free. Does nothing after [`Lease::end`].
+    /// Extends the lease to `deadline_ns`. Returns true if the old deadline had passed but the lease term has not
+    /// ended. In that case, a user may have found the lease expired, and may be waiting for a lock that is free. Does
+    /// nothing after [`Lease::end`].
     pub(crate) fn extend(&self, deadline_ns: u64, lead_ns: i64) -> bool {
         self.lead_ns.store(lead_ns, Ordering::Release);
         if self.deadline_ns.load(Ordering::SeqCst) == 0 {
@@ -97,15 +97,15 @@ impl Lease {
         self.deadline_ns.try_update(Ordering::SeqCst, Ordering::SeqCst, next)
     }
 
-    /// Ends the lease for good, and returns the new lease term. A late answer to a keep-alive must
-    /// not start a guard in this term, because the locks are being closed.
+    /// Ends the lease for good, and returns the new lease term. A late answer to a keep-alive must not create a guard
+    /// in this term, because the locks are being closed.
     pub(crate) fn end(&self) -> u64 {
         self.deadline_ns.store(ENDED_NS, Ordering::SeqCst);
         self.outages().on_ended();
         self.end_term()
     }
 
-    /// Ends the lease and all guards, and returns the new lease term. Locks serve no user until
+    /// Ends the lease, invalidates all guards, and returns the new lease term. Locks serve no user until
     /// [`Lease::extend`].
     pub(crate) fn end_term(&self) -> u64 {
         // An error means that the lease has ended for good.
@@ -122,8 +122,8 @@ impl Lease {
         term
     }
 
-    /// Ends all guards, and returns the new lease term. The lease stays in force for the hooks that
-    /// flush during a close. Call [`Lease::on_locks_closed`] when every lock is closed.
+    /// Invalidates all guards, and returns the new lease term. The lease stays in force so that hooks can flush during
+    /// a close. Call [`Lease::on_locks_closed`] once every lock is closed.
     pub(crate) fn end_guards(&self) -> u64 {
         self.closing.store(true, Ordering::SeqCst);
         self.outages().on_ended();
@@ -132,7 +132,7 @@ impl Lease {
         term
     }
 
-    /// Every lock is closed, so that none serves a user in the new lease term.
+    /// Called once every lock is closed, so that none serves a user in the new lease term.
     pub(crate) fn on_locks_closed(&self) {
         self.closing.store(false, Ordering::SeqCst);
         self.lock_term.fetch_max(self.term(), Ordering::SeqCst);
@@ -147,7 +147,7 @@ impl Lease {
         unpoisoned(self.outages.lock())
     }
 
-    /// Whether an acquisition that began in the lease term `began` is lost in the lease term `term`.
+    /// Whether an acquisition that began in lease term `began` is lost as of lease term `term`.
     #[inline]
     pub(crate) fn has_lost(&self, began: u64, grace: Grace, term: u64) -> bool {
         began < term && (grace.is_none() || self.origin.is_forked() || self.has_ended_grace(began, grace))
@@ -160,12 +160,12 @@ impl Lease {
 
     /// Whether an outage since the lease term `began` has lasted as long as the grace period.
     pub(crate) fn has_outlasted(&self, began: u64, grace: Grace) -> bool {
-        // The clock is read while the mutex is held, so that the result never changes back.
+        // The clock is read while the mutex is held, so that the result never flips back.
         let outages = self.outages();
         outages.has_outlasted(began, grace, self.clock.boot_ns())
     }
 
-    /// Boot time at which the current outage outlasts this grace period, ns.
+    /// The boot time at which the current outage outlasts this grace period, in ns.
     pub(crate) fn end_of_grace_ns(&self, grace: Grace) -> Option<u64> {
         self.outages().end_of_grace_ns(grace)
     }
@@ -179,8 +179,8 @@ impl Lease {
         self.lock_term.load(Ordering::Acquire)
     }
 
-    /// The lease term and the boot time in ns, if the lease is in force. This is part of the fast
-    /// path, so it does not compare real time.
+    /// The lease term and the boot time in ns, if the lease is in force. This is on the fast path, so it does not check
+    /// wall-clock time.
     #[inline]
     pub(crate) fn live_term(&self) -> Option<(u64, u64)> {
         let term = self.term();
@@ -188,12 +188,12 @@ impl Lease {
         (now_ns < self.deadline_ns()).then_some((term, now_ns))
     }
 
-    /// How long the lease is in force from now on. Zero if it is not.
+    /// How much longer the lease is in force, or zero if it is not.
     pub(crate) fn left(&self) -> Duration {
         self.left_and_deadline().0
     }
 
-    /// [`Lease::left`], and the boot time at which it ends, ns.
+    /// [`Lease::left`], and the boot time at which the lease expires, in ns.
     pub(crate) fn left_and_deadline(&self) -> (Duration, u64) {
         let deadline_ns = self.deadline_ns();
         (left(deadline_ns, self.lead_ns.load(Ordering::Acquire), self.clock.now()), deadline_ns)
@@ -227,7 +227,7 @@ impl Lease {
     }
 }
 
-/// How long the lease is in force from now on. A `deadline_ns` of 0 means that it is not.
+/// How much longer the lease is in force. A `deadline_ns` of 0 means that it is not in force.
 fn left(deadline_ns: u64, lead_ns: i64, now: Clocks) -> Duration {
     Duration::from_nanos(deadline_ns.saturating_sub(now.boot_ns).saturating_sub(now.step_ns(lead_ns)))
 }

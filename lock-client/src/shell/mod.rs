@@ -1,7 +1,7 @@
 //! Threads, connections and clocks around the core.
 //!
 //! Calls go in one direction: from [`clerk`] and [`closing`] to [`parts`], from there to [`hooks`], [`locks`] and
-//! [`permits`], then to [`shared`], and last to [`inbox`] and [`connection`].
+//! [`permits`], then to [`shared`], and finally to [`inbox`] and [`connection`].
 
 pub(crate) mod background;
 pub(crate) mod clerk;

@@ -33,7 +33,7 @@ pub(crate) struct SessionParts {
 #[derive(Debug, Default)]
 pub(crate) struct Leaving {
     pub(super) message: Option<SessionEnd>,
-    /// The last answer of a server that did not end the session.
+    /// The last answer from a server that refused to end the session.
     pub(super) refusal: Option<Refusal>,
 }
 
@@ -46,8 +46,8 @@ impl SessionParts {
         Arc::new(SessionParts { shared, locks, permits, releaser, recoverer, leaving })
     }
 
-    /// Ends the locks with `end`, and then stops the running hooks. The notification must come
-    /// last: a hook's task that checks its lock before the lock has ended would not check again.
+    /// Ends the locks with `end`, and then stops the running hooks. The notification must come last, because a hook's
+    /// task that checks its lock before the lock has ended would not check again.
     pub(super) fn end_locks(&self, end: impl FnOnce(&Self)) {
         end(self);
         self.permits.wake_all();
@@ -69,7 +69,7 @@ impl SharedSession for SessionParts {
         self.shared.guarantee_end_ns.store(u64::MAX, Ordering::SeqCst);
         self.locks.settle_all();
         self.permits.wake_all();
-        // The grace period of a suspended guard may be over.
+        // A suspended guard's grace period may be over.
         self.shared.lease.changed.notify_waiters();
     }
 
@@ -162,7 +162,7 @@ impl SharedSession for SessionParts {
         if before.is_over() {
             return;
         }
-        // First, because the rest takes time in proportion to the cache.
+        // Do this first, because the rest takes time proportional to the size of the cache.
         self.locks.context.drop_wait.end();
         self.end_locks(|parts| session_events::end(parts, before.ended_as(stage)));
         self.recoverer.end();

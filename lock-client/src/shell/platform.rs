@@ -1,4 +1,4 @@
-//! The code that depends on the operating system. The client runs on every Unix system.
+//! Operating-system-specific code. The client runs on every Unix system.
 //!
 //! `--cfg plumeria_portable` selects the fallback clock on Linux and Apple systems too.
 
@@ -15,7 +15,7 @@ pub(crate) fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
-/// Time since 1970, ns. It comes from the C library, so that tools such as libfaketime can change it.
+/// Time since 1970, in ns. It comes from the C library, so that tools such as libfaketime can change it.
 #[inline]
 pub(crate) fn real_ns() -> u64 {
     nanoseconds(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
@@ -25,13 +25,13 @@ pub(crate) fn real_ns() -> u64 {
 mod system {
     use rustix::time::{ClockId, clock_gettime};
 
-    /// The clock that also counts the time in which the machine is suspended.
+    /// The clock that keeps counting while the machine is suspended.
     #[cfg(target_vendor = "apple")]
     const SINCE_BOOT: ClockId = ClockId::Monotonic;
     #[cfg(not(target_vendor = "apple"))]
     const SINCE_BOOT: ClockId = ClockId::Boottime;
 
-    /// Time since boot, ns.
+    /// Time since boot, in ns.
     #[inline]
     pub(crate) fn boot_ns() -> u64 {
         let time = clock_gettime(SINCE_BOOT);
@@ -39,8 +39,8 @@ mod system {
     }
 }
 
-/// The standard library's clock may stand still while the machine is suspended. The lease then ends
-/// because real time runs ahead of this clock (L9).
+/// The standard library's clock may stand still while the machine is suspended. The lease then expires because
+/// wall-clock time runs ahead of this clock (L9).
 #[cfg(any(test, plumeria_portable, not(any(target_os = "linux", target_os = "android", target_vendor = "apple"))))]
 mod portable {
     use std::sync::LazyLock;
@@ -48,7 +48,7 @@ mod portable {
 
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
-    /// Time since the first call, ns.
+    /// Time since the first call, in ns.
     #[inline]
     pub(crate) fn boot_ns() -> u64 {
         super::nanoseconds(START.elapsed())

@@ -1,4 +1,5 @@
-//! What all parts of a session need: its lease, its stage, and the way to the primary. It knows none of them.
+//! What all parts of a session need: its lease, its stage, and its connection to the primary. It knows nothing about
+//! those parts.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -25,7 +26,7 @@ use crate::shell::sync::{Mutex, Notify};
 /// The state of one session, without its locks, permits and hooks.
 #[derive(Debug)]
 pub(crate) struct Shared {
-    /// What the server answered to the open. A forked process can read it without a mutex.
+    /// The server's answer to the open request. A forked process can read it without a mutex.
     opened: Opened,
     pub(crate) lease: Arc<Lease>,
     pub(crate) session: Mutex<Session>,
@@ -35,19 +36,20 @@ pub(crate) struct Shared {
     pub(crate) calls: Arc<Calls>,
     pub(super) inbox: Arc<Inbox>,
     is_in_inbox: Arc<AtomicBool>,
-    /// Earliest boot time at which a guarantee to stale users ends, ns. `u64::MAX` without such a guarantee.
+    /// The earliest boot time at which a guarantee to stale users expires, in ns, or `u64::MAX` if there is no such
+    /// guarantee.
     pub(super) guarantee_end_ns: AtomicU64,
-    /// Number of the [`Stage`].
+    /// The [`Stage`], as a number.
     stage: AtomicU8,
-    /// Becomes true when the session has ended and its locks know that.
+    /// Becomes true once the session has ended and its locks know it.
     pub(super) over: watch::Sender<bool>,
     /// The clerk's runtime. Its timers also work for callers without a runtime.
     pub(crate) handle: Handle,
-    /// Learns the tokens of this session. A simulated session has none.
+    /// Records this session's tokens. A simulated session has no identity.
     pub(crate) identity: OnceLock<ClusterIdentity>,
 }
 
-/// What all sessions of one clerk share.
+/// The state shared by all of one clerk's sessions.
 #[derive(Debug)]
 pub(crate) struct ClerkContext {
     pub(crate) inbox: Arc<Inbox>,
@@ -82,7 +84,7 @@ impl Shared {
         })
     }
 
-    /// Sends what the outbox has, on this thread if the connection is free. The caller holds no mutex.
+    /// Sends whatever is in the outbox, on this thread if the connection is free. The caller must not hold a mutex.
     pub(crate) fn send(&self) {
         if !self.inbox.try_send(self.session_id()) || self.outbox.lock().needs_sender() {
             self.wake_clerk();
@@ -93,7 +95,8 @@ impl Shared {
         self.inbox.add(self.session_id(), &self.is_in_inbox);
     }
 
-    /// A lock or permit has stale or suspended users until this boot time, ns. The clerk lets it settle then.
+    /// Records that a lock or permit has stale or suspended users until this boot time, in ns. The clerk settles it at
+    /// that time.
     pub(crate) fn on_stale(&self, until_ns: u64) {
         if self.guarantee_end_ns.fetch_min(until_ns, Ordering::SeqCst) > until_ns {
             self.wake_clerk();
@@ -104,7 +107,8 @@ impl Shared {
         Stage::of(self.stage.load(Ordering::SeqCst))
     }
 
-    /// Goes on to a later stage, and returns the one before. A session ends once, so a later loss changes nothing.
+    /// Advances to a later stage, and returns the previous one. A session ends only once, so a later loss changes
+    /// nothing.
     pub(super) fn advance(&self, stage: Stage) -> Stage {
         let next =
             |before: u8| (!Stage::of(before).is_over()).then(|| before.max(Stage::of(before).ended_as(stage) as u8));
@@ -133,12 +137,12 @@ impl Shared {
 
     /// Waits until the session has ended.
     pub(crate) async fn ended(&self) {
-        // The channel cannot close before, because `self` has its sender.
+        // The channel cannot close first, because `self` holds its sender.
         drop(self.over.subscribe().wait_for(|over| *over).await.map(|over| *over));
     }
 
     pub(crate) fn state(&self) -> SessionState {
-        // The lease comes first, because the end of a session sets the stage before it ends the lease.
+        // Read the lease first, because ending a session sets the stage before it ends the lease.
         let is_suspended = self.lease.left().is_zero();
         match self.stage() {
             _ if self.lease.origin.is_forked() => SessionState::Lost,
@@ -150,7 +154,7 @@ impl Shared {
         }
     }
 
-    /// A user is about to get this token.
+    /// Records a token that a user is about to receive.
     pub(crate) fn on_token(&self, token: FencingToken) {
         if let Some(identity) = self.identity.get() {
             identity.on_number(token.0);
@@ -174,13 +178,13 @@ impl Shared {
         self.lease.origin.confine(forked, future)
     }
 
-    /// A timer that works under any executor.
+    /// A timer that works with any executor.
     pub(crate) fn sleep(&self, duration: Duration) -> tokio::time::Sleep {
         let _context = self.handle.enter();
         tokio::time::sleep(duration)
     }
 
-    /// The result of the future, or `None` after `limit`.
+    /// Returns the future's result, or `None` after `limit`.
     pub(crate) async fn within<F: Future>(&self, limit: Duration, future: F) -> Option<F::Output> {
         let future = std::pin::pin!(future);
         let sleep = std::pin::pin!(self.sleep(limit));
@@ -190,13 +194,12 @@ impl Shared {
         }
     }
 
-    /// [`Shared::call`] with the limits of a query.
+    /// [`Shared::call`] with the limits for a query.
     pub(crate) async fn ask<R, Fut: Answer<R>>(&self, ask: impl Fn(Service) -> Fut) -> Result<R, QueryError> {
         self.call(CallKind::Query, QUERY_TIMEOUT, ask).await
     }
 
-    /// Asks the primary until it answers or the time is over. If the primary changes, the new one
-    /// is asked.
+    /// Asks the primary until it answers or time runs out. If the primary changes, the new one is asked.
     pub(crate) async fn call<R, Fut: Answer<R>>(
         &self,
         kind: CallKind,
@@ -208,7 +211,7 @@ impl Shared {
         let limited = async {
             let limit = self.timeout(limit);
             let ended = std::pin::pin!(self.ended());
-            // The end comes first, because the connection may still serve other sessions.
+            // Check for the session's end first, because the connection may still serve other sessions.
             match self.within(limit, select(ended, asking)).await {
                 Some(Either::Right((answer, _))) => answer,
                 Some(Either::Left(_)) => Err(QueryError::Closed),

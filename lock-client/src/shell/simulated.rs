@@ -1,8 +1,7 @@
-//! A client on one thread. Its owner sets the clock, carries the messages, runs the hooks and polls
-//! the futures.
+//! A single-threaded client. Its owner sets the clock, delivers the messages, runs the hooks and polls the futures.
 //!
-//! The locks, the futures of the users and the clerk's decisions are those of
-//! [`crate::LockClient`]. Only its threads, connections and timers are missing.
+//! The locks, the users' futures and the clerk's decisions are the same as in [`crate::LockClient`]. Only the threads,
+//! connections and timers are missing.
 
 use std::fmt;
 use std::sync::Arc;
@@ -46,18 +45,18 @@ thread_local! {
         .expect("a runtime without I/O needs no resources");
 }
 
-/// A client on one thread.
+/// A single-threaded client.
 pub struct SimulatedClient {
     parts: Arc<SessionParts>,
     context: ClerkContext,
     clerk: Clerk<SessionParts>,
     jobs: UnboundedReceiver<Job>,
     cache_mode: CacheMode,
-    /// Whether the clerk has had an event since the last [`SimulatedClient::act`].
+    /// Whether the clerk has received an event since the last [`SimulatedClient::act`].
     has_event: bool,
 }
 
-/// A further session on the connection of a [`SimulatedClient`]. It has no hooks.
+/// An additional session on a [`SimulatedClient`]'s connection. It has no hooks.
 #[derive(Debug)]
 pub struct Companion(Arc<SessionParts>);
 
@@ -67,22 +66,22 @@ impl Companion {
         self.0.shared.session_id()
     }
 
-    /// How far the end of the session has come.
+    /// How far the session has progressed towards its end.
     pub fn stage(&self) -> Stage {
         self.0.stage()
     }
 
-    /// How long the lease is in force from the time that the client was last given.
+    /// How much longer the lease is in force, as of the time that the client was last given.
     pub fn lease_left(&self) -> Duration {
         self.0.shared.lease.left()
     }
 
-    /// As [`crate::LockClient::acquire`].
+    /// See [`crate::LockClient::acquire`].
     pub fn acquire(&self, name: &LockName, mode: Mode) -> BoxFuture<'static, Result<LockGuard, AcquireError>> {
         acquire_owned(Arc::clone(&self.0), name.clone(), mode, CacheMode::Explicit).boxed()
     }
 
-    /// As [`crate::LockClient::abandon`].
+    /// See [`crate::LockClient::abandon`].
     pub fn abandon(&self) {
         self.0.end(Stage::Closed);
     }
@@ -101,10 +100,10 @@ async fn acquire_owned(
 /// What the owner of a simulated client has to do.
 #[derive(Debug)]
 pub enum ClientEffect {
-    /// Act as the clerk's thread.
+    /// Act as the clerk thread.
     Clerk(ClerkEffect),
-    /// Run the hook for a dead session, then call [`SimulatedClient::on_recovery_hook_ended`]. Or
-    /// stop that hook.
+    /// Either run the hook for a dead session and then call [`SimulatedClient::on_recovery_hook_ended`], or stop that
+    /// hook.
     Recover(RecoveryEffect),
     /// Run the revoke hook while the lease is in force, then call [`HookCall::end`].
     Flush(HookCall),
@@ -112,7 +111,7 @@ pub enum ClientEffect {
     Tell(SessionEvent),
 }
 
-/// A call of the revoke hook.
+/// A call to the revoke hook.
 #[derive(Debug)]
 pub struct HookCall(Flush);
 
@@ -127,18 +126,17 @@ impl HookCall {
         self.0.token
     }
 
-    /// Whether the hook must not run any more: the grant was ended by force, or the session has
-    /// ended.
+    /// Whether the hook must no longer run, because the grant was forcibly released or the session has ended.
     pub fn is_moot(&self) -> bool {
         self.0.is_moot()
     }
 
-    /// As [`crate::Revocation::valid_for`].
+    /// See [`crate::Revocation::valid_for`].
     pub fn valid_for(&self) -> Duration {
         self.0.local.guarantee_hook(self.0.token)
     }
 
-    /// The hook succeeded, or was stopped because it is moot.
+    /// Reports that the hook succeeded, or was stopped because it is moot.
     pub fn end(self, client: &SimulatedClient, now: Clocks) {
         client.set_clocks(now);
         self.0.end();
@@ -146,8 +144,8 @@ impl HookCall {
 }
 
 impl SimulatedClient {
-    /// The client of a session that `peer` opened, on a connection that is still open.
-    /// `flushes` says whether it has a revoke hook.
+    /// Creates the client for a session that `peer` opened, on a connection that is still open. `flushes` says whether
+    /// it has a revoke hook.
     pub fn new(
         now: Clocks,
         (session, nonce): (Session, u128),
@@ -158,14 +156,14 @@ impl SimulatedClient {
         group: Option<RecoveryGroup>,
     ) -> Self {
         let (releaser, work) = Releaser::new(Duration::MAX);
-        // The owner runs this hook, see `ClientEffect::Recover`.
+        // The owner runs this hook; see `ClientEffect::Recover`.
         let hook = group.map(|group| RecoveryHook { group, hook: Arc::new(|_| async { Ok(()) }.boxed()) });
         let recoverer = Recoverer::new(hook, RECOVERY_LIMIT);
         let context = ClerkContext::new(RUNTIME.with(|runtime| runtime.handle().clone()), Inbox::default());
         let parts =
             SessionParts::new(Shared::new(session, &context, Clock::simulated(now)), releaser, recoverer, limits);
         if flushes {
-            // The owner runs the hook, see `ClientEffect::Flush`.
+            // The owner runs the hook; see `ClientEffect::Flush`.
             parts.releaser.on_revoke(&parts.locks.context, Arc::new(|_| async { Ok(()) }.boxed()));
         }
         let mut clerk = Clerk::new(now, peer, addresses);
@@ -174,7 +172,7 @@ impl SimulatedClient {
         SimulatedClient { parts, context, clerk, jobs, cache_mode: CacheMode::Explicit, has_event: false }
     }
 
-    /// Sets the cache mode of later acquires, like [`crate::LockClient::with_cache_mode`].
+    /// Sets the cache mode for later acquires, like [`crate::LockClient::with_cache_mode`].
     pub fn set_cache_mode(&mut self, cache_mode: CacheMode) {
         self.cache_mode = cache_mode;
     }
@@ -198,7 +196,7 @@ impl SimulatedClient {
         self.parts.shared.lease.clock.set(now);
     }
 
-    /// Something happened to the connections.
+    /// Reports an event on the connections.
     pub fn on_event(&mut self, now: Clocks, event: ClerkEvent) {
         self.set_clocks(now);
         self.has_event = true;
@@ -211,19 +209,19 @@ impl SimulatedClient {
         self.clerk.answer(questions)
     }
 
-    /// Sets the random number, from 0 to 1, that orders this client among the others. The default is 0.
+    /// Sets the random number, from 0 to 1, that determines this client's place among the others. The default is 0.
     pub fn set_lot(&mut self, lot: f64) {
         self.clerk.pool.pace.lot = lot;
     }
 
-    /// The hook for a dead session has ended.
+    /// Reports that the hook for a dead session has finished.
     pub fn on_recovery_hook_ended(&self, dead: SessionId, token: RecoveryToken, is_recovered: bool) {
         self.parts.recoverer.core.lock().on_hook_ended(dead, token, is_recovered);
         self.parts.shared.wake_clerk();
     }
 
-    /// What has to be done. Call it after every other call and after polling a future, until there
-    /// is nothing left, and at [`SimulatedClient::next_ns`].
+    /// Returns what has to be done. Call this after any other call and after polling a future, repeating until there is
+    /// nothing left, and also at [`SimulatedClient::next_ns`].
     pub fn act(&mut self, now: Clocks) -> Vec<ClientEffect> {
         self.set_clocks(now);
         let mut sessions = Vec::new();
@@ -255,18 +253,18 @@ impl SimulatedClient {
         effects
     }
 
-    /// Boot time at which [`SimulatedClient::act`] has something to do if nothing happens before,
-    /// ns. It may have passed.
+    /// The boot time at which [`SimulatedClient::act`] next has work to do if nothing happens first, in ns. It may be
+    /// in the past.
     pub fn next_ns(&self) -> Option<u64> {
         self.clerk.next_ns().filter(|_| self.clerk.is_needed())
     }
 
-    /// As [`crate::LockClient::acquire`].
+    /// See [`crate::LockClient::acquire`].
     pub fn acquire(&self, name: &LockName, mode: Mode) -> BoxFuture<'static, Result<LockGuard, AcquireError>> {
         acquire_owned(Arc::clone(&self.parts), name.clone(), mode, self.cache_mode).boxed()
     }
 
-    /// As [`crate::LockClient::acquire_all`].
+    /// See [`crate::LockClient::acquire_all`].
     pub fn acquire_all(&self, set: &LockSet) -> BoxFuture<'static, Result<Vec<LockGuard>, AcquireError>> {
         let parts = Arc::clone(&self.parts);
         let set = set.clone();
@@ -279,7 +277,7 @@ impl SimulatedClient {
         acquire.boxed()
     }
 
-    /// As [`LockGuard::transfer`], with a given secret and without a timeout.
+    /// Like [`LockGuard::transfer`], but with a given secret and no timeout.
     pub fn transfer(
         guard: LockGuard,
         secret: TicketSecret,
@@ -288,7 +286,7 @@ impl SimulatedClient {
         async move { guard.transfer_with(secret, within).await }.boxed()
     }
 
-    /// As [`crate::LockClient::claim`].
+    /// See [`crate::LockClient::claim`].
     pub fn claim(&self, ticket: &Ticket) -> BoxFuture<'static, Result<LockGuard, ClaimError>> {
         let parts = Arc::clone(&self.parts);
         let ticket = ticket.clone();
@@ -296,7 +294,7 @@ impl SimulatedClient {
         async move { transfer::claim(&parts.locks, &ticket, cache_mode).await }.boxed()
     }
 
-    /// As [`crate::Semaphore::acquire`], or as [`crate::Semaphore::try_acquire`] without a timeout.
+    /// Like [`crate::Semaphore::acquire`], or like [`crate::Semaphore::try_acquire`] without a timeout.
     pub fn acquire_permit(
         &self,
         name: &LockName,
@@ -308,39 +306,38 @@ impl SimulatedClient {
         async move { acquire_permit(&parts.permits, &name, size, wait, &Default::default()).await }.boxed()
     }
 
-    /// As [`crate::LockClient::close`], without a limit for the time that the hooks or the server
-    /// take.
+    /// Like [`crate::LockClient::close`], but with no time limit for the hooks or the server.
     pub fn close(&self) -> BoxFuture<'static, Result<(), CloseError>> {
         let parts = Arc::clone(&self.parts);
         async move { parts.close().await }.boxed()
     }
 
-    /// As [`crate::LockClient::abandon_now`], without a limit for the time that the server takes.
+    /// Like [`crate::LockClient::abandon_now`], but with no time limit for the server.
     pub fn abandon_now(&self) -> BoxFuture<'static, Result<(), CloseError>> {
         let parts = Arc::clone(&self.parts);
         async move { parts.abandon_now().await }.boxed()
     }
 
-    /// As [`crate::LockClient::abandon`].
+    /// See [`crate::LockClient::abandon`].
     pub fn abandon(&self, now: Clocks) {
         self.set_clocks(now);
         self.parts.end(Stage::Closed);
     }
 
-    /// How long this guard is valid from now on. In contrast to
-    /// [`LockGuard::valid_for`], the answer does not depend on earlier answers and guarantees nothing.
+    /// How much longer this guard is valid. Unlike [`LockGuard::valid_for`], the result does not depend on earlier
+    /// results and guarantees nothing.
     pub fn valid_for(&self, name: &LockName, guard: GuardKey, now: Clocks) -> Duration {
         self.set_clocks(now);
         self.parts.locks.table.find(name.as_str()).map_or(Duration::ZERO, |lock| lock.valid_for(guard))
     }
 
-    /// How long the lease is in force from now on.
+    /// How much longer the lease is in force.
     pub fn lease_left(&self, now: Clocks) -> Duration {
         self.set_clocks(now);
         self.parts.shared.lease.left()
     }
 
-    /// What identifies the guard.
+    /// The key that identifies the guard.
     pub fn key_of(guard: &LockGuard) -> GuardKey {
         guard.key()
     }
@@ -350,17 +347,17 @@ impl SimulatedClient {
         self.parts.shared.session_id()
     }
 
-    /// How far the end of the session has come.
+    /// How far the session has progressed towards its end.
     pub fn stage(&self) -> Stage {
         self.parts.stage()
     }
 
-    /// How many locks the client knows.
+    /// How many locks the client knows about.
     pub fn lock_count(&self) -> usize {
         self.parts.locks.table.len()
     }
 
-    /// Looks at a lock. `None` if the client does not know it.
+    /// Inspects a lock. Returns `None` if the client does not know it.
     pub fn look<R>(&self, name: &LockName, at: impl FnOnce(&CachedLock<Reply>) -> R) -> Option<R> {
         self.parts.locks.table.find(name.as_str()).map(|lock| lock.look(at))
     }

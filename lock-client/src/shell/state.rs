@@ -47,7 +47,7 @@ pub struct StateChange {
     pub message: String,
 }
 
-/// The program's function for changes of the state.
+/// The application's callback for state changes.
 #[derive(Clone)]
 pub(crate) struct Observer {
     call: Arc<dyn Fn(&StateChange) + Send + Sync>,

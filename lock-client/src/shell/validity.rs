@@ -11,18 +11,18 @@ use crate::shell::shared::Shared;
 use crate::shell::sync::atomic::{AtomicBool, Ordering};
 use crate::shell::sync::until;
 
-/// How long an acquisition is valid from now on. Zero if it is invalid.
+/// How much longer an acquisition is valid, or zero if it is invalid.
 ///
-/// `term` is the lease term of the acquisition, with its grace period. A revoke hook has none, because it may run in
-/// any term. `is_granted` returns whether the grant still exists. It gets the boot time in ns at which the result ends,
-/// so that it can record a guarantee.
+/// `term` is the acquisition's lease term, with its grace period. A revoke hook has none, because it may run in any
+/// term. `is_granted` returns whether the grant still exists. It receives the boot time in ns at which the returned
+/// time runs out, so that it can record a guarantee.
 ///
 /// The order of the steps matters:
 ///
-/// 1. The deadline comes first. A forced release and the end of a term are recorded before the lease is
-///    extended. So such an acquisition never reports the new deadline.
-/// 2. The term is checked again after the guarantee. A close ends the term before it looks for guarantees.
-///    So it finds each guarantee that this function reports.
+/// 1. The deadline is read first. A forced release and the end of a term are recorded before the lease is extended, so
+///    an affected acquisition never reports the new deadline.
+/// 2. The term is checked again after the guarantee. A close ends the term before it looks for guarantees, so it finds
+///    every guarantee that this function reports.
 #[inline]
 pub(crate) fn time_left(lease: &Lease, term: Option<(u64, Grace)>, is_granted: impl FnOnce(u64) -> bool) -> Duration {
     let (left, until_ns) = lease.left_and_deadline();
@@ -36,15 +36,15 @@ pub(crate) fn time_left(lease: &Lease, term: Option<(u64, Grace)>, is_granted: i
     left
 }
 
-/// Whether the lease term of an acquisition has ended, and its grace period does not cover that. False for an
-/// acquisition without a term.
+/// Whether an acquisition's lease term has ended and its grace period does not cover that. False for an acquisition
+/// without a term.
 #[inline]
 fn has_lost_term(lease: &Lease, term: Option<(u64, Grace)>) -> bool {
     let Some((term, grace)) = term else { return false };
     lease.has_lost(term, grace, lease.term())
 }
 
-/// Keeps a guard or permit invalid after it was first found to be invalid.
+/// Keeps a guard or permit invalid once it has been found invalid.
 #[derive(Debug)]
 pub(crate) struct Validity {
     has_ended: AtomicBool,
@@ -80,7 +80,7 @@ pub(crate) async fn lost(lease: &Lease, is_valid: impl Fn() -> bool) {
         lease.until(|| !is_valid()).await;
         Ok(())
     };
-    // In a forked process the acquisition is invalid, too.
+    // In a forked process, the acquisition is invalid too.
     lease.origin.confine((), invalid).await.ok();
 }
 
@@ -93,7 +93,7 @@ pub(crate) enum GuardState {
 }
 
 impl GuardState {
-    /// `has_ended` returns whether the lease or the grant has ended for this acquisition for good.
+    /// `has_ended` returns whether the lease or the grant has permanently ended for this acquisition.
     pub(crate) fn of(grace: Grace, is_valid: bool, has_ended: impl FnOnce() -> bool) -> Self {
         if is_valid {
             GuardState::Valid
@@ -104,8 +104,8 @@ impl GuardState {
         }
     }
 
-    /// Resolves when the state is `wanted` or lost. Returns whether it is valid. `on_stale` lets the clerk
-    /// notify [`Lease::changed`] at a boot time in ns.
+    /// Resolves when the state is `wanted` or lost. Returns whether it is valid. `on_stale` asks the clerk to notify
+    /// [`Lease::changed`] at a given boot time, in ns.
     pub(crate) async fn until(
         wanted: GuardState,
         (lease, grace): (&Lease, Grace),
@@ -116,7 +116,7 @@ impl GuardState {
         let is_reached = || {
             last = guard_state();
             if last == GuardState::Suspended {
-                // Without an outage, the clerk has not seen the end of the lease, and may never see it.
+                // Without an outage, the clerk has not seen the lease expire, and may never see it.
                 on_stale(lease.end_of_grace_ns(grace).unwrap_or_else(|| lease.clock.boot_ns() + nanoseconds(LOOK)));
             }
             last == wanted || last == GuardState::Lost
@@ -146,7 +146,7 @@ pub enum Loss {
 }
 
 impl Loss {
-    /// The cause for an acquisition that is invalid. `shared` is `None` if its session was dropped.
+    /// Why an acquisition is invalid. `shared` is `None` if its session was dropped.
     pub(crate) fn of(lease: &Lease, shared: Option<&Shared>, is_forced: impl FnOnce() -> bool) -> Self {
         let stage = shared.map_or(Stage::Closed, Shared::stage);
         if lease.origin.is_forked() {

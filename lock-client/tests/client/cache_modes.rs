@@ -1,4 +1,4 @@
-//! Locks without explicit caching: when they are released, and which tokens their uses get.
+//! Locks without explicit caching: when they are released, and which tokens their acquisitions get.
 
 use std::time::Duration;
 

@@ -35,7 +35,7 @@ async fn c5_a_lock_is_neither_flushed_nor_passed_on_before_its_work_has_stopped(
     drop(guard);
     soon("the close", client.close()).await.expect("a clean close");
     assert_eq!(flushed(), ["l"]);
-    // The other client has the lock until the cancel of its try arrives.
+    // The other client holds the lock until the cancel for its try-acquire arrives.
     until("the lock is free", || cluster.control.holders("l") == 0).await;
 }
 

@@ -57,7 +57,7 @@ async fn c4_a_client_moves_to_a_cluster_that_has_replaced_its_own_when_its_lease
     own.control.kill(0);
     let new = Cluster::start_at(own.addresses());
 
-    // A client refuses a cluster with smaller tokens. Each session raises their counter.
+    // A client rejects a cluster with lower tokens. Each session raises the token counter.
     while connect(LockClient::builder(new.addresses())).await.session().0 <= guard.token().0 {}
     let next = connect(builder).await;
     assert!(!guard.is_valid(), "it has moved during its lease");
@@ -83,7 +83,7 @@ async fn c4_a_client_without_a_lease_does_not_move_to_half_of_its_endpoints() {
     assert_eq!(foreign.control.callbacks_opened.load(SeqCst), 0);
 }
 
-/// The open is sent with the hello, so a member that joins a cluster directly after its welcome can accept it.
+/// The open request is sent with the hello, so a member that joins a cluster right after its welcome can accept it.
 #[tokio::test]
 async fn c4_a_client_uses_no_session_of_a_member_whose_welcome_names_no_cluster() {
     let cluster = Cluster::start(1);

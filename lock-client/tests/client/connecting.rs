@@ -1,4 +1,4 @@
-//! Connecting over slow links, and the errors of a failed connection.
+//! Connecting over slow links, and the errors from a failed connection.
 
 use std::assert_matches;
 use std::io;
@@ -14,7 +14,7 @@ use crate::fake::Cluster;
 
 const ROUND_TRIP: Duration = Duration::from_millis(800);
 
-/// Serves each connection to a new port with `serve`, and returns the address.
+/// Listens on a new port, serves each connection with `serve`, and returns the address.
 async fn listen<F: Future<Output = io::Result<()>> + Send + 'static>(
     serve: impl Fn(TcpStream) -> F + Send + 'static,
 ) -> String {

@@ -1,4 +1,4 @@
-//! When hooks are called, called again and stopped.
+//! When hooks are called, retried and stopped.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,7 +21,7 @@ async fn connect(cluster: &Cluster, lease_ms: u64) -> LockClient {
     soon("a session", builder.connect()).await.expect("the cluster runs")
 }
 
-/// A hook that writes until it may end or is dropped.
+/// A hook that writes until it is allowed to finish or is dropped.
 struct Writer {
     begun: AtomicUsize,
     writing: AtomicUsize,
@@ -178,7 +178,7 @@ async fn l17_the_session_keeps_a_lock_until_its_hook_has_succeeded() {
 
 #[tokio::test]
 async fn l10_no_hook_is_called_without_a_valid_lease() {
-    /// One more than the hooks that run at the same time.
+    /// One more than the number of hooks that can run concurrently.
     const LOCKS: usize = 33;
     let cluster = Cluster::start(1);
     let one = connect(&cluster, 2000).await;

@@ -1,4 +1,4 @@
-//! Tests of the client with a small test cluster, over loopback sockets.
+//! Client tests against a small test cluster, over loopback sockets.
 
 use test_cluster::fake;
 

@@ -1,4 +1,4 @@
-//! What a client reports while no primary answers (C6, C9), and what a wait leaves behind (C7).
+//! What a client reports while no primary responds (C6, C9), and what a wait leaves behind (C7).
 
 use std::assert_matches;
 use std::sync::atomic::Ordering::SeqCst;

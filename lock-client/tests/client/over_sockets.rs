@@ -231,8 +231,8 @@ async fn l18_a_try_gets_a_lock_that_is_idle_in_another_cache() {
     let one = connect(&cluster, 10_000).await;
     let two = connect(&cluster, 10_000).await;
     drop(one.acquire("l", Exclusive).await.expect("the lock"));
-    // On a busy machine the other client can need longer than a try waits. Then the next try finds
-    // the lock free.
+    // On a busy machine, the other client can take longer than a try-acquire waits. The next attempt then finds the
+    // lock free.
     for _ in 0..20 {
         if two.try_acquire("l", Exclusive).await.expect("an answer").is_some() {
             return;
@@ -255,7 +255,7 @@ async fn l23_a_lock_taken_by_force_is_granted_to_another_client_after_the_drop_o
     cluster.control.force("l", HOUR);
     soon("the loss", guard.lost()).await;
     assert!(!guard.is_valid() && kept.is_valid());
-    // When this acquire is answered, the server has also received all earlier requests.
+    // Once this acquire is answered, the server has also received all earlier requests.
     drop(soon("another lock", one.acquire("other", Exclusive)).await.expect("the lock"));
     assert_eq!((cluster.control.unconfirmed("l"), cluster.control.holders("l")), (1, 0), "its user may still write");
     let forced = guard.token();
@@ -335,7 +335,7 @@ async fn a_client_asks_before_a_try_unless_its_last_tries_have_succeeded() {
     for number in 0..20 {
         guards.push(try_lock(&number.to_string()).await.expect("it is free"));
     }
-    // A question that was given up after its time may never have been sent.
+    // A question that timed out may never have been sent.
     assert!(questions() <= 8, "{}", questions());
 
     assert!(try_lock("0").await.is_none());
@@ -429,8 +429,8 @@ async fn a_try_with_a_long_round_trip_reports_in_use_only_for_a_used_lock() {
     let _guard = one.acquire("used", Exclusive).await.expect("the lock");
     cluster.control.way_ms.store(2 * lock_client::TRY_WAIT.as_millis() as u64, Ordering::SeqCst);
     for (name, is_had) in [("free", true), ("idle", true), ("used", false)] {
-        // On a busy machine the other client can need longer than a try waits. Then the next try
-        // finds the lock free.
+        // On a busy machine, the other client can take longer than a try-acquire waits. The next attempt then finds the
+        // lock free.
         let mut had = None;
         for _ in 0..if is_had { 20 } else { 1 } {
             had = had.or(soon("the answer", two.try_acquire(name, Exclusive)).await.expect("an answer"));
@@ -445,7 +445,7 @@ async fn a_client_finds_the_primary_after_all_configured_servers_were_replaced()
     let builder = LockClient::builder([cluster.addresses()[0].clone()]).lease(Duration::from_secs(10));
     let client = soon("a session", builder.connect()).await.expect("a session");
     until("it asks who the members are", || cluster.control.statuses.load(Ordering::SeqCst) > 0).await;
-    // When this acquire is answered, the client has also received the list of members.
+    // Once this acquire is answered, the client has also received the member list.
     let guard = client.acquire("a", Exclusive).await.expect("the lock");
     cluster.control.set_primary(1);
     cluster.control.kill(0);

@@ -1,4 +1,4 @@
-//! The wait until a release has left the process (C2), and users that act while their clerk is busy or idle.
+//! Waiting until a release has left the process (C2), and users that act while their clerk is busy or idle.
 
 use std::assert_matches;
 use std::sync::atomic::AtomicBool;
@@ -14,9 +14,9 @@ use lock_client::{Builder, LockClient, LockGuard, Releasing, SessionState};
 use test_cluster::fake::Cluster;
 use test_cluster::wait::{soon, until};
 
-/// The documented limit of the wait.
+/// The documented limit on the wait.
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// A test that expects a wait to end before its limit has this many attempts, because the host can stall.
+/// A test that expects a wait to finish before its limit gets this many attempts, because the host can stall.
 const ATTEMPTS: usize = 5;
 
 /// With this lease, only a release can free a lock during a test.
@@ -39,12 +39,12 @@ async fn wait(releasing: Releasing, is_blocking: bool) {
     }
 }
 
-/// From now on, the primary answers no submission.
+/// Makes the primary stop answering submissions.
 fn hang(cluster: &Cluster) {
     cluster.control.way_ms.store(600_000, SeqCst);
 }
 
-/// Returns a client whose primary hangs, and more guards than it sends releases without an answer.
+/// Returns a client whose primary is hung, and more guards than the number of releases it will send without an answer.
 async fn guards_at_a_hanging_primary(cluster: &Cluster) -> (LockClient, Vec<LockGuard>) {
     let client = connect(cluster).await;
     let mut guards = Vec::new();
@@ -80,7 +80,7 @@ impl Wake for Flag {
     }
 }
 
-/// Stops the thread that wakes it, until the test has also passed the barrier twice.
+/// Blocks the thread that wakes it, until the test has also passed the barrier twice.
 struct Stop(std::sync::Barrier);
 
 impl Wake for Stop {
@@ -97,7 +97,7 @@ async fn c2_a_user_writes_its_release_while_the_clerk_stands_still_between_turns
     let guard = take(&client, "l").await;
     let _busy = take(&client, "busy").await;
     let stop = Arc::new(Stop(std::sync::Barrier::new(2)));
-    // The clerk's thread runs the timers between its turns.
+    // The clerk thread runs the timers between its turns.
     let (_other, resume) = stop_in_a_turn(&cluster, &client, None).await;
     let mut waiting = client.acquire_timeout("busy", Exclusive, Duration::from_millis(10)).boxed();
     assert!(waiting.poll_unpin(&mut Context::from_waker(&Waker::from(Arc::clone(&stop)))).is_pending());
@@ -146,7 +146,7 @@ async fn c2_a_hanging_primary_delays_only_one_release() {
             waits += 1;
             wait(releasing, is_blocking).await;
         }
-        // Four submissions can be in flight. The fifth wait expires.
+        // Four submissions can be in flight, so the fifth wait times out.
         assert!(waits <= 5, "{waits} releases have waited");
         client.abandon();
     }
@@ -190,7 +190,7 @@ async fn c2_there_is_no_wait_for_a_cached_lock_or_without_a_connection() {
 async fn an_idle_clerk_notices_that_a_request_of_a_user_has_no_answer() {
     let cluster = Cluster::start(2);
     let client = connect(&cluster).await;
-    // The timers of the first calls end meanwhile. The next one is a minute away.
+    // The first calls' timers fire during this sleep. The next one is a minute away.
     tokio::time::sleep(Duration::from_secs(2)).await;
     let hellos = cluster.control.hellos.load(SeqCst);
     hang(&cluster);
@@ -207,7 +207,7 @@ async fn c6_a_timeout_during_the_clerks_turn_finds_the_grant_of_that_turn() {
     let client = connect(&cluster).await;
     let guard = take(&client, "l").await;
     let expired = Arc::new(Flag::default());
-    // The clerk's thread runs the timers, so this one cannot end during the first poll.
+    // The clerk thread runs the timers, so this one cannot fire during the first poll.
     let (_first, resume) = stop_in_a_turn(&cluster, &client, None).await;
     let mut waiting = client.acquire_timeout("l", Exclusive, Duration::from_millis(10)).boxed();
     assert!(waiting.poll_unpin(&mut Context::from_waker(&Waker::from(Arc::clone(&expired)))).is_pending());

@@ -1,4 +1,4 @@
-//! Permits without a server, and after their client's last handle.
+//! Permits without a server, and after their client's last handle is dropped.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

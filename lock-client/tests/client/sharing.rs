@@ -1,4 +1,4 @@
-//! The connection of a client, to members of this release and of the first one.
+//! A client's connection, to members running this version or the first one.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
@@ -49,7 +49,7 @@ async fn hundreds_of_sessions_use_one_connection_and_exclude_each_other() {
     while soon("the next use", uses.next()).await.is_some() {}
     // If the member is slow, the clerk dials again, but for all sessions together.
     assert!(cluster.control.hellos.load(SeqCst) <= 30);
-    // The drop of each client would wait for the member.
+    // Otherwise, dropping each client would wait for the member.
     clients.iter().for_each(LockClient::abandon);
 }
 
@@ -103,7 +103,7 @@ async fn l16_a_session_without_notices_is_attached_again() {
     takes(&two, "other").await;
     cluster.control.mute_callbacks.store(true, SeqCst);
     let opened = cluster.control.callbacks_opened.load(SeqCst);
-    // The notice of the grant is lost too. The client asks again for queued locks.
+    // The grant notice is lost too, so the client asks again about its queued locks.
     takes(&two, "l").await;
     until("it is attached again", || cluster.control.callbacks_opened.load(SeqCst) > opened).await;
 }

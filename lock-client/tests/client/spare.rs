@@ -1,4 +1,4 @@
-//! The spare connections of a client (L32).
+//! A client's spare connections (L32).
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;

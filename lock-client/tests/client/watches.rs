@@ -1,4 +1,4 @@
-//! Watches during an outage, and watches of one lock.
+//! Watches during an outage, and watches on a single lock.
 
 use std::assert_matches;
 use std::sync::atomic::Ordering;

@@ -8,7 +8,7 @@ use lock_client::{LockName, PermitSize, Ticket};
 
 use super::{Error, Held, Job, Purpose, Request, Turn, Wait};
 
-/// One call of a client, with the outage grace of its acquisition.
+/// A single client call, together with the outage grace period for its acquisition.
 pub struct Acquiring {
     pub(super) sessions: Arc<Sessions>,
     pub(super) grace: Duration,

@@ -12,10 +12,10 @@ use super::acquiring::Acquiring;
 use super::revocations;
 use super::{Error, Events, Held, Mutex, ProcessLocal, Purpose, Request, Revocations, Settings, State, Watch};
 
-/// A client. The other language must not fork while it is inside a method of this type.
+/// A client. The host language must not fork while one of this type's methods is running.
 pub struct Client {
     settings: Arc<Settings>,
-    /// Only threads of the other language lock this mutex, so it is free in a forked child.
+    /// Only the host language's threads lock this mutex, so it is unlocked in a forked child.
     local: Mutex<ProcessLocal<Local>>,
     /// Stays set in a forked child.
     is_closed: AtomicBool,
@@ -45,7 +45,7 @@ impl Drop for Local {
 }
 
 impl Client {
-    /// Makes a client without a session or a thread.
+    /// Creates a client, without opening a session or starting a thread.
     pub fn new(settings: Settings) -> Self {
         let settings = Arc::new(settings);
         let local = Mutex::new(ProcessLocal::new(Local::new(&settings)));
@@ -98,7 +98,8 @@ impl Client {
         self.sessions().end_grant(name, token)
     }
 
-    /// The calls that begin an acquisition, with this outage grace. Check it with [`super::outage_grace`] first.
+    /// Gives access to the calls that begin an acquisition, with this outage grace period. Validate it with
+    /// [`super::outage_grace`] first.
     pub fn with_grace(&self, grace: Duration) -> Acquiring {
         Acquiring { sessions: self.sessions(), grace, names_holder: true }
     }
@@ -118,22 +119,22 @@ impl Client {
     /// Watches one lock, or all locks whose names begin with `name`.
     ///
     /// # Errors
-    /// The name of the one lock is not valid.
+    /// Fails if a single lock is watched and its name is invalid.
     pub fn watch(&self, name: String, is_prefix: bool) -> Result<Watch, Error> {
         Watching::new(self.sessions(), name, is_prefix).map(Watch::new)
     }
 
-    /// The locks of this process that wait for the revoke hook.
+    /// The locks in this process that are waiting for the revoke hook.
     pub fn revocations(&self) -> Revocations {
         self.with_local(|local| local.revocations.clone())
     }
 
-    /// The changes of the sessions of this process.
+    /// The session events in this process.
     pub fn events(&self) -> Events {
         self.with_local(|local| local.events.clone())
     }
 
-    /// The events for the program's listener in this process, see [`Settings::with_listener`].
+    /// The events for the application's listener in this process. See [`Settings::with_listener`].
     pub fn observed(&self) -> Queue<listener::Event> {
         self.sessions().observed()
     }
@@ -143,7 +144,7 @@ impl Client {
         self.sessions().current_uses()
     }
 
-    /// See [`Sessions::close`]. Calls are refused from now on, even before the first poll.
+    /// See [`Sessions::close`]. Calls are rejected from now on, even before the first poll.
     pub fn close(&self) -> impl Future<Output = Result<(), Error>> + use<> {
         self.is_closed.store(true, Ordering::Relaxed);
         let sessions = self.sessions();

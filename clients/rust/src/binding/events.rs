@@ -1,10 +1,10 @@
-//! The queue from which the other language takes the changes of the session, for its log (C9).
+//! The queue from which the host language reads session events for its log (C9).
 
 use crate::engine::{Listener, Queue};
 
 use super::{Event, EventKind};
 
-/// Most events that wait. A language that does not take them loses the oldest ones.
+/// Maximum number of queued events. If the host language does not read them, the oldest are dropped.
 const EVENTS_MAX: usize = 256;
 
 /// Clones refer to the same queue. A forked child must not use it.
@@ -18,8 +18,8 @@ impl Default for Events {
 }
 
 impl Events {
-    /// Waits for the next event. Returns `None` when the client is closed or dropped and the queue is
-    /// empty. Dropping the future loses no event.
+    /// Waits for the next event. Returns `None` once the client is closed or dropped and the queue is empty. Dropping
+    /// the future does not lose an event.
     pub fn next(&self) -> impl Future<Output = Option<Event>> + use<> {
         self.0.next()
     }

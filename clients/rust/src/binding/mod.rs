@@ -1,17 +1,15 @@
-//! What the libraries for Python and Node need on top of the engine. It is internal, and can change in any version.
+//! What the Python and Node libraries need on top of the engine. This module is internal and can change in any version.
 //!
-//! A [`Client`] survives a `fork()`. All waits are futures that own their data and run under any
-//! executor. No thread of this module calls into the other language: the language takes
-//! [`Revocations`] and [`Events`] from queues.
+//! A [`Client`] survives a `fork()`. All waits are futures that own their data and run on any executor. This module's
+//! threads never call into the host language, which instead reads [`Revocations`] and [`Events`] from queues.
 //!
-//! The tests of this module are those of the libraries for Python and Node.
+//! This module is tested through the Python and Node libraries.
 //!
 //! # Invariants
 //!
-//! [`crate::engine`] has the others.
+//! See [`crate::engine`] for the other rules.
 //!
-//! - B4: At most one revoke hook of a session runs at a time, and the session keeps the lock until
-//!   that hook has returned.
+//! - B4: A session runs at most one revoke hook at a time, and keeps the lock until that hook has returned.
 
 mod acquiring;
 mod client;

@@ -1,4 +1,4 @@
-//! The periods of jobs from floating-point times, and their turns as plain values.
+//! Job periods built from floating-point times, and job turns as plain values.
 
 use std::time::{Duration, SystemTime};
 
@@ -7,24 +7,25 @@ use lock_client::{Period, period_of_call};
 
 use super::{Error, Held};
 
-/// A period drops fractions of a ms, and a time from a floating-point number can be a few ns short of a whole ms.
+/// A period truncates to whole milliseconds, and a time converted from floating point can fall a few nanoseconds short
+/// of one.
 const ROUNDING: Duration = Duration::from_micros(1);
 
-/// The period that a call counts towards now. Periods count from `offset` after the start of 1970 in UTC.
+/// The period that a call made now counts towards. Periods are measured from `offset` after the start of 1970 in UTC.
 ///
 /// The period may not have begun yet, so run its job with `run_once_for(.., true)`, which waits for its start.
 ///
 /// # Errors
-/// The length is out of range.
+/// Fails if the length is out of range.
 pub fn every(length: Duration, offset: Duration) -> Result<Period, Error> {
     period_of_call(SystemTime::now(), length.saturating_add(ROUNDING), offset.saturating_add(ROUNDING))
         .map_err(|error| Error::invalid_period(error, length, offset))
 }
 
-/// The period between two times in seconds since 1970, rounded to whole ms.
+/// The period between two times given in seconds since 1970, rounded to whole milliseconds.
 ///
 /// # Errors
-/// A time is negative or not finite, or the length is out of range.
+/// Fails if a time is negative or not finite, or if the length is out of range.
 pub fn between(start_s: f64, end_s: f64) -> Result<Period, Error> {
     let ms = |seconds: f64| match seconds.is_finite() && seconds >= 0.0 {
         true => Ok((seconds * 1000.0).round() as u64),
@@ -39,7 +40,7 @@ pub enum Turn {
     Run(Held),
     /// The caller must not run the job.
     Skip {
-        /// `done` if the period has had its run, or `active` if a run has not ended.
+        /// `done` if the job has already run in this period, or `active` if a run is still in progress.
         status: &'static str,
         /// Client name, host and process id of that run, if the cluster has reported them.
         by: Option<(String, String, u32)>,

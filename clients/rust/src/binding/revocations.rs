@@ -1,7 +1,7 @@
-//! The queue through which the other language runs its revoke hook (B4).
+//! The queue through which the host language runs its revoke hook (B4).
 //!
-//! The hook of the session blocks the releaser's thread until the other language has answered. A
-//! future that waits instead could be dropped, but the hook in the other language would go on.
+//! The session's hook blocks the releaser thread until the host language has answered. If it awaited a future instead,
+//! that future could be dropped while the hook in the host language kept running.
 
 use std::future::ready;
 use std::sync::{Arc, mpsc as blocking};
@@ -10,7 +10,7 @@ use crate::engine::Hook;
 use lock_client::{FlushError, LockClient, Revocation};
 use tokio::sync::{Mutex, mpsc};
 
-/// A lock that waits for the revoke hook. Dropping it counts as a failure of the hook.
+/// A lock that is waiting for the revoke hook. Dropping it counts as a hook failure.
 #[derive(Debug)]
 pub struct PendingRevocation {
     /// What the hook needs to know.
@@ -21,7 +21,7 @@ pub struct PendingRevocation {
 impl PendingRevocation {
     /// Reports that the hook has succeeded.
     pub fn finish(self) {
-        // The releaser's thread waits until this sender is dropped, so the send cannot fail.
+        // The releaser thread waits until this sender is dropped, so the send cannot fail.
         self.flushed.send(()).ok();
     }
 }
@@ -31,13 +31,13 @@ impl PendingRevocation {
 pub struct Revocations(Arc<Mutex<mpsc::UnboundedReceiver<PendingRevocation>>>);
 
 impl Revocations {
-    /// Waits for the next lock that needs the hook. Returns `None` when the client has ended.
+    /// Waits for the next lock that needs the hook. Returns `None` once the client is closed.
     pub async fn next(self) -> Option<PendingRevocation> {
         self.0.lock().await.recv().await
     }
 }
 
-/// Makes a queue, which ends when its hook and all sessions with that hook are dropped.
+/// Creates a queue, which closes once its hook and all sessions using that hook have been dropped.
 pub(super) fn queue() -> (Hook, Revocations) {
     let (sender, receiver) = mpsc::unbounded_channel();
     let hook = move |session: &LockClient| {

@@ -1,4 +1,4 @@
-//! A watch whose futures own their data, and whose changes have names.
+//! A watch whose futures own their data, and which labels each change with its kind.
 
 use std::sync::Arc;
 
@@ -19,18 +19,19 @@ pub enum Update {
         kind: &'static str,
         /// The lock.
         name: LockName,
-        /// The difference in its holders.
+        /// The change to its holders.
         holders: Edit<WatchedHolder>,
-        /// The difference in its waiters.
+        /// The change to its waiters.
         waiters: Edit<Waiter>,
     },
-    /// No primary answers, so the reported state may be out of date.
+    /// No primary is responding, so the reported state may be out of date.
     Silent,
     /// The reported state is current again.
     Resumed,
 }
 
-/// Turns a list of a lock into its new version: first remove, and then insert, each in the given order.
+/// The edits that update one of a lock's lists. Apply the removals first and then the insertions, each in the given
+/// order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Edit<T> {
     /// Positions to remove.
@@ -41,13 +42,13 @@ pub struct Edit<T> {
 
 impl<T: Clone> Edit<T> {
     fn new(mut before: Vec<usize>, after: Vec<usize>, list: &[T]) -> Self {
-        // A removal moves the entries behind it.
+        // A removal shifts the entries after it.
         before.reverse();
         Edit { remove: before, insert: after.into_iter().map(|at| (at, list[at].clone())).collect() }
     }
 }
 
-/// A watch of one lock or of a prefix.
+/// A watch on one lock or on a prefix.
 pub struct Watch(ProcessLocal<Arc<Mutex<Watching>>>);
 
 impl Watch {
@@ -55,7 +56,7 @@ impl Watch {
         Watch(ProcessLocal::new(Arc::new(Mutex::new(watching))))
     }
 
-    /// Waits for the next update. The first one is the state. Dropping the future loses no update.
+    /// Waits for the next update. The first one is the full state. Dropping the future does not lose an update.
     pub fn next(&self) -> impl Future<Output = Result<Update, Error>> + use<> {
         let watching = self.0.get().cloned();
         async move {

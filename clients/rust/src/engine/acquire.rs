@@ -1,4 +1,4 @@
-//! Acquiring locks and permits, in as many sessions as it takes.
+//! Acquiring locks and permits, across as many sessions as it takes.
 //!
 //! A new critical section waits for the client's stale sections of the same lock to end (C11). That would deadlock for
 //! an acquire inside a stale section, so such an acquire *passes* the section instead. See [`Purpose`].
@@ -18,11 +18,11 @@ use super::session::Session;
 use super::{Awaited, Error, ErrorKind, Held, Loss, Purpose, Request, Sessions, Wait, WaitLimits};
 use crate::listener::Kind;
 
-/// Longest wait for the answer to a claim whose timeout is 0.
+/// How long a claim with a timeout of 0 waits for its answer.
 const CLAIM_TRY_MAX: Duration = Duration::from_secs(5);
 
 impl Sessions {
-    /// Acquires a single lock if it is cached and free, without an outage grace. Never waits.
+    /// Acquires a single lock if it is cached and free, with no outage grace period. Never waits.
     pub fn acquire_cached(&self, request: &Request, purpose: Purpose) -> Option<Held> {
         let ([(name, mode)], None) = (request.locks.as_slice(), request.max_hold) else { return None };
         let guard = self.with_open(|session| session.caching(request.cache).acquire_if_cached(name.as_str(), *mode))?;
@@ -37,17 +37,18 @@ impl Sessions {
         Some(held)
     }
 
-    /// Ends a grant whose token the program reads after its acquisition ends. Returns false if another acquisition has
-    /// the grant.
+    /// Ends a grant whose token the application reads after its acquisition has ended. Returns false if another
+    /// acquisition is using the grant.
     pub fn end_grant(&self, name: &str, token: u64) -> bool {
         self.current().is_none_or(|session| end_grant(&session.client, name, FencingToken(token)))
     }
 
-    /// Acquires the locks, ordered by name. If the session is lost meanwhile, the wait goes on in
-    /// a new session. Dropping the future leaves the queue. With a ticket, a claim runs beside the wait.
+    /// Acquires the locks in name order. If the session is lost in the meantime, the wait continues in a new session.
+    /// Dropping the future leaves the queue. With a ticket, a claim runs concurrently with the wait.
     ///
     /// # Errors
-    /// The kind is `Timeout` if the wait has ended, and after a try only if a lock is in use.
+    /// Fails with the kind `Timeout` if the wait times out. A try-acquire fails with that kind only if a lock is in
+    /// use.
     pub async fn acquire(
         &self,
         request: &Request,
@@ -61,7 +62,7 @@ impl Sessions {
             limits = limits.with_ticket();
         }
 
-        // All attempts together warn of a stale critical section at most once.
+        // Warn about a stale critical section at most once across all attempts.
         let warning = Once::new();
         let attempt = |session: Arc<Session>| async {
             let lease = session.client.lease();
@@ -72,9 +73,8 @@ impl Sessions {
         self.observe(&request.locks, Kind::Lock, call, Vec::as_slice).await.map_err(|error| request.named(error))
     }
 
-    /// The part of [`Sessions::acquire`] that runs in one session. It acquires until it gets a grant that is usable.
-    /// All sessions of one call share `warning`, so that the call reports a stale critical section in its way only
-    /// once.
+    /// The part of [`Sessions::acquire`] that runs in one session. It retries until it gets a usable grant. All
+    /// sessions of one call share `warning`, so that the call reports a stale critical section in its way only once.
     async fn acquire_in_session(
         &self,
         session: Arc<Session>,
@@ -87,18 +87,18 @@ impl Sessions {
         let WaitLimits { wait, started, grace, .. } = *limits;
         loop {
             let client = session.caching(request.cache);
-            // With a ticket, a claim runs beside the ordinary acquire. If the claim succeeds first, the acquire is
-            // dropped at the end of these braces, and so leaves the queue.
+            // With a ticket, a claim runs concurrently with the ordinary acquire. If the claim succeeds first, the
+            // acquire is dropped at the end of this scope, and so leaves the queue.
             let (guards, is_claimed) = {
-                // These futures send no request before they are awaited.
+                // These futures send no request until they are awaited.
                 let acquire = pin!(locks(client, &request.locks, wait, started));
                 let acquire = pin!(claim_or(client, ticket, acquire));
                 if !purpose.passes_stale_sections() {
                     self.after_stale_sections(&request.locks, wait, started, warning).await?;
 
-                    // Another critical section of this client can become a stale critical section during the wait, and
-                    // delay this acquire. `after_losses` adds no wait. Once the lease has run out, it calls the
-                    // closure, and again at each change of the lease.
+                    // Another of this client's critical sections can become stale during the wait and delay this
+                    // acquire. `after_losses` adds no wait of its own. It calls the closure once the lease has run out,
+                    // and again whenever the lease changes.
                     let warn_of_stale_section = || {
                         self.warn_if_excluded(&request.locks, warning);
                     };
@@ -106,7 +106,7 @@ impl Sessions {
                 } else {
                     // A nested critical section or a manual guard may be inside a stale critical section. The session
                     // normally keeps the lock for that section, so a plain acquire could wait forever. `passing` lifts
-                    // that rule meanwhile.
+                    // that rule for the duration of the acquire.
                     self.passing(&session, &request.locks, acquire).await?
                 }
             };
@@ -121,8 +121,8 @@ impl Sessions {
             if may_begin && !acquisitions.iter().any(has_missed_grace) {
                 return Ok(acquisitions);
             }
-            // The drop of `acquisitions` frees the locks. The program has not seen them, so the acquire can start
-            // again.
+            // Dropping `acquisitions` frees the locks. The application has not seen them, so the acquire can start
+            // over.
         }
     }
 
@@ -140,12 +140,12 @@ impl Sessions {
             }
         }
 
-        // Another critical section can have lost one of the locks since the check before the request.
+        // Another critical section may have lost one of the locks since the check that preceded the request.
         purpose.passes_stale_sections() || self.excluding(&request.locks).is_none()
     }
 
-    /// Like [`Sessions::acquire`], for the manual guard of one lock. The result is no [`Held`], so it has no maximum
-    /// hold and no grace period, and the client must have no listener.
+    /// Like [`Sessions::acquire`], for a manual guard on a single lock. The result is not a [`Held`], so it has no
+    /// maximum hold time or grace period, and the client must not have a listener.
     pub(crate) async fn acquire_plain(
         &self,
         name: &str,
@@ -165,7 +165,7 @@ impl Sessions {
         guard.inspect(|_| self.long_waits.lock().forget(locks)).map_err(|error| error.about(&locks[0].0))
     }
 
-    /// Claims a parked lock. If the session is lost meanwhile, the claim is repeated in a new session.
+    /// Claims a parked lock. If the session is lost in the meantime, the claim is retried in a new session.
     ///
     /// # Errors
     /// See [`lock_client::ClaimError`].
@@ -182,7 +182,7 @@ impl Sessions {
         self.observe(&[(ticket.name().clone(), Mode::Exclusive)], Kind::Lock, call, std::slice::from_ref).await
     }
 
-    /// [`Sessions::claim`] without the reports to the listener.
+    /// [`Sessions::claim`] without reporting to the listener.
     async fn claim_unobserved(
         &self,
         ticket: &Ticket,
@@ -207,7 +207,8 @@ impl Sessions {
             return Ok(held);
         }
 
-        // Unlike an acquire, a claim cannot start again if it has lost the lock already, because a ticket works once.
+        // Unlike an acquire, a claim cannot start over if it has already lost the lock, because a ticket works only
+        // once.
         let may_begin = held.keep_for_section(|section| !section.is_lost());
         if may_begin { Ok(held) } else { Err(held.loss()) }
     }
@@ -215,14 +216,14 @@ impl Sessions {
     /// Frees a parked lock. Returns false if the ticket is spent.
     ///
     /// # Errors
-    /// Like a claim with a timeout of 0.
+    /// Fails in the same cases as a claim with a timeout of 0.
     pub async fn cancel_ticket(&self, ticket: &Ticket) -> Result<bool, Error> {
         let limits = WaitLimits::new(Wait::Try, Duration::ZERO);
         let held = match self.claim_unobserved(ticket, Some(false), None, Purpose::Guard, limits).await {
             Err(error) if error.is_spent() => return Ok(false),
             held => held?,
         };
-        // A loss has freed the lock, too.
+        // If the lock was lost, that has freed it too.
         held.release().ok();
         held.sent().await;
         Ok(true)
@@ -260,7 +261,7 @@ impl Sessions {
     /// Returns the holders and waiters of a lock, with their values.
     ///
     /// # Errors
-    /// No primary answered, or the access rules do not allow the question.
+    /// Fails if no primary responds, or if the access rules deny the query.
     pub async fn inspect(&self, name: &LockName) -> Result<WatchedLock, Error> {
         // A name sorts before all longer names that begin with it.
         let read =
@@ -277,7 +278,7 @@ impl Sessions {
         self.call(|session: Arc<Session>| async move { Ok(session.client.inspect_semaphore(name).await?) }).await
     }
 
-    /// Makes the acquisition of a grant, and starts the timer of its maximum hold.
+    /// Creates the acquisition for a grant, and starts the timer for its maximum hold time.
     pub(super) fn hold(
         &self,
         guard: Hold,
@@ -293,8 +294,8 @@ impl Sessions {
     }
 }
 
-/// Whether the lease ran out after the grant, and before the acquisition got its grace period. The caller then acquires
-/// again.
+/// Whether the lease ran out after the grant but before the acquisition got its grace period. If so, the caller
+/// acquires again.
 fn has_missed_grace(held: &Held) -> bool {
     held.has_grace() && held.is_lost() && held.loss().loss() == Some(Loss::LeaseEnded)
 }
@@ -305,7 +306,7 @@ async fn claim_within(client: &LockClient, ticket: &Ticket, limits: &WaitLimits)
     let claimed = match wait {
         Wait::Unlimited => client.claim(ticket).await,
         Wait::AtMost(limit) => client.claim_timeout(ticket, limit.saturating_sub(started.elapsed())).await,
-        // Even a try needs the cluster's answer. An outage grace extends the wait for it.
+        // Even a try-acquire needs an answer from the cluster. An outage grace period extends the wait for it.
         Wait::Try => client.claim_timeout(ticket, CLAIM_TRY_MAX.max(grace.saturating_sub(started.elapsed()))).await,
     };
     match claimed {
@@ -315,8 +316,8 @@ async fn claim_within(client: &LockClient, ticket: &Ticket, limits: &WaitLimits)
     }
 }
 
-/// Runs `acquire`, and beside it a claim if there is a ticket. Returns the guards of the one that finishes first, and
-/// whether that was the claim. Only `acquire` limits the wait.
+/// Runs `acquire`, concurrently with a claim if there is a ticket. Returns the guards from whichever finishes first,
+/// and whether that was the claim. Only `acquire` limits the wait.
 async fn claim_or(
     client: &LockClient,
     ticket: Option<&Ticket>,
@@ -325,13 +326,13 @@ async fn claim_or(
     let Some(ticket) = ticket else { return Ok((acquire.await?, false)) };
     tokio::select! {
         biased;
-        // The box keeps the future small for an acquire without a ticket.
+        // Boxing keeps the future small for an acquire without a ticket.
         claimed = Box::pin(client.keep_claiming(ticket)) => Ok((vec![claimed?], true)),
         guards = acquire => Ok((guards?, false)),
     }
 }
 
-/// Acquires one lock or a set. A timeout counts from `started`.
+/// Acquires one lock or a set. A timeout is measured from `started`.
 async fn locks(
     client: &LockClient,
     locks: &[(LockName, Mode)],

@@ -1,4 +1,4 @@
-//! Runs the libraries' calls through [`across_sessions`], and words the errors of those that get no session.
+//! Runs the libraries' calls through [`across_sessions`], and builds the errors for calls that cannot get a session.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +45,7 @@ fn classify(error: Error, wait: Wait) -> AttemptError<Error> {
     }
 }
 
-/// A client, as one of its calls sees it.
+/// A client, as seen by one of its calls.
 struct Caller<'a> {
     sessions: &'a Sessions,
     wait: Wait,
@@ -96,12 +96,12 @@ impl SessionSource for Caller<'_> {
 }
 
 impl Caller<'_> {
-    /// Reports and returns the error of a call whose timeout has expired during a search for a primary.
+    /// Reports and returns the error for a call that timed out while searching for a primary.
     fn timeout(&self, timeout: Duration, last_search: Option<Error>) -> Error {
         let error = Error::timeout(timeout, "no primary is available", true);
         let answers = self.sessions.answers.borrow().clone();
         let error = match last_search {
-            // It already says what to check.
+            // The failure already says what to check.
             Some(failure) => error.followed_by(failure),
             None if answers.is_empty() => error.with_connect_remedy(),
             None => error.followed_by(answers).with_connect_remedy(),

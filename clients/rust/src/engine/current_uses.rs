@@ -1,4 +1,4 @@
-//! The waiters and holders of an observed client, which an exporter of metrics reads.
+//! An observed client's waiters and holders, for a metrics exporter to read.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use lock_client::LockName;
 use super::Mutex;
 use crate::listener::{CurrentUse, Kind};
 
-/// Clones refer to the same uses. A forked child must not use it.
+/// Clones refer to the same acquisitions. A forked child must not use it.
 #[derive(Clone, Default)]
 pub struct CurrentUses(Arc<Mutex<BTreeMap<u64, CurrentUse>>>);
 

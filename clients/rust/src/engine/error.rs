@@ -12,7 +12,7 @@ use wire::readable;
 const OUTAGE_REMEDY: &str = "; set outage_grace to wait out outages";
 const MAX_HOLD_REMEDY: &str = "; increase max_hold if the work needs longer";
 const CONNECT_REMEDY: &str = "check that the cluster is running, and that the endpoints (LOCK_ENDPOINTS) are correct";
-/// Words that mark a cause with its own remedy, which [`CONNECT_REMEDY`] would contradict or repeat.
+/// Phrases that identify a cause with its own remedy, which [`CONNECT_REMEDY`] would contradict or repeat.
 const OWN_REMEDIES: [&str; 6] =
     ["'lockctl init'", "'lockctl usage'", "(forward-listen)", "certificate", "; check ", "please report"];
 
@@ -98,13 +98,13 @@ pub struct Error {
     kind: ErrorKind,
     message: String,
     name: Option<LockName>,
-    /// Whether an error of another kind is also [`ErrorKind::Unavailable`].
+    /// Whether an error of another kind also counts as [`ErrorKind::Unavailable`].
     is_outage: bool,
     loss: Option<Loss>,
     is_spent: bool,
-    /// Whether a search for a primary has failed for a cause that can pass by itself.
+    /// Whether a search for a primary failed for a transient reason.
     pub(super) may_pass: bool,
-    /// Whether the search has found that the cluster has lost data (C4).
+    /// Whether the search found that the cluster has lost data (C4).
     pub(super) is_data_lost: bool,
     /// Its `Debug` hides the secret.
     ticket: Option<Box<Ticket>>,
@@ -168,7 +168,7 @@ impl Error {
         self.ticket.as_ref().map(ToString::to_string)
     }
 
-    /// Takes the text of any error or message.
+    /// Creates an error from the text of any error or message.
     #[doc(hidden)]
     pub fn new(kind: ErrorKind, message: impl fmt::Display) -> Self {
         Error {
@@ -185,13 +185,13 @@ impl Error {
         }
     }
 
-    /// An argument or a variable is wrong.
+    /// An argument or environment variable is invalid.
     #[doc(hidden)]
     pub fn invalid(message: impl fmt::Display) -> Self {
         Error::new(ErrorKind::Invalid, message)
     }
 
-    /// A job's period has this `length` and `offset`, which are invalid.
+    /// The `length` and `offset` given for a job's period are invalid.
     #[doc(hidden)]
     pub fn invalid_period(error: PeriodError, length: Duration, offset: Duration) -> Self {
         Error::invalid(match error {
@@ -201,7 +201,7 @@ impl Error {
         })
     }
 
-    /// A revoke hook has called its own client. The call could wait for that hook.
+    /// A revoke hook called its own client, so the call could end up waiting for that hook.
     #[doc(hidden)]
     pub fn in_hook() -> Self {
         Error::invalid(
@@ -213,7 +213,7 @@ impl Error {
         Error { is_outage, ..Error::new(ErrorKind::Timeout, AcquireError::Timeout { waited, reason }) }
     }
 
-    /// The error of an acquisition without an outage grace, or of a loss that has another cause than the lease.
+    /// The error for an acquisition without an outage grace period, or for a loss that was not caused by the lease.
     pub(crate) fn lost(name: &LockName, is_permit: bool, loss: Loss) -> Self {
         let remedy = match loss {
             Loss::LeaseEnded => OUTAGE_REMEDY,
@@ -223,13 +223,14 @@ impl Error {
         Error::invalid_acquisition(name, is_permit, loss, format_args!("is lost: {}{remedy}", loss.words().1))
     }
 
-    /// The error of an acquisition that has lasted longer than `max_hold`.
+    /// The error for an acquisition that has lasted longer than `max_hold`.
     pub(super) fn held_too_long(name: &LockName, is_permit: bool, max_hold: Duration) -> Self {
         let state = format!("is lost: its maximum hold time of {} has expired{MAX_HOLD_REMEDY}", readable(max_hold));
         Error::invalid_acquisition(name, is_permit, Loss::MaxHold, state)
     }
 
-    /// Adds what to check if the client cannot open a session, unless a cause in the message has its own remedy.
+    /// Adds advice on what to check when the client cannot open a session, unless a cause in the message has its own
+    /// remedy.
     pub(super) fn with_connect_remedy(self) -> Self {
         let has_remedy = OWN_REMEDIES.iter().any(|words| self.message.contains(words));
         if has_remedy { self } else { self.followed_by(CONNECT_REMEDY) }
@@ -244,7 +245,8 @@ impl Error {
         Error { holder: Some(Box::new(holder)), ..self }
     }
 
-    /// Adds the client's last refusal, if there is one, to the error of an acquisition whose lease has ended.
+    /// Adds the last rejection that the client received, if any, to the error for an acquisition whose lease has
+    /// expired.
     pub(crate) fn with_last_refusal(self, cluster: Option<&ClusterIdentity>) -> Self {
         if self.loss == Some(Loss::LeaseEnded)
             && let Some(refusal) = cluster.and_then(ClusterIdentity::last_refusal)
@@ -254,7 +256,7 @@ impl Error {
         self
     }
 
-    /// `state` continues the message after the name.
+    /// `state` is the part of the message that follows the name.
     pub(super) fn invalid_acquisition(name: &LockName, is_permit: bool, loss: Loss, state: impl fmt::Display) -> Self {
         let message = format!("the {} '{name}' {state}", if is_permit { "permit for" } else { "lock" });
         Error { name: Some(name.clone()), loss: Some(loss), ..Error::new(ErrorKind::Lost, message) }
@@ -272,18 +274,18 @@ impl Error {
         AcquireError::Closed.into()
     }
 
-    /// Begins the message with the name of a lock, semaphore or job.
+    /// Prefixes the message with the name of a lock, semaphore or job.
     pub(crate) fn about(self, name: &LockName) -> Self {
         self.about_set(name, 0)
     }
 
-    /// Begins the message with the first name of a lock set, and the number of its other names.
+    /// Prefixes the message with the first name in a lock set and the number of other names.
     pub(crate) fn about_set(self, first: &LockName, others: usize) -> Self {
         let others = if others == 0 { String::new() } else { format!(" and {others} more") };
         Error { message: format!("'{first}'{others}: {self}"), name: Some(first.clone()), ..self }
     }
 
-    /// Changes the kind if the cause is a limit. Members report most limits as the text of a general refusal.
+    /// Changes the kind if the cause is a limit. Members report most limits only in the text of a generic rejection.
     fn or_limit(self, is_limit: bool) -> Self {
         if !is_limit {
             return self;

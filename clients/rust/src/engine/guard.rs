@@ -1,4 +1,4 @@
-//! The calls that only some kinds of [`Hold`] allow, with the errors of the libraries.
+//! The calls that only some kinds of [`Hold`] support, returning the libraries' error type.
 
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ pub(super) async fn succeeded(hold: &Hold) -> Result<(), Error> {
     }
 }
 
-/// See [`LockGuard::transfer`]. Returns the text of the ticket.
+/// See [`LockGuard::transfer`]. Returns the ticket as a string.
 pub(crate) async fn transfer(guard: &LockGuard, within: Duration) -> Result<String, Error> {
     check_within(within).map_err(|error| error.about(guard.name()))?;
     park(guard, within).await.map(|ticket| ticket.to_string()).map_err(|error| Error::from(error).about(guard.name()))

@@ -1,6 +1,7 @@
-//! Adds the holder to the error of a wait that has timed out.
+//! Adds the current holder to the error for a wait that has timed out.
 //!
-//! The wait has left its queues by then (C7). The lookup is only a courtesy, so any failure leaves the error unchanged.
+//! By then, the waiter has left its queues (C7). The lookup is only a courtesy, so any failure leaves the error
+//! unchanged.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -9,14 +10,16 @@ use lock_client::{Holder, Listed, Listing, LockClient, LockName, Mode, PermitEnt
 
 use super::{Error, Sessions, Wait};
 
-/// Shortest timeout that gets a lookup. Each costs an op, and a caller with a shorter one is polling or shedding load.
+/// The shortest timeout that triggers a lookup. Each lookup costs an op, and a caller with a shorter timeout is polling
+/// or shedding load.
 const TIMEOUT_MIN: Duration = Duration::from_millis(50);
-/// Longest time by which a lookup delays the error. A shorter timeout limits it, too.
+/// How long a lookup may delay the error. A shorter timeout lowers this limit.
 const LOOKUP_MAX: Duration = Duration::from_millis(250);
-/// Most simultaneous lookups of one client. Each reads a whole queue, and thousands of waits can time out together.
+/// Maximum number of concurrent lookups per client. Each reads a whole queue, and thousands of waits can time out
+/// together.
 pub(super) const LOOKUPS_MAX: usize = 16;
 
-/// What a call has waited for.
+/// What a call was waiting for.
 #[derive(Clone, Copy)]
 pub enum Awaited<'a> {
     /// One lock or a lock set.
@@ -25,7 +28,7 @@ pub enum Awaited<'a> {
     Permit(&'a LockName),
 }
 
-/// The other sessions that keep one lock or semaphore from the caller, oldest first. There is at least one.
+/// The other sessions that are blocking the caller from one lock or semaphore, oldest first. There is at least one.
 struct Blockers<'a> {
     name: &'a LockName,
     holders: Vec<Holder>,
@@ -34,10 +37,10 @@ struct Blockers<'a> {
 type Lookup<'a> = Result<Option<Blockers<'a>>, QueryError>;
 
 impl Sessions {
-    /// Passes on the result of an acquire.
+    /// Passes through the result of an acquire.
     ///
     /// # Errors
-    /// The acquire's error. It gains the holder if `awaited` stayed in use during a real wait.
+    /// Returns the acquire's error, with the holder added if `awaited` stayed in use during a real wait.
     pub async fn with_holder<T>(
         &self,
         acquired: Result<T, Error>,
@@ -45,7 +48,7 @@ impl Sessions {
         wait: Wait,
     ) -> Result<T, Error> {
         match (acquired, wait) {
-            // The box keeps the future of an acquire small.
+            // Boxing keeps the acquire's future small.
             (Err(error), Wait::AtMost(timeout)) if error.is_in_use() && timeout >= TIMEOUT_MIN => {
                 Err(Box::pin(self.name_holder(error, awaited, timeout.min(LOOKUP_MAX))).await)
             }
@@ -64,7 +67,7 @@ impl Sessions {
             format!("the holders{of_lock} include")
         };
         let holder = holders.swap_remove(0);
-        // Another client has chosen these names, so they may contain line breaks.
+        // These names were chosen by another client, so they may contain line breaks.
         let client = holder.client.replace(char::is_control, "?");
         let host = holder.host.replace(char::is_control, "?");
         error.followed_by(format_args!("{subject} {client} (host {host}, pid {})", holder.pid)).held_by(holder)
@@ -90,8 +93,8 @@ impl Sessions {
     }
 }
 
-// Both lookups leave out the caller's own session, because it can still be listed with a grant that crossed the
-// cancellation, or with a lock that it merely caches.
+// Both lookups leave out the caller's own session, because it can still be listed for a grant that raced with the
+// cancellation, or for a lock that it merely caches.
 
 async fn blockers_of_locks<'a>(client: &LockClient, locks: &'a [(LockName, Mode)]) -> Lookup<'a> {
     for (name, mode) in locks {

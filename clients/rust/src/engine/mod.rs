@@ -1,16 +1,16 @@
-//! What this crate shares with the libraries for other languages. It is internal, and can change in
-//! any version.
+//! What this crate shares with the libraries for other languages. This module is internal and can change in any
+//! version.
 //!
-//! [`Sessions`] opens a session at first use, and another one after a loss. Guards of an earlier
-//! session stay invalid. All futures run under any executor.
+//! [`Sessions`] opens a session on first use, and a new one whenever that is lost. Guards from an earlier session stay
+//! invalid. All futures run on any executor.
 //!
 //! # Invariants
 //!
 //! - B1: A forked child never uses or drops a value that a thread of its parent can lock.
 //!   [`ProcessLocal`] contains all such values.
 //! - B2: [`Held::release`] frees the lock before it returns, even if futures still refer to it.
-//! - B3: A lock with a maximum hold is invalid for one margin before the client releases it.
-//! - B5: A close either waits for a critical section, or the section does not begin.
+//! - B3: A lock with a maximum hold time is invalid for one safety margin before the client releases it.
+//! - B5: Either a close waits for a critical section, or the section does not begin.
 
 mod acquire;
 mod calls;

@@ -1,14 +1,14 @@
-//! A mutex that works in a forked child. parking_lot shares its wait queues between all mutexes of
-//! a process, and a thread of the parent may have locked one of these queues.
+//! A mutex that works in a forked child. parking_lot shares its wait queues among all mutexes in a process, and one of
+//! the parent's threads may have locked one of those queues.
 
 use std::sync::{MutexGuard, PoisonError};
 
-/// The mutex of the standard library, without poisoning.
+/// The standard library's mutex, without poisoning.
 #[derive(Debug, Default)]
 pub struct Mutex<T>(std::sync::Mutex<T>);
 
 impl<T> Mutex<T> {
-    /// Makes an unlocked mutex.
+    /// Creates an unlocked mutex.
     pub fn new(value: T) -> Self {
         Mutex(std::sync::Mutex::new(value))
     }

@@ -1,5 +1,4 @@
-//! Observes the calls that begin an acquisition: for the listener, for a span, and for the warning of a long wait
-//! (C15).
+//! Observes the calls that begin an acquisition, for the listener, for tracing spans, and for long-wait warnings (C15).
 
 use std::collections::HashSet;
 use std::pin::{Pin, pin};
@@ -16,15 +15,15 @@ use super::{Error, EventKind, Held, Sessions};
 use crate::listener::{CurrentUse, Kind, Outcome, Use};
 
 const LONG_WAIT: Duration = Duration::from_secs(5);
-/// Shortest time between two warnings of one client.
+/// Minimum interval between two warnings from one client.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
-/// Most names that [`LongWaits`] remembers.
+/// Maximum number of names that [`LongWaits`] remembers.
 const NAMES_MAX: usize = 1000;
 
 /// Reports one acquisition when it is dropped.
 pub(super) struct Record {
     reporter: Reporter,
-    /// Its key in the current acquisitions.
+    /// Its key in the list of current acquisitions.
     key: u64,
     started: Instant,
     granted: Option<Instant>,
@@ -44,16 +43,16 @@ impl Drop for Record {
     }
 }
 
-/// The warnings of long waits. A candidate for leadership waits again and again, but gets one warning.
+/// Tracks long-wait warnings, so that a leadership candidate that waits repeatedly gets only one.
 #[derive(Default)]
 pub(super) struct LongWaits {
-    /// The names in warnings, until the client obtains them.
+    /// The names that have been warned about, until the client acquires them.
     names: HashSet<LockName>,
     last: Option<Instant>,
 }
 
 impl LongWaits {
-    /// Returns whether a warning about this name is due. If so, it records that warning.
+    /// Returns whether a warning about this name is due, and if so records it.
     fn admit_warning(&mut self, name: &LockName) -> bool {
         if self.names.contains(name) || self.last.is_some_and(|last| last.elapsed() < WARNING_INTERVAL) {
             return false;
@@ -75,9 +74,9 @@ impl LongWaits {
 }
 
 impl Sessions {
-    /// Runs a call for these names, and returns its result unchanged. `acquisitions` selects what it has obtained.
+    /// Runs a call for these names and returns its result unchanged. `acquisitions` extracts what the call acquired.
     ///
-    /// A listener gets one event for each name: when the acquisition ends, or at once if the call has obtained nothing.
+    /// A listener gets one event per name: when the acquisition ends, or immediately if the call acquired nothing.
     pub(super) async fn observe<T>(
         &self,
         locks: &[(LockName, Mode)],
@@ -101,7 +100,7 @@ impl Sessions {
                     otel.status_code = Empty,
                 );
                 let result = self.warn_if_long(locks, kind, call).instrument(span.clone()).await;
-                // A lock in use is a normal answer.
+                // Finding the lock in use is a normal outcome.
                 if result.as_ref().is_err_and(|error| !error.is_in_use()) {
                     span.record("otel.status_code", "error");
                 }
@@ -113,8 +112,8 @@ impl Sessions {
         result
     }
 
-    /// Gives each obtained acquisition its record, which it reports at its end. Without an acquisition, reports the
-    /// records at once.
+    /// Attaches a record to each new acquisition, to be reported when the acquisition ends. If there is no acquisition,
+    /// reports the records immediately.
     fn record_result(&self, locks: &[(LockName, Mode)], mut records: Vec<Record>, result: Result<&[Held], &Error>) {
         let outcome = match result {
             Ok([]) => Outcome::Skipped,
@@ -136,7 +135,7 @@ impl Sessions {
         }
     }
 
-    /// Observes the acquisition of a lock that was cached.
+    /// Observes the acquisition of a cached lock.
     #[inline]
     pub(super) fn observe_cached(&self, held: &Held) {
         if self.reporter.is_observed() {
@@ -156,7 +155,7 @@ impl Sessions {
         }
     }
 
-    /// Runs the call to its end. If that takes longer than [`LONG_WAIT`], logs a warning with the likely cause.
+    /// Runs the call to completion. If that takes longer than [`LONG_WAIT`], logs a warning with the likely cause.
     async fn warn_if_long<T>(&self, locks: &[(LockName, Mode)], kind: Kind, call: impl Future<Output = T>) -> T {
         let mut call = pin!(call);
         let Ok(timer) = self.timer() else { return call.await };
@@ -179,7 +178,7 @@ impl Sessions {
     }
 }
 
-/// Returns the name and the cause for the warning of a connected client. It prefers a name that the client holds.
+/// Returns the name and cause to put in a connected client's warning, preferring a name that the client holds.
 fn cause_of_wait<'a>(client: &LockClient, locks: &'a [(LockName, Mode)], kind: Kind) -> (&'a LockName, &'static str) {
     for (name, _) in locks {
         let is_held_here = match kind {

@@ -15,14 +15,14 @@ use super::session::Session;
 use super::{Error, EventKind, Held, Purpose, Sessions, Wait, WaitLimits};
 use crate::listener::Kind;
 
-/// Warning for a job that another schedule blocks.
+/// The warning for a job that is blocked by another schedule.
 const OTHER_SCHEDULE: &str = "the job was skipped, because a job with the same name has already run on a \
     different schedule; give each job its own name, or run 'lockctl delete-mark' if you changed its period or offset";
 
 /// Returns the period between two times in ms since 1970.
 ///
 /// # Errors
-/// The period is empty or too long.
+/// Fails if the period is empty or too long.
 pub fn period_between(start_ms: u64, end_ms: u64) -> Result<Period, Error> {
     let Some(length) = end_ms.checked_sub(start_ms).map(Duration::from_millis) else {
         return Err(Error::invalid("the period must end after it starts"));
@@ -33,13 +33,13 @@ pub fn period_between(start_ms: u64, end_ms: u64) -> Result<Period, Error> {
 /// A job in one period.
 #[derive(Clone, Debug)]
 pub struct Job {
-    /// Name of the job and of its lock.
+    /// The name of the job and its lock.
     pub name: LockName,
     /// The period in which the job runs at most once.
     pub period: Period,
     /// Whether the period counts as done only after [`Held::succeeded`].
     pub retry: bool,
-    /// Longest use of the job's lock.
+    /// The maximum hold time for the job's lock.
     pub max_hold: Option<Duration>,
 }
 
@@ -47,9 +47,9 @@ pub struct Job {
 pub enum Turn {
     /// The caller must run the job, call [`Held::succeeded`] or [`Held::failed`], and release the lock.
     Run(Held),
-    /// The period has had its run.
+    /// The job has already run in this period.
     Done(Mark),
-    /// Another run has not ended. Its holder is missing if the cluster has not reported it.
+    /// Another run is still in progress. Its holder is missing if the cluster has not reported it.
     Active(Option<Holder>),
 }
 
@@ -60,10 +60,11 @@ impl Turn {
 }
 
 impl Sessions {
-    /// Decides whether the caller runs the job. `is_regular` says that all its periods have one length and offset.
+    /// Decides whether the caller runs the job. `is_regular` means that all its periods have the same length and
+    /// offset.
     ///
     /// # Errors
-    /// The caller must not run the job.
+    /// If this fails, the caller must not run the job.
     pub async fn run_once(
         &self,
         job: &Job,
@@ -76,7 +77,7 @@ impl Sessions {
         self.observe(&[(job.name.clone(), Mode::Exclusive)], Kind::Run, call, Turn::acquisitions).await
     }
 
-    /// [`Sessions::run_once`] without the reports to the listener.
+    /// [`Sessions::run_once`] without reporting to the listener.
     async fn decide(&self, job: &Job, purpose: Purpose, is_regular: bool, grace: Duration) -> Result<Turn, Error> {
         if is_regular {
             self.wait_for_period(job.period).await.map_err(|error| error.about(&job.name))?;
@@ -92,7 +93,7 @@ impl Sessions {
                 Ok(Turn::Run(held))
             }
             Ok(Once::Done(mark)) => {
-                // Two regular periods of one job are equal or do not overlap. Chosen periods can overlap on purpose.
+                // Two regular periods of one job are either equal or disjoint. Custom periods can overlap on purpose.
                 let is_other_overlapping_period =
                     mark.period != job.period && mark.period.from_ms() < job.period.until_ms();
                 if is_regular && is_other_overlapping_period {
@@ -105,7 +106,7 @@ impl Sessions {
         }
     }
 
-    /// Delays a call that has come just before its period.
+    /// Delays a call that arrives just before its period starts.
     async fn wait_for_period(&self, period: Period) -> Result<(), Error> {
         while let Some(wait) = wait_before_run(period, SystemTime::now()) {
             self.check_not_closed()?;
@@ -116,9 +117,9 @@ impl Sessions {
 
     /// Asks for the run in one session. Returns that session and the answer.
     ///
-    /// A failed try for the lock is the outer error, after which [`Sessions::call_within`] can repeat the request in a
-    /// new session. The error of a later step is part of the answer, so it causes no repetition. That step may have
-    /// marked the period, and its repetition would report a run that never began.
+    /// A failed attempt to acquire the lock is the outer error, after which [`Sessions::call_within`] can retry the
+    /// request in a new session. An error in a later step is part of the answer, so it is not retried. That step may
+    /// have marked the period, and retrying it would report a run that never began.
     async fn request_run(
         &self,
         session: Arc<Session>,
@@ -152,7 +153,7 @@ impl Sessions {
 
     /// Registers a granted run as a critical section, unless it is a manual guard, and checks that it may begin (C11).
     ///
-    /// The period may be marked, so a run that must not begin is an error and not a skip.
+    /// The period may already be marked, so a run that must not begin is an error rather than a skip.
     fn admit_run(&self, job: &Job, purpose: Purpose, held: &Held) -> Result<(), Error> {
         if purpose == Purpose::Guard {
             return Ok(());
@@ -160,27 +161,27 @@ impl Sessions {
 
         let mut may_begin = held.keep_for_section(|section| !section.is_lost());
         if may_begin && !purpose.passes_stale_sections() {
-            // Another critical section can have lost the lock since the check before the request.
+            // Another critical section may have lost the lock since the check that preceded the request.
             may_begin = self.excluding(&[(job.name.clone(), Mode::Exclusive)]).is_none();
         }
         if may_begin {
             return Ok(());
         }
 
-        // A close makes all guards invalid, too, and has its own error.
+        // Closing the client also invalidates all guards, and has its own error.
         self.check_not_closed().map_err(|error| error.about(&job.name))?;
         Err(held.loss())
     }
 }
 
-/// How long a request for a run waits for the end of an outage.
+/// How long a run request waits for an outage to end.
 fn outage_wait_max(job: &Job, is_regular: bool, grace: Duration) -> Duration {
-    // A call that waited beyond its period could keep the call of the next period from its run.
+    // A call that waited beyond its period could stop the next period's call from running.
     let period_end = UNIX_EPOCH + Duration::from_millis(job.period.until_ms());
     if let Ok(rest_of_period) = period_end.duration_since(SystemTime::now()) {
         return grace.min(rest_of_period);
     }
 
-    // The period has ended. A regular job is in its next period, but a chosen period has no known successor.
+    // The period is over. A regular job is now in its next period, but a custom period has no known successor.
     if is_regular { Duration::ZERO } else { grace }
 }

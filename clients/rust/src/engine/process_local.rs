@@ -1,10 +1,10 @@
 //! Values that a forked child must leave alone (B1).
 
-/// A value that only the process that made it can use. A forked child cannot reach it and leaks
-/// it, because its drop could lock a mutex that a thread of the parent held at the fork.
+/// A value that can only be used by the process that created it. A forked child cannot access it, and leaks it, because
+/// dropping it could lock a mutex that one of the parent's threads held during the fork.
 #[derive(Debug)]
 pub struct ProcessLocal<T> {
-    /// `None` only during the drop.
+    /// `None` only while being dropped.
     value: Option<T>,
     origin: forkguard::Guard,
 }
@@ -17,7 +17,7 @@ impl<T> ProcessLocal<T> {
 
     /// Returns `None` in a forked child. This makes no system call.
     pub fn get(&self) -> Option<&T> {
-        // `detected_fork` reports a fork only once, so it gets a copy.
+        // `detected_fork` reports a fork only once, so call it on a copy.
         self.value.as_ref().filter(|_| !self.origin.clone().detected_fork())
     }
 

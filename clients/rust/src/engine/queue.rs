@@ -1,4 +1,4 @@
-//! A bounded queue whose reader can be in another language.
+//! A bounded queue whose reader can be written in another language.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -14,7 +14,7 @@ pub struct Queue<T>(Arc<Shared<T>>);
 
 #[derive(Debug)]
 struct Shared<T> {
-    /// Most items that wait. A reader that does not take them loses the oldest ones.
+    /// Maximum number of queued items. If the reader does not keep up, the oldest are dropped.
     capacity: usize,
     state: Mutex<State<T>>,
     changed: Notify,
@@ -23,7 +23,7 @@ struct Shared<T> {
 #[derive(Debug)]
 struct State<T> {
     items: VecDeque<T>,
-    /// Whether `push` has reported a loss since the reader last took all items.
+    /// Whether `push` has reported a dropped item since the reader last took all items.
     has_reported: bool,
     has_ended: bool,
 }
@@ -36,13 +36,13 @@ impl<T> State<T> {
 }
 
 impl<T> Queue<T> {
-    /// Makes an empty queue.
+    /// Creates an empty queue.
     pub fn new(capacity: usize) -> Self {
         let state = Mutex::new(State { items: VecDeque::new(), has_reported: false, has_ended: false });
         Queue(Arc::new(Shared { capacity, state, changed: Notify::new() }))
     }
 
-    /// Adds an item, unless the queue has ended. Returns true for the first item that it loses.
+    /// Adds an item, unless the queue is closed. Returns true the first time it has to drop an item.
     pub fn push(&self, item: T) -> bool {
         let mut state = self.0.state.lock();
         if state.has_ended {
@@ -56,7 +56,7 @@ impl<T> Queue<T> {
         is_first_loss
     }
 
-    /// The reader gets no further items after those that wait.
+    /// Closes the queue. The reader still gets the items that are already queued.
     pub fn end(&self) {
         self.0.state.lock().has_ended = true;
         self.0.changed.notify_waiters();
@@ -67,22 +67,22 @@ impl<T> Queue<T> {
         self.0.state.lock().items.pop_front()
     }
 
-    /// Waits for the next item. Returns `None` after the end. Dropping the future loses no item.
+    /// Waits for the next item. Returns `None` at the end of the queue. Dropping the future does not lose an item.
     pub fn next(&self) -> impl Future<Output = Option<T>> + use<T> {
         self.take(|state| state.items.pop_front())
     }
 
-    /// Like [`Queue::next`], for all items that wait.
+    /// Like [`Queue::next`], but returns all queued items.
     pub fn next_all(&self) -> impl Future<Output = Option<Vec<T>>> + use<T> {
         self.take(|state| Some(state.take_all()).filter(|items| !items.is_empty()))
     }
 
-    /// Takes all items that wait.
+    /// Takes all queued items.
     pub fn take_all(&self) -> Vec<T> {
         self.0.state.lock().take_all()
     }
 
-    /// Waits for an item, and leaves it in the queue. Returns `None` after the end.
+    /// Waits for an item, but leaves it in the queue. Returns `None` at the end of the queue.
     pub fn ready(&self) -> impl Future<Output = Option<()>> + use<T> {
         self.take(|state| state.items.front().map(|_| ()))
     }

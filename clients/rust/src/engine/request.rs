@@ -1,4 +1,4 @@
-//! What a program asks for, and how long it waits.
+//! What an application asks for, and how long it waits.
 
 use std::time::{Duration, Instant};
 
@@ -9,30 +9,30 @@ use lock_client::{
 
 use super::{Error, ErrorKind};
 
-/// What a program asks for.
+/// What an application asks for.
 #[derive(Clone, Debug)]
 pub struct Request {
-    /// At least one lock. Several locks are acquired in one step.
+    /// At least one lock. Multiple locks are acquired atomically.
     pub locks: Vec<(LockName, Mode)>,
-    /// Whether the session keeps the locks cached after their use. `None` leaves it to the client.
+    /// Whether the session keeps the locks cached after they are released. `None` leaves the choice to the client.
     pub cache: Option<bool>,
-    /// Longest use of the locks.
+    /// The maximum hold time for the locks.
     pub max_hold: Option<Duration>,
 }
 
 impl Request {
-    /// Checks the name of a lock.
+    /// Validates a lock name.
     ///
     /// # Errors
-    /// The name is not valid.
+    /// Fails if the name is invalid.
     pub fn lock(name: &str, is_shared: bool) -> Result<(LockName, Mode), Error> {
         Ok((LockName::new(name).map_err(Error::invalid)?, if is_shared { Mode::Shared } else { Mode::Exclusive }))
     }
 
-    /// Orders the locks of a set by name. A name that occurs twice keeps its stronger mode.
+    /// Sorts the locks of a set by name. A duplicate name keeps its stronger mode.
     ///
     /// # Errors
-    /// A name is not valid, or the set is empty or too large.
+    /// Fails if a name is invalid, or if the set is empty or too large.
     pub fn set(names: &[(String, bool)]) -> Result<Vec<(LockName, Mode)>, Error> {
         let locks = names.iter().map(|(name, is_shared)| Request::lock(name, *is_shared));
         let mut locks = locks.collect::<Result<Vec<_>, _>>()?;
@@ -45,10 +45,10 @@ impl Request {
         }
     }
 
-    /// Checks that a ticket belongs to the only lock.
+    /// Checks that a ticket belongs to the request's only lock.
     ///
     /// # Errors
-    /// It does not, or the lock is shared.
+    /// Fails if it does not, or if the lock is shared.
     #[doc(hidden)]
     pub fn check_ticket(&self, ticket: &Ticket) -> Result<(), Error> {
         let problem = match self.locks.as_slice() {
@@ -61,7 +61,7 @@ impl Request {
         Err(self.named(Error::invalid(problem)))
     }
 
-    /// Begins the message of an error with the names of the locks.
+    /// Prefixes an error's message with the lock names.
     pub(crate) fn named(&self, error: Error) -> Error {
         match self.locks.split_first() {
             Some(((first, _), others)) => error.about_set(first, others.len()),
@@ -70,24 +70,24 @@ impl Request {
     }
 }
 
-/// How long a call waits for other holders, and for the end of an outage (C6).
+/// How long a call waits for other holders, and for an outage to end (C6).
 #[derive(Clone, Copy, Debug)]
 pub struct WaitLimits {
     pub(super) wait: Wait,
     pub(super) started: Instant,
-    /// The outage grace of the acquisition.
+    /// The acquisition's outage grace period.
     pub(super) grace: Duration,
-    /// Longest search for a primary by a call without a timeout.
+    /// How long a call without a timeout searches for a primary.
     pub(super) search: Duration,
 }
 
 impl WaitLimits {
-    /// The limits of a call that begins now. Check the grace period with [`outage_grace`] first.
+    /// The limits for a call that begins now. Validate the grace period with [`outage_grace`] first.
     pub fn new(wait: Wait, grace: Duration) -> Self {
         WaitLimits { wait, started: Instant::now(), grace, search: grace }
     }
 
-    /// The time of a parked lock stands still during an outage, so a call without a timeout searches longer.
+    /// A parked lock's deadline is paused during an outage, so a call without a timeout searches for longer.
     pub(super) fn with_ticket(self) -> Self {
         if self.wait == Wait::Unlimited { WaitLimits { search: self.search.max(TRANSFER_MAX), ..self } } else { self }
     }
@@ -101,10 +101,10 @@ impl WaitLimits {
     }
 }
 
-/// Checks the range of an outage grace.
+/// Checks that an outage grace period is in range.
 ///
 /// # Errors
-/// It is above 24 hours, or below 1 s but not zero. The usual cause is a wrong unit.
+/// Fails if it is above 24 hours, or below 1 s but not zero. The usual cause is a wrong unit.
 pub fn outage_grace(grace: Duration) -> Result<Duration, Error> {
     if grace.is_zero() || (OUTAGE_GRACE_MIN..=OUTAGE_GRACE_MAX).contains(&grace) {
         return Ok(grace);
@@ -121,7 +121,7 @@ pub(super) fn check_max_hold(max_hold: Option<Duration>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Converts the error of one attempt. A timeout names the whole wait, which can span sessions.
+/// Converts the error from one attempt. A timeout reports the whole wait, which can span sessions.
 pub(super) fn wait_error(wait: Wait, error: AcquireError) -> Error {
     match (&error, wait) {
         (AcquireError::Timeout { reason, .. }, Wait::AtMost(waited)) => {

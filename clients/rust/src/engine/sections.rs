@@ -1,14 +1,14 @@
 //! Counts a client's running critical sections, so that a close can wait for them (C5).
 //!
-//! A section first counts itself and then reads the flag. A close first sets the flag and then reads the
-//! count. Both are in one word, so one of the two sees the other (B5).
+//! A section first increments the count and then reads the flag. A close first sets the flag and then reads the count.
+//! Both are in the same word, so one of the two sees the other (B5).
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::Notify;
 
-/// The bit that says that a close has begun.
+/// The bit that is set once a close has begun.
 const CLOSING: usize = 1 << (usize::BITS - 1);
 
 #[derive(Debug, Default)]
@@ -37,8 +37,8 @@ impl Sections {
         may_run.then_some(section)
     }
 
-    /// Counts a section until [`Sections::end`]. Returns false if a close has begun. The critical section must then
-    /// end without running.
+    /// Counts a section until [`Sections::end`]. Returns false if a close has begun, in which case the critical section
+    /// must end without running.
     #[inline]
     pub(super) fn begin(&self) -> bool {
         self.word.fetch_add(1, Ordering::AcqRel) & CLOSING == 0

@@ -1,4 +1,4 @@
-//! One session: its caching, and the changes that it reports.
+//! A single session: its caching, and the events it reports.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,13 +10,13 @@ use super::EventKind;
 use super::status::Reporter;
 
 pub(crate) struct Session {
-    /// Caches explicitly.
+    /// Uses explicit caching.
     pub(super) client: LockClient,
-    /// Caches as the settings say.
+    /// Uses the caching mode from the settings.
     usual: LockClient,
     uncached: LockClient,
     history: Arc<History>,
-    /// Whether a lookup of a holder was denied. Further ones would fill the member's log with denials.
+    /// Whether a holder lookup has been denied. Further lookups would fill the member's log with denials.
     pub(super) is_listing_denied: AtomicBool,
 }
 
@@ -37,14 +37,14 @@ impl Session {
             on_report.send_replace(());
         };
         let client = builder.on_state_change(record).connect().await?;
-        // Otherwise the report that the session is open could come after that of its end.
+        // Otherwise the session could be reported as open after it has been reported as ended.
         drop(reported.changed().await);
         let usual = client.with_cache_mode(usual);
         let uncached = client.with_cache_mode(CacheMode::Never);
         Ok(Session { client, usual, uncached, history, is_listing_denied: AtomicBool::new(false) })
     }
 
-    /// The handle for a request with this option `cache` (C1).
+    /// The handle for a request with this `cache` option (C1).
     #[inline]
     pub(crate) fn caching(&self, cache: Option<bool>) -> &LockClient {
         match cache {
@@ -57,7 +57,7 @@ impl Session {
     /// Ends the session as if it had expired.
     pub(super) async fn lose(&self) -> Result<(), CloseError> {
         let message = format!("session {} is lost, because the test simulated a loss", self.client.session());
-        // The first poll of the call makes the guards invalid, so the report comes after that.
+        // The call's first poll invalidates the guards, so the report comes after that.
         futures::future::join(self.client.abandon_now(), async { self.history.on_lost(&message) }).await.0
     }
 }

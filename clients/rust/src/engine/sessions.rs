@@ -1,4 +1,4 @@
-//! The sessions of one client in one process, one after the other.
+//! The successive sessions of one client in one process.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,13 +18,13 @@ use super::status::Reporter;
 use super::timer::Timer;
 use super::{CurrentUses, Error, EventKind, Listener, Mutex, Queue, Settings, State};
 
-/// Longest wait of a close for running critical sections. A shorter lease limits it, too.
+/// How long a close waits for running critical sections. A shorter lease lowers this limit.
 const SECTIONS_WAIT_MAX: Duration = Duration::from_secs(15);
 
 /// Sets the revoke hook of a new session.
 pub type Hook = Arc<dyn Fn(&LockClient) + Send + Sync>;
 
-/// One attempt to open a session. All callers that need a session meanwhile share its result.
+/// One attempt to open a session. All callers that need a session in the meantime share its result.
 type Attempt = Shared<BoxFuture<'static, Result<Arc<Session>, Error>>>;
 
 enum Stage {
@@ -38,11 +38,11 @@ enum Stage {
 pub struct Sessions {
     pub(super) settings: Arc<Settings>,
     stage: Mutex<Stage>,
-    /// The last answer of each server in the current search for a primary.
+    /// Each server's latest reply in the current search for a primary.
     pub(super) answers: watch::Sender<String>,
-    /// True when the program has begun to close the client. No session is opened after that.
+    /// True once the application has begun to close the client. No session is opened after that.
     is_closed: watch::Sender<bool>,
-    /// `None` without a hook, and after the close.
+    /// `None` if there is no hook, or once the client is closed.
     hook: Mutex<Option<Hook>>,
     pub(super) reporter: Reporter,
     pub(super) former: FormerLocks,
@@ -53,7 +53,7 @@ pub struct Sessions {
 }
 
 impl Sessions {
-    /// Makes a client without a session or a thread.
+    /// Creates a client, without opening a session or starting a thread.
     pub fn new(settings: Arc<Settings>, hook: Option<Hook>, listener: Listener) -> Self {
         Sessions {
             reporter: Reporter::new(listener, settings.has_listener),
@@ -70,7 +70,7 @@ impl Sessions {
         }
     }
 
-    /// The events for the program's listener. The queue ends with the client.
+    /// The events for the application's listener. The queue closes with the client.
     pub fn observed(&self) -> Queue<crate::listener::Event> {
         self.reporter.observed().clone()
     }
@@ -80,10 +80,10 @@ impl Sessions {
         self.reporter.current_uses().clone()
     }
 
-    /// Opens a session unless one is open.
+    /// Opens a session if none is open.
     ///
     /// # Errors
-    /// No primary has opened a session within the connect timeout, or the client is closed.
+    /// Fails if no primary opens a session within the connect timeout, or if the client is closed.
     pub async fn connect(&self) -> Result<(), Error> {
         self.call(|session| async move {
             match session.client.state() {
@@ -94,8 +94,8 @@ impl Sessions {
         .await
     }
 
-    /// Never waits. After a failed attempt to open a session, this begins the next one. Otherwise a
-    /// program that gets no work while its health check fails would stay disconnected.
+    /// Never waits. If the last attempt to open a session failed, this starts another. Otherwise an application that
+    /// gets no work while its health check is failing would stay disconnected.
     pub fn state(&self) -> State {
         let is_opening = matches!(*self.stage.lock(), Stage::Opening(_));
         let session = if is_opening { self.open().now_or_never().and_then(Result::ok) } else { self.current() };
@@ -108,7 +108,7 @@ impl Sessions {
         }
     }
 
-    /// Lets a close wait for the caller (C5).
+    /// Makes a close wait for the caller (C5).
     #[inline]
     pub(crate) fn enter_section(&self) -> Result<Section<'_>, Error> {
         self.sections.enter().ok_or_else(Error::closed)
@@ -134,7 +134,7 @@ impl Sessions {
             self.check_not_closed()?;
             match &*stage {
                 Stage::Open(session) => return Ok(Arc::clone(session)),
-                // An attempt can fail after its callers have left. Its error may be long out of date.
+                // An attempt can fail after its callers have gone, so its error may be long out of date.
                 Stage::Opening(attempt) if !has_failed(attempt) => attempt.clone(),
                 Stage::Idle | Stage::Opening(_) => {
                     let attempt = self.attempt()?;
@@ -152,7 +152,7 @@ impl Sessions {
         Ok(session)
     }
 
-    /// Ends a wait when the program begins to close the client.
+    /// Aborts a wait when the application begins to close the client.
     pub(super) async fn unless_closed<T>(&self, wait: impl Future<Output = T>) -> Result<T, Error> {
         let mut is_closed = self.is_closed.subscribe();
         tokio::select! {
@@ -186,7 +186,7 @@ impl Sessions {
         Ok(attempt.boxed().shared())
     }
 
-    /// Lets the next call open a new session, unless another caller has done that already.
+    /// Lets the next call open a new session, unless another caller has already done so.
     pub(super) fn forget(&self, ended: &Arc<Session>) {
         let mut stage = self.stage.lock();
         if matches!(&*stage, Stage::Open(session) if Arc::ptr_eq(session, ended)) && self.check_not_closed().is_ok() {
@@ -195,7 +195,7 @@ impl Sessions {
         }
     }
 
-    /// Takes the current session away. A later call opens a new one, unless the client is closed.
+    /// Removes the current session. A later call opens a new one, unless the client is closed.
     fn take(&self) -> Option<Arc<Session>> {
         let stage = std::mem::replace(&mut *self.stage.lock(), Stage::Idle);
         match stage {
@@ -204,18 +204,18 @@ impl Sessions {
         }
     }
 
-    /// Opens no further session. [`Sessions::close`] begins with this.
+    /// Prevents any further session from being opened. This is the first step of [`Sessions::close`].
     pub fn refuse_calls(&self) {
         self.is_closed.send_replace(true);
         self.sections.begin_close();
         *self.hook.lock() = None;
     }
 
-    /// Makes all guards invalid, waits for running critical sections, flushes all locks and ends the session (C5).
-    /// Later calls fail.
+    /// Invalidates all guards, waits for running critical sections, flushes all locks and ends the session (C5). Later
+    /// calls fail.
     ///
     /// # Errors
-    /// After a failed flush, the session still exists, and `close` can be called again.
+    /// If a flush fails, the session still exists, and `close` can be called again.
     pub async fn close(&self) -> Result<(), Error> {
         self.refuse_calls();
         let closed = match self.current() {
@@ -265,14 +265,14 @@ impl Sessions {
     /// For test helpers: ends the session as if it had expired. A later call opens a new session.
     ///
     /// # Errors
-    /// No primary confirmed the end.
+    /// Fails if no primary confirms that the session has ended.
     pub async fn lose_locks(&self) -> Result<(), Error> {
         let Some(session) = self.take() else { return Ok(()) };
         self.former.add(&session);
         unless_lost(session.lose().await)
     }
 
-    /// Starts the timer's thread at its first use.
+    /// Starts the timer thread on first use.
     pub(crate) fn timer(&self) -> Result<Arc<Timer>, Error> {
         let mut timer = self.timer.lock();
         let started = timer.clone().map_or_else(|| Timer::start().map(Arc::new), Ok)?;
@@ -280,7 +280,7 @@ impl Sessions {
     }
 }
 
-/// A lost session is no error for its end, because it has nothing to give back.
+/// Ending a session that is already lost is not an error, because it has nothing to give back.
 fn unless_lost(ended: Result<(), CloseError>) -> Result<(), Error> {
     ended.or_else(|error| if error == CloseError::SessionLost { Ok(()) } else { Err(error.into()) })
 }

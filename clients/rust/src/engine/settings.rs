@@ -1,4 +1,4 @@
-//! Settings of a client: from arguments, then from the variables of `lockctl`, then from defaults.
+//! Client settings, taken from arguments, then from `lockctl`'s environment variables, then from defaults.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,15 +11,15 @@ use wire::{ClientSettings, Pem, TlsSource};
 
 use super::Error;
 
-/// Credentials with which the helpers for tests replace all variables. Their clusters have no TLS.
+/// The credentials that test helpers use to override all environment variables. Their clusters do not use TLS.
 pub(crate) const OF_TEST_CLUSTER: &str = "test-cluster";
 
-/// The arguments that the program gave. Times are in seconds.
+/// The arguments passed by the application. Times are in seconds.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// Addresses of the members, separated by commas. Default: `LOCK_ENDPOINTS`.
+    /// The members' addresses, separated by commas. Default: `LOCK_ENDPOINTS`.
     pub endpoints: Option<String>,
-    /// Name that operators see as the holder, of at most 255 bytes.
+    /// The holder name that operators see, of at most 255 bytes.
     pub name: String,
     /// See [`Builder::lease`].
     pub lease_s: Option<f64>,
@@ -27,49 +27,49 @@ pub struct Options {
     pub lock_delay_s: Option<f64>,
     /// See [`Builder::connect_timeout`].
     pub connect_timeout_s: Option<f64>,
-    /// Certificate of the client. Default: `LOCK_TLS_CERT`.
+    /// The client's certificate. Default: `LOCK_TLS_CERT`.
     pub tls_cert: Option<PathBuf>,
-    /// Private key of the client. Default: `LOCK_TLS_KEY`.
+    /// The client's private key. Default: `LOCK_TLS_KEY`.
     pub tls_key: Option<PathBuf>,
-    /// CA of the members' certificates. Default: `LOCK_TLS_CA`.
+    /// The CA that signed the members' certificates. Default: `LOCK_TLS_CA`.
     pub tls_ca: Option<PathBuf>,
     /// Cluster name in the members' certificates. Default: `LOCK_TLS_CLUSTER`.
     pub tls_cluster: Option<String>,
-    /// Whether the program has a revoke hook.
+    /// Whether the application has a revoke hook.
     pub has_revoke_hook: bool,
-    /// Whether the client keeps locks after their use. Default: only hot locks, or all if it has a hook.
+    /// Whether the client caches locks after they are released. Default: only hot locks, or all locks if it has a hook.
     pub cache: Option<bool>,
 }
 
-/// Checked settings, from which any number of sessions can be opened.
+/// Validated settings, from which any number of sessions can be opened.
 #[derive(Clone, Debug)]
 pub struct Settings {
     builder: Builder,
-    /// Each session reads the files again, because a [`lock_client::Tls`] has a mutex (B1).
+    /// Each session rereads the files, because a [`lock_client::Tls`] contains a mutex (B1).
     tls: Option<TlsSource>,
     has_revoke_hook: bool,
-    /// Whether the program has set the connect timeout, which then limits each search for a primary.
+    /// Whether the application set the connect timeout, which then limits every search for a primary.
     pub(super) has_connect_timeout: bool,
-    /// Caching of requests that do not choose one.
+    /// The caching mode for requests that do not choose one.
     pub(super) cache: CacheMode,
     pub(super) has_listener: bool,
 }
 
 impl Settings {
-    /// Completes the options with the variables, and checks them and the TLS files.
+    /// Fills in missing options from environment variables, and validates them and the TLS files.
     ///
     /// # Errors
-    /// The error names the wrong argument, variable or file.
+    /// Fails if an argument, variable or file is invalid. The error says which one.
     pub fn new(options: &Options) -> Result<Self, Error> {
         Settings::with_credentials(options, None)
     }
 
-    /// Like [`Settings::new`]. A line with credentials replaces the variables.
+    /// Like [`Settings::new`], but a credentials line replaces the environment variables.
     #[doc(hidden)]
     pub fn with_credentials(options: &Options, credentials: Option<&str>) -> Result<Self, Error> {
         check_length("the client name", &options.name)?;
         let (endpoints, tls) = endpoints_and_tls(options, credentials).map_err(Error::invalid)?;
-        // All sessions share the identity, also those of a forked child (C4).
+        // All sessions share the identity, including those of a forked child (C4).
         let cluster = ClusterIdentity::default();
         let mut builder = LockClient::builder(endpoints).name(&options.name).cluster(&cluster);
         if let Some(lease_s) = options.lease_s {
@@ -92,7 +92,7 @@ impl Settings {
         settings.builder().map(|_| settings)
     }
 
-    /// Sets whether the client collects events for a listener of the program.
+    /// Sets whether the client collects events for an application listener.
     #[doc(hidden)]
     #[must_use]
     pub fn with_listener(self, has_listener: bool) -> Self {
@@ -111,10 +111,10 @@ impl Settings {
     }
 }
 
-/// Converts a time in seconds. `what` names it in the error.
+/// Converts a time in seconds to a duration. `what` is its name in the error message.
 ///
 /// # Errors
-/// The time is negative or not a number.
+/// Fails if the time is negative or not a number.
 pub fn duration(what: &str, seconds: f64) -> Result<Duration, Error> {
     if seconds.is_nan() || seconds < 0.0 {
         return Err(Error::invalid(format!("{what} must be 0 or more seconds, not {seconds}")));
@@ -125,18 +125,19 @@ pub fn duration(what: &str, seconds: f64) -> Result<Duration, Error> {
 /// Like [`duration`], for a time with limits.
 ///
 /// # Errors
-/// The time is not between `min` and `max`.
+/// Fails if the time is not between `min` and `max`.
 pub fn duration_between(what: &str, seconds: f64, min: Duration, max: Duration) -> Result<Duration, Error> {
     let value = duration(what, seconds)?;
     if !(min..=max).contains(&value) {
-        // `value` may have been cut to `Wait::TIMEOUT_MAX`. The message omits a value that equals `max`.
+        // `value` may have been clamped to `Wait::TIMEOUT_MAX`. The message omits a value that equals `max`.
         let given = Duration::try_from_secs_f64(seconds).unwrap_or(max);
         return Err(Error::invalid(out_of_range(what, given, min, max)));
     }
     Ok(value)
 }
 
-/// Rejects a client name or a prefix that is longer than a lock name may be. `what` names it in the error.
+/// Rejects a client name or prefix that exceeds the maximum length of a lock name. `what` is its name in the error
+/// message.
 pub(super) fn check_length(what: &str, text: &str) -> Result<(), Error> {
     let bytes = text.len();
     let max = LockName::MAX_BYTES;
@@ -146,8 +147,8 @@ pub(super) fn check_length(what: &str, text: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the addresses of the members, and the TLS settings if there are any. The line with credentials, or else the
-/// environment variables, supply what the options leave out. The error is a message for the user.
+/// Returns the members' addresses, and the TLS settings if there are any. Whatever the options leave out comes from the
+/// credentials line, or else from environment variables. The error is a message for the user.
 fn endpoints_and_tls(options: &Options, credentials: Option<&str>) -> Result<(Vec<String>, Option<TlsSource>), String> {
     let parse = |list: &str| list.parse().map_err(|problem| format!("invalid endpoints: {problem}"));
     let given = ClientSettings {
@@ -158,12 +159,12 @@ fn endpoints_and_tls(options: &Options, credentials: Option<&str>) -> Result<(Ve
         cluster: options.tls_cluster.clone(),
     };
 
-    // The variables may describe a real cluster, so the client of a test cluster ignores them.
+    // The environment variables may describe a real cluster, so a test cluster's client ignores them.
     let mut settings = if credentials == Some(OF_TEST_CLUSTER) { given } else { given.complete(credentials)? };
     for (file, variable) in settings.files() {
         check_file(file)
             .map_err(|problem| format!("invalid TLS file ({variable} or the equivalent option): {problem}"))?;
-        // The program can change its working directory before it opens a session.
+        // The application can change its working directory before it opens a session.
         *file = std::path::absolute(&file).map_err(|error| format!("'{}': {error}", file.display()))?;
     }
 

@@ -1,7 +1,8 @@
-//! Critical sections of one client exclude each other, even after their lease or session has ended (C11).
+//! A client's critical sections exclude each other, even after their lease has expired or their session has ended
+//! (C11).
 //!
 //! A new section looks for stale critical sections before its request, and again after its grant. It holds nothing
-//! while it waits for them, so the acquires that may pass a stale critical section can overtake it.
+//! while it waits for them, so acquires that are allowed to pass a stale critical section can overtake it.
 
 use std::pin::Pin;
 use std::sync::Once;
@@ -27,7 +28,7 @@ pub enum Purpose {
     Guard,
     /// A critical section, which waits for stale critical sections.
     Section,
-    /// A critical section that is certainly inside a stale critical section of one of its locks. It passes that
+    /// A critical section that is known to be inside a stale critical section for one of its locks. It passes that
     /// section.
     NestedSection,
     /// A critical section that may be inside such a section. It waits like a `Section`, but without a timeout it fails
@@ -47,7 +48,7 @@ impl Purpose {
     }
 }
 
-/// The locks of ended sessions under which critical sections still run.
+/// Locks from ended sessions under which critical sections are still running.
 #[derive(Default)]
 pub(super) struct FormerLocks {
     locks: Mutex<Vec<BlockedLock>>,
@@ -56,7 +57,7 @@ pub(super) struct FormerLocks {
 }
 
 impl FormerLocks {
-    /// Call it before the next session can open.
+    /// Must be called before the next session can open.
     pub(super) fn add(&self, ended: &Session) {
         let mut locks = self.locks.lock();
         locks.extend(blocked_locks(&ended.client));
@@ -76,31 +77,31 @@ impl FormerLocks {
 }
 
 impl Sessions {
-    /// The locks with this name, of any session, under which critical sections run.
+    /// The locks with this name, from any session, under which critical sections are running.
     pub(crate) fn blocked(&self, name: &LockName) -> impl Iterator<Item = BlockedLock> + use<> {
         let current = self.with_open(|session| blocked_lock(&session.client, name.as_str()));
         self.former.named(name).into_iter().chain(current)
     }
 
-    /// Whether a critical section with an invalid guard runs under this lock. Only then does [`Purpose::NestedSection`]
-    /// matter.
+    /// Whether a critical section with an invalid guard is running under this lock. Only then does
+    /// [`Purpose::NestedSection`] matter.
     pub fn has_stale_section(&self, name: &LockName) -> bool {
         self.blocked(name).any(|lock| lock.has_invalid_block())
     }
 
-    /// The quick check for a critical section under a cached lock. If it fails, the section must acquire the slow way.
+    /// The quick check for a critical section under a cached lock. If it fails, the section must take the slow path.
     #[inline]
     pub(crate) fn is_clear(&self, name: &LockName, section: &RunningSection) -> bool {
         !section.is_lost() && !section.follows_stale_section() && self.former.named(name).is_empty()
     }
 
-    /// One of these locks that has a conflicting stale critical section, and the wanted mode.
+    /// Returns one of these locks that has a conflicting stale critical section, together with the requested mode.
     pub(super) fn excluding(&self, locks: &[(LockName, Mode)]) -> Option<(BlockedLock, Mode)> {
         locks.iter().find_map(|(name, mode)| Some((self.blocked(name).find(|lock| lock.excludes(*mode))?, *mode)))
     }
 
-    /// Runs an acquire that passes stale critical sections. Meanwhile, the session keeps none of these locks for such a
-    /// section.
+    /// Runs an acquire that passes stale critical sections. While it runs, the session does not keep any of these locks
+    /// for such a section.
     pub(super) async fn passing<T>(
         &self,
         session: &Session,
@@ -113,8 +114,8 @@ impl Sessions {
         if passes.is_empty() { acquire.await } else { after_losses(&session.client, warn, acquire).await }
     }
 
-    /// Runs an acquire. If a stale critical section may be waiting for it, and no timeout would end that deadlock, it
-    /// fails once it finds such a section after a `lease` of waiting.
+    /// Runs an acquire. If a stale critical section may be waiting for it, and no timeout would break that deadlock,
+    /// the acquire fails as soon as it finds such a section after waiting for one `lease`.
     pub(super) async fn unless_stuck<T>(
         &self,
         locks: &[(LockName, Mode)],
@@ -130,20 +131,20 @@ impl Sessions {
             if let Some(result) = self.timer()?.within(lease, acquire.as_mut()).await {
                 return result;
             }
-            // Even a stale reader can block a new reader, if a writer waits between them.
+            // Even a stale reader can block a new reader, if a writer is queued between them.
             if locks.iter().flat_map(|(name, _)| self.blocked(name)).any(|lock| lock.excludes(Mode::Exclusive)) {
                 return Err(Error::new(ErrorKind::Timeout, STUCK));
             }
         }
     }
 
-    /// Like [`Sessions::excluding`], and logs the first such lock of a critical section.
+    /// Like [`Sessions::excluding`], but also logs the first such lock for each critical section.
     pub(super) fn warn_if_excluded(&self, locks: &[(LockName, Mode)], warning: &Once) -> Option<(BlockedLock, Mode)> {
         self.excluding(locks).inspect(|(lock, _)| warning.call_once(|| self.warn(lock.name(), IN_USE)))
     }
 
     fn warn(&self, name: &LockName, message: &str) {
-        // A close makes all guards invalid, too.
+        // Closing the client also invalidates all guards.
         if self.check_not_closed().is_ok() {
             self.reporter.report(EventKind::Blocked, format_args!("'{name}': {message}"));
         }
@@ -159,7 +160,7 @@ impl Sessions {
     ) -> Result<(), Error> {
         while let Some((lock, mode)) = self.warn_if_excluded(locks, warning) {
             self.check_not_closed()?;
-            // The box keeps the future small if no critical section is lost.
+            // Boxing keeps the future small when no critical section is stale.
             let admitted = Box::pin(self.unless_closed(lock.admits(mode)));
             match wait {
                 Wait::Try => return Err(Error::new(ErrorKind::Timeout, IN_USE)),

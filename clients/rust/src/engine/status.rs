@@ -1,4 +1,4 @@
-//! The state of a client, and the changes that it reports (C9).
+//! A client's state, and the events it reports (C9).
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::{CurrentUses, Mutex, Queue};
 use crate::listener::{self, Use};
 
-/// Most events that wait for the program's listener.
+/// Maximum number of events queued for the application's listener.
 const OBSERVED_MAX: usize = 10_000;
 
 /// The client's connection state, for health checks.
@@ -40,10 +40,10 @@ impl fmt::Display for State {
     }
 }
 
-/// A change of the session.
+/// A change in the session's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// Selects the level in the log.
+    /// Determines the log level.
     pub kind: EventKind,
     /// One line for the log.
     pub message: String,
@@ -63,13 +63,14 @@ pub enum EventKind {
     Resumed,
     /// The cluster terminated the session.
     Lost,
-    /// A close has stopped waiting for critical sections, whose locks stay taken until the lease ends.
+    /// A close gave up waiting for critical sections, whose locks stay held until the lease expires.
     #[doc(hidden)]
     Abandoned,
     /// The client is closed. This is the last event.
     Closed,
-    /// An acquire waits for a critical section of the client that has lost the same lock and still runs, or passes that
-    /// section. This kind also reports a job that the mark of another schedule blocks, a long wait and a slow listener.
+    /// An acquire is waiting for, or passing, one of the client's critical sections that lost the same lock and is
+    /// still running. This kind also reports a job that is blocked by another schedule's mark, a long wait, and a slow
+    /// listener.
     #[doc(hidden)]
     Blocked,
 }
@@ -95,17 +96,17 @@ impl EventKind {
     }
 }
 
-/// Gets each event. It can run on the thread that renews the lease, so it must not block.
+/// Receives every event. It can run on the thread that renews the lease, so it must not block.
 pub type Listener = Box<dyn Fn(Event) + Send + Sync>;
 
-/// Passes the events of all sessions of a client to its listener.
+/// Forwards events from all of a client's sessions to its listener.
 #[derive(Clone)]
 pub(super) struct Reporter(Arc<Reports>);
 
 struct Reports {
     listener: Listener,
     last: Mutex<Option<EventKind>>,
-    /// Events for the program's listener. Without one, the queue has ended.
+    /// Events for the application's listener. If there is no listener, the queue is closed.
     observed: Queue<listener::Event>,
     is_observed: bool,
     current_uses: CurrentUses,
@@ -148,8 +149,8 @@ impl Reporter {
         }
     }
 
-    /// Reports an outage only once, although each call that fails in it notices it. Reports nothing after
-    /// the close.
+    /// Reports an outage only once, even though every call that fails during it notices it. Reports nothing once the
+    /// client is closed.
     pub(super) fn report(&self, kind: EventKind, message: impl fmt::Display) {
         let mut last = self.0.last.lock();
         if !matches!(

@@ -1,4 +1,4 @@
-//! A thread for timers that must run without a session, and while the other language hangs.
+//! A thread for timers that must run without a session, even while the host language is hung.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tokio::task::AbortHandle;
 
 use super::{Error, ErrorKind};
 
-/// The thread ends when this value is dropped.
+/// The thread exits when this value is dropped.
 #[derive(Debug)]
 pub(crate) struct Timer {
     handle: Handle,

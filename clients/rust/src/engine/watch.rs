@@ -1,4 +1,4 @@
-//! A watch that goes on after the loss of a session.
+//! A watch that survives the loss of a session.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use super::session::Session;
 use super::settings::check_length;
 use super::{Error, Sessions};
 
-/// What a watch has to report. It copies no lock, because that would take longer with each waiter.
+/// What a watch has to report. It contains no copy of a lock, because copying gets slower with every waiter.
 #[derive(Debug)]
 pub enum Step {
     /// [`Watching::locks`] replaces the state that was reported before.
@@ -17,7 +17,7 @@ pub enum Step {
     Change {
         /// The change.
         event: LockEvent,
-        /// Where the session of the change was listed before it. No change affects the entries of another session.
+        /// Where the session concerned was listed before the change. A change never affects another session's entries.
         before: Places,
     },
     /// No primary is responding.
@@ -26,7 +26,7 @@ pub enum Step {
     Resumed,
 }
 
-/// The positions of one session in the lists of a lock.
+/// One session's positions in a lock's lists.
 #[derive(Debug, Default)]
 pub struct Places {
     /// Among the holders.
@@ -47,17 +47,17 @@ impl Places {
     }
 }
 
-/// A watch of one lock or of a prefix.
+/// A watch on one lock or on a prefix.
 pub struct Watching {
     sessions: Arc<Sessions>,
     name: String,
     is_prefix: bool,
-    /// `None` before the first event, and after the end of a session.
+    /// `None` before the first event, and after a session ends.
     current: Option<(Arc<Session>, lock_client::Watch)>,
     state: WatchedState,
-    /// Whether `Silent` was reported, and `Resumed` not yet.
+    /// Whether `Silent` has been reported without a `Resumed` since.
     is_silent: bool,
-    /// Whether a state was reported. Before that, an outage is an error.
+    /// Whether a state has been reported. Until then, an outage is an error.
     has_begun: bool,
     /// Whether `Resumed` is the next step.
     has_resumed: bool,
@@ -67,7 +67,7 @@ impl Watching {
     /// Watches one lock, or all locks whose names begin with `name`.
     ///
     /// # Errors
-    /// The name or the prefix is not valid.
+    /// Fails if the name or prefix is invalid.
     pub fn new(sessions: Arc<Sessions>, name: String, is_prefix: bool) -> Result<Self, Error> {
         if is_prefix {
             check_length("the prefix", &name)?;
@@ -82,13 +82,13 @@ impl Watching {
         Ok(Watching { sessions, name, is_prefix, current, state, is_silent, has_begun, has_resumed })
     }
 
-    /// Waits for the next step. The first one is the state. Dropping the future loses no step.
+    /// Waits for the next step. The first one is the full state. Dropping the future does not lose a step.
     ///
     /// # Errors
-    /// No primary has reported the first state, the access rules do not allow the watch, the cluster has lost data,
-    /// or the client is closed.
+    /// Fails if no primary reports the first state, the access rules deny the watch, the cluster has lost data, or the
+    /// client is closed.
     pub async fn next(&mut self) -> Result<Step, Error> {
-        // The first state after an outage causes two steps, and this is the second one.
+        // The first state after an outage produces two steps, and this is the second.
         if self.has_resumed {
             self.has_resumed = false;
             return Ok(Step::Resumed);
@@ -112,8 +112,8 @@ impl Watching {
         self.state.locks.get(name)
     }
 
-    /// Waits for the next event, and first starts a watch if none runs. The end of a session appears as `Silent`, and
-    /// so does an outage that prevents the next session.
+    /// Waits for the next event, first starting a watch if none is running. The end of a session is reported as
+    /// `Silent`, and so is an outage that prevents the next session from opening.
     async fn next_event(&mut self) -> Result<WatchEvent, Error> {
         loop {
             if let Some((session, watch)) = &mut self.current {
@@ -121,7 +121,7 @@ impl Watching {
                 if !event.as_ref().is_err_and(Error::is_end_of_session) {
                     return event;
                 }
-                // The next call continues in a new session, unless a close has ended this one.
+                // The next call continues in a new session, unless this one ended because the client was closed.
                 self.sessions.forget(session);
                 self.current = None;
                 self.sessions.check_not_closed()?;
@@ -130,7 +130,7 @@ impl Watching {
 
             match self.sessions.open().await {
                 Ok(session) => self.start(session)?,
-                // This error also counts as "unavailable", but waiting does not end it (C4).
+                // This error also counts as "unavailable", but waiting will not resolve it (C4).
                 Err(error) if error.is_data_lost => return Err(error),
                 Err(error) if error.is_unavailable() && self.has_begun => return Ok(WatchEvent::Silent),
                 Err(error) => return Err(error),
@@ -145,7 +145,7 @@ impl Watching {
         Ok(())
     }
 
-    /// Applies an event. Returns `None` if it tells the program nothing new, such as a repeated `Silent`.
+    /// Applies an event. Returns `None` if it tells the application nothing new, such as a repeated `Silent`.
     fn on_event(&mut self, event: WatchEvent) -> Option<Step> {
         match event {
             WatchEvent::State(state) => {

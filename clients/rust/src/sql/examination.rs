@@ -1,4 +1,5 @@
-//! Which fenced blocks are examined for a use of their transaction, and the report. See spec/fence.sql.
+//! Decides which fenced closures are checked for using their transaction, and reports those that do not. See
+//! spec/fence.sql.
 
 use std::collections::VecDeque;
 use std::sync::LazyLock;
@@ -10,15 +11,15 @@ use crate::engine::Mutex;
 
 const EXAMINED_FIRST: u64 = 100;
 const EXAMINED_INTERVAL: u64 = 101;
-/// Shortest time between two warnings about one lock.
+/// Minimum interval between two warnings about the same lock.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
-/// Most warnings that the process remembers.
+/// Maximum number of warnings that the process remembers.
 const WARNINGS_MAX: usize = 1000;
 const UNUSED: &str = "the fenced transaction did not access any table, so the fence protected nothing; run \
     your statements on the closure's argument, not on the pool or another connection. If this is intended, add \
     .allow(plumeria::Warning::NoTable) to the lock request";
 
-/// Which blocks of an acquisition are examined.
+/// Which of an acquisition's fenced transactions are examined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(unreachable_pub, reason = "it is in the signature of a sealed trait")]
 pub enum Examination {
@@ -44,7 +45,7 @@ impl Examination {
             || (self == Examination::Sampled && is_sampled(BLOCKS.fetch_add(1, Ordering::Relaxed)))
     }
 
-    /// Reports a block that has used no table.
+    /// Reports a fenced transaction that did not use any table.
     pub(super) fn report(self, name: &str) -> Result<(), Error> {
         if self == Examination::Strict {
             return Err(Error::invalid(format!("'{name}': {UNUSED}")));

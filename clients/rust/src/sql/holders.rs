@@ -1,4 +1,4 @@
-//! What can pass a fence, and the rows that it presents.
+//! The types that can pass a fence, and the rows they present.
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -8,7 +8,7 @@ use crate::engine::Held;
 use crate::{Error, ErrorKind, Form, Guard, GuardSet, Mode, Revocation};
 use sealed::{Presentation, Presenter};
 
-/// Slot in the row of a lock. A semaphore of the same name has the slots from 0.
+/// The slot in a lock's row. A semaphore of the same name uses slots from 0 upwards.
 const LOCK_SLOT: i32 = -1;
 
 /// A [`Guard`], a [`GuardSet`], or the [`Revocation`] passed to a revoke hook.
@@ -29,12 +29,12 @@ pub(super) mod sealed {
     }
 
     pub trait Presenter: Sync {
-        /// The order of the names keeps two sets from deadlocking.
+        /// Sorted by name, which keeps two sets from deadlocking.
         fn presentations(&self) -> Vec<Presentation>;
 
         fn check(&self) -> Result<(), crate::Error>;
 
-        /// A revoke hook often has nothing to write, and cannot declare that.
+        /// A revoke hook often has nothing to write, and has no way to declare that.
         fn examination(&self) -> super::Examination {
             super::Examination::None
         }

@@ -60,7 +60,7 @@ pub trait Adapter: Sync {
 /// `work` are fenced. A suspended guard is confirmed first.
 ///
 /// # Errors
-/// An error from `work` or the database, or an [`Error`] of one of these kinds:
+/// Returns an error from `work` or the database, or an [`Error`] of one of these kinds:
 ///
 /// - [`ErrorKind::Lost`]: the lock is invalid.
 /// - [`ErrorKind::Invalid`]: `work` ended the transaction or ignored a failed statement, the call is nested in another
@@ -78,7 +78,8 @@ pub async fn fenced_by<A: Adapter, T, E: From<Error> + From<A::Error>>(
 /// Passes the fence, runs `work` and commits, as [`fenced_by`] describes. Each early return drops the transaction,
 /// which rolls it back. `is_trusted` is true for this crate's own adapter.
 ///
-/// `lend` selects the argument of `work`. With an async closure around `work`, callers could not spawn the future.
+/// `lend` selects the argument to pass to `work`. If `work` were wrapped in an async closure instead, callers could not
+/// spawn the future.
 async fn transact<A: Adapter, C, T, E: From<Error> + From<A::Error>>(
     adapter: &A,
     is_trusted: bool,
@@ -87,9 +88,9 @@ async fn transact<A: Adapter, C, T, E: From<Error> + From<A::Error>>(
     work: impl AsyncFnOnce(&mut C) -> Result<T, E>,
 ) -> Result<T, E> {
     let presentations = held.presentations();
-    // This fails if the lock is lost, and waits while an outage suspends it (C14).
+    // This fails if the lock is lost, and waits while it is suspended during an outage (C14).
     held.confirm_step().await?;
-    // A guard can report the token 0 if its token is first read after its release.
+    // A guard can report token 0 if its token is first read after its release.
     if presentations.iter().any(|presentation| presentation.token == 0) {
         return Err(Error::new(ErrorKind::Lost, TOKEN_ZERO).into());
     }
@@ -110,10 +111,9 @@ async fn transact<A: Adapter, C, T, E: From<Error> + From<A::Error>>(
         }
     }
 
-    // Work that uses another connection by mistake has no fence, and adds no activity to this transaction. Reading
-    // the activity is slow on a busy server, so only a sample of the calls of `work` is examined. A strict
-    // client, which is meant for tests, examines all of them. An acquisition that allows `Warning::NoTable` is never
-    // examined.
+    // Work that uses another connection by mistake is not fenced, and adds no activity to this transaction. Reading the
+    // activity is slow on a busy server, so only a sample of the calls to `work` is examined. A strict client, which is
+    // meant for tests, examines all of them. An acquisition that allows `Warning::NoTable` is never examined.
     let examination = held.examination();
     let is_examined = examination.selects_next_block();
 
@@ -133,9 +133,9 @@ async fn transact<A: Adapter, C, T, E: From<Error> + From<A::Error>>(
     Ok(result)
 }
 
-/// Begins a transaction that has passed the fence with a valid lock. Returns it with its tag.
+/// Begins a transaction and passes the fence with a valid lock. Returns the transaction and its tag.
 ///
-/// It begins again after a conflict with another transaction, and after an outage has suspended the lock.
+/// Retries after a conflict with another transaction, and after an outage has suspended the lock.
 async fn begin_fenced<A: Adapter, E: From<Error> + From<A::Error>>(
     adapter: &A,
     held: &impl Presenter,
@@ -146,8 +146,8 @@ async fn begin_fenced<A: Adapter, E: From<Error> + From<A::Error>>(
         let mut transaction = adapter.begin().await?;
         match present(adapter, &mut transaction, held, presentations).await {
             Ok(Ok(tag)) => {
-                // A later holder can have passed the fence in a transaction that rolled back, so the lock needs
-                // another check. That check is ready at once, unless the lock is suspended.
+                // A later holder may have passed the fence in a transaction that rolled back, so the lock needs another
+                // check. That check completes immediately unless the lock is suspended.
                 if let Some(confirmed) = held.confirm_step().now_or_never() {
                     confirmed?;
                     return Ok((transaction, tag));
@@ -163,7 +163,7 @@ async fn begin_fenced<A: Adapter, E: From<Error> + From<A::Error>>(
             }
         }
 
-        // The rollback comes first, so that no row stays locked during the wait for a suspended lock.
+        // Roll back first, so that no row stays locked while waiting for a suspended lock.
         drop(transaction);
         held.confirm_step().await?;
     }
@@ -188,8 +188,8 @@ async fn check_still_open<A: Adapter, E: From<Error> + From<A::Error>>(
     }
 }
 
-/// Locks the row of each presentation, and raises it to the presentation's token. The outer error is that of the
-/// database. The inner result is the tag of the transaction, or the fence's refusal.
+/// Locks each presentation's row, and raises it to the presentation's token. The outer error comes from the database.
+/// The inner result is the transaction's tag, or the fence's rejection.
 async fn present<A: Adapter>(
     adapter: &A,
     transaction: &mut A::Transaction,
@@ -206,7 +206,8 @@ async fn present<A: Adapter>(
 /// The statement that raises all rows. The names in a set are distinct, so no row changes twice. It returns one line
 /// for each row, which is unambiguous because names have no control characters.
 ///
-/// A statement without parameters needs no preparation. So it takes one round trip, and passes any PgBouncer.
+/// A statement without parameters does not need to be prepared, so it takes one round trip and works with any
+/// PgBouncer.
 fn raise(presentations: &[Presentation]) -> String {
     let rows = presentations.iter().map(|Presentation { name, slot, token, is_reader }| {
         let hex = name.bytes().map(|byte| format!("{byte:02x}")).collect::<String>();
@@ -220,7 +221,7 @@ fn raise(presentations: &[Presentation]) -> String {
     format!("WITH raised AS ({raise}) SELECT {text} FROM raised")
 }
 
-/// Judges each presentation by its line in the result of [`raise`]. Returns the tag of the transaction.
+/// Checks each presentation against its line in the result of [`raise`]. Returns the transaction's tag.
 fn judge(held: &impl Presenter, presentations: &[Presentation], rows: &str) -> Result<String, Error> {
     let mut lines = rows.split('\n');
     let mut tag = "";
@@ -233,7 +234,7 @@ fn judge(held: &impl Presenter, presentations: &[Presentation], rows: &str) -> R
         let greatest = if presentation.is_reader { written } else { seen };
         let Ok(greatest) = greatest.parse::<i64>() else { return Err(Error::invalid(NO_ROW)) };
 
-        // A table that ignores case, for example, can return the row of another lock.
+        // A case-insensitive table, for example, can return another lock's row.
         if name != presentation.name {
             return Err(Error::invalid(WRONG_TABLE));
         }
@@ -249,8 +250,8 @@ fn has_state<A: Adapter>(error: &A::Error, states: &[&str]) -> bool {
     A::sqlstate(error).is_some_and(|state| states.contains(&state.as_str()))
 }
 
-/// The error for a token that the fence has refused. Usually the lock is lost. A lock that is valid after the refusal
-/// was also valid at the refusal, and an operator must then find the cause.
+/// The error for a token that the fence has rejected. Usually the lock is lost. If it is still valid afterwards, it was
+/// also valid when it was rejected, and an operator must find the cause.
 fn refusal(held: &impl Presenter, Presentation { name, token, .. }: &Presentation, greatest: i64) -> Error {
     if let Err(loss) = held.check() {
         let message = format!("{loss}; the fence has token {greatest} for '{name}', and this lock had token {token}");
@@ -266,20 +267,20 @@ fn refusal(held: &impl Presenter, Presentation { name, token, .. }: &Presentatio
 }
 
 tokio::task_local! {
-    /// Pools of the enclosing calls.
+    /// The pools used by enclosing calls.
     static OPEN_POOLS: Vec<usize>;
 }
 
-/// Whether the calling task runs the work of a fenced transaction, where the library must not wait (C14).
+/// Whether the calling task is running inside a fenced transaction, where the library must not wait (C14).
 pub(crate) fn is_in_transaction() -> bool {
     OPEN_POOLS.try_with(|_| ()).is_ok()
 }
 
-/// Most attempts of a transaction in which the fence's own statements meet a conflict.
+/// Maximum number of attempts at a transaction when the fence's own statements run into a conflict.
 const ATTEMPTS_MAX: u32 = 100;
-/// The SQLSTATE codes of a serialization failure and of a deadlock.
+/// The SQLSTATE codes for a serialization failure and a deadlock.
 const CONFLICTS: [&str; 2] = ["40001", "40P01"];
-/// The SQLSTATE of a statement that would change one row twice.
+/// The SQLSTATE code for a statement that would change the same row twice.
 const CARDINALITY_VIOLATION: &str = "21000";
 const UNDEFINED_TABLE: &str = "42P01";
 const IN_FAILED_TRANSACTION: &str = "25P02";

@@ -1,4 +1,4 @@
-//! The adapter of sqlx.
+//! The sqlx adapter.
 
 use sqlx::{AssertSqlSafe, Executor, PgConnection, PgPool, PgTransaction, Row};
 
@@ -56,7 +56,7 @@ impl Adapter for Sqlx {
         error.as_database_error()?.code().map(Into::into)
     }
 
-    /// The clones of a pool share its options.
+    /// Clones of a pool share its options.
     fn identity(&self) -> usize {
         std::ptr::from_ref(self.pool.options()).addr()
     }
@@ -65,7 +65,7 @@ impl Adapter for Sqlx {
 /// Creates the `plumeria_fences` table, unless the pool's connections can already see one.
 ///
 /// # Errors
-/// A database error occurs, or the table exists in a schema outside the connections' search path.
+/// Fails on a database error, or if the table exists in a schema outside the connections' search path.
 pub async fn create_table(pool: &PgPool) -> Result<(), sqlx::Error> {
     pool.execute(CREATE_TABLE).await.map(drop)
 }
@@ -73,13 +73,13 @@ pub async fn create_table(pool: &PgPool) -> Result<(), sqlx::Error> {
 /// Creates a separate fence table for a tenant with its own schema and data.
 ///
 /// # Errors
-/// A database error occurs, or the name contains a quote, a backslash or `$`.
+/// Fails on a database error, or if the name contains a quote, a backslash or `$`.
 pub async fn create_table_in(pool: &PgPool, schema: &str) -> Result<(), sqlx::Error> {
     if schema.contains(['"', '\'', '\\', '$']) {
         let message = format!("the schema name must not contain quotes, backslashes or $, but is {schema:?}");
         return Err(sqlx::Error::InvalidArgument(message));
     }
-    // IF NOT EXISTS alone needs the privilege CREATE, and fails in a race of two workers.
+    // IF NOT EXISTS on its own needs the CREATE privilege, and fails if two workers race.
     let create = format!(
         "DO $$ BEGIN IF to_regclass('{{schema}}.plumeria_fences') IS NOT NULL THEN RETURN; END IF;
         {CREATE_IN_SCHEMA};

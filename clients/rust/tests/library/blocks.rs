@@ -1,4 +1,4 @@
-//! Blocks that lose their lock, panic or are cancelled.
+//! Critical sections that lose their lock, panic or are cancelled.
 
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::Arc;
@@ -80,7 +80,8 @@ fn fail<T>() -> T {
     resume_unwind(Box::new(()))
 }
 
-/// Runs a use that panics or is dropped, in its wait or in its block. Returns false if it has ended before that.
+/// Runs an acquisition that panics or is dropped, either while waiting or in its critical section. Returns false if it
+/// finished before that happened.
 async fn is_faulty_use(client: &Client, random: &mut StdRng) -> bool {
     let name = NAMES[random.random_range(0..NAMES.len())];
     let form = random.random_range(0..40);

@@ -1,4 +1,4 @@
-//! What goes to `tracing`. The conformance suite checks most events of the listener.
+//! What is sent to `tracing`. The conformance suite checks most listener events.
 
 use std::io::{Read, Seek};
 use std::sync::{Arc, Mutex};
@@ -25,7 +25,7 @@ async fn a_dropped_wait_is_a_span_of_its_caller_and_a_cancelled_use() {
     let guard = client.lock("a").await.expect("the lock");
     let file = Arc::new(tempfile::tempfile().expect("a file"));
     let log = tracing_subscriber::fmt().with_ansi(false).with_span_events(FmtSpan::NEW).with_writer(Arc::clone(&file));
-    // With a single subscriber, tracing lets the thread of another test disable a span for all threads.
+    // With a single subscriber, tracing lets another test's thread disable a span for all threads.
     let _second = tracing::Dispatch::new(tracing_subscriber::registry());
     let steps = async {
         assert!(client.lock("a").instrument(tracing::info_span!("request")).now_or_never().is_none());

@@ -106,7 +106,7 @@ async fn a_timeout_names_the_holder_of_a_lock_or_permit() {
 
     let wait = Duration::from_millis(200);
     let token_in = |error: Option<Error>| Some(error?.holder()?.token.0);
-    // A loaded host can miss the time limit of the lookup.
+    // On a loaded host, the lookup can exceed its time limit.
     let request = || Lock::new("a").timeout(wait);
     until_async("a holder", async || token_in(waiter.lock(request()).await.err()) == Some(lock.token())).await;
     let request = || Semaphore::new("a", 1).timeout(wait);
@@ -130,7 +130,7 @@ async fn a_cancelled_wait_leaves_the_queue_and_a_cancelled_block_releases() {
     until_async("it has left", async || counts().await == Ok((1, 0))).await;
     block.abort();
     until_async("the lock is free", async || counts().await == Ok((0, 0))).await;
-    // The lease is 15 s, for which a close would wait if it still counted the block.
+    // If the close still counted the critical section, it would wait for the 15 s lease.
     assert_eq!(tokio::time::timeout(Duration::from_secs(10), holder.close()).await, Ok(Ok(())));
 }
 
@@ -256,7 +256,7 @@ async fn simultaneous_calls_of_a_finished_job_all_report_done() {
     let job = retried_job("a");
     let run = || client.run_once(&job, async |_| Ok::<_, Error>(()));
     assert_eq!(run().await, Ok(Outcome::Ran(())));
-    // On a busy machine, a call can wait for the other one for longer than a try may.
+    // On a busy machine, one call can wait for the other for longer than a try-acquire allows.
     until_async("both are done", async || {
         matches!(tokio::join!(run(), run()), (Ok(Outcome::Done(_)), Ok(Outcome::Done(_))))
     })

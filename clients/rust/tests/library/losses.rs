@@ -1,4 +1,4 @@
-//! Losses, outages and the close.
+//! Lost locks, outages and closing the client.
 
 use std::path::Path;
 use std::process::Command;
@@ -89,7 +89,7 @@ async fn an_outage_ends_the_lease_and_is_not_reported_as_a_holder() {
     assert_eq!(client.state(), State::Connected);
 }
 
-/// Runs members with any flags, unlike [`Cluster`].
+/// Runs members with arbitrary flags, unlike [`Cluster`].
 #[derive(Default)]
 struct ThisProgram;
 
@@ -128,7 +128,8 @@ async fn a_lock_that_is_lost_after_a_change_of_the_ca_names_the_refusal() {
     cluster.kill(1);
     cluster.extra[0] = flags(&new);
     cluster.spawn(1);
-    // The client cannot tell this from an outage with one outdated endpoint, so the words on the grace period stay.
+    // The client cannot distinguish this from an outage with one outdated endpoint, so the message still mentions the
+    // grace period.
     for (guard, on_grace) in [(lock, "outage_grace"), (permit, "outage_grace"), (with_grace, "within its outage grace")]
     {
         let error = guard.lost().await;

@@ -1,4 +1,4 @@
-//! The samples of docs/clients/rust.md, exactly as they are there.
+//! The code samples from docs/clients/rust.md, verbatim.
 
 use std::time::Duration;
 

@@ -46,7 +46,7 @@ async fn a_block_goes_on_after_it_has_parked_its_lock() {
     let cluster = cluster(1);
     let sender = cluster.builder().cache(true).build().expect("a client");
     let worker = client(&cluster);
-    // Only the first request takes the path for cached locks.
+    // Only the first request takes the cached-lock path.
     for request in [Lock::new("a"), Lock::new("a").max_hold(HOUR), Lock::new("a").outage_grace(HOUR)] {
         for _ in 0..3 {
             drop(sender.lock("a").await.expect("the lock"));

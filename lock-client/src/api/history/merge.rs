@@ -1,4 +1,4 @@
-//! Merges the pages of several members: all their records, and only the gaps that all of them have.
+//! Merges pages from several members, keeping all their records but only the gaps that they all share.
 //!
 //! A *page* is one member's answer to a query. A *gap* is a span of time that the member's history does not cover.
 
@@ -6,19 +6,19 @@ use lock_protocol::history::{Gap, HistoryFilter, HistoryPage, HistoryQuery, OUTA
 
 use super::History;
 
-/// Makes one answer to the query from the members' pages. The caller adds outages, identities and missing members.
+/// Combines the members' pages into one answer to the query. The caller adds outages, identities and missing members.
 pub(super) fn merge(query: &HistoryQuery, filter: &HistoryFilter, pages: Vec<HistoryPage>) -> History {
     // The span ends no later than the latest answer, and not before its own start.
     let answered_ms = pages.iter().map(|page| page.now_ms).max().unwrap_or(0);
     let until_ms = answered_ms.min(query.until_ms).max(query.since_ms);
-    // A member omits most holds and waits that are shorter than its threshold. So the result is complete only above the
-    // greatest threshold.
+    // A member omits most holds and waits that are shorter than its threshold, so the result is complete only above the
+    // highest threshold.
     let threshold_ms = pages.iter().map(|page| page.threshold_ms).max().unwrap_or(0);
     let gaps = pages.iter().map(|page| page.gaps.clone()).reduce(|a, b| common(&a, &b)).unwrap_or_default();
     let member_has_more = pages.iter().any(|page| page.more);
 
-    // The pages overlap, and together can exceed the query's limit. So their records are selected again. The members
-    // have applied the access rules, so this selection needs no list of allowed names (`None`).
+    // The pages overlap, and together can exceed the query's limit, so their records are selected again. The members
+    // have already applied the access rules, so this selection needs no list of allowed names (`None`).
     let mut selection = Selection::filtered(query.clone(), filter.clone(), None);
     selection.add(pages.into_iter().flat_map(|page| page.records));
     let (records, exceeds_limit) = selection.finish();
@@ -35,15 +35,15 @@ pub(super) fn merge(query: &HistoryQuery, filter: &HistoryFilter, pages: Vec<His
     History { since_ms: query.since_ms, until_ms, threshold_ms, more, next, records, gaps, ..History::default() }
 }
 
-/// The latest outages of all members. If a primary fails just after an outage, the next one can report it
-/// again. Then the first report is the exact one.
+/// The latest outages from all members. If a primary fails just after an outage, the next primary can report it again,
+/// in which case the first report is the accurate one.
 pub(super) fn outages(mut all: Vec<Outage>) -> Vec<Outage> {
     all.sort_by_key(|outage| outage.end_ms);
     all.dedup_by(|later, kept| later.start_ms <= kept.start_ms.midpoint(kept.end_ms));
     all.split_off(all.len().saturating_sub(OUTAGES_MAX))
 }
 
-/// The times that are in both lists. Each has the cause of the member that came closer to recording.
+/// The intervals that are in both lists. Each takes its cause from the member that came closer to recording it.
 fn common(first: &[Gap], second: &[Gap]) -> Vec<Gap> {
     let mut gaps: Vec<Gap> = Vec::new();
     for (a, b) in first.iter().flat_map(|a| second.iter().map(move |b| (a, b))) {

@@ -23,7 +23,7 @@ use crate::api::members::{answer_of, dial_member};
 use crate::error::QueryError;
 use crate::shell::connection::dial::{Connected, context};
 
-/// Most addresses that are taken from views. A view comes from a member, which may list anything.
+/// Maximum number of addresses taken from views. A view comes from a member, which could list anything.
 const ADDRESSES_MAX: usize = 64;
 
 /// The members' records for a time range. Serializes to the same JSON as `lockctl history`.
@@ -114,7 +114,7 @@ pub async fn read_filtered(
     let mut errors = Vec::new();
     for answer in join_all(members.iter().map(|member| member.ask(query, filter))).await {
         match answer {
-            // A member whose history is switched off adds nothing, and has not failed either.
+            // A member with history disabled contributes nothing, but has not failed either.
             Ok((page, ..)) if page.gaps.iter().any(|gap| gap.cause == GapCause::Off) => {}
             Ok((page, its_outages, its_identities)) => {
                 identities.extend(its_identities);
@@ -127,7 +127,7 @@ pub async fn read_filtered(
             }
         }
     }
-    // One page is enough for a result, which lists the members that are missing.
+    // One page is enough for a result, which then lists the missing members.
     if pages.is_empty() {
         return Err(why_no_history(&errors, &unanswered, !members.is_empty()));
     }
@@ -135,7 +135,7 @@ pub async fn read_filtered(
     Ok(History { unanswered, identities, outages: merge::outages(outages), ..merge::merge(query, filter, pages) })
 }
 
-/// Returns an error if the members belong to several clusters. A member without a cluster has the cluster id 0.
+/// Returns an error if the members belong to different clusters. A member without a cluster has cluster id 0.
 fn check_same_cluster(members: &[Member]) -> Result<(), HistoryError> {
     let clusters: BTreeSet<u128> =
         members.iter().map(|member| member.connected.cluster).filter(|id| *id != 0).collect();
@@ -147,8 +147,8 @@ fn check_same_cluster(members: &[Member]) -> Result<(), HistoryError> {
     Ok(())
 }
 
-/// Chooses the error if no member gave a page. `errors` come from the members that were asked. `unanswered` has a line
-/// for each of these errors, and for the members that were not reached.
+/// Chooses the error when no member returned a page. `errors` come from the members that were queried. `unanswered` has
+/// a line for each of those errors, and for each member that could not be reached.
 fn why_no_history(errors: &[HistoryError], unanswered: &[String], has_members: bool) -> HistoryError {
     if let Some(denial) = errors.iter().find(|error| matches!(error, HistoryError::Denied(_))) {
         return denial.clone();
@@ -159,7 +159,7 @@ fn why_no_history(errors: &[HistoryError], unanswered: &[String], has_members: b
             "history recording is disabled; to enable it, set history-mib above 0 on the members".into(),
         );
     }
-    // A member that is unreachable or busy may have a history, so a later attempt can succeed.
+    // A member that is unreachable or busy may have history, so a retry can succeed.
     HistoryError::Unavailable(format!("no member returned its history ({})", unanswered.join("; ")))
 }
 
@@ -190,8 +190,8 @@ impl Member {
     }
 }
 
-/// Connects to the endpoints, and then to the members of the newest view that were not among them.
-/// Returns the members by their ids, and a line for each address that did not answer.
+/// Connects to the endpoints, and then to any other members of the newest view. Returns the members sorted by id, and a
+/// line for each address that did not respond.
 async fn find_members(endpoints: &[Endpoint], tls: Option<&Tls>) -> (Vec<Member>, Vec<String>) {
     let given: BTreeSet<String> = endpoints.iter().map(ToString::to_string).collect();
     let mut answers = join_all(given.iter().cloned().map(|address| connect(address, tls))).await;
@@ -211,13 +211,14 @@ async fn find_members(endpoints: &[Endpoint], tls: Option<&Tls>) -> (Vec<Member>
         unanswered.push(format!("member {ids}: unreachable, because this address leads only to one member"));
     }
 
-    // Two addresses can lead to one member. Members of different clusters stay, so that the caller notices them.
+    // Two addresses can lead to the same member. Members of different clusters are kept, so that the caller notices
+    // them.
     members.sort_by_key(|member| member.id);
     members.dedup_by_key(|member| (member.id, member.connected.cluster));
     (members, unanswered)
 }
 
-/// A connected member with the view that it knows, or the reason why it was not reached.
+/// A connected member and the view it knows, or the reason it could not be reached.
 type Dialled = Result<(Member, Option<ViewSummary>), QueryError>;
 
 async fn connect(address: String, tls: Option<&Tls>) -> Dialled {

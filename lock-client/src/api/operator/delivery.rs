@@ -1,8 +1,8 @@
-//! Tells a change that has failed from one whose outcome is unknown.
+//! Distinguishes a change that has failed from one whose outcome is unknown.
 //!
-//! An error alone cannot: a timeout can come before or after the request was sent, and a rejection can answer the
-//! repetition of a request whose first answer was lost. So each attempt of a change is recorded here. The record is
-//! local to the task, so it also covers a caller that gives up and drops the call.
+//! An error alone is not enough: a timeout can occur before or after the request was sent, and a rejection can be the
+//! reply to a retry whose first reply was lost. Each attempt at a change is therefore recorded here. The record is
+//! task-local, so it also covers a caller that gives up and drops the call.
 
 use std::cell::Cell;
 
@@ -18,20 +18,20 @@ tokio::task_local! {
 /// What has become of the changes that a caller has requested.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Delivery {
-    /// The last change may have reached a member and has no definite answer, so it may still take effect.
+    /// The last change may have reached a member and has had no definite reply, so it may still take effect.
     pub is_in_doubt: bool,
-    /// A change was executed after an attempt without an answer, so it may have found its work already done.
+    /// A change was executed after an unanswered attempt, so it may have found its work already done.
     pub was_repeated: bool,
 }
 
 impl Operator {
-    /// Runs `calls`, and reports the delivery of the changes among them. They must come one after the other.
+    /// Runs `calls`, and reports on the delivery of any changes among them. The changes must be made sequentially.
     pub async fn track<T>(calls: impl Future<Output = T>) -> (T, Delivery) {
         DELIVERY.scope(Cell::default(), async { (calls.await, DELIVERY.with(Cell::get)) }).await
     }
 }
 
-/// Makes one attempt of a change, and records it if the caller is inside [`Operator::track`].
+/// Makes one attempt at a change, and records it if the caller is inside [`Operator::track`].
 pub(super) async fn attempt<R>(
     call: impl Future<Output = Result<Result<R, Refusal>, RpcError>>,
 ) -> Result<Result<R, Refusal>, RpcError> {

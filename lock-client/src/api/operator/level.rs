@@ -1,4 +1,4 @@
-//! Functions for operators: the settings of one member, and the switch to clock tokens.
+//! Operator calls that read a member's settings, and switch the cluster to clock tokens.
 
 use lock_protocol::{AuxiliaryAnswer, AuxiliaryCall, Level, Refusal};
 use wire::{DialError, Endpoint, Tls};
@@ -11,15 +11,15 @@ impl Operator {
     /// Returns the features enabled in a member's state, and the files it uses. Requires a tokio runtime.
     ///
     /// # Errors
-    /// [`Refusal::Invalid`] if the member is too old, or [`Refusal::Unknown`] if it did not respond.
+    /// Fails with [`Refusal::Invalid`] if the member is too old, or [`Refusal::Unknown`] if it does not respond.
     pub async fn level_at(member: &Endpoint, tls: Option<&Tls>) -> Result<Level, Refusal> {
         ask_level(member, tls, AuxiliaryCall::Level).await
     }
 
-    /// Returns one member's setting `preferred-primaries`.
+    /// Returns a member's `preferred-primaries` setting.
     ///
     /// # Errors
-    /// As [`Operator::level_at`].
+    /// See [`Operator::level_at`].
     pub async fn preferred_primaries_at(member: &Endpoint, tls: Option<&Tls>) -> Result<Vec<u64>, Refusal> {
         match ask(member, tls, AuxiliaryCall::PreferredPrimaries).await? {
             AuxiliaryAnswer::PreferredPrimaries(ids) => Ok(ids),
@@ -27,10 +27,10 @@ impl Operator {
         }
     }
 
-    /// Returns whether one member has the setting `forward-listen`.
+    /// Returns whether a member has `forward-listen` set.
     ///
     /// # Errors
-    /// As [`Operator::level_at`].
+    /// See [`Operator::level_at`].
     pub async fn forwards_at(member: &Endpoint, tls: Option<&Tls>) -> Result<bool, Refusal> {
         match ask(member, tls, AuxiliaryCall::Forwards).await? {
             AuxiliaryAnswer::Forwards(forwards) => Ok(forwards),
@@ -38,11 +38,11 @@ impl Operator {
         }
     }
 
-    /// Switches the cluster to clock tokens for good, unless the primary has the setting `tokens = counter`. The call
-    /// is safe to retry. Requires a tokio runtime.
+    /// Permanently switches the cluster to clock tokens, unless the primary is configured with `tokens = counter`. The
+    /// call is safe to retry. Requires a tokio runtime.
     ///
     /// # Errors
-    /// The same as for [`Operator::level_at`], or the primary's rejection.
+    /// Fails like [`Operator::level_at`], or with the primary's rejection.
     pub async fn upgrade_at(primary: &Endpoint, tls: Option<&Tls>) -> Result<Level, Refusal> {
         ask_level(primary, tls, AuxiliaryCall::Upgrade).await
     }
@@ -55,7 +55,7 @@ async fn ask_level(endpoint: &Endpoint, tls: Option<&Tls>, call: AuxiliaryCall) 
     }
 }
 
-/// Asks one member. Returns [`Refusal::Unknown`] if it does not answer.
+/// Queries one member. Returns [`Refusal::Unknown`] if it does not respond.
 pub(super) async fn ask(
     endpoint: &Endpoint,
     tls: Option<&Tls>,

@@ -1,7 +1,7 @@
-//! Functions for operators: semaphores, sessions, and who waits for whom.
+//! Operator calls that list semaphores, sessions, and who is waiting for whom.
 //!
-//! A listing reads one page after the other, so its parts show the state at different moments. It
-//! ends with the page that reaches [`LOCKS_MAX`] entries.
+//! A listing is read page by page, so its parts show the state at different moments. It stops after the page that
+//! reaches [`LOCKS_MAX`] entries.
 
 use std::time::Duration;
 
@@ -14,8 +14,7 @@ use crate::core::wait_graph::{Deadlock, WaitGraph};
 use crate::error::QueryError;
 use crate::shell::connection::dial::context;
 
-/// Time between the two readings of [`Operator::deadlocks`]. Most cycles that are not deadlocks
-/// end within it.
+/// The pause between the two checks in [`Operator::deadlocks`]. Most cycles that are not deadlocks clear within it.
 const DEADLOCK_PAUSE: Duration = Duration::from_secs(1);
 
 impl Operator {
@@ -33,7 +32,7 @@ impl Operator {
     /// See [`QueryError`].
     pub async fn inspect_semaphore(&self, name: impl AsRef<str>) -> Result<SemaphoreEntry, QueryError> {
         let name = LockName::new(name)?;
-        // A name comes before all longer names that begin with it.
+        // A name sorts before all longer names that begin with it.
         let permits = self.permits_while(name.as_str(), |permit| permit.name == name).await?;
         Ok(SemaphoreEntry::group(permits).pop().unwrap_or(SemaphoreEntry::unused(name)))
     }
@@ -104,7 +103,7 @@ impl Operator {
                 let Listed::Waits { queues, next } = self.list(listing).await? else { return Err(another_answer()) };
                 parties += queues.iter().map(|queue| queue.holders.len() + queue.waiters.len()).sum::<usize>();
                 all.extend(queues);
-                // A position that does not advance would give the same page for ever.
+                // A position that does not advance would return the same page forever.
                 if next.is_none() || next == after {
                     break;
                 }
@@ -159,7 +158,7 @@ impl Operator {
         .await
     }
 
-    /// `listing` asks for the page after an entry. `take` returns the entries of a page, and whether
+    /// `listing` builds the request for the page after a given entry. `take` returns a page's entries, and whether
     /// there are more.
     async fn all_pages<T>(
         &self,
@@ -175,7 +174,7 @@ impl Operator {
     }
 }
 
-/// Joins the pages of a listing. `page` reads the page after an entry.
+/// Concatenates the pages of a listing. `page` reads the page after a given entry.
 pub(super) async fn collect<T, Fut>(page: impl Fn(Option<&T>) -> Fut) -> Result<Vec<T>, QueryError>
 where
     Fut: Future<Output = Result<Page<T>, QueryError>>,

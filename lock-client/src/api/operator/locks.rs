@@ -1,4 +1,4 @@
-//! Functions for operators: list locks, and take locks by force.
+//! Operator calls that list locks and force their release.
 
 use lock_protocol::{
     AuxiliaryAnswer, AuxiliaryCall, FencingToken, ForceRelease, ForcedGrant, LockEntry, LockName, PAGE_MAX_ENTRIES,
@@ -22,7 +22,7 @@ impl Operator {
         loop {
             let after = all.last().map(|entry| entry.name.clone());
             let (page, more) = self.locks_page(prefix, after, PAGE_MAX_ENTRIES).await?;
-            // After a page that is empty or does not advance, the next request could get the same page for ever.
+            // After a page that is empty or does not advance, further requests could return the same page forever.
             let goes_on = page.first().is_some_and(|first| all.last().is_none_or(|last| first.name > last.name));
             all.extend(page);
             if !more || !goes_on || all.len() >= LOCKS_MAX {
@@ -82,7 +82,7 @@ impl Operator {
     /// # Errors
     /// See [`QueryError`].
     pub async fn parked(&self, lock: &WatchedLock) -> Result<Option<ParkedLock>, QueryError> {
-        // The id of a parking session is the token of its grant, so other locks need no call.
+        // A parking session's id is its grant's token, so no call is needed for other locks.
         let Some(held) = lock.holders.first().filter(|held| held.holder.session.0 == held.holder.token.0) else {
             return Ok(None);
         };

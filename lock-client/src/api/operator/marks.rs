@@ -1,4 +1,4 @@
-//! Functions for operators: jobs and their marks.
+//! Operator calls for jobs and their marks.
 
 use lock_protocol::{DeletedMarks, Job, Listed, Listing, LockName, Mark, Page};
 
@@ -36,7 +36,7 @@ impl Operator {
     /// See [`QueryError`].
     pub async fn job(&self, name: impl AsRef<str>) -> Result<Option<Job>, QueryError> {
         let name = LockName::new(name)?;
-        // A name comes before all longer names that begin with it.
+        // A name sorts before all longer names that begin with it.
         Ok(self.jobs_page(name.as_str(), None).await?.entries.into_iter().find(|job| job.run.name == name))
     }
 
@@ -67,8 +67,8 @@ impl Operator {
     pub async fn delete_mark(&self, name: impl AsRef<str>) -> Result<Option<Mark>, QueryError> {
         let name = LockName::new(name)?;
         let Some(Job { run: mark, .. }) = self.job(name.as_str()).await? else { return Ok(None) };
-        // The answer has no mark if the request was repeated, or if a later run has replaced the
-        // mark. This mark is gone in both cases.
+        // The reply has no mark if the request was retried, or if a later run has replaced the mark. Either way, this
+        // mark is gone.
         self.change(|service| {
             let name = name.clone();
             let token = mark.token;

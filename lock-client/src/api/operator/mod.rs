@@ -1,4 +1,4 @@
-//! The functions for operators, with or without a session.
+//! Operator calls, with or without a session.
 
 mod bootstrap;
 mod delivery;
@@ -60,7 +60,7 @@ impl Operator {
         }
     }
 
-    /// Asks the primary. The call must be safe to repeat.
+    /// Sends a call to the primary. The call must be safe to retry.
     pub(super) async fn call<R, Fut: Answer<R>>(&self, ask: impl Fn(Service) -> Fut) -> Result<R, QueryError> {
         self.call_within(CallKind::Query, QUERY_TIMEOUT, ask).await
     }
@@ -70,13 +70,13 @@ impl Operator {
         self.call(move |service| delivery::attempt(ask(service))).await
     }
 
-    /// Like [`Operator::call`], for a call outside of the tarpc service.
+    /// Like [`Operator::call`], for a call outside the tarpc service.
     async fn call_auxiliary(&self, call: AuxiliaryCall) -> Result<AuxiliaryAnswer, QueryError> {
         let call = &call;
         self.call(|service| async move { service.auxiliary(context(), call.clone()).await }).await
     }
 
-    /// Like [`Operator::call`], for any kind of call and with another timeout.
+    /// Like [`Operator::call`], for any kind of call and with a custom timeout.
     pub(super) async fn call_within<R, Fut: Answer<R>>(
         &self,
         kind: CallKind,
@@ -95,7 +95,7 @@ impl Operator {
             return Ok(());
         };
         let shared = client.shared();
-        // The timer would never fire after the end of the session.
+        // The timer would never fire once the session has ended.
         let pause = async { shared.within(time, shared.ended()).await.map_or(Ok(()), |()| Err(QueryError::Closed)) };
         shared.confine(QueryError::Closed, pause).await
     }

@@ -1,4 +1,4 @@
-//! The operator's functions that a [`LockClient`] offers itself.
+//! The operator calls that are also available directly on a [`LockClient`].
 
 use std::pin::pin;
 
@@ -15,7 +15,7 @@ use crate::core::permit_watch::SemaphoreEntry;
 use crate::core::wait_graph::{Deadlock, WaitGraph};
 use crate::error::QueryError;
 
-/// Gives the client these functions of [`Operator`].
+/// Adds these [`Operator`] methods to the client.
 macro_rules! from_operator {
     ($($name:ident($($argument:ident: $type:ty),*) -> $answer:ty;)*) => {
         impl LockClient {$(
@@ -57,7 +57,7 @@ impl LockClient {
     /// Returns a member's self-reported status.
     ///
     /// # Errors
-    /// The member did not respond.
+    /// Fails if the member does not respond.
     pub async fn member_status(&self, endpoint: &str) -> Result<MemberStatus, QueryError> {
         self.shared().confine(QueryError::Closed, self.ask_member(endpoint)).await
     }
@@ -66,7 +66,7 @@ impl LockClient {
         let endpoint = endpoint.to_owned();
         let tls = self.tls().cloned();
         let asked = self.shared().handle.spawn(async move { member_status(&endpoint, tls.as_ref()).await });
-        // The clerk's runtime runs no tasks after the end of the session.
+        // The clerk's runtime runs no tasks once the session has ended.
         match select(asked, pin!(self.shared().ended())).await {
             Either::Left((answer, _)) => answer.unwrap_or(Err(QueryError::Closed)),
             Either::Right(_) => Err(QueryError::Closed),

@@ -1,4 +1,4 @@
-//! The calls for reservations, which `lockctl` and the HTTP service share.
+//! The reservation calls shared by `lockctl` and the HTTP service.
 
 use std::pin::pin;
 use std::time::{Duration, Instant};
@@ -13,17 +13,17 @@ use crate::error::QueryError;
 use crate::shell::connection::dial::context;
 use crate::shell::connection::line::Service;
 
-/// Time after which a waiting take checks whether another call of its holder has got the reservation, or whether its
-/// take-over can proceed.
+/// How often a waiting reservation request checks whether another call by the same holder has obtained the reservation,
+/// or whether its take-over can proceed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Each check is an op. A slow check lengthens the next interval to this multiple of its duration, so that the checks
-/// of many waiters cannot saturate the cluster.
+/// Each check is an op. A slow check lengthens the next interval to this multiple of its duration, so that checks from
+/// many waiters cannot saturate the cluster.
 const CHECK_BACKOFF: u32 = 20;
-/// Longest interval after a slow check.
+/// The maximum interval after a slow check.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 impl Operator {
-    /// Makes the call, and repeats it after a failover. After [`QueryError::NoPrimary`], it may have taken effect.
+    /// Makes the call, and retries it after a failover. After [`QueryError::NoPrimary`], it may have taken effect.
     pub async fn reservation_call(&self, call: ReservationCall) -> Result<ReservationAnswer, QueryError> {
         let is_change = !matches!(call, ReservationCall::Find { .. });
         let call = &AuxiliaryCall::Reservation(call);
@@ -35,7 +35,7 @@ impl Operator {
         }
     }
 
-    /// Returns the reservations with this prefix, by name and id.
+    /// Returns the reservations with this prefix, sorted by name and id.
     pub async fn reservations(&self, prefix: &str) -> Result<Vec<Reservation>, QueryError> {
         collect(|last: Option<&Reservation>| self.reservations_page(prefix, last.map(|it| (it.name.clone(), it.id))))
             .await
@@ -50,7 +50,7 @@ impl Operator {
         self.list_reservations(AuxiliaryCall::Reservations { prefix: prefix.to_owned(), is_exact: false, after }).await
     }
 
-    /// Returns the first page of the reservations of the lock and the semaphore with this name.
+    /// Returns the first page of reservations for the lock and the semaphore with this name.
     pub async fn reservations_of(&self, name: &LockName) -> Result<Vec<Reservation>, QueryError> {
         let call = AuxiliaryCall::Reservations { prefix: name.as_str().to_owned(), is_exact: true, after: None };
         Ok(self.list_reservations(call).await?.entries)
@@ -65,11 +65,11 @@ impl Operator {
 }
 
 impl LockClient {
-    /// Takes a reservation, and waits for it in this session. `acquire` must acquire the lock or permit of the take,
-    /// and its error ends the wait. Returns the answer, and the time from which its guarantee counts. The answer is
-    /// `InUse` only if the grant was lost before it became a reservation.
+    /// Requests a reservation, and waits for it in this session. `acquire` must acquire the requested lock or permit,
+    /// and an error from it ends the wait. Returns the answer, and the time from which its guaranteed validity is
+    /// measured. The answer is `InUse` only if the grant was lost before it became a reservation.
     ///
-    /// The session must serve only this take, and the caller must close it afterwards.
+    /// The session must be used only for this request, and the caller must close it afterwards.
     pub async fn reserve_after<Grant, E: From<QueryError>>(
         &self,
         take: &Take,
@@ -79,8 +79,9 @@ impl LockClient {
         let mut acquire = pin!(acquire);
         let interval_max = longest_check_interval(take);
 
-        // The acquire waits in the queue. Meanwhile the client sends the take as a *check*, because the take can
-        // succeed without a grant: another call of the same holder gets the reservation, or a take-over becomes due.
+        // The acquire waits in the queue. Meanwhile the client sends the reservation request as a check, because it can
+        // succeed without a grant: another call by the same holder may obtain the reservation, or a take-over may
+        // become due.
         let mut is_waiting = false;
         let acquired = loop {
             let sent = Instant::now();
@@ -95,7 +96,7 @@ impl LockClient {
 
             let interval = (sent.elapsed() * CHECK_BACKOFF).clamp(CHECK_INTERVAL, interval_max);
             match tokio::time::timeout(interval, &mut acquire).await {
-                // The cluster has not answered the previous check, so no last one follows.
+                // The cluster did not answer the previous check, so skip the final one.
                 Ok(Err(error)) if !is_answered => return Err(error),
                 Ok(acquired) => break acquired,
                 Err(_elapsed) => {}
@@ -103,7 +104,7 @@ impl LockClient {
         };
 
         // After a grant, this call turns it into the reservation, so `acquired` must outlive the call. After an error,
-        // this last check keeps the caller from reporting its own reservation as the obstacle.
+        // this final check keeps the caller from reporting its own reservation as the obstacle.
         let sent = Instant::now();
         let answer = self.operator().reservation_call(call.clone()).await;
         let has_no_news = matches!(answer, Ok(ReservationAnswer::InUse { .. }) | Err(QueryError::Closed));
@@ -114,10 +115,11 @@ impl LockClient {
     }
 }
 
-/// Longest time between two checks of a waiting take.
+/// The maximum interval between checks for a waiting reservation request.
 fn longest_check_interval(take: &Take) -> Duration {
     match take.take_over {
-        // If another call of the same holder gets the reservation, a check must fall into its term.
+        // If another call by the same holder obtains the reservation, a check must happen before that reservation
+        // expires.
         TakeOver::Never => (take.term.duration() / 2).clamp(CHECK_INTERVAL, CHECK_INTERVAL_MAX),
         // A take-over must not miss its turn.
         TakeOver::AfterPromise | TakeOver::Now => CHECK_INTERVAL,

@@ -1,4 +1,4 @@
-//! Functions for operators: who uses how much of the cluster, and ending a session.
+//! Operator calls that report who is using how much of the cluster, and terminate a session.
 
 use lock_protocol::{Evicted, OwnedSession, SessionId, Usage};
 

@@ -1,11 +1,10 @@
-//! What a lock knows of its recent uses: their cache mode, the tokens that they have read, and what
-//! they waited for.
+//! What a lock knows about its recent acquisitions: their cache mode, the tokens they read, and what they waited for.
 
 use lock_protocol::FencingToken;
 
 use super::{CachedLock, Grant, State, Step};
 
-/// A hot lock is released when no acquisition has begun for this time, ns.
+/// A hot lock is released once no acquisition has begun for this long, in ns.
 pub(crate) const HOT_IDLE_NS: u64 = 200_000_000;
 
 /// Whether a lock stays cached between acquisitions; see [`crate::LockClient::with_cache_mode`].
@@ -27,27 +26,26 @@ pub enum CacheMode {
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Acquisitions {
-    /// The latest user has no explicit caching. The client keeps an idle grant only if it has decided
-    /// that.
+    /// The latest user does not use explicit caching, so the client keeps an idle grant only if it has decided to.
     pub(super) is_transient: bool,
-    /// Greatest fencing token that the program has read, or 0.
+    /// The highest fencing token that the application has read, or 0.
     pub(super) read: u64,
-    /// Time for which the latest served waiter has waited, ns.
+    /// How long the most recently served waiter waited, in ns.
     pub(super) waited_ns: u64,
-    /// After the last step, local waiters knew that the lock was in use.
+    /// Whether local waiters knew, after the last step, that the lock was in use.
     is_contended: bool,
-    /// Latest boot time at which they knew that, ns.
+    /// The latest boot time at which they knew that, in ns.
     contended_ns: Option<u64>,
 }
 
 impl<W> CachedLock<W> {
-    /// Sets the cache mode of the user that waits or stops next.
+    /// Sets the cache mode of the next user to start waiting or to finish.
     #[inline]
     pub fn on_user(&mut self, cache_mode: CacheMode) {
         self.acquisitions.is_transient = cache_mode != CacheMode::Explicit;
     }
 
-    /// The program has read this fencing token.
+    /// Records that the application has read this fencing token.
     #[inline]
     pub fn on_token_read(&mut self, token: FencingToken) {
         self.acquisitions.read = self.acquisitions.read.max(token.0);
@@ -69,13 +67,13 @@ impl<W> CachedLock<W> {
         may_end
     }
 
-    /// Whether the client has no reason to keep this grant, which has no user.
+    /// Whether the client has no reason to keep this idle grant.
     pub(super) fn is_unwanted(&self, grant: Grant) -> bool {
         self.acquisitions.is_transient && self.reuse.tried != grant.token.0 && self.waiters.is_empty()
     }
 
-    /// Checks a grant that is cached because it is hot. Returns the boot time of the next check, ns, or
-    /// `None` if the grant is not hot any more.
+    /// Checks a grant that is cached because it is hot. Returns the boot time of the next check in ns, or `None` if the
+    /// grant is no longer hot.
     pub(crate) fn cool(&mut self, token: FencingToken, step: &mut Step<'_, W>) -> Option<u64> {
         if self.reuse.tried != token.0 {
             return None;
@@ -84,31 +82,31 @@ impl<W> CachedLock<W> {
         if cold_ns > step.now_ns {
             return Some(cold_ns);
         }
-        // A rest does not show that locks move between clients, and keeping this one has delayed nobody.
+        // Going idle is no evidence that locks move between clients, and keeping this one has not delayed anyone.
         self.reuse.cancel_trial();
         self.uncache(step);
         None
     }
 
-    /// Takes back the decision to keep the grant. The client releases an idle grant, and otherwise
-    /// decides again at the end of the acquisition.
+    /// Reverses the decision to keep the grant. If the grant is idle, the client releases it. Otherwise the client
+    /// decides again when the acquisition ends.
     pub(crate) fn uncache(&mut self, step: &mut Step<'_, W>) {
         self.reuse.tried = 0;
         self.acquisitions.is_transient = true;
         self.settle(step);
     }
 
-    /// Time for which the latest served waiter has waited, ns. A second call returns 0.
+    /// How long the most recently served waiter waited, in ns. A second call returns 0.
     pub(crate) fn take_waited_ns(&mut self) -> u64 {
         std::mem::take(&mut self.acquisitions.waited_ns)
     }
 
-    /// Whether the lock is in use, or its waiters knew at or after this boot time that it was (C6).
+    /// Whether the lock is in use, or its waiters knew it to be in use at or after this boot time (C6).
     pub fn was_in_use_since(&self, since_ns: u64) -> bool {
         self.is_in_use() || self.acquisitions.contended_ns.is_some_and(|contended_ns| contended_ns >= since_ns)
     }
 
-    /// To be called after each step. A flush does not count, because it takes no time without a hook.
+    /// Must be called after each step. A flush does not count, because it takes no time without a hook.
     pub(super) fn note_contention(&mut self, now_ns: u64) {
         let is_contended =
             !self.waiters.is_empty() && self.is_in_use() && !matches!(self.state, State::Flushing { .. });

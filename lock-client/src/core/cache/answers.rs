@@ -1,6 +1,7 @@
-//! What the server answers to requests about a lock.
+//! Handles the server's answers to requests about a lock.
 //!
-//! An answer for which the state waits is applied. The lock then *settles*: it serves waiters or sends a request.
+//! An answer is applied if the current state is waiting for it. The lock then *settles*: it serves waiters or sends a
+//! request.
 
 use lock_protocol::{FencingToken, Mode, Outcome, RequestNumber, Requeued};
 
@@ -8,11 +9,10 @@ use super::notices::may_keep;
 use super::{AcquireRefusal, CachedLock, Effect, FirstTurn, Grant, LocalWaiter, State, Step};
 
 impl<W> CachedLock<W> {
-    /// Takes in a new grant, and serves the waiters. If another session wants the lock, the grant yields at once.
+    /// Handles a new grant, and serves the waiters. If another session wants the lock, the grant yields immediately.
     pub(super) fn granted(&mut self, token: FencingToken, mode: Mode, others_waiting: bool, step: &mut Step<'_, W>) {
         if token <= self.forced {
-            // An operator ended this grant, and the notice of that came first. Settling asks for a
-            // new one.
+            // An operator ended this grant, and the notice arrived first. Settling requests a new one.
             self.state = State::Unknown;
             return self.settle(step);
         }
@@ -34,8 +34,8 @@ impl<W> CachedLock<W> {
         self.settle(step);
     }
 
-    /// Takes in the answer to a request, or to a queued acquire that was repeated. An answer counts only if the
-    /// state waits for its number, so a late or repeated one changes nothing (L13).
+    /// Handles the answer to a request, or to a queued acquire that was resent. An answer counts only if the state is
+    /// waiting for its number, so a late or duplicate one changes nothing (L13).
     pub fn on_outcome(&mut self, answered: RequestNumber, outcome: Outcome, step: &mut Step<'_, W>) {
         self.passed_release.take_if(|release| *release == answered);
         match self.state.clone() {
@@ -56,8 +56,8 @@ impl<W> CachedLock<W> {
         self.settle(step);
     }
 
-    /// Takes in an answer while the client cancels its acquire. `acquire` and `cancel` are the unanswered requests.
-    /// The outcome does not matter, because a cancel that arrives after the grant ends that grant (L12).
+    /// Handles an answer while the client is cancelling its acquire. `acquire` and `cancel` are the unanswered
+    /// requests. The outcome does not matter, because a cancel that arrives after the grant ends that grant (L12).
     fn on_cancel(
         &mut self,
         mut acquire: Option<RequestNumber>,
@@ -76,7 +76,7 @@ impl<W> CachedLock<W> {
         self.state = if has_both_answers { State::Unknown } else { State::Cancelling { acquire, cancel } };
     }
 
-    /// Takes in the answer to a downgrade. `revoked` says that the client has to give up the shared grant, too.
+    /// Handles the answer to a downgrade. `revoked` means that the client has to give up the shared grant too.
     fn on_downgrade(&mut self, before: Grant, revoked: bool, outcome: &Outcome, now_ns: u64) {
         let grant = Grant { mode: Mode::Shared, ..before };
         let is_still_held = *outcome == Outcome::Downgraded && grant.token > self.forced;
@@ -92,8 +92,8 @@ impl<W> CachedLock<W> {
     fn on_queued(&mut self, number: RequestNumber, mode: Mode, step: &mut Step<'_, W>) {
         let is_first_answer = self.queued().is_none();
         self.state = State::Asking { number, mode, queued: true };
-        // A revoke has overtaken this answer, so the server has probably granted the acquire since. If the repetition
-        // is queued too, the revoke was about an earlier grant.
+        // A revoke overtook this answer, so the server has probably granted the acquire since. If the resent acquire is
+        // queued too, the revoke was for an earlier grant.
         if is_first_answer && self.remembered.is_some() {
             step.outbox.ask_again(number, self.name.clone(), mode);
         }
@@ -103,27 +103,27 @@ impl<W> CachedLock<W> {
         match outcome {
             Outcome::Granted { token, others_waiting } => self.granted(token, mode, others_waiting, step),
             Outcome::Queued => self.on_queued(number, mode, step),
-            // The acquire has overtaken a release, or the session has a grant that the client does not know. The client
-            // does not use this grant. It releases the grant and asks for a new one.
+            // The acquire overtook a release, or the session has a grant that the client does not know about. Instead
+            // of using this grant, the client releases it and requests a new one.
             Outcome::AlreadyHeld { token, .. } => {
                 self.release(token, self.wanted_mode(), step);
             }
             Outcome::LimitReached { limit } => self.on_refused(&AcquireRefusal::Limit(limit), step),
             Outcome::Denied { reason } => self.on_refused(&AcquireRefusal::Denied(reason), step),
-            // The place in the queue is gone. Settling asks for a new one.
+            // The place in the queue is gone. Settling requests a new one.
             _ => self.state = State::Unknown,
         }
     }
 
     fn on_refused(&mut self, refusal: &AcquireRefusal, step: &mut Step<'_, W>) {
         self.refuse(refusal, step);
-        // A repeated acquire may still have its place or a grant. Settling cancels it.
+        // A resent acquire may still have its place in the queue, or a grant. Settling cancels it.
         if self.queued().is_none() {
             self.state = State::Unknown;
         }
     }
 
-    /// Takes in the answer to a release. `requeue` is the mode in which that request has asked for the lock again.
+    /// Handles the answer to a release. `requeue` is the mode in which that request asked for the lock again.
     fn on_release(
         &mut self,
         number: RequestNumber,
@@ -137,7 +137,7 @@ impl<W> CachedLock<W> {
             (Outcome::Released { requeued: Some(Requeued::Granted { token, others_waiting }) }, Some(mode)) => {
                 self.granted(token, mode, others_waiting, step);
             }
-            // The server has refused a transfer, so the session still has the grant.
+            // The server rejected a transfer, so the session still has the grant.
             (Outcome::LimitReached { .. } | Outcome::Denied { .. }, None) => {
                 self.release(token, self.wanted_mode(), step)
             }
@@ -157,8 +157,8 @@ impl<W> CachedLock<W> {
     }
 
     fn refuse(&mut self, refusal: &AcquireRefusal, step: &mut Step<'_, W>) {
-        // The refused request of a set also asked for other locks, so it says nothing about the
-        // later waiters. Each claimer gets an answer of its own.
+        // A set's rejected request also asked for other locks, so it says nothing about the later waiters. Each claimer
+        // gets its own answer.
         let first = self.claimers();
         let refused = if self.assembling.is_some() { 1.max(first) } else { self.waiters.len() };
         for LocalWaiter { waiter, .. } in self.waiters.drain(first..refused.min(self.waiters.len())) {

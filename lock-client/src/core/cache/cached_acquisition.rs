@@ -1,4 +1,4 @@
-//! Uses of a lock that is cached and free. They need no request and no effect.
+//! Acquisitions of a lock that is cached and free, which need neither a request nor an effect.
 
 use lock_protocol::{FencingToken, Mode};
 
@@ -22,11 +22,10 @@ impl<W> CachedLock<W> {
         Some(grant.token)
     }
 
-    /// The fast path of a dropped guard. Returns false if the caller must call
-    /// [`CachedLock::settle`].
+    /// The fast path for a dropped guard. Returns false if the caller must call [`CachedLock::settle`].
     #[inline]
     pub fn end_cached(&mut self, term: u64, token: FencingToken) -> bool {
-        // A guard up to `uncounted` has stopped counting when the client confirmed its forced release.
+        // Guards with tokens up to `uncounted` stopped being counted when the client confirmed their forced release.
         if term == self.term && token > self.uncounted {
             self.users -= 1;
             self.exclusive = false;
@@ -35,14 +34,15 @@ impl<W> CachedLock<W> {
             self.end_stale_guard(term);
         }
 
-        // Settling has work if a user waits, if the lock is not simply held, or if a value has lost its user (L27).
+        // Settling is needed if a user is waiting, if the lock is not simply held, or if a value has lost its user
+        // (L27).
         self.waiters.is_empty()
             && matches!(self.state, State::Held { yielding: None, .. })
             && (self.users > 0 || !self.has_value())
     }
 
-    /// The grant, if the shell may give it to one user after the other without a call of the core. The
-    /// shell must call [`CachedLock::on_recalled`] before any other method.
+    /// The grant, if the shell may lend it to successive users without calling the core. The shell must call
+    /// [`CachedLock::on_recalled`] before any other method.
     pub(crate) fn lendable(&self) -> Option<GuardKey> {
         let State::Held { grant, .. } = self.state else { return None };
         // The core must see the acquisition that wins a trial.

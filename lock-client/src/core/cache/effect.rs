@@ -1,4 +1,4 @@
-//! The inputs of a lock's decisions, and their effects.
+//! The inputs to a lock's decisions, and their effects.
 
 use lock_protocol::{FencingToken, Mode};
 
@@ -6,18 +6,18 @@ use super::SetId;
 use crate::core::grace::Grace;
 use crate::core::outbox::Outbox;
 
-/// A local waiter, numbered within its lock in the order of arrival.
+/// A local waiter, numbered within its lock in order of arrival.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WaiterId(pub(super) u64);
 
-/// Identifies the grant and the lease term of a guard.
+/// Identifies a guard's grant and lease term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GuardKey {
     /// The fencing token of the session's grant.
     pub token: FencingToken,
-    /// The mode for the user. The session may hold the lock in a stronger one.
+    /// The user's mode. The session may hold the lock in a stronger one.
     pub mode: Mode,
-    /// The lease term in which the guard was made. Without a grace period, it dies with that term.
+    /// The lease term in which the guard was created. Without a grace period, the guard dies with that term.
     pub term: u64,
     /// The longest outage that the guard survives.
     pub grace: Grace,
@@ -36,24 +36,23 @@ impl GuardKey {
 pub enum Upgrade {
     /// The guard is exclusive.
     Done(GuardKey),
-    /// The guard stays shared: other users have the lock or wait for it, or the lease is not in
-    /// force.
+    /// The guard stays shared, because other users hold the lock or are waiting for it, or the lease is not in force.
     Refused,
-    /// The client has asked the server. The waiter replaces the guard. It gets an exclusive guard
-    /// if the server agrees, and otherwise the shared guard back.
+    /// The client has asked the server, and the guard is replaced by this waiter. The waiter gets an exclusive guard if
+    /// the server agrees, and otherwise gets the shared guard back.
     Waits(WaiterId),
 }
 
-/// Why the server does not grant a lock.
+/// Why the server refuses to grant a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AcquireRefusal {
-    /// This limit is reached.
+    /// This limit has been reached.
     Limit(String),
-    /// The access rules do not allow it.
+    /// The access rules deny it.
     Denied(String),
 }
 
-/// What the shell has to do, in this order. Requests are in the [`Outbox`] already.
+/// What the shell has to do, in this order. Requests are already in the [`Outbox`].
 #[derive(Debug)]
 pub enum Effect<W> {
     /// Give the waiter its guard.
@@ -63,16 +62,15 @@ pub enum Effect<W> {
         /// Its guard.
         guard: GuardKey,
     },
-    /// Tell the waiter that the server refuses.
+    /// Tell the waiter that the server rejected its request.
     Refuse {
         /// The waiter.
         waiter: W,
         /// The reason.
         refusal: AcquireRefusal,
     },
-    /// The set is first in the queue of this lock. If all of its locks are gathered
-    /// ([`super::CachedLock::is_gathered`]), send one request for all of them and call
-    /// [`super::CachedLock::asked`] for each, in one step.
+    /// The set is first in this lock's queue. If all of its locks are gathered ([`super::CachedLock::is_gathered`]),
+    /// send one request for all of them and call [`super::CachedLock::asked`] for each, in one step.
     Ready {
         /// The set.
         set: SetId,
@@ -83,7 +81,7 @@ pub enum Effect<W> {
         /// The waiter.
         waiter: W,
     },
-    /// Tell the claimer that its ticket cannot get the lock.
+    /// Tell the claimer that its ticket cannot claim the lock.
     Spent {
         /// The claimer.
         waiter: W,
@@ -93,26 +91,26 @@ pub enum Effect<W> {
         /// The waiter.
         waiter: W,
     },
-    /// Run the program's hook, then call [`super::CachedLock::on_flushed`].
+    /// Run the application's hook, then call [`super::CachedLock::on_flushed`].
     Flush {
         /// The mode in which the session holds the lock.
         from: Mode,
-        /// The mode that it keeps. `None` if it releases the lock.
+        /// The mode that the session keeps, or `None` if it releases the lock.
         to: Option<Mode>,
         /// The fencing token of the grant.
         token: FencingToken,
     },
 }
 
-/// What a lock may read and write in one step, apart from itself.
+/// Everything outside the lock itself that it may read and write in one step.
 #[derive(Debug)]
 pub struct Step<'a, W> {
-    /// Boot time, ns.
+    /// Boot time, in ns.
     pub now_ns: u64,
     /// Whether the lease is in force. If not, no user is served and nothing is flushed.
     pub live: bool,
-    /// Takes the requests.
+    /// Receives the requests.
     pub outbox: &'a mut Outbox,
-    /// Takes the effects.
+    /// Receives the effects.
     pub effects: &'a mut Vec<Effect<W>>,
 }

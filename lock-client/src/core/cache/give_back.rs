@@ -6,8 +6,8 @@ use lock_protocol::{Command, FencingToken, Mode};
 use super::{CachedLock, Effect, Grant, State, Step};
 
 impl<W> CachedLock<W> {
-    /// Runs the revoke hook if a user has had the grant. After the hook, the client keeps the lock
-    /// in the mode `to`, or releases it if `to` is `None`.
+    /// Runs the revoke hook if the grant has been used. After the hook, the client keeps the lock in mode `to`, or
+    /// releases it if `to` is `None`.
     pub(super) fn flush(&mut self, grant: Grant, to: Option<Mode>, step: &mut Step<'_, W>) {
         self.state = State::Flushing { grant, to, revoked: to.is_none() };
         if grant.used {
@@ -17,8 +17,8 @@ impl<W> CachedLock<W> {
         }
     }
 
-    /// The hook succeeded, so the lock can be given back. Or an operator ended the grant, and the
-    /// hook has stopped.
+    /// Called when the hook has succeeded, so that the lock can be given back, or when the hook has stopped after an
+    /// operator ended the grant.
     pub fn on_flushed(&mut self, token: FencingToken, step: &mut Step<'_, W>) {
         if let State::Forced { hook, .. } = &mut self.state {
             hook.take_if(|running| *running == token);
@@ -52,12 +52,13 @@ impl<W> CachedLock<W> {
         self.forget_unused_guarantee();
     }
 
-    /// Whether a hook runs for this lock, or has failed and will run again.
+    /// Whether a hook is running for this lock, or has failed and will run again.
     pub fn is_flushing(&self) -> bool {
         matches!(self.state, State::Flushing { .. } | State::Forced { hook: Some(_), .. })
     }
 
-    /// Whether the hook may run for this grant. False if an operator or the session has ended it.
+    /// Whether the hook may run for this grant. False if an operator has ended the grant, or it has ended with the
+    /// session.
     pub fn is_to_flush(&self, token: FencingToken) -> bool {
         matches!(self.state, State::Flushing { grant, .. } if grant.token == token)
     }

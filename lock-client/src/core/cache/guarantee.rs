@@ -1,24 +1,23 @@
 //! Keeps a lock for as long as `valid_for` has guaranteed (L28).
 //!
-//! A user that has read how long its guard is valid may write for that time without another check.
-//! But a guard can become invalid earlier: the wall-clock time steps forward, or the program closes the
-//! client. The user then counts as *stale*. While a lock has stale users, it serves no other user,
-//! and the client neither releases it nor ends the session. A stale user stops counting when it
-//! drops its guard, or when the guaranteed boot time has passed.
+//! A user that has read how long its guard is valid may write for that long without checking again. But a guard can
+//! become invalid earlier, if the wall clock jumps forward or the application closes the client. The user then counts
+//! as *stale*. While a lock has stale users, it serves no other user, and the client neither releases it nor ends the
+//! session. A stale user stops counting when it drops its guard, or when the guaranteed boot time has passed.
 
 use lock_protocol::FencingToken;
 
 use super::{CachedLock, GuardKey, State};
 
-/// Users whose guards are invalid, and who may still rely on a guarantee. Those without a grace period belong
-/// to one lease term, because the lock serves no new user before they have stopped.
+/// Users whose guards are invalid, but who may still rely on a guarantee. Those without a grace period all belong to
+/// one lease term, because the lock serves no new user until they have stopped.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StaleUsers {
     count: u32,
     term: u64,
-    /// Boot time at which the last guarantee ends, ns.
+    /// The boot time at which the last guarantee expires, in ns.
     until_ns: u64,
-    /// They count after `until_ns`, too, because a close waits for them (C5).
+    /// Whether they still count after `until_ns`, because a close is waiting for them (C5).
     is_awaited: bool,
 }
 
@@ -33,7 +32,7 @@ impl<W> CachedLock<W> {
         is_alive
     }
 
-    /// Like [`CachedLock::guarantee`], for the revoke hook of a grant.
+    /// Like [`CachedLock::guarantee`], for a grant's revoke hook.
     pub fn guarantee_hook(&mut self, token: FencingToken, until_ns: u64) -> bool {
         let may_write = self.is_to_flush(token);
         if may_write {
@@ -42,25 +41,25 @@ impl<W> CachedLock<W> {
         may_write
     }
 
-    /// The current users may rely on the grant until this boot time, ns.
+    /// Lets the current users rely on the grant until this boot time, in ns.
     pub fn keep_until(&mut self, until_ns: u64) {
         if self.users > 0 || self.is_flushing() {
             self.guaranteed_ns = self.guaranteed_ns.max(until_ns);
         }
     }
 
-    /// Boot time until which stale users may rely on the grant, ns. `None` if there are none. The
-    /// caller must call [`CachedLock::settle`] at this time.
+    /// The boot time until which stale users may rely on the grant, in ns, or `None` if there are none. The caller must
+    /// call [`CachedLock::settle`] at that time.
     pub fn stale_until_ns(&self) -> Option<u64> {
         self.stale.map(|stale| if stale.is_awaited { u64::MAX } else { stale.until_ns })
     }
 
-    /// Sets whether the stale users count until they drop their guards, whatever their guarantee.
+    /// Sets whether the stale users count until they drop their guards, regardless of their guarantee.
     pub(super) fn wait_for_stale_users(&mut self, is_awaited: bool) {
         self.stale = self.stale.map(|stale| StaleUsers { is_awaited, ..stale });
     }
 
-    /// Counts this number of users of the current lease term as stale, if they have a guarantee.
+    /// Counts this many users from the current lease term as stale, if they have a guarantee.
     pub(super) fn make_stale(&mut self, count: u32) {
         if count > 0 && self.guaranteed_ns > 0 {
             let stale =
@@ -70,14 +69,14 @@ impl<W> CachedLock<W> {
         }
     }
 
-    /// A guard of an earlier lease term was dropped.
+    /// Records that a guard from an earlier lease term was dropped.
     pub(super) fn end_stale_guard(&mut self, term: u64) {
         if self.stale.is_some_and(|stale| stale.term == term) {
             self.end_stale_user();
         }
     }
 
-    /// One stale user has stopped.
+    /// Records that one stale user has stopped.
     pub(super) fn end_stale_user(&mut self) {
         let Some(stale) = &mut self.stale else { return };
         if stale.count > 1 {
@@ -87,7 +86,7 @@ impl<W> CachedLock<W> {
         }
     }
 
-    /// Forgets the stale users if their guarantee has ended.
+    /// Forgets the stale users if their guarantee has expired.
     pub(super) fn expire_guarantee(&mut self, now_ns: u64) {
         self.stale.take_if(|stale| !stale.is_awaited && stale.until_ns <= now_ns);
     }

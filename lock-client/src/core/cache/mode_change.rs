@@ -1,11 +1,11 @@
-//! A user turns its exclusive guard into a shared one, or its shared guard into an exclusive one.
+//! Downgrading an exclusive guard to a shared one, and upgrading a shared guard to an exclusive one.
 //!
-//! A downgrade is always possible. Then other users can share the lock: local ones at once, and
-//! users of other sessions when the server reports that one waits.
+//! A downgrade is always possible. Other users can then share the lock: local ones immediately, and those in other
+//! sessions once the server reports that one is waiting.
 //!
-//! An upgrade succeeds at once or is refused. If upgrades could wait, two users could wait for each
-//! other forever, each with a shared lock. After a refusal, the user keeps its shared guard. It may
-//! drop the guard and acquire exclusively, but then it must read again what the lock protects.
+//! An upgrade either succeeds immediately or is rejected. If upgrades could wait, two users that each hold a shared
+//! lock could wait for each other forever. After a rejection, the user keeps its shared guard. It may drop the guard
+//! and acquire the lock exclusively, but must then reread whatever the lock protects.
 
 use lock_protocol::{Command, Mode, Outcome};
 
@@ -22,13 +22,13 @@ impl<W> CachedLock<W> {
         GuardKey { mode: Mode::Shared, ..guard }
     }
 
-    /// Turns a shared guard into an exclusive one if no other user has the lock or waits for it.
+    /// Turns a shared guard into an exclusive one if no other user holds the lock or is waiting for it.
     pub fn upgrade(&mut self, guard: GuardKey, waiter: W, step: &mut Step<'_, W>) -> Upgrade {
-        // A lock that yields is about to be given back, usually because another session waits for it.
+        // A yielding lock is about to be given back, usually because another session is waiting for it.
         let State::Held { grant, yielding: None } = self.state else { return Upgrade::Refused };
 
-        // A user that has lost its lease may still rely on the shared grant. Either it was guaranteed more time (L28),
-        // or its critical section has not ended (C11).
+        // A user that has lost its lease may still rely on the shared grant, either because it was guaranteed more time
+        // (L28), or because its critical section has not ended (C11).
         let has_lost_users = self.stale.is_some() || self.is_kept_for_section();
         let is_alone = self.users == 1 && !has_lost_users;
         // `step.live` says whether the lease is in force. An upgrade must not overtake local waiters (L14).
@@ -37,7 +37,7 @@ impl<W> CachedLock<W> {
             return Upgrade::Refused;
         }
 
-        // No other session shares an exclusive grant, so the server need not be asked.
+        // No other session shares an exclusive grant, so there is no need to ask the server.
         if grant.mode == Mode::Exclusive {
             self.exclusive = true;
             return Upgrade::Done(GuardKey { mode: Mode::Exclusive, ..guard });
@@ -51,21 +51,21 @@ impl<W> CachedLock<W> {
         Upgrade::Waits(id)
     }
 
-    /// The answer to an upgrade. `revoked` says that the lease ran out while a guard was in use.
+    /// Handles the answer to an upgrade. `revoked` means that the lease ran out while a guard was in use.
     pub(super) fn on_upgrade(&mut self, before: Grant, revoked: bool, outcome: &Outcome, step: &mut Step<'_, W>) {
         let grant = match *outcome {
             Outcome::Upgraded { token } => Some(Grant { token, mode: Mode::Exclusive, used: true }),
             Outcome::NotUpgraded => Some(before),
             _ => None,
         };
-        // An operator may have ended the grant while the answer was on its way (L23).
+        // An operator may have ended the grant while the answer was in flight (L23).
         let held = grant.filter(|grant| grant.token > self.forced);
         match held {
             Some(grant) => self.hold(grant, revoked, step.now_ns),
             None => self.on_unknown_to_server(before),
         }
 
-        // A user that still waits gets a guard in any case. A dead guard stays as it was.
+        // A user that is still waiting always gets a guard. A dead guard stays as it was.
         let Some(Upgrader { mut guard, waiter, .. }) = self.upgrader.take() else { return };
         if let Some(Grant { token, mode, .. }) = held
             && self.is_alive(guard)
@@ -76,7 +76,7 @@ impl<W> CachedLock<W> {
         step.effects.push(Effect::Serve { waiter, guard });
     }
 
-    /// Returns to the state Held after an upgrade, and applies a revoke that has arrived in the meantime.
+    /// Returns to the Held state after an upgrade, and applies any revoke that arrived in the meantime.
     fn hold(&mut self, grant: Grant, revoked: bool, now_ns: u64) {
         let early_revoke = self.remembered.take();
         let yielding = if revoked {

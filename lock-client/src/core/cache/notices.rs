@@ -1,7 +1,7 @@
 //! Notices from the server about a lock: revokes and grants.
 //!
-//! A revoke names a grant by its token. Its *target* is the mode that the session may keep, or `None` if the session
-//! has to release the lock. A revoked lock *yields*: it serves a few of its waiters, and is then given back.
+//! A revoke identifies a grant by its token. Its *target* is the mode that the session may keep, or `None` if the
+//! session has to release the lock. A revoked lock *yields*: it serves a few of its waiters, and is then given back.
 
 use lock_protocol::{FencingToken, Mode, RequestNumber};
 
@@ -13,21 +13,22 @@ pub(super) fn may_keep(target: Option<Mode>, mode: Mode) -> bool {
 }
 
 impl<W> CachedLock<W> {
-    /// The server wants a grant back. Returns true if the client did not know that, or knew only of a downgrade.
-    /// The server repeats its revokes, and they can arrive before their grant or after its release.
+    /// Handles the server's request to give a grant back. Returns true if the client did not know about it, or knew
+    /// only about a downgrade. The server repeats its revokes, and they can arrive before their grant or after its
+    /// release.
     pub fn on_revoke(&mut self, token: FencingToken, target: Option<Mode>, step: &mut Step<'_, W>) -> bool {
         // A revoked lock *yields*: it serves a few more local waiters for a short time, and is then given back (L14).
         // Only a grant that has just arrived owes its first waiter a turn beyond that time.
         let requested = self.yielding(target, step.now_ns, FirstTurn::NotOwed);
         let is_news = match &mut self.state {
             State::Held { grant, yielding } if grant.token == token => {
-                // A late copy of a revoke can ask for a downgrade that is already done.
+                // A late duplicate of a revoke can ask for a downgrade that has already happened.
                 if may_keep(target, grant.mode) {
                     return false;
                 }
                 Self::begin_or_update_yielding(yielding, requested)
             }
-            // The client is giving the grant back already. If that is only a downgrade, a release may have to follow.
+            // The client is already giving the grant back. If that is only a downgrade, a release may have to follow.
             State::Flushing { grant, revoked: must_release, .. }
             | State::Downgrading { grant, revoked: must_release, .. }
                 if grant.token == token =>
@@ -43,32 +44,34 @@ impl<W> CachedLock<W> {
             State::Asking { number, mode, queued } => {
                 let is_new_grant = self.remembered.is_none_or(|(known, _)| known < token);
                 if *queued && is_new_grant {
-                    // The server has probably granted this acquire, and the notice of the grant is
-                    // lost or late. The server answers a repeated acquire with its state, and so with the grant.
+                    // The server has probably granted this acquire, and the grant notice is lost or late. The server
+                    // answers a resent acquire with its current state, and so with the grant.
                     step.outbox.ask_again(*number, self.name.clone(), *mode);
                 }
                 self.remember(token, target)
             }
             State::Claiming(_) => self.remember(token, target),
-            // A release can ask for the lock again, and a greater token names that next grant.
+            // A release can request the lock again, and a higher token refers to that next grant.
             State::Releasing { token: released, .. } if *released < token => self.remember(token, target),
-            // A refused upgrade keeps the grant, and a successful one begins a later grant. The revoke may name either.
+            // A rejected upgrade keeps the grant, and a successful one begins a later grant. The revoke may refer to
+            // either.
             State::Upgrading { grant, .. } if grant.token <= token => self.remember(token, target),
 
             // In these two states, the client expects no grant, so it releases the revoked one (L12).
             State::Gathering { .. } => {
-                // The lock must stay ready for the request of its set. `release` would change the state, but `confirm`
-                // only sends the release. The set is not requested yet, so this cannot end one of its grants.
+                // The lock must stay ready for its set's request. `release` would change the state, but `confirm` only
+                // sends the release. The set has not been requested yet, so this cannot end one of its grants.
                 self.confirm(token, step);
                 true
             }
             State::Unknown => {
-                // With `None`, the release does not ask for the lock again.
+                // With `None`, the release does not request the lock again.
                 self.release(token, None, step);
                 true
             }
 
-            // The revoke names another grant, or one that is already ending. The server repeats it while it is due.
+            // The revoke refers to another grant, or to one that is already ending. The server repeats it for as long
+            // as it applies.
             _ => false,
         };
         self.settle(step);
@@ -83,7 +86,7 @@ impl<W> CachedLock<W> {
             return true;
         };
 
-        // The limits of the first revoke stay, so that a repeated revoke admits no further users (L14).
+        // The first revoke's limits stay in place, so that a repeated revoke admits no further users (L14).
         yielding.revoked_ns = requested.revoked_ns;
         let demands_more = yielding.to.is_some() && requested.to.is_none();
         if demands_more {
@@ -98,8 +101,8 @@ impl<W> CachedLock<W> {
         self.users > 0 && !self.exclusive && matches!(self.state, State::Held { yielding: Some(_), .. })
     }
 
-    /// The server has repeated all revokes that are due, after this boot time in ns. So an older revoke
-    /// has lost its cause.
+    /// Called when the server has repeated all outstanding revokes since this boot time, in ns, so that any older
+    /// revoke no longer applies.
     pub(crate) fn end_revoke_before(&mut self, asked_ns: u64, step: &mut Step<'_, W>) {
         if self.is_revoked_under_readers()
             && let State::Held { yielding, .. } = &mut self.state
@@ -110,8 +113,8 @@ impl<W> CachedLock<W> {
         }
     }
 
-    /// Stores a revoke until its grant arrives. Returns false and keeps the stored revoke, unless this one names a
-    /// later grant or leaves the session less of the same grant.
+    /// Stores a revoke until its grant arrives. Returns false and keeps the stored revoke, unless this one is for a
+    /// later grant or lets the session keep less of the same grant.
     fn remember(&mut self, token: FencingToken, target: Option<Mode>) -> bool {
         let is_news =
             self.remembered.is_none_or(|(known, lowest)| known < token || (known == token && lowest > target));
@@ -121,7 +124,7 @@ impl<W> CachedLock<W> {
         is_news
     }
 
-    /// The server granted a queued acquire, or the acquire that a release carried.
+    /// Handles the server's grant of a queued acquire, or of the acquire that a release carried.
     pub fn on_granted(
         &mut self,
         acquire: RequestNumber,
@@ -131,7 +134,7 @@ impl<W> CachedLock<W> {
     ) {
         match self.state {
             State::Asking { number, mode, .. } if number == acquire => self.granted(token, mode, others_waiting, step),
-            // The notice came before the answer to the release.
+            // The notice arrived before the answer to the release.
             State::Releasing { number, requeue: Some(mode), .. } if number == acquire => {
                 self.granted(token, mode, others_waiting, step);
             }

@@ -1,4 +1,4 @@
-//! What the shell can ask about a lock without changing it.
+//! The read-only queries that the shell can make about a lock.
 
 use lock_protocol::{LockName, Mode, RequestNumber};
 
@@ -10,7 +10,7 @@ impl<W> CachedLock<W> {
         &self.name
     }
 
-    /// Lease term of new guards.
+    /// The lease term for new guards.
     pub fn term(&self) -> u64 {
         self.term
     }
@@ -28,7 +28,7 @@ impl<W> CachedLock<W> {
         }
     }
 
-    /// The number of the release that has no answer.
+    /// The request number of the unanswered release.
     pub fn releasing(&self) -> Option<RequestNumber> {
         match self.state {
             State::Releasing { number, .. } => Some(number),
@@ -36,25 +36,25 @@ impl<W> CachedLock<W> {
         }
     }
 
-    /// Whether a local user has the lock in a mode that conflicts with this one.
+    /// Whether a local user holds the lock in a mode that conflicts with this one.
     pub fn is_used_against(&self, mode: Mode) -> bool {
         self.users > 0 && (self.exclusive || mode == Mode::Exclusive)
     }
 
-    /// The answer to a question of the primary (L45): whether a local user has a valid guard that conflicts with this
-    /// mode. `live_term` is the lease term, if the lease is in force.
+    /// Answers a question from the primary (L45): whether a local user has a valid guard that conflicts with this mode.
+    /// `live_term` is the lease term, if the lease is in force.
     pub(crate) fn has_valid_user_against(&self, mode: Mode, live_term: Option<u64>) -> bool {
         // The users of a forced grant still count, and so does one that has given up its guard for an upgrade.
         let has_grant = matches!(self.state, State::Held { .. } | State::Flushing { .. } | State::Downgrading { .. });
         has_grant && self.is_used_against(mode) && !self.closed && live_term == Some(self.term)
     }
 
-    /// Whether it is cached: the session holds it, and no user has it or waits for it.
+    /// Whether the lock is cached: the session holds it, but no user holds it or is waiting for it.
     pub fn is_idle(&self) -> bool {
         self.users == 0 && self.waiters.is_empty() && matches!(self.state, State::Held { yielding: None, .. })
     }
 
-    /// Whether no local user has the lock or waits for it, and it is not cached.
+    /// Whether the lock is not cached, and no local user holds it or is waiting for it.
     pub(crate) fn is_foreign(&self) -> bool {
         self.users == 0 && self.waiters.is_empty() && !matches!(self.state, State::Held { .. })
     }
@@ -64,12 +64,12 @@ impl<W> CachedLock<W> {
         !self.is_wanted() && self.state == State::Unknown
     }
 
-    /// Whether a local user has it or waits for it.
+    /// Whether a local user holds the lock or is waiting for it.
     pub fn is_wanted(&self) -> bool {
         self.has_users() || !self.waiters.is_empty()
     }
 
-    /// Boot time at which a user last got it, ns.
+    /// The boot time at which a user last acquired the lock, in ns.
     pub fn last_used_ns(&self) -> u64 {
         self.last_used_ns
     }

@@ -1,20 +1,19 @@
-//! The users of a lock when the lease runs out (L10, C14).
+//! What happens to a lock's users when the lease runs out (L10, C14).
 //!
-//! A user without a grace period is lost. It did not know when it lost the lock, so its grant serves no later
-//! exclusive user. The client gives the grant back when the lease is in force again, and no user relies on
-//! it.
+//! A user without a grace period is lost. It could not tell when it lost the lock, so its grant serves no later
+//! exclusive user. The client gives the grant back once the lease is in force again and no user relies on it.
 //!
-//! A user with a grace period still counts, so the client keeps its grant as for a valid guard. When the grace period
-//! is over, that user is lost in the same way. A close treats it like a user without a grace period.
+//! A user with a grace period still counts, so the client keeps its grant as it would for a valid guard. When the grace
+//! period expires, that user is lost in the same way. A close treats it like a user without a grace period.
 
 use super::{CachedLock, GuardKey, State};
 use crate::core::grace::Grace;
 
-/// Lease term of a user that the lock does not count.
+/// The lease term of a user that the lock does not count.
 const NO_TERM: u64 = u64::MAX;
 
 impl<W> CachedLock<W> {
-    /// Gives a guard without a grace period this one. Returns `None` if the guard is lost.
+    /// Gives this grace period to a guard that has none. Returns `None` if the guard is lost.
     pub(crate) fn begin_grace(&mut self, guard: GuardKey, grace: Grace) -> Option<GuardKey> {
         if !self.is_alive(guard) || self.closed {
             return None;
@@ -23,18 +22,18 @@ impl<W> CachedLock<W> {
         Some(GuardKey { grace, ..guard })
     }
 
-    /// Whether a user with a grace period counts, be it valid or suspended.
+    /// Whether any user with a grace period counts, whether valid or suspended.
     #[inline]
     pub(crate) fn has_graces(&self) -> bool {
         !self.graces.is_empty() && !self.closed
     }
 
-    /// Position of a guard in `graces`.
+    /// A guard's index in `graces`.
     pub(super) fn grace_of(&self, guard: GuardKey) -> Option<usize> {
         self.graces.iter().position(|grace| *grace == (guard.term, guard.grace) && guard.token > self.uncounted)
     }
 
-    /// The first step of the end of an acquisition. Returns the lease term with which the caller ends it.
+    /// The first step in ending an acquisition. Returns the lease term with which the caller should end it.
     #[inline]
     pub(crate) fn end_grace(&mut self, guard: GuardKey) -> u64 {
         let Some(at) = self.grace_of(guard) else { return guard.term };
@@ -46,7 +45,7 @@ impl<W> CachedLock<W> {
         NO_TERM
     }
 
-    /// The lease has run out, or the session ends. `term` is the new lease term.
+    /// Called when the lease has run out or the session is ending. `term` is the new lease term.
     pub fn suspend(&mut self, term: u64) {
         let lost = self.users - if self.closed { 0 } else { self.graces.len() as u32 };
         self.make_stale(lost);
@@ -54,13 +53,14 @@ impl<W> CachedLock<W> {
         self.term = term;
     }
 
-    /// Loses the suspended users whose grace period is over. `is_over` gets the first lease term and the grace period.
+    /// Marks suspended users as lost if their grace period has expired. `is_over` receives the first lease term and the
+    /// grace period.
     pub(crate) fn end_graces(&mut self, is_over: impl Fn(u64, Grace) -> bool) {
         let lost = self.graces.extract_if(.., |(began, grace)| *began < self.term && is_over(*began, *grace)).count();
         self.lose_users(lost as u32);
     }
 
-    /// Stops counting this number of users, and keeps their grant from serving a later exclusive user.
+    /// Stops counting this many users, and keeps their grant from serving a later exclusive user.
     fn lose_users(&mut self, count: u32) {
         self.users -= count;
         self.exclusive &= self.users > 0;

@@ -1,18 +1,18 @@
 //! A lock that passes from one process to another (C13).
 //!
-//! A transfer is the release of a grant, with a secret. So it follows the end of the guard and the revoke
-//! hook, and no local waiter uses the grant in between.
+//! A transfer is the release of a grant with a secret attached. It therefore comes after the end of the guard and the
+//! revoke hook, and no local waiter uses the grant in between.
 //!
-//! A *claimer* is a waiter with a secret. Claimers wait ahead of all other waiters. **A claimer gets only the
-//! grant that its secret has obtained, and that grant serves no other user before it.** So a ticket gives at
-//! most one guard. A claim that fails leaves the session's place in the server's queue as it was.
+//! A *claimer* is a waiter with a secret. Claimers wait ahead of all other waiters. **A claimer gets only the grant
+//! that its secret obtained, and that grant serves no other user before it.** A ticket therefore yields at most one
+//! guard. A failed claim leaves the session's place in the server's queue unchanged.
 
 use lock_protocol::{Command, FencingToken, Mode, Outcome, RequestNumber, TicketSecret, TicketUse};
 
 use super::{AcquireRefusal, CachedLock, Effect, GuardKey, LocalWaiter, State, Step, WaiterId, Want};
 use crate::core::tickets::Transfer;
 
-/// A claim without an answer.
+/// An unanswered claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Claim {
     pub(super) number: RequestNumber,
@@ -34,8 +34,8 @@ impl<W> CachedLock<W> {
         is_valid
     }
 
-    /// Sends the transfer of this grant, if one is planned. The request does not ask for the lock again, so that a
-    /// refusal concerns no waiter.
+    /// Sends the transfer for this grant, if one is planned. The request does not ask for the lock again, so that a
+    /// rejection affects no waiter.
     pub(super) fn send_transfer(&self, token: FencingToken, step: &mut Step<'_, W>) -> Option<RequestNumber> {
         let transfer = step.outbox.tickets.planned(&self.name, token)?;
         let number = step.outbox.send(Command::Release { name: self.name.clone(), token, requeue: None });
@@ -44,9 +44,9 @@ impl<W> CachedLock<W> {
         Some(number)
     }
 
-    /// A local user has a ticket. An effect of this step or of a later one answers it.
+    /// Queues a local user that has a ticket. It is answered by an effect of this step or a later one.
     pub(crate) fn claim(&mut self, secret: TicketSecret, waiter: W, step: &mut Step<'_, W>) -> WaiterId {
-        // A claim would end all places of a set, but its other locks would not learn that.
+        // A claim would remove a set from all its queues, but the set's other locks would not find out.
         if self.assembling.is_some() && !self.is_deserted() {
             step.effects.extend(self.waiters.pop_front().map(|set| Effect::Dissolve { waiter: set.waiter }));
         }
@@ -64,15 +64,15 @@ impl<W> CachedLock<W> {
         self.waiters.iter().take_while(|waiter| matches!(waiter.want, Want::Claim(_) | Want::Claimed)).count()
     }
 
-    /// Position of the first claimer with this secret. It need not have started the claim: a user can give up
-    /// during an outage and try again.
+    /// The index of the first claimer with this secret. It need not be the one that started the claim, because a user
+    /// can give up during an outage and try again.
     fn claimer(&self, secret: TicketSecret) -> Option<usize> {
         self.waiters.iter().position(|waiter| matches!(&waiter.want, Want::Claim(own) if **own == secret))
     }
 
-    /// Sends the claim of the first claimer, or refuses claimers that cannot get the lock.
+    /// Sends the first claimer's claim, or rejects claimers that cannot get the lock.
     pub(super) fn advance_claims(&mut self, step: &mut Step<'_, W>) {
-        // The claimer has stopped waiting. If its claim was never sent, the ticket stays good.
+        // The claimer has stopped waiting. If its claim was never sent, the ticket stays valid.
         if let State::Claiming(claim) = self.state
             && self.claimer(claim.secret).is_none()
         {
@@ -89,7 +89,7 @@ impl<W> CachedLock<W> {
             self.serve(step);
         }
 
-        // A queued acquire has had its answer, so a claim may follow it (L13). The acquire of a lock set must be
+        // A queued acquire has already been answered, so a claim may follow it (L13). A lock set's acquire must be
         // cancelled first. If the lock has no request at all, `ask` sends the claim.
         if let Some(LocalWaiter { want: Want::Claim(secret), .. }) = self.waiters.front()
             && self.queued().is_some()
@@ -103,7 +103,7 @@ impl<W> CachedLock<W> {
     fn is_first_ticket_spent(&self, is_live: bool) -> bool {
         let Some(front) = self.waiters.front() else { return false };
         match front.want {
-            // The grant that the secret has obtained can end before the claimer is served.
+            // The grant that the secret obtained can end before the claimer is served.
             Want::Claimed => !matches!(self.state, State::Held { .. }),
             // A lock that this session holds is not parked.
             Want::Claim(_) => is_live && matches!(self.state, State::Held { .. } | State::Flushing { .. }),
@@ -123,7 +123,7 @@ impl<W> CachedLock<W> {
 
     pub(super) fn on_claim(&mut self, claim: Claim, outcome: Outcome, step: &mut Step<'_, W>) {
         if let Outcome::AlreadyHeld { token, .. } = outcome {
-            // The ticket is still good. Settling claims again.
+            // The ticket is still valid. Settling claims again.
             self.confirm(token, step);
             return self.resume_waiting(claim, step);
         }
@@ -141,7 +141,7 @@ impl<W> CachedLock<W> {
         self.resume_waiting(claim, step);
     }
 
-    /// Repeats the queued acquire, because the lock has ignored the notice of its grant during the claim.
+    /// Resends the queued acquire, because the lock ignored its grant notice during the claim.
     fn resume_waiting(&mut self, claim: Claim, step: &mut Step<'_, W>) {
         self.state = State::Unknown;
         if let Some((number, mode)) = claim.queued {

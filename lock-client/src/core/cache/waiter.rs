@@ -1,4 +1,4 @@
-//! The local users that wait for a lock.
+//! The local users that are waiting for a lock.
 
 use lock_protocol::{Mode, TicketSecret};
 
@@ -9,9 +9,9 @@ pub(super) struct LocalWaiter<W> {
     pub(super) id: WaiterId,
     pub(super) mode: Mode,
     pub(super) want: Want,
-    /// It must not get a grant whose token the program has read.
+    /// Whether it must not get a grant whose token the application has read.
     pub(super) needs_unread_token: bool,
-    /// Boot time at which it began to wait, ns.
+    /// The boot time at which it began to wait, in ns.
     pub(super) since_ns: u64,
     pub(super) waiter: W,
 }
@@ -20,18 +20,18 @@ pub(super) struct LocalWaiter<W> {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Want {
     Any,
-    /// The grant of this lock set.
+    /// The grant for this lock set.
     Set(SetId),
-    /// The grant that this secret will obtain. The box keeps the other waiters small.
+    /// The grant that this secret will obtain. Boxing it keeps the other waiters small.
     Claim(Box<TicketSecret>),
-    /// The current grant, which the waiter's secret has obtained.
+    /// The current grant, which the waiter's secret obtained.
     Claimed,
 }
 
 #[derive(Debug)]
 pub(super) struct Upgrader<W> {
     pub(super) id: WaiterId,
-    /// Shared guard before the upgrade.
+    /// The shared guard from before the upgrade.
     pub(super) guard: GuardKey,
     pub(super) waiter: W,
 }

@@ -1,16 +1,17 @@
-//! Moves the sessions from one connection to the next. The clerk makes before it breaks (L32).
+//! Moves the sessions from one connection to the next, make-before-break (L32).
 //!
-//! While the current connection is prompt, the [upkeep](crate::core::upkeep) keeps a spare connection to each other
-//! member. Otherwise the clerk [searches](crate::core::search) for the primary, but keeps using its connection until the
-//! sessions are attached elsewhere. `docs/internals/client-protocol.md` lists the rules under "Connection rules".
+//! While the current connection is responsive, the [upkeep](crate::core::upkeep) keeps a spare connection to every
+//! other member. Otherwise the clerk [searches](crate::core::search) for the primary, but keeps using its connection
+//! until the sessions are attached elsewhere. `docs/internals/client-protocol.md` lists the rules under "Connection
+//! rules".
 //!
 //! # Invariants
 //!
 //! - **Without a current connection, a search is running.**
-//! - **The sessions move only during a search.** A later answer to its greeting may come from a primary that was
-//!   replaced while it hung.
-//! - **A connection that the sessions leave has no calls.** So it brings no answer of an earlier view when it carries
-//!   them again.
+//! - **The sessions move only during a search.** An answer to its greeting that arrives later may come from a primary
+//!   that was replaced while it was hung.
+//! - **A connection that the sessions leave has no calls in flight,** so it delivers no answer from an earlier view
+//!   when it carries them again.
 
 use lock_protocol::{Refusal, SESSIONS_IN_CALL_MAX, SessionId};
 use wire::route::Tried;
@@ -27,7 +28,7 @@ use crate::core::shared_session::{LockTable, SharedSession};
 use crate::core::upkeep;
 
 impl<L: SharedSession> Clerk<L> {
-    /// Does what is due on the spare connections.
+    /// Does any work that is due on the spare connections.
     pub(super) fn act_on_other_members(&mut self, now_ns: u64) {
         if let Some(connection) = &self.connection {
             self.follow_health(now_ns, connection.health(now_ns, &self.pool.pace));
@@ -46,7 +47,7 @@ impl<L: SharedSession> Clerk<L> {
         }
     }
 
-    /// Boot time at which [`Clerk::act_on_other_members`] has something to do, ns.
+    /// The boot time at which [`Clerk::act_on_other_members`] next has work to do, in ns.
     pub(super) fn next_failover_ns(&self) -> Option<u64> {
         let Some(connection) = &self.connection else { return self.search.as_ref()?.next_ns };
         let times_ns = match &self.search {
@@ -61,7 +62,7 @@ impl<L: SharedSession> Clerk<L> {
     }
 
     fn pass_on_pool_effects(&mut self) {
-        // Only attached sessions sweep by the clock, so a search does it at each of its steps.
+        // Only attached sessions sweep on a timer, so a search sweeps at each of its steps.
         if self.connection.is_none() && !self.pool.effects.is_empty() {
             self.sweep_full_caches();
         }
@@ -95,14 +96,15 @@ impl<L: SharedSession> Clerk<L> {
         if let Some(search) = self.search.take() {
             return search;
         }
-        // The trouble has begun before the client noticed it, perhaps even on an earlier connection.
+        // The trouble began before the client noticed it, perhaps even on an earlier connection.
         let oldest_call_ns = self.connection.as_ref().and_then(Connection::oldest_call_ns);
         let renewal_due_ns = self.sessions.shortest().map(|shortest| shortest.session().renewal_due_ns());
         let trouble_ns = oldest_call_ns.into_iter().chain(renewal_due_ns).fold(now_ns, u64::min);
         Search::begin(&mut self.pool, now_ns, trouble_ns, Some(self.peer.clone()))
     }
 
-    /// The current connection is prompt. Dials of other members go on, because they yield spare connections.
+    /// Called when the current connection is responsive. Dials to other members continue, because they yield spare
+    /// connections.
     fn end_search(&mut self) {
         if self.search.take().is_none() {
             return;
@@ -144,7 +146,7 @@ impl<L: SharedSession> Clerk<L> {
         search.left_state = LeftState::Gone;
         let socket = self.leave().expect("there is a connection");
         match departure {
-            // The member may serve again, or name its successor.
+            // The member may become active again, or report its successor.
             Departure::Rejected(rejection) => {
                 self.pool.add(socket, self.peer.clone());
                 search.on_rejection(&mut self.pool, now_ns, socket, rejection);
@@ -152,11 +154,12 @@ impl<L: SharedSession> Clerk<L> {
             Departure::Failed(_) => self.pool.close(socket),
         }
 
-        // All clients of the member notice its end at once. A client whose connection was late has waited already.
+        // All of the member's clients notice its failure at the same time. A client whose connection was late has
+        // already waited.
         if is_sudden {
             search.delay_dials(after(now_ns, self.pool.pace.own_delay()));
         }
-        // Members may accept the sessions and then fail at once.
+        // Members may accept the sessions and then fail immediately.
         if self.fruitless_moves > 1 {
             let until_ns = after(now_ns, self.pool.pace.retry_pause(self.fruitless_moves));
             search.delay_all(&mut self.pool, until_ns);
@@ -164,8 +167,8 @@ impl<L: SharedSession> Clerk<L> {
         self.search = Some(search);
     }
 
-    /// Ends the exchanges of all sessions. The next connection sends their unanswered requests again. The caller must
-    /// add the returned connection to the pool, or close it.
+    /// Ends every session's exchange. The next connection resends their unanswered requests. The caller must add the
+    /// returned connection to the pool, or close it.
     fn leave(&mut self) -> Option<SocketId> {
         self.connection.take()?;
         let socket = self.pool.new_socket();
@@ -188,7 +191,7 @@ impl<L: SharedSession> Clerk<L> {
         self.effects.push(ClerkEffect::AttachAt(socket, proofs));
     }
 
-    /// Takes in the answer to an offer. If the member has accepted it, the sessions move to that connection.
+    /// Handles the answer to an offer. If the member accepted it, the sessions move to that connection.
     pub(super) fn on_attached_at(
         &mut self,
         now: Clocks,
@@ -234,7 +237,7 @@ impl<L: SharedSession> Clerk<L> {
         self.connection = Some(connection);
     }
 
-    /// A dial has reached another cluster. The sessions and the members of the former one mean nothing there.
+    /// Handles a dial that reached a different cluster, where the previous cluster's sessions and members mean nothing.
     pub(super) fn on_cluster_replaced(&mut self, now_ns: u64, socket: SocketId, welcome: PoolEvent) {
         for entry in self.sessions.all() {
             entry.locks.end(Stage::Lost);

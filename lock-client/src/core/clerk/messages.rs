@@ -9,12 +9,12 @@ use wire::route::Tried;
 use crate::core::outbox::BatchId;
 use crate::core::pool::{PoolEffect, PoolEvent, SocketId};
 
-/// What the shell reports. After [`ClerkEffect::Leave`] it reports nothing about the calls before it.
+/// What the shell reports. After [`ClerkEffect::Leave`], it reports nothing about earlier calls.
 #[derive(Debug)]
 pub enum ClerkEvent {
     /// Something has happened to a dial or a spare connection.
     Pool(SocketId, PoolEvent),
-    /// Like `Pool`, for the welcome of a cluster that has replaced that of the sessions.
+    /// Like `Pool`, for a welcome from a cluster that has replaced the sessions' cluster.
     Replaced(SocketId, PoolEvent),
     /// The answer to [`ClerkEffect::AttachAt`].
     AttachedAt {
@@ -25,11 +25,11 @@ pub enum ClerkEvent {
     },
     /// These releases were written to the socket.
     Written(Vec<(SessionId, RequestNumber)>),
-    /// The connection of the sessions has ended for this reason.
+    /// The sessions' connection has closed for this reason.
     Disconnected(String),
     /// The answer to [`ClerkEffect::Attach`]: whether each of its sessions may still exist.
     Attached(Result<Vec<bool>, Refusal>),
-    /// Notices or questions have come, or the server has stopped sending them.
+    /// Notices or questions have arrived, or the server has stopped sending them.
     Mail(Result<Mail, Refusal>),
     /// The answer to a submission.
     Submitted {
@@ -58,7 +58,7 @@ pub enum ClerkEvent {
 }
 
 impl ClerkEvent {
-    /// Whether this has arrived on the connection of the sessions.
+    /// Whether this arrived on the sessions' connection.
     pub(super) fn is_from_server(&self) -> bool {
         use ClerkEvent::{AttachedAt, Disconnected, Pool, Replaced, Written};
         !matches!(self, Pool(..) | Replaced(..) | AttachedAt { .. } | Written(_) | Disconnected(_))
@@ -68,9 +68,9 @@ impl ClerkEvent {
 /// What the shell has to do, in this order.
 #[derive(Debug)]
 pub enum ClerkEffect {
-    /// Report that the sessions have no primary, and what the last one has done. This lasts until `Serve`.
+    /// Report that the sessions have no primary, and what happened with the last one. This lasts until `Serve`.
     Searching(Tried),
-    /// Cancel every call on the connection of the sessions, and make it a spare connection with this id.
+    /// Cancel every call on the sessions' connection, and turn it into a spare connection with this id.
     Leave(SocketId),
     /// Do something with the spare connections.
     Pool(PoolEffect),
@@ -78,13 +78,12 @@ pub enum ClerkEffect {
     AttachAt(SocketId, Vec<SessionProof>),
     /// This spare connection carries the sessions from now on.
     Adopt(SocketId),
-    /// Ask the server to send the notices of these sessions on this connection. One such request is
-    /// under way at a time.
+    /// Ask the server to send these sessions' notices on this connection. Only one such request is in flight at a time.
     Attach(Vec<SessionProof>),
-    /// The server is the primary and knows all sessions. Receive notices from now on, and let the
-    /// program use the connection. This is repeated when a silent connection has answered again.
+    /// The server is the primary and knows all sessions. Receive notices from now on, and let the application use the
+    /// connection. This is repeated when a silent connection responds again.
     Serve,
-    /// Ask for the next mail, and say that the locks of the questions with these numbers are in use.
+    /// Fetch the next mail, and report that the locks in the questions with these numbers are in use.
     FetchMail(Vec<u64>),
     /// Send these requests.
     Submit {
@@ -93,7 +92,7 @@ pub enum ClerkEffect {
         /// The message.
         submission: Submission,
     },
-    /// Like `Submit`, for requests of which some are transfers or claims.
+    /// Like `Submit`, for requests that include transfers or claims.
     SubmitTickets {
         /// Identifies the answer among those of its session.
         batch: BatchId,
@@ -104,13 +103,13 @@ pub enum ClerkEffect {
     },
     /// Send these keep-alives in one message.
     Renew(Vec<KeepAlive>),
-    /// Ask for the queued acquires of this session.
+    /// Ask for this session's queued acquires.
     ListWaits(SessionId),
     /// Send this report.
     Report(RecoveryReport),
-    /// Ask the server to end the session. With a message, send the request `end`, which also says
-    /// whether everything is flushed. Without one, send the request `close`.
+    /// Ask the server to end the session. With a message, send an `end` request, which also says whether everything has
+    /// been flushed. Without one, send a `close` request.
     Close(SessionId, Option<SessionEnd>),
-    /// Ask the server who the members are. The answer also shows that it does not hang.
+    /// Ask the server who the members are. The answer also shows that the server is not hung.
     AskMembers,
 }

@@ -1,27 +1,27 @@
-//! The clerk: decides which server the sessions of one connection talk to, and what they send there.
+//! The clerk, which decides which server a connection's sessions talk to, and what they send there.
 //!
-//! The shell dials, sends and sleeps. It reports what happens with [`Clerk::on_event`], and it
-//! carries out the effects of [`Clerk::act`].
+//! The shell dials, sends and sleeps. It reports what happens through [`Clerk::on_event`], and carries out the effects
+//! of [`Clerk::act`].
 //!
 //! # Invariants
 //!
-//! - **A session sends nothing on a connection before the server has opened or attached it there (L30).** So the
-//!   server knows the owner of each request. It resends the notices that it could not deliver before the attach.
-//! - **An answer changes only the session that it names (L31).** Sessions share the connection, the
-//!   search for the primary and the messages with keep-alives. They share no lease.
-//! - **The clients of a failed primary do not dial at once (L32).** They have spare connections, and otherwise each
-//!   waits for a random part of the spread.
+//! - **A session sends nothing on a connection until the server has opened or attached it there (L30),** so the server
+//!   knows who owns each request. The server resends any notices that it could not deliver before the attach.
+//! - **An answer affects only the session that it is for (L31).** Sessions share the connection, the search for the
+//!   primary and the keep-alive messages, but not a lease.
+//! - **A failed primary's clients do not all dial at once (L32).** They use their spare connections, or else each waits
+//!   for a random fraction of the spread.
 //! - **A late answer never closes a connection (L32).** The clerk leaves its server only after an error, a redirect, a
 //!   successful attach elsewhere, or eight unanswered keep-alives.
 //!
-//! This file serves the sessions on their connection. [`failover`] finds the next one.
+//! This file serves the sessions on their current connection. [`failover`] finds the next one.
 //!
 //! # Terms
 //!
 //! - A session *attaches* by proving its nonce on a connection. Its [`Exchange`] is its state on that connection.
-//! - The *spread* is the announced time over which the clients of a failed primary spread their dials.
+//! - The *spread* is the announced interval over which a failed primary's clients spread out their dials.
 //! - The *current* connection carries the sessions. All others are *spare connections*.
-//! - A [`Departure`] is the reason to leave a server. As an error, it makes the clerk search for the primary.
+//! - A [`Departure`] is a reason to leave a server. Returned as an error, it makes the clerk search for the primary.
 
 mod failover;
 mod messages;
@@ -51,12 +51,12 @@ use crate::core::upkeep::Upkeep;
 pub use messages::{ClerkEffect, ClerkEvent};
 use schedule::{Entry, Schedule};
 
-/// The clerk of one connection.
+/// The clerk for one connection.
 #[derive(Debug)]
 pub(crate) struct Clerk<L> {
     pub(crate) pool: Pool,
     upkeep: Upkeep,
-    /// Exists unless the current connection is prompt.
+    /// Present unless the current connection is responsive.
     search: Option<Search>,
     /// The sessions of each unanswered [`ClerkEffect::AttachAt`].
     offered: BTreeMap<SocketId, Vec<SessionId>>,
@@ -66,15 +66,15 @@ pub(crate) struct Clerk<L> {
     peer: Peer,
     /// Whether this search has sent [`ClerkEffect::Searching`].
     is_disconnected: bool,
-    /// Number of moves to another connection since a primary last executed a request or renewed a lease.
+    /// The number of moves to another connection since a primary last executed a request or renewed a lease.
     fruitless_moves: u32,
-    /// Empty between calls. It keeps its memory.
+    /// Empty between calls. Kept to reuse its allocation.
     due: Vec<SessionId>,
     effects: Vec<ClerkEffect>,
 }
 
 impl<L: SharedSession> Clerk<L> {
-    /// A clerk without sessions, whose connection to `peer` is open.
+    /// Creates a clerk with no sessions, whose connection to `peer` is open.
     pub(crate) fn new(now: Clocks, peer: Peer, addresses: Addresses) -> Self {
         let pool = Pool::new(addresses);
         Clerk {
@@ -92,8 +92,8 @@ impl<L: SharedSession> Clerk<L> {
         }
     }
 
-    /// Like [`Clerk::add`], for the session that has opened the clerk's connection. The server already knows its owner,
-    /// so its requests need not wait for the attach.
+    /// Like [`Clerk::add`], for the session that opened the clerk's connection. The server already knows its owner, so
+    /// its requests need not wait for the attach.
     pub(crate) fn add_first(&mut self, now_ns: u64, locks: Arc<L>, nonce: u128) {
         let session = locks.session().id();
         self.add(locks, nonce);
@@ -102,7 +102,7 @@ impl<L: SharedSession> Clerk<L> {
         }
     }
 
-    /// Serves a session, which was opened with this nonce, until it is over.
+    /// Serves a session that was opened with this nonce, until it ends.
     pub(crate) fn add(&mut self, locks: Arc<L>, nonce: u128) {
         let session = self.sessions.add(locks, nonce);
         self.update_pace();
@@ -117,18 +117,18 @@ impl<L: SharedSession> Clerk<L> {
         self.sessions.len() > 0
     }
 
-    /// The shortest lease of the sessions.
+    /// The shortest lease among the sessions.
     pub(crate) fn lease(&self) -> Duration {
         self.sessions.shortest_lease().unwrap_or(DEFAULT_LEASE)
     }
 
-    /// The session may have something in its outbox, or has ended. Call [`Clerk::act`] afterwards.
+    /// Signals that the session may have something in its outbox, or has ended. Call [`Clerk::act`] afterwards.
     pub(crate) fn on_work(&mut self, session: SessionId) {
         self.sessions.wake(session);
     }
 
-    /// The next submission of a session, if the connection is free. The caller sends it. This changes no lock and
-    /// no lease, so a user's thread can call it. It may move [`Clerk::next_ns`] to an earlier time.
+    /// Returns a session's next submission for the caller to send, if the connection is free. This changes no lock or
+    /// lease, so a user's thread can call it. It may move [`Clerk::next_ns`] to an earlier time.
     pub(crate) fn submit_now(&mut self, now_ns: u64, session: SessionId) -> Option<(BatchId, Submission)> {
         let connection = self.connection.as_mut().filter(|connection| connection.is_free())?;
         let entry = self.sessions.get(session).filter(|entry| entry.locks.stage() == Stage::Open)?;
@@ -142,7 +142,7 @@ impl<L: SharedSession> Clerk<L> {
         Some((batch, submission))
     }
 
-    /// Takes in what happened. Call [`Clerk::act`] afterwards.
+    /// Handles an event. Call [`Clerk::act`] afterwards.
     pub(crate) fn on_event(&mut self, now: Clocks, event: ClerkEvent) {
         if event.is_from_server()
             && let Some(connection) = &mut self.connection
@@ -154,8 +154,8 @@ impl<L: SharedSession> Clerk<L> {
         }
     }
 
-    /// Passes the event to its handler. Returns an error if the client must leave the server.
-    /// `answer?` converts a refusal, such as "not primary", into that error.
+    /// Passes the event to its handler. Returns an error if the client must leave the server. `answer?` converts a
+    /// rejection, such as "not primary", into that error.
     fn dispatch(&mut self, now: Clocks, event: ClerkEvent) -> Result<(), Departure> {
         let now_ns = now.boot_ns;
         match event {
@@ -174,7 +174,7 @@ impl<L: SharedSession> Clerk<L> {
             ClerkEvent::Mail(answer) => self.on_mail(answer?),
             // A session's *waits* are its queued acquires, and their *version* changes whenever they do.
             ClerkEvent::Renewed(answer) => self.on_renewed(now, answer)?,
-            // The server's list of waits shows whether the client has missed the notice of a grant (L11).
+            // The server's list of waits shows whether the client has missed a grant notice (L11).
             ClerkEvent::Waits(session, answer) => {
                 if let Some((exchange, locks)) = self.end_call(now_ns, session, CallKey::Waits) {
                     exchange.on_listed(locks, now_ns, answer)?;
@@ -207,12 +207,12 @@ impl<L: SharedSession> Clerk<L> {
         Ok(())
     }
 
-    /// Decides what is due, and passes each session that it has visited to `visited`. Call it after
-    /// each event, and at [`Clerk::next_ns`].
+    /// Decides what is due, and passes each session it visits to `visited`. Call this after each event, and at
+    /// [`Clerk::next_ns`].
     pub(crate) fn act(&mut self, now: Clocks, mut visited: impl FnMut(&L)) -> Vec<ClerkEffect> {
         let mut due = std::mem::take(&mut self.due);
         self.sessions.take_due(now, &mut due);
-        // The connection limits its unanswered calls. Sessions that have waited for room come first.
+        // The connection limits the number of unanswered calls. Sessions that have been waiting for room go first.
         while let Some((session, priority)) = self.connection.as_mut().and_then(Connection::unblock) {
             self.visit(now, session, Some(priority), &mut visited);
         }
@@ -226,22 +226,22 @@ impl<L: SharedSession> Clerk<L> {
         std::mem::take(&mut self.effects)
     }
 
-    /// Boot time at which [`Clerk::act`] has something to do if nothing happens before, ns. It may
-    /// have passed.
+    /// The boot time at which [`Clerk::act`] next has work to do if nothing happens first, in ns. It may be in the
+    /// past.
     pub(crate) fn next_ns(&self) -> Option<u64> {
         let connection_ns = self.connection.as_ref().and_then(Connection::next_ns);
         [self.sessions.next_ns(), connection_ns, self.next_failover_ns()].into_iter().flatten().min()
     }
 
-    /// Does what is due for one session, and plans its next visit. A session that has ended is removed instead.
-    /// `turn` is set if the session has waited for room on the connection, and is next.
+    /// Does whatever is due for one session, and schedules its next visit. A session that has ended is removed instead.
+    /// `turn` is set if the session has been waiting for room on the connection and is next in line.
     fn visit(&mut self, now: Clocks, session: SessionId, turn: Option<Priority>, visited: &mut impl FnMut(&L)) {
         let Some(Entry { locks, exchange, .. }) = self.sessions.get(session) else { return };
         let locks = &**locks;
         let is_over = locks.stage().is_over();
 
-        // A session that caches a lock or waits for one depends on notices. It has no request that would show a
-        // hanging server, so the connection sends probes for it.
+        // A session that caches a lock or waits for one depends on notices. It has no request that would reveal a hung
+        // server, so the connection sends probes on its behalf.
         let needs_probes = !is_over && (locks.table().has_cached() || !locks.outbox().queued.is_empty());
         if let Some(connection) = &mut self.connection {
             connection.set_alert(session, needs_probes);
@@ -251,9 +251,9 @@ impl<L: SharedSession> Clerk<L> {
             return self.sessions.remove(session);
         }
 
-        // Leases and guarantees also end while the client has no server.
+        // Leases and guarantees expire even while the client has no server.
         session_events::on_time(locks, now);
-        // A pass over all locks of the session runs in parts, and this is the next part.
+        // A pass over all of the session's locks runs in parts, and this is the next part.
         locks.table().settle_more();
 
         let mut result = Ok(());
@@ -274,7 +274,7 @@ impl<L: SharedSession> Clerk<L> {
         }
     }
 
-    /// Earliest boot time at which the exchange, the lease, a guarantee or a hot lock of a session needs attention, ns.
+    /// The earliest boot time at which a session's exchange, lease, guarantees or hot locks need attention, in ns.
     fn next_visit_ns(locks: &L, now: Clocks, exchange_ns: Option<u64>) -> Option<u64> {
         let lease_end_ns = {
             let lease = locks.session();
@@ -283,8 +283,8 @@ impl<L: SharedSession> Clerk<L> {
         [exchange_ns, lease_end_ns, locks.guarantee_end_ns(), locks.table().cooling_ns()].into_iter().flatten().min()
     }
 
-    /// Sends the due calls that all sessions share: an attach, the keep-alives that the visits have planned, and the
-    /// status call.
+    /// Sends any calls that are due and shared by all sessions: an attach, the keep-alives scheduled by the visits, and
+    /// the status call.
     fn act_on_connection(&mut self, now_ns: u64) {
         let Some(connection) = &mut self.connection else { return };
         connection.expire_attach_pause(now_ns);
@@ -301,12 +301,12 @@ impl<L: SharedSession> Clerk<L> {
         }
     }
 
-    /// Passes on the times that follow from the sessions and from the last renewals.
+    /// Propagates the timings derived from the sessions and the latest renewals.
     fn update_pace(&mut self) {
         self.pool.pace.lease = self.lease();
         let Pool { pace, spares, addresses, .. } = &self.pool;
         let Some(connection) = &mut self.connection else { return };
-        // The primary's ticks follow the shortest lease, so that session's times are right for the others too.
+        // The primary's ticks follow the shortest lease, so that session's timings are right for the others too.
         if let Some(shortest) = self.sessions.shortest() {
             let session = shortest.session();
             connection.silence_timeout = session.silence_timeout() + pace.spread();
@@ -317,7 +317,7 @@ impl<L: SharedSession> Clerk<L> {
         connection.probe_interval = has_others.then(|| pace.probe_interval());
     }
 
-    /// Reports to each session that its release was written to the socket. A user may wait for that (C2).
+    /// Tells each session that its release was written to the socket. A user may be waiting for that (C2).
     fn on_written(&mut self, releases: Vec<(SessionId, RequestNumber)>) {
         for (session, release) in releases {
             if let Some(entry) = self.sessions.get(session) {
@@ -326,8 +326,8 @@ impl<L: SharedSession> Clerk<L> {
         }
     }
 
-    /// Takes in the answer to an attach. `live` says for each of its sessions whether it may still exist. Those that
-    /// do may send requests from here on (L30), and the others are lost.
+    /// Handles the answer to an attach. `live` says for each of its sessions whether it may still exist. Those that do
+    /// may send requests from now on (L30), and the others are lost.
     fn on_attached(&mut self, now: Clocks, live: Vec<bool>) -> Result<(), Departure> {
         let Some(connection) = &mut self.connection else { return Ok(()) };
         let (sessions, begins_to_serve) = connection.on_attached();
@@ -354,9 +354,9 @@ impl<L: SharedSession> Clerk<L> {
         Ok(())
     }
 
-    /// The server sends mail only as an answer, so the next fetch follows at once.
+    /// The server sends mail only in reply to a fetch, so the next fetch follows immediately.
     fn on_mail(&mut self, Mail { notices, questions }: Mail) {
-        // A notice can report that a guard is invalid, so the notices come first.
+        // A notice can report that a guard is invalid, so handle the notices first.
         self.on_notices(notices);
         let in_use = self.answer(&questions);
         self.effects.push(ClerkEffect::FetchMail(in_use));
@@ -386,8 +386,8 @@ impl<L: SharedSession> Clerk<L> {
         }
     }
 
-    /// Takes in the answer to a message with keep-alives. It has one result for each session (L31), and the load of
-    /// the primary. Returns the first reason to leave the server, but takes in the later results, too.
+    /// Handles the answer to a keep-alive message, which contains one result per session (L31) and the primary's load.
+    /// Returns the first reason to leave the server, but still processes the remaining results.
     fn on_renewed(&mut self, now: Clocks, answer: Result<RenewedWaits, Refusal>) -> Result<(), Departure> {
         if let Some(connection) = &mut self.connection {
             connection.on_renewed(now.boot_ns);
@@ -406,11 +406,11 @@ impl<L: SharedSession> Clerk<L> {
                 Ok(renewed) => {
                     self.fruitless_moves = 0;
                     exchange.on_renewed(&**locks, now, renewed);
-                    // A new version of the session's waits makes the client check for a lost notice of a grant (L11).
+                    // A new version of the session's waits makes the client check for a lost grant notice (L11).
                     if let Some(&Some(version)) = versions.get(index) {
                         exchange.wait_check.on_version(version, &locks.outbox().queued);
                     }
-                    // Near a limit of lock entries, the client releases the cached locks that it rarely uses.
+                    // When lock entries are close to a limit, the client releases the cached locks that it rarely uses.
                     if load.is_crowded {
                         locks.table().on_near_lock_limit();
                     }
@@ -426,7 +426,8 @@ impl<L: SharedSession> Clerk<L> {
         result
     }
 
-    /// The server has refused the keep-alive of one session. Returns an error if the client must leave the server.
+    /// Handles the server's rejection of one session's keep-alive. Returns an error if the client must leave the
+    /// server.
     fn on_renewal_refused(exchange: &mut Exchange, locks: &L, now: Clocks, refusal: Refusal) -> Result<(), Departure> {
         // A busy server is not silent, so this keep-alive does not count as unanswered.
         if matches!(refusal, Refusal::Busy(_)) {
@@ -435,8 +436,8 @@ impl<L: SharedSession> Clerk<L> {
         exchange.on_refusal(locks, now.boot_ns, refusal)
     }
 
-    /// Frees the room of an answered call, and makes its session due. Returns that session, unless it was removed or
-    /// is not attached.
+    /// Frees the slot taken by an answered call, and marks its session as due. Returns that session, unless it was
+    /// removed or is not attached.
     fn end_call(&mut self, now_ns: u64, session: SessionId, call: CallKey) -> Option<(&mut Exchange, &L)> {
         if let Some(connection) = &mut self.connection {
             connection.on_answered(session, call, now_ns);

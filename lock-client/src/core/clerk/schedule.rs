@@ -1,7 +1,7 @@
-//! The sessions of a clerk, and when each of them needs attention.
+//! A clerk's sessions, and when each of them needs attention.
 //!
-//! The cost of an event does not grow with the number of sessions: the clerk visits only those that
-//! have work or whose time has come.
+//! The cost of an event does not grow with the number of sessions, because the clerk visits only those that have work
+//! or are due.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -15,13 +15,13 @@ use crate::core::exchange::Exchange;
 use crate::core::session::nanoseconds;
 use crate::core::shared_session::SharedSession;
 
-/// One session of a clerk.
+/// One of a clerk's sessions.
 pub(super) struct Entry<L> {
     pub(super) locks: Arc<L>,
     pub(super) nonce: u128,
-    /// Exists while the session may send requests.
+    /// Present while the session may send requests.
     pub(super) exchange: Option<Exchange>,
-    /// Boot time of the session in the schedule, ns.
+    /// The boot time for which the session is scheduled, in ns.
     pub(super) wake_ns: Option<u64>,
     is_ready: bool,
 }
@@ -35,16 +35,16 @@ impl<L> fmt::Debug for Entry<L> {
     }
 }
 
-/// The sessions of a clerk.
+/// A clerk's sessions.
 #[derive(Debug)]
 pub(super) struct Schedule<L> {
     entries: BTreeMap<SessionId, Entry<L>>,
     by_time: BTreeSet<(u64, SessionId)>,
-    /// Sessions that need attention at once.
+    /// Sessions that need attention immediately.
     ready: Vec<SessionId>,
-    /// The sessions in the order of their leases.
+    /// The sessions, ordered by lease.
     leases: BTreeSet<(Duration, SessionId)>,
-    /// [`Clocks::lead_ns`] at the last visit to all sessions.
+    /// [`Clocks::lead_ns`] at the time all sessions were last visited.
     lead_ns: i64,
 }
 
@@ -93,7 +93,7 @@ impl<L: SharedSession> Schedule<L> {
         self.entries.keys().copied()
     }
 
-    /// The proofs of these sessions, without those that were removed.
+    /// The proofs for these sessions, omitting any that were removed.
     pub(super) fn proofs(&self, ids: impl IntoIterator<Item = SessionId>) -> Vec<SessionProof> {
         let proof = |session| Some(SessionProof { session, nonce: self.entries.get(&session)?.nonce });
         ids.into_iter().filter_map(proof).collect()
@@ -107,7 +107,7 @@ impl<L: SharedSession> Schedule<L> {
         self.entries.values_mut()
     }
 
-    /// Makes the session due. Returns it unless it has ended.
+    /// Marks the session as due, and returns it unless it has ended.
     pub(super) fn wake(&mut self, id: SessionId) -> Option<&mut Entry<L>> {
         let entry = self.entries.get_mut(&id)?;
         if !std::mem::replace(&mut entry.is_ready, true) {
@@ -116,7 +116,7 @@ impl<L: SharedSession> Schedule<L> {
         Some(entry).filter(|entry| !entry.locks.stage().is_over())
     }
 
-    /// Sets the boot time at which the session is due, ns.
+    /// Sets the boot time at which the session is due, in ns.
     pub(super) fn plan(&mut self, id: SessionId, wake_ns: Option<u64>) {
         let Some(entry) = self.entries.get_mut(&id).filter(|entry| entry.wake_ns != wake_ns) else { return };
         if let Some(planned_ns) = std::mem::replace(&mut entry.wake_ns, wake_ns) {
@@ -127,7 +127,7 @@ impl<L: SharedSession> Schedule<L> {
 
     /// Moves the sessions that are due into `due`, which must be empty.
     pub(super) fn take_due(&mut self, now: Clocks, due: &mut Vec<SessionId>) {
-        // A step of real time can end a lease before its deadline (L9).
+        // A jump in wall-clock time can expire a lease before its deadline (L9).
         let step_max_ns = self.shortest_lease().map_or(u64::MAX, |lease| nanoseconds(lease_margin(lease)) / 2);
         if now.lead_ns().abs_diff(self.lead_ns) > step_max_ns {
             self.lead_ns = now.lead_ns();
@@ -143,7 +143,7 @@ impl<L: SharedSession> Schedule<L> {
             self.wake(id);
         }
 
-        // The swap keeps the memory of both lists.
+        // Swapping reuses the allocations of both lists.
         std::mem::swap(&mut self.ready, due);
         for id in due {
             if let Some(entry) = self.entries.get_mut(id) {
@@ -152,7 +152,7 @@ impl<L: SharedSession> Schedule<L> {
         }
     }
 
-    /// Boot time at which the next session is due, ns.
+    /// The boot time at which the next session is due, in ns.
     pub(super) fn next_ns(&self) -> Option<u64> {
         if self.ready.is_empty() { self.by_time.first().map(|(wake_ns, _)| *wake_ns) } else { Some(0) }
     }

@@ -1,14 +1,16 @@
 //! The search for the primary.
 //!
 //! It sends a *greeting*, a call that succeeds only at the primary, on all spare connections at once, and repeats it
-//! after each rejection. A backup holds an attach back during an election, so the answer comes when its winner serves.
+//! after each rejection. A backup holds an attach back during an election, so the answer arrives when the winner
+//! becomes active.
 //!
 //! **A connection can postpone a dial only until a time that is fixed in advance (L32).** A failover leaves little time
-//! for a handshake with every client, but any connection may have been dropped, or lead to a host that was replaced.
-//! [`next_address`] chooses the address, and this file the time:
+//! for a handshake with every client, but any connection may have been dropped, or may lead to a host that was
+//! replaced. [`next_address`] chooses the address, and this file chooses the time:
 //!
-//! - Each dial, each welcome, and the first greetings have a *step*, in which no further dial begins. A step ends early
-//!   if its dial fails, its connection names a primary, or any member names a new one. Earlier dials continue.
+//! - Each dial, each welcome, and the first greetings get a *step*, during which no further dial begins. A step ends
+//!   early if its dial fails, its connection reports a primary, or any member reports a new one. Earlier dials
+//!   continue.
 //! - A *round* dials each address at most once. If its last step ends early, a growing pause replaces the rest of it.
 
 mod next_address;
@@ -24,7 +26,7 @@ use crate::core::clock::after;
 use crate::core::pool::{Call, Pool, PoolEffect, PoolEvent, Progress, SocketId, Spare};
 use next_address::Lead;
 
-/// A member's answer that it does not serve the client.
+/// A member's reply that it will not serve the client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rejection {
     /// For logs and error messages.
@@ -39,7 +41,7 @@ pub(crate) enum Named {
     /// The member is the primary, but the call must be repeated.
     Itself,
     Address(Endpoint),
-    /// A member behind a load balancer gives no address, but its status has the primary's id.
+    /// A member behind a load balancer gives no address, but its status includes the primary's id.
     Hidden,
 }
 
@@ -55,37 +57,37 @@ impl From<Refusal> for Rejection {
     }
 }
 
-/// One search. All times in this file are boot times, ns.
+/// A single search. All times in this file are boot times, in ns.
 #[derive(Debug)]
 pub(crate) struct Search {
     /// The current or last connection, if the client has had one.
     left: Option<Peer>,
     pub(crate) left_state: LeftState,
-    /// The *backstop*, at which the connections that are older than the search cease to postpone dials.
+    /// The *backstop*: the time at which connections older than the search stop postponing dials.
     backstop_ns: u64,
-    /// The end of the shortest lease, or 0 without a session. Renewals on a late connection can still move it.
+    /// When the shortest lease expires, or 0 if there is no session. Renewals on a late connection can still extend it.
     pub(crate) lease_end_ns: u64,
     lead: Option<Lead>,
-    /// The addresses of this round's dials.
+    /// The addresses dialled in this round.
     dialled: Vec<Endpoint>,
     rounds: u32,
     /// Number of dials that have timed out.
     silences: usize,
-    /// When the next round may begin, if the last dial was the last of this one.
+    /// When the next round may begin, if the latest dial was the last of this round.
     next_round_ns: u64,
     /// No dial begins before this time.
     pause_end_ns: u64,
     step: Option<Step>,
-    /// When [`Search::act`] has something to do if nothing happens before.
+    /// When [`Search::act`] next has work to do if nothing happens first.
     pub(crate) next_ns: Option<u64>,
 }
 
-/// What has become of the connection that the sessions have used.
+/// What has become of the connection that the sessions were using.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LeftState {
-    /// It still counts as a way to its member.
+    /// It still counts as a route to its member.
     Late,
-    /// It is open, so its member may hang.
+    /// It is open, so its member may be hung.
     Silent,
     /// It has failed or rejected a call, or there was none.
     Gone,
@@ -94,12 +96,12 @@ pub(crate) enum LeftState {
 #[derive(Clone, Copy, Debug)]
 struct Step {
     began_ns: u64,
-    /// The dial or the new connection for which it waits. The first step waits for all spare connections.
+    /// The dial or new connection that the step is waiting for. The first step waits for all spare connections.
     socket: Option<SocketId>,
 }
 
 impl Search {
-    /// The backstop counts from `trouble_ns`.
+    /// The backstop is measured from `trouble_ns`.
     pub(crate) fn begin(pool: &mut Pool, now_ns: u64, trouble_ns: u64, left: Option<Peer>) -> Self {
         for spare in &mut pool.spares {
             spare.progress = Progress::default();
@@ -123,12 +125,12 @@ impl Search {
         }
     }
 
-    /// Begins no dial before this time.
+    /// Holds back all dials until this time.
     pub(crate) fn delay_dials(&mut self, until_ns: u64) {
         self.pause_end_ns = self.pause_end_ns.max(until_ns);
     }
 
-    /// Begins no dial and sends no greeting before this time.
+    /// Holds back all dials and greetings until this time.
     pub(crate) fn delay_all(&mut self, pool: &mut Pool, until_ns: u64) {
         self.delay_dials(until_ns);
         for spare in &mut pool.spares {
@@ -146,10 +148,10 @@ impl Search {
         }
     }
 
-    /// Does what is due, and returns the connections on which the caller must now send the greeting. Call it after
-    /// each event.
+    /// Does whatever is due, and returns the connections on which the caller must now send the greeting. Call this
+    /// after each event.
     pub(crate) fn act(&mut self, pool: &mut Pool, now_ns: u64) -> Vec<SocketId> {
-        // The dial comes first, because it can close a connection whose greeting is due.
+        // Dial first, because a dial can close a connection whose greeting is due.
         self.end_step_if_over(pool, now_ns);
         if self.step.is_none() {
             self.dial_next(pool, now_ns);
@@ -157,7 +159,7 @@ impl Search {
 
         let mut greetings = Vec::new();
         let mut times_ns = Vec::new();
-        // A second connection to a member that is only slow would take the sessions' notices away.
+        // A second connection to a member that is merely slow would divert the sessions' notices.
         let late_member = self.late_peer().map(|left| left.member);
         for spare in pool.spares.iter_mut().filter(|spare| Some(spare.peer.member) != late_member) {
             if spare.call.is_none() && now_ns >= spare.progress.next_greeting_ns {
@@ -192,7 +194,7 @@ impl Search {
         if !self.may_be_balancer(pool, endpoint) || began_ns >= self.lease_end_ns {
             return self.dial_timeout(pool);
         }
-        // While the current connection is open, a member may hang, and a load balancer can choose it again.
+        // While the current connection is open, a member may be hung, and a load balancer can pick it again.
         let interval = pool.pace.redial_interval();
         if self.left_state == LeftState::Gone { interval } else { interval / 2 }
     }
@@ -214,7 +216,8 @@ impl Search {
     }
 
     fn dial_next(&mut self, pool: &mut Pool, now_ns: u64) {
-        // A member that has gone cannot take its word back, so its lead lasts only as long as a connection follows it.
+        // A member that has gone away cannot retract its hint, so its lead lasts only as long as a connection follows
+        // it.
         self.lead.take_if(|lead| {
             pool.spare(lead.source).is_none() && lead.member.and_then(|id| pool.spare_to(id)).is_none()
         });
@@ -239,9 +242,9 @@ impl Search {
         self.next_round_ns = after(now_ns, pool.pace.retry_pause(self.rounds + 1)).min(self.step_end_ns(pool, step));
     }
 
-    /// Frees the load balancer's slots, the ports and the descriptors that a dial of this address may need.
+    /// Frees the load balancer slots, ports and descriptors that a dial to this address may need.
     fn make_room(&self, pool: &mut Pool, now_ns: u64, endpoint: &Endpoint) {
-        // The oldest dial keeps its place in the queue of a member that is only slow.
+        // The oldest dial keeps its place in the queue of a member that is merely slow.
         let second = pool.dials_of(endpoint).nth(1).map(|dial| dial.socket);
         pool.cancel_dials(|dial| Some(dial.socket) == second);
 
@@ -263,7 +266,8 @@ impl Search {
                 self.silences += usize::from(is_timeout);
                 // A member may decline a spare connection, and still accept the sessions.
                 if let Some(dial) = pool.take_dial(socket).filter(|dial| !dial.is_selective) {
-                    // A load balancer that turns a dial away may be full of others that wait for a hung member.
+                    // A load balancer that rejects a dial may be full of other dials that are waiting for a hung
+                    // member.
                     if !is_timeout {
                         pool.cancel_dials(|other| other.endpoint == dial.endpoint);
                     }
@@ -287,7 +291,7 @@ impl Search {
     }
 
     fn on_welcome(&mut self, pool: &mut Pool, now_ns: u64, socket: SocketId, peer: Peer) {
-        // Further dials of this address are of no use for now.
+        // There is no point in dialling this address again for now.
         pool.cancel_dials(|dial| dial.endpoint == peer.endpoint);
 
         let mut greeted = socket;
@@ -299,7 +303,7 @@ impl Search {
                 endpoints.push(peer.endpoint);
             }
         } else {
-            // A load balancer may still lead to a replaced host with that id, which holds each greeting.
+            // A load balancer may still lead to a replaced host with that id, which would hold every greeting.
             let is_named = self.lead.as_ref().is_some_and(|lead| lead.member == Some(peer.member));
             let needs_verification = is_named && self.may_be_balancer(pool, &peer.endpoint);
             pool.add(socket, peer);
@@ -308,12 +312,13 @@ impl Search {
                 pool.ask_status(now_ns, socket, Call::Verification);
             }
         }
-        // The greeting gets a step of its own.
+        // The greeting gets its own step.
         self.step = Some(Step { began_ns: now_ns, socket: Some(greeted) });
     }
 
-    /// The connection to the same member that a new one does not replace. A slow primary must get time for a greeting,
-    /// however many addresses lead to it. But a replaced host has the same id, so the member's own address wins.
+    /// An existing connection to the same member that the new one should not replace. A slow primary must get time to
+    /// answer a greeting, however many addresses lead to it. But a replaced host has the same id, so the member's own
+    /// address wins.
     fn better_connection(&self, pool: &Pool, now_ns: u64, new: &Peer) -> Option<SocketId> {
         let earlier = pool.spare_to(new.member)?;
         let awaits_first_answer = earlier.progress.opened_ns.is_some() && earlier.progress.rejections == 0;
@@ -321,7 +326,7 @@ impl Search {
         (awaits_first_answer && is_trusted && !self.is_own_address(pool, &new.endpoint)).then_some(earlier.socket)
     }
 
-    /// A member has rejected the greeting, or the last call of the connection that the client has left.
+    /// Handles a member's rejection of the greeting, or of the last call on the connection that the client has left.
     pub(crate) fn on_rejection(&mut self, pool: &mut Pool, now_ns: u64, source: SocketId, rejection: Rejection) {
         let Some(spare) = pool.spare(source) else { return };
         let Peer { endpoint, member, .. } = spare.peer.clone();

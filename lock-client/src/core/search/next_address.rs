@@ -1,4 +1,5 @@
-//! Which address a search dials next, if any. `spec/search.txt` has the cases on which all three clients agree.
+//! Chooses the address that a search dials next, if any. `spec/search.txt` contains the cases on which all three
+//! clients agree.
 
 use wire::Endpoint;
 
@@ -7,12 +8,12 @@ use crate::core::addresses::Peer;
 use crate::core::clock::after;
 use crate::core::pool::{Pool, Progress, SocketId, Spare};
 
-/// The member that the latest rejection has named as the primary.
+/// The member that the latest rejection reported as the primary.
 #[derive(Debug)]
 pub(super) struct Lead {
     pub(super) member: Option<u64>,
     pub(super) endpoint: Option<Endpoint>,
-    /// The connection of that rejection.
+    /// The connection on which that rejection arrived.
     pub(super) source: SocketId,
 }
 
@@ -32,26 +33,27 @@ impl Search {
         Lead { member: Some(listed.id), endpoint, ..lead }
     }
 
-    /// Whether the cluster has named this address.
+    /// Whether the cluster has reported this address.
     pub(super) fn is_own_address(&self, pool: &Pool, endpoint: &Endpoint) -> bool {
         let is_named = self.lead.as_ref().is_some_and(|lead| lead.endpoint.as_ref() == Some(endpoint));
         is_named || pool.addresses.is_reported(endpoint)
     }
 
-    /// Whether the address may lead to another member each time. A client that has seen the members' addresses does not
-    /// use the forwarding port, so its other addresses are only aliases.
+    /// Whether the address may lead to a different member each time. A client that has seen the members' addresses does
+    /// not use the forwarding port, so its other addresses are only aliases.
     pub(super) fn may_be_balancer(&self, pool: &Pool, endpoint: &Endpoint) -> bool {
         if self.is_own_address(pool, endpoint) {
             return false;
         }
-        // Several addresses are usually the members', and redialling each would add to a rush of new clients.
+        // If there are several addresses, they are usually the members' own, and redialling each would add to a rush of
+        // new clients.
         if pool.addresses.members.is_empty() {
             return pool.addresses.configured.len() == 1;
         }
         pool.addresses.reported().next().is_none()
     }
 
-    /// The fixed time after which neither this connection nor a primary that it has named postpones a dial.
+    /// The fixed time after which neither this connection nor a primary that it reported postpones a dial.
     pub(super) fn trusted_until_ns(&self, pool: &Pool, spare: &Spare) -> u64 {
         match spare.progress.opened_ns {
             None => self.backstop_ns,
@@ -67,7 +69,8 @@ impl Search {
         trusted.filter(|spare| !self.may_be_balancer(pool, &spare.peer.endpoint) || self.is_worth_waiting_for(spare))
     }
 
-    /// Whether a connection through a possible load balancer is better than the next dial, which may reach any member.
+    /// Whether a connection through a possible load balancer is a better bet than the next dial, which may reach any
+    /// member.
     fn is_worth_waiting_for(&self, spare: &Spare) -> bool {
         let presumed_primaries =
             [self.lead.as_ref().and_then(|lead| lead.member), self.late_peer().map(|left| left.member)];
@@ -82,7 +85,7 @@ impl Search {
     /// Whether a dial, or a connection that postpones dials, leads to the member that is said to be the primary.
     pub(super) fn has_way_to_lead(&self, pool: &Pool, now_ns: u64) -> bool {
         let Some(lead) = &self.lead else { return false };
-        // The current connection needs no backstop, because it turns silent unless its member keeps responding.
+        // The current connection needs no backstop, because it goes silent unless its member keeps responding.
         let is_lead = |late: &Peer| Some(late.member) == lead.member || Some(&late.endpoint) == lead.endpoint.as_ref();
         if self.late_peer().is_some_and(is_lead) {
             return true;
@@ -96,7 +99,7 @@ impl Search {
         }
 
         let Some(endpoint) = &lead.endpoint else { return false };
-        // A member that names its own address means another host.
+        // A member that reports its own address is referring to another host.
         let mut spares = self.postponing_spares(pool, now_ns);
         let is_spare = spares.any(|spare| spare.socket != lead.source && spare.endpoints.contains(endpoint));
         is_spare || pool.dials_of(endpoint).next().is_some()
@@ -113,13 +116,13 @@ impl Search {
         candidates.find(|endpoint| !self.dialled.contains(endpoint) && !self.is_covered(pool, now_ns, endpoint))
     }
 
-    /// Whether a dial or a connection postpones the next dial of this address.
+    /// Whether a dial or a connection postpones the next dial to this address.
     fn is_covered(&self, pool: &Pool, now_ns: u64, endpoint: &Endpoint) -> bool {
-        // A load balancer may have led the running dial to a member that hangs.
+        // A load balancer may have routed the running dial to a hung member.
         if pool.dials_of(endpoint).next().is_some() && !self.may_be_balancer(pool, endpoint) {
             return true;
         }
-        // Only a forwarded connection reaches a primary without an address.
+        // Only a forwarded connection can reach a primary that has no address.
         let hidden = self.lead.as_ref().filter(|lead| lead.endpoint.is_none()).and_then(|lead| lead.member);
         let may_serve = |peer: &Peer| hidden.is_none_or(|hidden| hidden == peer.member);
 

@@ -1,10 +1,10 @@
 //! Finds possible deadlocks.
 //!
-//! A cycle alone proves nothing for a semaphore, because a holder outside the cycle can make room. So
-//! the graph is reduced first, as in Holt, "Some deadlock properties of computer systems" (1972). A
-//! session that waits for nothing releases what it holds. Each queue then serves its waiters in
-//! order. A served waiter leaves at once, but a lock set stays in the way until all its queues have
-//! served it. This repeats until nothing changes. The cycles in what remains are reported.
+//! A cycle alone proves nothing for a semaphore, because a holder outside the cycle can make room. The graph is
+//! therefore reduced first, as in Holt, "Some deadlock properties of computer systems" (1972). A session that is not
+//! waiting for anything releases what it holds, and each queue then serves its waiters in order. A served waiter leaves
+//! immediately, but a lock set stays in the way until all its queues have served it. This repeats until nothing
+//! changes, and the cycles that remain are reported.
 //!
 //! Both steps look at each holder and waiter a fixed number of times.
 
@@ -14,7 +14,7 @@ use lock_protocol::{Mode, Party, Resource, SessionId, Share};
 
 use super::{WaitGraph, lineage};
 
-/// The units that an exclusive holder takes of a lock. More than all shared holders together.
+/// The number of units that an exclusive holder takes up in a lock, which is more than all shared holders combined.
 const EXCLUSIVE: u64 = 1 << 32;
 
 /// Sessions that wait for each other in a cycle.
@@ -38,8 +38,8 @@ pub struct WaitLink {
     pub blocker_holds: bool,
 }
 
-/// A node of the graph. Edges lead from a session or request to the queues that have not served it,
-/// and from a queue to the sessions and requests that are in its way.
+/// A node in the graph. Edges lead from a session or request to the queues that have not served it, and from a queue to
+/// the sessions and requests that are blocking it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Node {
     Session(SessionId),
@@ -68,11 +68,11 @@ struct Reduced<'a> {
     graph: &'a WaitGraph,
     /// For each queue, the number of waiters that it has served.
     served: Vec<usize>,
-    /// For each queue, the units that are in the way.
+    /// For each queue, the units that are in use.
     used: Vec<u64>,
-    /// For each session and request that still waits, the number of its places that are not served.
+    /// For each session and request that is still waiting, the number of its places that have not been served.
     waiting: BTreeMap<Node, usize>,
-    /// The queues in whose way each of them is, with the units.
+    /// The queues that each of them is blocking, with the number of units.
     taken: BTreeMap<Node, Vec<(usize, u64)>>,
 }
 
@@ -98,17 +98,18 @@ impl<'a> Reduced<'a> {
     /// Lets each queue serve its waiters in order, until no queue has room for its next waiter.
     fn serve_all(&mut self) {
         let graph = self.graph;
-        // The queues to examine. A queue returns to this list when it gets more room.
+        // The queues to examine. A queue is added to this list again when it gets more room.
         let mut open: Vec<usize> = (0..graph.queues.len()).collect();
         while let Some(at) = open.pop() {
             while let Some(waiter) = graph.queues[at].waiters.get(self.served[at])
                 && fits(waiter, self.used[at])
             {
                 self.served[at] += 1;
-                // A single waiter frees its units at once. A lock set keeps them until all its queues have served it.
+                // A single waiter frees its units immediately. A lock set keeps them until all its queues have served
+                // it.
                 self.take(Node::Request(waiter.number), at, waiter);
                 self.serve(Node::Request(waiter.number), &mut open);
-                // The wait has also counted for the sessions inside which the waiter's session runs.
+                // The wait also counted towards the sessions that enclose the waiter's session.
                 for session in lineage(&graph.parents, waiter.session) {
                     self.serve(Node::Session(session), &mut open);
                 }
@@ -116,7 +117,7 @@ impl<'a> Reduced<'a> {
         }
     }
 
-    /// Counts the party's units as used in the queue `at`, for as long as the node waits for anything.
+    /// Counts the party's units as used in queue `at`, for as long as the node is waiting for anything.
     fn take(&mut self, node: Node, at: usize, party: &Party) {
         if self.waiting.contains_key(&node) {
             self.used[at] += units(party);
@@ -124,7 +125,7 @@ impl<'a> Reduced<'a> {
         }
     }
 
-    /// Counts a served place. After the last one, the node gets out of the way of its queues.
+    /// Counts a served place. After the last one, the node stops blocking its queues.
     fn serve(&mut self, node: Node, open: &mut Vec<usize>) {
         let Some(places) = self.waiting.get_mut(&node) else { return };
         *places -= 1;
@@ -137,7 +138,7 @@ impl<'a> Reduced<'a> {
         }
     }
 
-    /// The edges of a node, each with the holder or waiter that it stands for.
+    /// A node's edges, each with the holder or waiter that it represents.
     fn edges(&self, node: Node) -> Vec<(Node, &'a Party)> {
         let graph = self.graph;
         let places = match node {
@@ -149,7 +150,7 @@ impl<'a> Reduced<'a> {
         unserved.map(|&place| (Node::Queue(place.0), graph.waiter(place))).collect()
     }
 
-    /// The edges of a queue: its holders and served lock sets that still wait, and so keep their units.
+    /// A queue's edges: its holders and served lock sets that are still waiting, and so keep their units.
     fn blockers(&self, at: usize) -> Vec<(Node, &'a Party)> {
         let queue = &self.graph.queues[at];
         let holders = queue.holders.iter().filter(|holder| is_active(holder));
@@ -163,11 +164,11 @@ fn is_active(holder: &Party) -> bool {
     holder.blocked_ms.is_none() && holder.lease_left_ms.is_some()
 }
 
-/// A node on the path of the search.
+/// A node on the search path.
 struct Visit<'a> {
     node: Node,
     edges: std::vec::IntoIter<(Node, &'a Party)>,
-    /// The edge that the search follows.
+    /// The edge that the search is following.
     followed: Option<(Node, &'a Party)>,
 }
 
@@ -204,7 +205,8 @@ impl WaitGraph {
                         seen.insert(next, Some(path.len()));
                         path.push(visit(next));
                     }
-                    // The edge leads back into the path. The nodes of this cycle are done, so no other one has them.
+                    // The edge leads back into the path. This cycle's nodes are marked as done, so that no other cycle
+                    // includes them.
                     Some(Some(depth)) => {
                         found.push(self.cycle(&path[depth..]));
                         seen.extend(path.drain(depth..).map(|done| (done.node, None)));

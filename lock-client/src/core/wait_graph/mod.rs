@@ -10,10 +10,10 @@ use lock_protocol::{Nesting, Party, Resource, SessionId, WaitQueue};
 
 pub use deadlocks::{Deadlock, WaitLink};
 
-/// Most outer sessions for which one wait counts.
+/// Maximum number of outer sessions that one wait counts towards.
 const NESTING_MAX: usize = 64;
 
-/// The index of a queue, and of a waiter in it.
+/// The index of a queue, and of a waiter within it.
 type Place = (usize, usize);
 
 /// The locks and semaphores that have waiters; see [`crate::LockClient::wait_graph`].
@@ -27,7 +27,7 @@ pub struct WaitGraph {
     parents: BTreeMap<SessionId, SessionId>,
     /// The waits of each session and of its inner sessions.
     by_session: BTreeMap<SessionId, Vec<Place>>,
-    /// By [`Party::number`]. Only a lock set has several places with one number.
+    /// Keyed by [`Party::number`]. Only a lock set has several places with the same number.
     by_request: BTreeMap<u64, Vec<Place>>,
 }
 
@@ -120,7 +120,8 @@ impl WaitGraph {
         steps.into_iter().map(|step| ChainStep { depth: step.depth + 1, ..step }).collect()
     }
 
-    /// Walks depth first from a stack of depths, queues, and positions of the waiters that lead there.
+    /// Walks depth-first, starting from a stack of entries: a depth, a queue, and the position of the waiter that leads
+    /// there.
     fn follow(&self, mut open: Vec<(usize, usize, Option<usize>)>) -> Vec<ChainStep<'_>> {
         let mut steps = Vec::new();
         let mut path = Vec::new();
@@ -151,7 +152,7 @@ impl WaitGraph {
                 }
             }
 
-            // A waiter that is ahead with a lock set leads to the other locks of that set.
+            // A waiter that is ahead in the queue with a lock set leads to that set's other locks.
             for ahead in queue.waiters.iter().take(position.unwrap_or(usize::MAX)) {
                 let is_new_in_chain = sets.insert(ahead.number);
                 if is_new_in_chain {
@@ -194,7 +195,7 @@ impl WaitGraph {
     }
 }
 
-/// A session, and then its outer sessions.
+/// A session, followed by its outer sessions.
 fn lineage(parents: &BTreeMap<SessionId, SessionId>, session: SessionId) -> impl Iterator<Item = SessionId> {
     std::iter::successors(Some(session), |inner| parents.get(inner).copied()).take(1 + NESTING_MAX)
 }

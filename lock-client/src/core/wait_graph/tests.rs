@@ -13,7 +13,7 @@ fn lock(name: &str) -> Resource {
     Resource::Lock(LockName::new(name).expect("a name"))
 }
 
-/// Holders and waiters are a session, a share and a number.
+/// Each holder or waiter is given as a session, a share and a number.
 fn queue(name: &str, holders: &[(u64, Share, u64)], waiters: &[(u64, Share, u64)]) -> WaitQueue {
     let party = |&(session, share, number): &(u64, Share, u64)| Party {
         session: SessionId(session),
@@ -31,12 +31,12 @@ fn queue(name: &str, holders: &[(u64, Share, u64)], waiters: &[(u64, Share, u64)
     WaitQueue { resource, holders: holders.iter().map(party).collect(), waiters: waiters.iter().map(party).collect() }
 }
 
-/// Each link as "waiter resource blocker", with "behind" for a blocker that does not hold.
+/// Formats each link as "waiter resource blocker", with "behind" for a blocker that is not a holder.
 fn cycles(queues: Vec<WaitQueue>) -> Vec<String> {
     nested_cycles(queues, &[])
 }
 
-/// `nestings` has pairs of an inner and an outer session.
+/// `nestings` contains (inner, outer) session pairs.
 fn nested_cycles(queues: Vec<WaitQueue>, nestings: &[(u64, u64)]) -> Vec<String> {
     let nesting = |&(inner, outer): &(u64, u64)| Nesting { session: SessionId(inner), parent: SessionId(outer) };
     let graph = WaitGraph::nested(queues, nestings.iter().map(nesting));

@@ -1,4 +1,4 @@
-//! Calls of the program to the primary: queries, values and watches. They use the clerk's connection.
+//! The application's calls to the primary: queries, values and watches. They use the clerk's connection.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -12,35 +12,36 @@ use crate::shell::connection::line::{Answer, Service};
 use crate::shell::sync::Mutex;
 use crate::shell::sync::atomic::AtomicU64;
 
-/// Timeout of a query to the primary or a member. For the primary, it grows if the cluster is slow.
+/// The timeout for a query to the primary or a member. For the primary, it grows if the cluster is slow.
 pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause before a call to the primary is repeated.
+/// The pause before a call to the primary is retried.
 const CALL_PAUSE: Duration = Duration::from_millis(50);
-/// Most queries to the primary that are under way at the same time. Others wait. A server accepts 256
-/// calls on one connection, and the clerk needs some of them to keep the session.
+/// Maximum number of concurrent queries to the primary. Any others wait. A server accepts 256 calls per connection, and
+/// the clerk needs some of them to keep the session alive.
 const QUESTIONS_MAX: usize = 64;
 
-/// The limit for which a call counts.
+/// Which limit a call counts against.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum CallKind {
-    /// The primary answers it at once.
+    /// The primary answers it immediately.
     Query,
     /// It waits at the primary for changes.
     Fetch,
 }
 
-/// What the calls on one connection share.
+/// The state shared by the calls on one connection.
 #[derive(Debug)]
 pub(crate) struct Calls {
-    /// Id of the last server's cluster. It is 0 for a simulated session.
+    /// The id of the last server's cluster, or 0 for a simulated session.
     pub(super) cluster_id: Mutex<u128>,
     /// The primary, while the client is connected to it.
     pub(crate) server: watch::Sender<Option<Server>>,
-    /// The clerk has left a server, and has no new primary yet. Unlike `server`, it can be read without a lock.
+    /// Whether the clerk has left a server and has no new primary yet. Unlike `server`, this can be read without a
+    /// lock.
     is_disconnected: AtomicBool,
     /// Permits for queries, at most [`QUESTIONS_MAX`].
     pub(crate) questions: Semaphore,
-    /// Number of the next value that the program publishes.
+    /// The number for the next value that the application publishes.
     pub(crate) next_value: AtomicU64,
 }
 
@@ -64,8 +65,8 @@ impl Calls {
         *self.cluster_id.lock()
     }
 
-    /// Asks each primary until one answers or refuses for good. `last` gets the reason of each other
-    /// failure. See `Shared::call`.
+    /// Tries each successive primary until one answers or rejects the call permanently. `last` receives the reason for
+    /// every other failure. See `Shared::call`.
     pub(crate) async fn repeat<R, Fut: Answer<R>>(
         &self,
         kind: CallKind,
@@ -96,7 +97,7 @@ impl Calls {
         }
     }
 
-    /// Asks the current primary once whether one of these locks is in use (L45). Every failure counts as "no".
+    /// Asks the current primary, once, whether any of these locks is in use (L45). Any failure counts as "no".
     pub(crate) async fn is_in_use(&self, session: SessionId, locks: LockSet) -> bool {
         let server = self.server.borrow().clone();
         let Some(Server { service, .. }) = server else { return false };
@@ -104,7 +105,7 @@ impl Calls {
         matches!(service.is_in_use(context(), session, locks).await, Ok(Ok(true)))
     }
 
-    /// Whether a further call of this kind would have to wait for its turn.
+    /// Whether another call of this kind would have to wait its turn.
     pub(crate) fn is_full(&self, kind: CallKind) -> bool {
         match kind {
             CallKind::Query => self.questions.available_permits() == 0,
@@ -118,7 +119,7 @@ impl Calls {
 
     /// Waits until [`Calls::is_disconnected`] is true.
     pub(crate) async fn disconnected(&self) {
-        // The channel cannot close before, because `self` has its sender.
+        // The channel cannot close first, because `self` holds its sender.
         drop(self.server.subscribe().wait_for(|_| self.is_disconnected()).await);
     }
 }

@@ -1,4 +1,4 @@
-//! Keeps a client with its cluster (C4). Each connection for sessions comes from [`Cluster::dial`].
+//! Pins a client to its cluster (C4). Every connection that carries sessions comes from [`Cluster::dial`].
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -16,7 +16,7 @@ use crate::shell::connection::line::Line;
 use crate::shell::platform;
 use crate::shell::sync::unpoisoned;
 
-/// Attempts to lock a mutex of [`Known`]. Another thread holds it only to copy its value.
+/// How many times to try locking a mutex in [`Known`]. Another thread holds it only long enough to copy its value.
 const LOCK_ATTEMPTS: usize = 1000;
 
 /// Identifies a client's cluster; see [`crate::Builder::cluster`]. It is unknown until the first session opens. Clones
@@ -28,9 +28,9 @@ pub struct ClusterIdentity(Arc<Known>);
 struct Known {
     /// The cluster's [`Fingerprint`], or 0.
     id: AtomicU64,
-    /// Boot time at which the last lease in this cluster ends, ns.
+    /// The boot time at which the last lease in this cluster expires, in ns.
     lease_end_ns: AtomicU64,
-    /// Greatest token or session id so far, also of earlier clusters. Both come from one counter.
+    /// The highest token or session id seen so far, including in earlier clusters. Both come from the same counter.
     greatest: AtomicU64,
     /// The last view that a primary has reported.
     view: Mutex<Option<ViewSummary>>,
@@ -44,9 +44,9 @@ impl ClusterIdentity {
         self.id().map(|id| id.0)
     }
 
-    /// Words for the report of a lost lease, if a member and this client have refused each other in TLS since the last
-    /// renewal. They follow the advice on the grace period, because the cause can also be an outage and one outdated
-    /// endpoint.
+    /// Extra text for the report of a lost lease, if TLS between a member and this client has been rejected by either
+    /// side since the last renewal. It follows the advice on the grace period, because the cause can also be an outage
+    /// combined with one outdated endpoint.
     pub fn last_refusal(&self) -> Option<String> {
         lock_unless_forked(&self.0.refusal)?.clone()
     }
@@ -61,7 +61,7 @@ impl ClusterIdentity {
         self.0.greatest.load(Ordering::SeqCst)
     }
 
-    /// The client has got this token or session id.
+    /// Records that the client has received this token or session id.
     pub(crate) fn on_number(&self, number: u64) {
         self.0.greatest.fetch_max(number, Ordering::SeqCst);
     }
@@ -70,7 +70,7 @@ impl ClusterIdentity {
         Some(Fingerprint(self.0.id.load(Ordering::SeqCst))).filter(|id| id.0 != 0)
     }
 
-    /// Replaces the id if it is `old`. Returns whether this call has done that.
+    /// Replaces the id if it equals `old`. Returns whether this call replaced it.
     fn replace(&self, old: Option<Fingerprint>, new: Fingerprint) -> bool {
         self.0.id.compare_exchange(old.map_or(0, |old| old.0), new.0, Ordering::SeqCst, Ordering::SeqCst).is_ok()
     }
@@ -90,12 +90,12 @@ impl ClusterIdentity {
     }
 }
 
-/// `None` in a child of `fork()` if a thread of the parent held the mutex at the fork.
+/// `None` in a forked child if one of the parent's threads held the mutex during the fork.
 fn lock_unless_forked<T>(mutex: &Mutex<T>) -> Option<MutexGuard<'_, T>> {
     (0..LOCK_ATTEMPTS).find_map(|_| mutex.try_lock().inspect_err(|_| std::thread::yield_now()).ok())
 }
 
-/// Returns the request for a session that a dial sends with its hello. The lease counts from this call (L3).
+/// Returns the session request that a dial sends along with its hello. The lease is measured from this call (L3).
 pub(crate) type EarlyOpen = Arc<dyn Fn() -> OpenWith + Send + Sync>;
 
 /// How a client reaches its cluster.
@@ -106,7 +106,7 @@ pub(crate) struct Cluster {
     pub(crate) identity: ClusterIdentity,
     /// Describes a move to another cluster, until it is reported.
     moved: Mutex<Option<String>>,
-    /// Each member whose failure of TLS was logged, until a dial to it succeeds.
+    /// The members whose TLS failure has been logged. Each stays here until a dial to it succeeds.
     warned_of: Mutex<Vec<Endpoint>>,
 }
 
@@ -115,7 +115,7 @@ impl Cluster {
         Arc::new(Cluster { endpoints, tls, identity, moved: Mutex::new(None), warned_of: Mutex::default() })
     }
 
-    /// The same cluster, for a child of `fork()`.
+    /// The same cluster, for a forked child.
     pub(crate) fn copy(&self) -> Arc<Self> {
         Cluster::new(self.endpoints.clone(), self.tls.clone(), self.identity.clone())
     }
@@ -130,7 +130,7 @@ impl Cluster {
     }
 
     /// Carries out a [`PoolEffect::Dial`](crate::core::pool::PoolEffect::Dial). It fails if the server belongs to no
-    /// cluster or to another one. If that cluster has replaced the client's, the client moves to it.
+    /// cluster or to a different one. If that cluster has replaced the client's, the client moves to it.
     pub(crate) async fn dial(
         &self,
         endpoint: &Endpoint,
@@ -140,15 +140,16 @@ impl Cluster {
         limit: Duration,
     ) -> Result<Connected, DialError> {
         let tls = self.tls.as_ref().map(|tls| (tls, Expected::AnyMember));
-        // A client that has a cluster must see the welcome first, so that it opens no session in another one (C4).
+        // A client that already has a cluster must see the welcome first, so that it does not open a session in a
+        // different one (C4).
         let early_open = if self.identity.id().is_none() { early_open } else { None };
-        // All addresses of the endpoint get the same request, because any of them may be the one that answers.
+        // All of the endpoint's addresses get the same request, because any of them may be the one that answers.
         let sent = OnceLock::new();
         let frames =
             || early_open.as_deref().map_or_else(Vec::new, |open| Line::first_frame(context(), sent.get_or_init(open)));
         let dialled =
             wire::dial_with_handshake_limit(tls, endpoint, &Hello::wanting(0, wanted), &frames, timeout, limit).await;
-        // If the lease runs out later, its report names this failure as a possible cause.
+        // If the lease runs out later, the report mentions this failure as a possible cause.
         if let Err(error) = &dialled
             && Cause::from(error) == Cause::TlsMismatch
         {
@@ -162,22 +163,22 @@ impl Cluster {
         Ok(connected)
     }
 
-    /// Moves the client to the cluster with this id, which it has found at `endpoint`, if that cluster has replaced
-    /// its own (C4). For that, most configured endpoints must lead there, and no known address to the own cluster.
+    /// Moves the client to the cluster with this id, found at `endpoint`, if that cluster has replaced its own (C4).
+    /// This requires that most configured endpoints lead there, and that no known address leads to its own cluster.
     async fn move_if_replaced(&self, endpoint: &Endpoint, cluster: u128) {
         let (Some(own), Some(other)) = (self.identity.id(), Fingerprint::of(cluster)) else { return };
-        // While a lease lasts, users may rely on locks of the own cluster.
+        // While a lease lasts, users may be relying on locks in the client's own cluster.
         if own == other || self.identity.has_lease() {
             return;
         }
 
         let replacement = Box::pin(self.replacement(own)).await;
-        // A session may have renewed its lease while the client asked the other addresses.
+        // A session may have renewed its lease while the client was querying the other addresses.
         if replacement != Some(other) || self.identity.has_lease() {
             return;
         }
 
-        // Several dials can get here together. Only one of them makes and reports the move.
+        // Several dials can get here at the same time. Only one of them makes and reports the move.
         let has_moved = self.identity.replace(Some(own), other);
         if !has_moved {
             return;
@@ -188,8 +189,8 @@ impl Cluster {
         *unpoisoned(self.moved.lock()) = Some(moved);
     }
 
-    /// Takes the result of a dial to another member than the primary. Its failure would otherwise show only in the
-    /// next failover.
+    /// Checks the result of a dial to a member other than the primary, whose failure would otherwise go unnoticed until
+    /// the next failover.
     pub(super) fn warn_of_tls(&self, endpoint: &Endpoint, error: Option<&DialError>) {
         let mut warned_of = unpoisoned(self.warned_of.lock());
         match error {
@@ -206,7 +207,7 @@ impl Cluster {
         }
     }
 
-    /// Returns an error if the client must not believe a server with this cluster id.
+    /// Returns an error if the client must not trust a server with this cluster id.
     pub(crate) fn check(&self, cluster: u128) -> Result<(), String> {
         match (Fingerprint::of(cluster), self.identity.id()) {
             (None, _) => Err("the member has not joined a cluster yet (run 'lockctl init' for a new cluster, or \
@@ -219,7 +220,7 @@ impl Cluster {
         }
     }
 
-    /// A server with this cluster id has opened a session. The first such cluster is the client's.
+    /// Records that a server with this cluster id has opened a session. The first such cluster becomes the client's.
     pub(crate) fn on_opened(&self, cluster: u128, lease_end_ns: u64) -> Result<(), String> {
         if let Some(id) = Fingerprint::of(cluster) {
             self.identity.replace(None, id);
@@ -227,7 +228,7 @@ impl Cluster {
         self.check(cluster).map(|()| self.on_lease(lease_end_ns))
     }
 
-    /// Refuses a new session whose id is not above `seen`, the greatest number before its request.
+    /// Rejects a new session whose id is not above `seen`, the highest number seen before it was requested.
     pub(crate) fn check_session(&self, session: SessionId, seen: u64) -> Result<(), Vec<Tried>> {
         if session.0 > seen {
             self.identity.on_number(session.0);
@@ -244,7 +245,7 @@ impl Cluster {
             .collect())
     }
 
-    /// A session has a lease until this boot time, ns.
+    /// Records that a session has a lease until this boot time, in ns.
     pub(crate) fn on_lease(&self, end_ns: u64) {
         let is_renewed = self.identity.0.lease_end_ns.fetch_max(end_ns, Ordering::SeqCst) < end_ns;
         if is_renewed {
@@ -252,7 +253,7 @@ impl Cluster {
         }
     }
 
-    /// The primary has reported its view.
+    /// Records the view that the primary has reported.
     pub(crate) fn on_view(&self, view: &ViewSummary) {
         self.identity.set_view(Some(view.clone()));
     }

@@ -1,8 +1,8 @@
-//! Keeps spare connections out of the second half of the process's file descriptors, which is left to the application
-//! and to searches.
+//! Keeps spare connections out of the second half of the process's file descriptors, which is reserved for the
+//! application and for searches.
 //!
-//! All clients of the process share one count, so that they cannot all take the same free descriptor. It uses no mutex,
-//! because a fork could copy that while it is locked.
+//! All clients in the process share one count, so that they cannot all take the same free descriptor. The count uses no
+//! mutex, because a fork could copy the mutex while it is locked.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicU64};
@@ -14,14 +14,15 @@ use crate::shell::platform::boot_ns;
 
 /// Why a spare connection is not opened, or is closed.
 pub(super) const SHORT: &str = "the process is using more than half of its file descriptors";
-/// A count stays valid for this multiple of the time that it took, because it reads an entry for each open file.
+/// A count stays valid for this multiple of the time it took, because counting reads an entry for every open file.
 const VALID_FACTOR: u64 = 1000;
-/// Longest validity, ns, because a pause of the process can lengthen a count.
+/// How long a count stays valid at most, in ns. The cap is needed because a process pause can make counting take
+/// longer.
 const VALID_MAX_NS: u64 = 10_000_000_000;
 
-/// Number of descriptors that are left in the first half. It is negative if the process uses more.
+/// The number of descriptors left in the first half. It is negative if the process is using more.
 static ROOM: AtomicI64 = AtomicI64::new(0);
-/// Boot time at which [`ROOM`] must be counted again, ns.
+/// The boot time at which [`ROOM`] must be recounted, in ns.
 static EXPIRES_NS: AtomicU64 = AtomicU64::new(0);
 
 /// Returns whether a spare connection may be opened, and counts it.
@@ -51,7 +52,7 @@ fn count_room() -> i64 {
     match std::fs::read_dir("/dev/fd") {
         Ok(open) => half - open.count() as i64,
         Err(error) if Errno::from_io_error(&error) == Some(Errno::MFILE) => -half,
-        // Nothing shows that the process is short of descriptors.
+        // There is no evidence that the process is short of descriptors.
         Err(_) => half,
     }
 }

@@ -20,7 +20,7 @@ use crate::shell::connection::line::{CALL_DEADLINE, Line, Service};
 /// dial.
 pub(crate) const SLOW_DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A task that ends when this value is dropped.
+/// A task that is aborted when this value is dropped.
 #[derive(Debug)]
 pub(crate) struct Task(pub(super) JoinHandle<()>);
 
@@ -36,20 +36,20 @@ impl Drop for Task {
     }
 }
 
-/// An open connection for requests. Its drop closes it.
+/// An open connection for requests. Dropping it closes the connection.
 #[derive(Debug)]
 pub(crate) struct Connected {
     pub(crate) server: Server,
     pub(crate) peer: Peer,
-    /// Id of the server's cluster, or 0 if it has none yet.
+    /// The id of the server's cluster, or 0 if it has none yet.
     pub(crate) cluster: u128,
     pub(super) line: Line,
-    /// Reads the line, unless the owner does that.
+    /// Reads from the line, unless the owner does so itself.
     pub(super) reader: Option<Task>,
 }
 
 impl Connected {
-    /// Takes the result of a dial of this address. `early_nonce` is set if the dial has sent [`Line::first_frame`].
+    /// Wraps the result of a dial to this address. `early_nonce` is set if the dial sent [`Line::first_frame`].
     pub(super) fn new(
         endpoint: &Endpoint,
         (connection, cluster, member): (wire::Connection, u128, u64),
@@ -72,12 +72,12 @@ impl Connected {
         let fetches = Arc::new(Semaphore::new(FETCHES_MAX));
         let server = Server { endpoint: peer.endpoint.clone(), service: line.clone().into(), fetches };
         let read = line.clone();
-        // Without submissions, the only event is the end.
+        // Without submissions, the only possible event is the connection closing.
         let reader = Task::spawn(poll_fn(move |context| read.poll_event(context).map(drop)));
         Connected { server, peer, cluster, line, reader: Some(reader) }
     }
 
-    /// Waits until the reader has seen the end of the connection.
+    /// Waits until the reader has seen the connection close.
     pub(super) fn poll_end(&mut self, context: &mut task::Context<'_>) -> Poll<()> {
         self.reader.as_mut().map_or(Poll::Pending, |reader| reader.0.poll_unpin(context).map(drop))
     }
@@ -94,7 +94,7 @@ impl Drop for Connected {
 pub(crate) struct Server {
     pub(crate) endpoint: Endpoint,
     pub(crate) service: Service,
-    /// Permits for the calls that wait there for changes.
+    /// Permits for the calls that wait on this server for changes.
     pub(crate) fetches: Arc<Semaphore>,
 }
 
@@ -104,7 +104,7 @@ pub(crate) fn context() -> Context {
     context
 }
 
-/// The reason why a call has failed.
+/// Describes why a call failed.
 pub(crate) fn broke(error: RpcError) -> String {
     match error {
         RpcError::Server(error) => error.detail,

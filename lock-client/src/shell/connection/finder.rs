@@ -1,4 +1,4 @@
-//! Runs the [search](crate::core::search) of a client that has no session, and limits its time.
+//! Runs the [search](crate::core::search) for a client that has no session, with a time limit.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -19,26 +19,26 @@ use crate::shell::connection::dial::{Connected, SLOW_DIAL_TIMEOUT};
 use crate::shell::connection::line::Service;
 use crate::shell::connection::pool::{Happened, Sockets};
 
-/// If a pause would last beyond the end of the search, the next round begins this long before that end.
+/// If a pause would last beyond the search's deadline, the next round begins this long before the deadline.
 const LAST_ROUND: Duration = Duration::from_millis(250);
 /// The first dial may extend a shorter search up to this time, so that a short limit need not cover a handshake.
 const FIRST_DIAL: Duration = Duration::from_secs(1);
 
-/// One search. `T` is the answer to its greeting. A drop closes its connections.
+/// A single search. `T` is the answer to its greeting. Dropping it closes its connections.
 pub(crate) struct Finder<T> {
     search: Search,
     pool: Pool,
     sockets: Sockets<T>,
     failures: Failures,
-    /// The times of `search` count from here.
+    /// The times in `search` are measured from here.
     started: Instant,
-    /// Longest time of the search.
+    /// The search's time limit.
     limit: Duration,
-    /// Age of the search at its first welcome.
+    /// How long the search had been running when its first welcome arrived.
     first_welcome: Option<Duration>,
-    /// The report on a server that has not answered the greeting.
+    /// What to report for a server that has not answered the greeting.
     unanswered: &'static str,
-    /// Gets the last answer of each server, for a caller that stops waiting before the search ends.
+    /// Receives each server's latest answer, for a caller that stops waiting before the search ends.
     pub(crate) answers: Option<watch::Sender<String>>,
 }
 
@@ -65,13 +65,13 @@ impl<T: 'static> Finder<T> {
         })
     }
 
-    /// Lets each dial send an open without waiting for the welcome. The greeting then takes its answer.
+    /// Lets each dial send an open request without waiting for the welcome. The greeting then uses its answer.
     pub(super) fn open_early(&mut self, open: EarlyOpen) {
         self.sockets.early_open = Some(open);
     }
 
     /// Searches until a server answers the greeting. Pass the verdict to [`Finder::on_rejection`] or
-    /// [`Finder::finish`]. Returns an error when the time of the search is over, or all members are outdated.
+    /// [`Finder::finish`]. Returns an error if the search times out, or if all members are outdated.
     pub(crate) async fn next_answer<Fut>(
         &mut self,
         mut greeting: impl FnMut(Service) -> Fut,
@@ -148,14 +148,14 @@ impl<T: 'static> Finder<T> {
         nanoseconds(self.limit.max(self.limit.saturating_add(dial_time).min(FIRST_DIAL)))
     }
 
-    /// The error of a search whose time is over. It also names the servers for which the client is still waiting.
+    /// The error for a search that has timed out. It also lists the servers that the client is still waiting for.
     fn failure(&self) -> ConnectError {
         let no_welcome = DialError::Timeout(self.search.dial_timeout(&self.pool)).to_string();
         let dials = self.pool.dials.iter().map(|dial| (&dial.endpoint, no_welcome.as_str()));
         let calls = self.pool.spares.iter().map(|spare| (&spare.peer.endpoint, self.unanswered));
         let mut tried = self.failures.latest().to_vec();
         for (endpoint, answer) in calls.chain(dials) {
-            // A server's previous answer says more.
+            // A server's previous answer is more informative.
             if !tried.iter().any(|earlier| earlier.endpoint == *endpoint) {
                 tried.push(Tried::new(endpoint.clone(), answer.to_owned()));
             }
@@ -173,7 +173,8 @@ impl<T: 'static> Finder<T> {
         self.search.on_rejection(&mut self.pool, now_ns, socket, rejection);
     }
 
-    /// The server that has just answered is the primary. Returns its connection, and closes all others.
+    /// Finishes the search, because the server that has just answered is the primary. Returns its connection, and
+    /// closes all others.
     pub(crate) fn finish(mut self, socket: SocketId) -> (Connected, Addresses) {
         (self.sockets.take(socket).expect("a connection that has answered is open"), self.pool.addresses)
     }

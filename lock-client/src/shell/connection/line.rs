@@ -1,13 +1,13 @@
-//! The socket to one server, and the calls on it that have no answer.
+//! The socket to one server, and the unanswered calls on it.
 //!
-//! It takes the place of tarpc's client channel, which lets only its own task write. Here, any thread can
-//! write. One task, the *reader*, polls [`Line::poll_event`], and also writes what other threads have left.
+//! This replaces tarpc's client channel, which lets only its own task write. Here, any thread can write. One task, the
+//! *reader*, polls [`Line::poll_event`], and also writes whatever other threads have left in the buffer.
 //!
 //! The write buffer needs no limit, because the clerk and [`Calls`](super::calls::Calls) limit their calls.
 //!
 //! On the *short path*, a user writes its request to the line itself.
 //!
-//! A user never reads its own response, because it would own the socket while it waits, and the responses to renewals
+//! A user never reads its own response, because it would own the socket while waiting, and the responses to renewals
 //! arrive there too.
 
 use std::collections::BTreeMap;
@@ -31,11 +31,11 @@ use crate::core::clerk::ClerkEvent;
 use crate::core::outbox::BatchId;
 use crate::shell::sync::unpoisoned;
 
-/// Deadline that the server gets. It must never expire: each call has its own timeout.
+/// The deadline that is sent to the server. It must never expire, because each call has its own timeout.
 pub(super) const CALL_DEADLINE: Duration = Duration::from_secs(3600);
 const FIRST_ID: u64 = 0;
 
-/// The calls of the lock service on a line.
+/// The lock service's calls, made over a line.
 #[derive(Clone, Debug)]
 pub(crate) struct Service {
     base: LockServiceClient<Line>,
@@ -43,7 +43,7 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    /// Makes a call that tarpc's service does not have.
+    /// Makes a call that is not part of the tarpc service.
     pub(crate) async fn auxiliary(
         &self,
         context: CallContext,
@@ -55,7 +55,7 @@ impl Service {
         }
     }
 
-    /// Takes the nonce of the open that was sent with the hello, and the future of its answer.
+    /// Takes the nonce of the open request that was sent with the hello, and the future for its answer.
     pub(super) fn take_early_open(&self) -> Option<(u128, impl Answer<Opened> + use<>)> {
         let (nonce, answer) = self.line.with_open(|open| open.early_open.take())??;
         let answer = async {
@@ -82,12 +82,12 @@ impl Deref for Service {
     }
 }
 
-/// The future of a call that the server can refuse.
+/// The future for a call that the server can reject.
 pub(crate) trait Answer<R>: Future<Output = Result<Result<R, Refusal>, RpcError>> {}
 
 impl<R, F: Future<Output = Result<Result<R, Refusal>, RpcError>>> Answer<R> for F {}
 
-/// Clones share the socket. No waker of the program runs while the mutex is held.
+/// Clones share the socket. No application waker runs while the mutex is held.
 #[derive(Clone)]
 pub(crate) struct Line(Arc<Mutex<Option<Open>>>);
 
@@ -97,7 +97,7 @@ type AnyResponse = Extended<LockServiceResponse, Result<AuxiliaryAnswer, Refusal
 struct Open {
     transport: wire::Transport<Response<AnyResponse>, ClientMessage<AnyRequest>>,
     reader: Waker,
-    /// Submissions belong to no trace, because they carry the requests of many users.
+    /// Submissions belong to no trace, because they carry requests from many users.
     untraced: CallContext,
     next_id: u64,
     calls: BTreeMap<u64, Caller>,
@@ -130,7 +130,7 @@ impl Line {
         Line(Arc::new(Mutex::new(Some(open))))
     }
 
-    /// Encodes an open as the first call of a line that does not exist yet.
+    /// Encodes an open request as the first call on a line that does not exist yet.
     pub(super) fn first_frame(context: CallContext, open: &OpenWith) -> Vec<u8> {
         let message: AnyRequest = Extended::Base(LockServiceRequest::OpenWith { open: open.clone() });
         let mut frame = Default::default();
@@ -139,7 +139,7 @@ impl Line {
         frame.to_vec()
     }
 
-    /// Registers the call of [`Line::first_frame`]. This must come before any other use of the line.
+    /// Registers the call encoded by [`Line::first_frame`]. This must precede any other use of the line.
     pub(super) fn expect_early_answer(&self, nonce: u128) {
         let (future, answer) = oneshot::channel();
         self.with_open(|open| {
@@ -149,7 +149,7 @@ impl Line {
         });
     }
 
-    /// Adds a submission to the write buffer. Its answer is an event.
+    /// Adds a submission to the write buffer. Its answer arrives as an event.
     pub(crate) fn submit(&self, batch: BatchId, submission: Submission) {
         self.submit_with(batch, submission, Vec::new());
     }
@@ -167,12 +167,12 @@ impl Line {
                 true => Extended::Base(LockServiceRequest::Submit { submission }),
                 false => Extended::Auxiliary(AuxiliaryCall::Submit(submission, tickets)),
             };
-            // Only a frame that is too large fails, and the outbox limits each batch.
+            // This fails only if a frame is too large, and the outbox limits the size of each batch.
             drop(open.start(open.untraced, request, Caller::Clerk(session, batch)));
         });
     }
 
-    /// Writes the buffer without blocking. Returns `None` if the reader must be woken for the rest.
+    /// Writes the buffer without blocking. Returns `None` if the reader must be woken to write the rest.
     pub(crate) fn write(&self) -> Option<ClerkEvent> {
         self.with_open(|open| open.write().ok()?.then(|| ClerkEvent::Written(std::mem::take(&mut open.unwritten))))?
     }
@@ -212,17 +212,17 @@ impl Line {
             (Some(Caller::Future(future)), message) => drop(future.send(message)),
             (None, _) => {}
         }
-        // The future may be the reader's own. It gets its turn first, so that answers keep their order.
+        // The future may be the reader's own. It gets its turn first, so that answers stay in order.
         context.waker().wake_by_ref();
         Poll::Pending
     }
 
-    /// Cancels all calls, and moves the socket to a new line. To the clones of this one, it looks closed. So a caller
-    /// that still has one turns to the next primary.
+    /// Cancels all calls, and moves the socket to a new line. Clones of this line see it as closed, so a caller that
+    /// still has one moves on to the next primary.
     pub(super) fn cancel_all(&self) -> Line {
         let mut open = unpoisoned(self.0.lock()).take();
         if let Some(open) = &mut open {
-            // The next connection sends these releases again, and reports them.
+            // The next connection resends these releases, and reports them.
             open.unwritten.clear();
             for id in std::mem::take(&mut open.calls).into_keys() {
                 open.cancel(id);
@@ -293,7 +293,7 @@ impl Line {
     }
 }
 
-/// Its drop cancels a call without an answer. The server reads that before any later call (C7).
+/// Dropping it cancels the call if it is unanswered. The server reads the cancellation before any later call (C7).
 struct Call<'a> {
     line: &'a Line,
     id: u64,

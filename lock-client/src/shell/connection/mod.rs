@@ -1,4 +1,4 @@
-//! The connection of a clerk and the calls under way on it. It carries out the effects of
+//! A clerk's connection and the calls in flight on it. It carries out the effects of
 //! [`core::clerk::Clerk`](crate::core::clerk::Clerk), and turns their results into events.
 
 pub(crate) mod calls;
@@ -33,9 +33,9 @@ use crate::shell::connection::pool::{Happened, Sockets};
 pub(crate) struct Connection {
     endpoint: Endpoint,
     cluster: Arc<Cluster>,
-    /// Id of the cluster that has opened the sessions.
+    /// The id of the cluster that opened the sessions.
     cluster_id: u128,
-    /// The last server that has failed the search, and how.
+    /// The last server at which the search failed, and how.
     departure: String,
     program: Arc<Calls>,
     server: Option<Connected>,
@@ -46,7 +46,8 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// A connection that has just opened a session. `program` gets the server while that is the primary.
+    /// Wraps a connection that has just opened a session. `program` can use the server for as long as it is the
+    /// primary.
     pub(crate) fn new(connected: Connected, cluster: Arc<Cluster>, program: Arc<Calls>) -> Self {
         program.set_server(Some(connected.server.clone()));
         let mut connection = Connection {
@@ -83,7 +84,7 @@ impl Connection {
         event
     }
 
-    /// The event for what has happened to a dial or a spare connection.
+    /// Converts something that happened to a dial or a spare connection into an event.
     fn on_spare(&mut self, socket: SocketId, happened: Happened<ClerkEvent>) -> ClerkEvent {
         let cluster = self.spares.get(socket).map_or(self.cluster_id, |connected| connected.cluster);
         match happened {
@@ -97,7 +98,7 @@ impl Connection {
         }
     }
 
-    /// Describes the connection for a log.
+    /// Describes the connection for logging.
     pub(crate) fn describe(&self) -> String {
         let endpoint = &self.endpoint;
         match (self.cluster.take_move(), self.program.is_disconnected()) {
@@ -111,8 +112,8 @@ impl Connection {
         self.server.as_ref().map(|connected| &connected.line)
     }
 
-    /// Starts what the clerk has decided, and does not wait. [`Connection::event`] returns the results. Without a
-    /// server, a call is dropped.
+    /// Starts carrying out the clerk's decision, without waiting. [`Connection::event`] returns the results. If there
+    /// is no server, a call is dropped.
     pub(crate) fn carry_out(&mut self, effect: ClerkEffect) {
         match effect {
             ClerkEffect::Searching(tried) => {
@@ -168,7 +169,7 @@ impl Connection {
         }
     }
 
-    /// Cancels the calls under way, and keeps the connection as a spare one.
+    /// Cancels the calls in flight, and keeps the connection as a spare.
     fn leave(&mut self, socket: SocketId) {
         self.calls = FuturesUnordered::new();
         self.is_fetching = false;
@@ -177,7 +178,7 @@ impl Connection {
         }
     }
 
-    /// The server is the primary. Lets the program use the connection, and asks for notices.
+    /// Lets the application use the connection and asks for notices, now that the server is known to be the primary.
     fn begin_to_serve(&mut self) {
         self.program.set_server(self.server.as_ref().map(|connected| connected.server.clone()));
         if !self.is_fetching {
@@ -186,7 +187,7 @@ impl Connection {
         }
     }
 
-    /// Makes this connection that of the sessions.
+    /// Makes this the sessions' connection.
     fn adopt(&mut self, mut connected: Connected) {
         connected.reader = None;
         *self.program.cluster_id.lock() = connected.cluster;

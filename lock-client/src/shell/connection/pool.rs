@@ -1,4 +1,5 @@
-//! The sockets of the [pool](crate::core::pool). It carries out the pool's effects, and reports what happens.
+//! The sockets behind the [pool](crate::core::pool). This module carries out the pool's effects, and reports what
+//! happens.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,12 +15,12 @@ use crate::shell::connection::descriptors;
 use crate::shell::connection::dial::{Connected, broke, context};
 use crate::shell::connection::line::Service;
 
-/// The dials and the spare connections. `T` is the answer to a greeting. A drop closes them all.
+/// The dials and the spare connections. `T` is the answer to a greeting. Dropping this closes them all.
 pub(crate) struct Sockets<T> {
     cluster: Arc<Cluster>,
     dials: BTreeMap<SocketId, (Endpoint, BoxFuture<'static, Result<Connected, DialError>>)>,
     open: BTreeMap<SocketId, Open<T>>,
-    /// Connections that were closed for their descriptors, until that is reported.
+    /// Connections that were closed to free their descriptors, until that has been reported.
     given_up: Vec<SocketId>,
     /// Set only during the search for a session.
     pub(super) early_open: Option<EarlyOpen>,
@@ -27,7 +28,7 @@ pub(crate) struct Sockets<T> {
 
 struct Open<T> {
     connected: Connected,
-    /// An error is the reason why the connection has ended.
+    /// An error gives the reason the connection closed.
     call: Option<BoxFuture<'static, Result<Happened<T>, String>>>,
 }
 
@@ -106,8 +107,8 @@ impl<T: 'static> Sockets<T> {
         self.open.remove(&socket).map(|open| open.connected)
     }
 
-    /// Drives the calls and dials. Answers come first, so that an old connection wins a tie with its replacement. With
-    /// `warns`, a failure of TLS is logged.
+    /// Drives the calls and dials. Answers come first, so that an old connection wins a tie with its replacement. If
+    /// `warns` is set, TLS failures are logged.
     pub(crate) fn poll(&mut self, context: &mut Context<'_>, warns: bool) -> Poll<(SocketId, Happened<T>)> {
         if let Some(socket) = self.given_up.pop() {
             return Poll::Ready((socket, Happened::Event(PoolEvent::Ended(descriptors::SHORT.to_owned()))));
@@ -154,7 +155,7 @@ impl<T: 'static> Sockets<T> {
 }
 
 impl<T> Open<T> {
-    /// Waits for the answer, or for the end of an idle connection. A call fails when its connection ends.
+    /// Waits for the answer, or for an idle connection to close. A call fails when its connection closes.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<Happened<T>, String>> {
         let Some(call) = &mut self.call else {
             return self.connected.poll_end(context).map(|()| Err("the connection was lost".to_owned()));

@@ -1,6 +1,6 @@
-//! The search for the server that opens a session.
+//! The search for a server that will open a session.
 //!
-//! [`Opening`] decides what each answer means, and a [`Finder`] whom to ask.
+//! [`Opening`] decides what each answer means, and a [`Finder`] decides whom to ask.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -24,31 +24,31 @@ use crate::shell::connection::finder::Finder;
 use crate::shell::connection::line::Service;
 use crate::shell::sync::unpoisoned;
 
-/// The report on a server that does not answer.
+/// What to report for a server that does not respond.
 const UNANSWERED: &str = "the member did not respond to the request for a session";
-/// Pause before an open is repeated on a shared connection.
+/// The pause before an open request is retried on a shared connection.
 const OPEN_PAUSE: Duration = Duration::from_millis(50);
 
 /// The search for a primary.
 pub(crate) struct Search {
-    /// Shared with the dials, which send an open with their hello.
+    /// Shared with the dials, which send an open request with their hello.
     pub(crate) opening: Arc<Mutex<Opening>>,
     pub(crate) options: SessionOptions,
     pub(crate) started: Instant,
-    /// Longest time of the search.
+    /// The search's time limit.
     pub(crate) limit: Duration,
-    /// Gets the last answer of each server, for a caller that stops waiting before the search ends.
+    /// Receives each server's latest answer, for a caller that stops waiting before the search ends.
     pub(crate) answers: Option<watch::Sender<String>>,
 }
 
 /// A new session and its nonce.
 pub(crate) type OpenedSession = (Session, u128);
 
-/// The nonce of an open, and its answer.
+/// An open request's nonce, and its answer.
 type Answered = (u128, Result<Opened, Refusal>);
 
 impl Search {
-    /// Returns the session, the connection on which it was opened, and the addresses. All other connections close.
+    /// Returns the session, the connection on which it was opened, and the addresses. All other connections are closed.
     pub(crate) async fn run(
         mut self,
         cluster: &Arc<Cluster>,
@@ -60,7 +60,7 @@ impl Search {
             let (socket, answered) = finder.next_answer(|service| self.open(service)).await?;
             let connected = finder.connected(socket);
             let rejection = match self.on_answer(answered) {
-                // Another session of this client may have found another cluster first.
+                // Another of this client's sessions may have found a different cluster first.
                 OpenStep::Opened(session, nonce) => match cluster.on_opened(connected.cluster, session.deadline_ns()) {
                     Ok(()) => {
                         let (connected, addresses) = finder.finish(socket);
@@ -78,7 +78,7 @@ impl Search {
         }
     }
 
-    /// Opens the session on the connection of a clerk, which searches for the primary.
+    /// Opens the session on a clerk's connection, leaving the search for the primary to that clerk.
     pub(crate) async fn run_on(&self, calls: &Calls) -> Result<OpenedSession, ConnectError> {
         let mut primary = calls.server.subscribe();
         let mut last = None;
@@ -115,7 +115,7 @@ impl Search {
         })
     }
 
-    /// Sends an open, unless the dial has already sent one.
+    /// Sends an open request, unless the dial has already sent one.
     fn open(&self, service: Service) -> impl Future<Output = Result<Answered, String>> + use<> {
         let (nonce, answer) = match service.take_early_open() {
             Some((nonce, answer)) => (nonce, answer.boxed()),
@@ -129,7 +129,8 @@ impl Search {
 
     fn on_answer(&self, (nonce, answer): Answered) -> OpenStep {
         let mut opening = unpoisoned(self.opening.lock());
-        // An open continues while the client asks other servers, and the nonce can change meanwhile.
+        // An open request stays in flight while the client asks other servers, and the nonce can change in the
+        // meantime.
         if !opening.has_nonce(nonce) {
             return OpenStep::Anew { answer: "the member responded too late to the request for a session".to_owned() };
         }

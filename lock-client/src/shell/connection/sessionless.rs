@@ -1,7 +1,7 @@
-//! A connection to the primary without a session, so that no limit on sessions or locks can refuse it.
+//! A connection to the primary that has no session, and so cannot be rejected by any limit on sessions or locks.
 //!
-//! A session notices a failover because its renewals fail. Here, a task sends a *probe* each second: a
-//! small query, which a member answers only after a commit.
+//! A session notices a failover because its renewals fail. Here, a task instead sends a *probe* every second: a small
+//! query that a member answers only after a commit.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,17 +23,17 @@ use crate::shell::connection::line::{Answer, Service};
 use crate::shell::platform::boot_ns;
 use crate::shell::sync::Mutex;
 
-/// Pause between two probes.
+/// The pause between probes.
 const PROBE_PAUSE: Duration = Duration::from_secs(1);
-/// Timeout of a probe. Twice the time of the previous probe is added, for slow disks and links.
+/// The timeout for a probe. Twice the previous probe's duration is added, to allow for slow disks and links.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time without an answered probe after which the cluster counts as silent.
+/// How long probes must go unanswered before the cluster counts as silent.
 const SILENCE: Duration = Duration::from_secs(9);
-/// The probe of a client that may list all names.
+/// The probe for a client that may list all names.
 const ANY_QUERY: Query = Query::Kept { after: None, limit: 1 };
 const UNANSWERED: &str = "the member did not respond to a query";
 
-/// The connection. Dropping it ends its task.
+/// The connection. Dropping it stops its task.
 #[derive(Debug)]
 pub(crate) struct Sessionless {
     prober: Arc<Prober>,
@@ -44,12 +44,12 @@ pub(crate) struct Sessionless {
 struct Prober {
     cluster: Arc<Cluster>,
     calls: Calls,
-    /// `None` after the access rules have denied it. Further denials would only fill the member's log.
+    /// `None` once the access rules have denied it. Further denials would only fill the member's log.
     query: Mutex<Option<Query>>,
     last: watch::Sender<Answered>,
 }
 
-/// The view of a serving primary, or the refusal of any other server.
+/// An active primary's view, or any other server's rejection.
 type Probed = Result<Option<ViewSummary>, Refusal>;
 
 /// A probe that the primary has answered.
@@ -73,7 +73,7 @@ impl Sessionless {
         &self.prober.calls
     }
 
-    /// Like `Shared::call`. The time to notice a primary that hangs is added to `limit`.
+    /// Like `Shared::call`, but adds the time needed to detect a hung primary to `limit`.
     pub(crate) async fn call<R, Fut: Answer<R>>(
         &self,
         kind: CallKind,
@@ -86,7 +86,7 @@ impl Sessionless {
         answer.unwrap_or_else(|_| Err(QueryError::NoPrimary { waited, last: last.lock().take() }))
     }
 
-    /// The client may list this prefix. Probes ask for it if their query was denied.
+    /// Records that the client may list this prefix. Probes use it if their own query was denied.
     pub(crate) fn on_allowed(&self, prefix: &str) {
         self.prober
             .query
@@ -107,7 +107,7 @@ impl Sessionless {
 
     /// Waits for the end of a silence.
     pub(crate) async fn until_served(&self) {
-        // The channel cannot close, because `self` has its sender.
+        // The channel cannot close, because `self` holds its sender.
         drop(self.prober.last.subscribe().wait_for(|last| last.at.elapsed() < SILENCE).await);
     }
 }
@@ -117,7 +117,7 @@ impl Prober {
         PROBE_TIMEOUT + 2 * self.last.borrow().took
     }
 
-    /// Passes each primary to the calls, until its connection ends or a probe fails.
+    /// Hands each successive primary to the calls, until its connection closes or a probe fails.
     async fn follow(self: Arc<Self>, mut primary: Connected) {
         loop {
             let server = primary.server.clone();
@@ -141,7 +141,7 @@ impl Prober {
         }
     }
 
-    /// Also outlasts a time in which all members are outdated.
+    /// Keeps searching even while all members are outdated.
     async fn search_forever(self: &Arc<Self>, left: &Peer) -> Connected {
         loop {
             match self.search(Some(left.clone()), Duration::MAX).await {
@@ -180,11 +180,12 @@ impl Prober {
         false
     }
 
-    /// Takes in the answer to a probe that was sent at `began`, from a server with this cluster id. Returns an error
+    /// Handles the answer to a probe that was sent at `began`, from a server with this cluster id. Returns an error
     /// unless that server is the client's primary.
     fn on_answer(&self, cluster: u128, began: Instant, answer: Probed) -> Result<(), Rejection> {
         let view = answer?;
-        // The client moves to another cluster only after a silence, as a session does after its lease.
+        // The client moves to another cluster only after a silence, just as a session does only after its lease has
+        // expired.
         let opened = self.cluster.on_opened(cluster, boot_ns() + nanoseconds(SILENCE));
         opened.map_err(|answer| Rejection { answer, primary: Named::Nobody })?;
         // The next search can then try members that are not among the configured endpoints.
@@ -210,7 +211,7 @@ impl Prober {
         let (answer, status) = tokio::try_join!(answer, service.status(context()))?;
         match answer {
             Ok(_) => {}
-            // A member with any role can give these answers, so its status decides.
+            // A member in any role can give these answers, so its status decides.
             Err(Refusal::Denied(_) | Refusal::Busy(_)) => {
                 let is_serving_primary = status.role == Role::Primary && status.serving;
                 if !is_serving_primary {

@@ -1,4 +1,4 @@
-//! The threads that run the program's hooks.
+//! The threads that run the application's hooks.
 
 pub(crate) mod recoverer;
 pub(crate) mod releaser;

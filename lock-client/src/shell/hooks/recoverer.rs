@@ -1,9 +1,9 @@
-//! The recoverer: runs the program's recovery hook for dead sessions.
+//! The recoverer, which runs the application's recovery hook for dead sessions.
 //!
-//! A recovery reads a log and writes its contents. It can take minutes and can block, so each has
-//! its own thread. The number of threads is limited by the jobs of [`Recoveries`]. To stop a hook,
-//! the client drops its future at the next await. A hook that blocks continues, but the store
-//! refuses its writes, because their recovery token is too old.
+//! A recovery reads a log and writes out its contents. It can take minutes and can block, so each one gets its own
+//! thread. The number of threads is bounded by the number of jobs in [`Recoveries`]. To stop a hook, the client drops
+//! its future at the next await. A blocking hook keeps running, but the store rejects its writes, because their
+//! recovery token is too old.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
@@ -21,12 +21,12 @@ use crate::error::RecoveryError;
 use crate::shell::shared::Shared;
 use crate::shell::sync::Mutex;
 
-/// Default limit of one recovery.
+/// The default time limit for one recovery.
 pub(crate) const RECOVERY_LIMIT: Duration = Duration::from_secs(600);
 
 type Hook = Arc<dyn Fn(DeadSession) -> BoxFuture<'static, Result<(), RecoveryError>> + Send + Sync>;
 
-/// The program's recovery hook and its group.
+/// The application's recovery hook and its group.
 #[derive(Clone)]
 pub(crate) struct RecoveryHook {
     pub(crate) group: RecoveryGroup,
@@ -39,7 +39,7 @@ impl std::fmt::Debug for RecoveryHook {
     }
 }
 
-/// The recoveries of a session and their running hooks.
+/// A session's recoveries and their running hooks.
 #[derive(Debug)]
 pub(crate) struct Recoverer {
     pub(crate) core: Mutex<Recoveries>,
@@ -59,14 +59,14 @@ impl Recoverer {
         self.hook.is_some()
     }
 
-    /// Whether the session's end must report that its locks were flushed.
+    /// Whether the session must report, when it ends, that its locks were flushed.
     pub(crate) fn is_required(&self) -> bool {
         self.hook.as_ref().is_some_and(|hook| hook.group.required)
     }
 
     /// Starts and stops hooks as the core decides.
     pub(crate) fn carry_out(self: &Arc<Self>, shared: &Arc<Shared>) {
-        // The mutex stays locked, so that effects of several threads happen in the core's order.
+        // The mutex stays locked, so that effects from different threads happen in the core's order.
         let mut core = self.core.lock();
         for effect in core.take_effects() {
             match effect {
@@ -76,7 +76,7 @@ impl Recoverer {
         }
     }
 
-    /// The session is over: stops all hooks, and starts none.
+    /// Stops all hooks and starts no more, because the session is over.
     pub(crate) fn end(&self) {
         let mut core = self.core.lock();
         core.on_over();

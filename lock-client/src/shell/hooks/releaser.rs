@@ -1,14 +1,13 @@
-//! The releaser: the thread that runs the program's hooks. A client without hooks does not start it.
+//! The releaser, which is the thread that runs the application's hooks. A client without hooks does not start it.
 //!
-//! A revoke arrives on the clerk's thread. That thread must always be free to renew the lease, so
-//! hooks run on the releaser's thread. A hook that blocks there delays only other hooks. If a hook
-//! fails, panics or takes too long, the session keeps the lock and calls the hook again after a
-//! growing pause (L17).
+//! A revoke arrives on the clerk thread, which must always be free to renew the lease, so hooks run on the releaser
+//! thread instead. A hook that blocks there delays only other hooks. If a hook fails, panics or takes too long, the
+//! session keeps the lock and retries the hook after a growing pause (L17).
 //!
-//! A hook may write only while the lease is valid, because another client may write after its end.
-//! Without a valid lease no hook is called, and the futures of running hooks are dropped at their
-//! next await (L10). They are dropped for good if the grant was ended by force (L23) or the session
-//! has ended. A hook that blocks reads its remaining time from [`Revocation::valid_for`].
+//! A hook may write only while the lease is valid, because another client may write once it has expired. Without a
+//! valid lease no hook is called, and the futures of running hooks are dropped at their next await (L10). They are
+//! dropped for good if the grant was forcibly released (L23) or the session has ended. A blocking hook reads its
+//! remaining time from [`Revocation::valid_for`].
 //!
 //! The queue needs no limit: a lock is in it at most once, because it stays in its flushing state
 //! until the hook has succeeded.
@@ -31,11 +30,11 @@ use crate::shell::locks::local_lock::{Flush, LocalLock, LockContext};
 use crate::shell::shared::Shared;
 use crate::shell::sync::unpoisoned;
 
-/// Hooks that run at the same time. Enough to overlap their waits without overloading a store.
+/// The number of hooks that can run concurrently: enough to overlap their waits without overloading a store.
 const FLUSHES_AT_ONCE: usize = 32;
-/// Pause after the first failure of a hook. It doubles with each further failure.
+/// The pause after a hook's first failure. It doubles with each further failure.
 const RETRY_MIN: Duration = Duration::from_millis(50);
-/// Longest pause after a failure.
+/// The maximum pause after a failure.
 const RETRY_MAX: Duration = Duration::from_secs(5);
 
 /// The argument passed to a revoke hook.
@@ -70,13 +69,13 @@ type Hook = Arc<dyn Fn() + Send + Sync>;
 #[derive(Default)]
 struct Hooks {
     revoke: Option<RevokeHook>,
-    /// By [`SessionEvent`].
+    /// Indexed by [`SessionEvent`].
     events: [Option<Hook>; 3],
     /// The session has ended. No hook is called or stored.
     ended: bool,
 }
 
-/// Work for the releaser's thread.
+/// Work for the releaser thread.
 pub(crate) enum Job {
     Flush(Flush),
     Tell(SessionEvent),
@@ -84,25 +83,25 @@ pub(crate) enum Job {
     End,
 }
 
-/// Sends work to the releaser's thread.
+/// Sends work to the releaser thread.
 pub(crate) struct Releaser {
     hooks: Arc<RwLock<Hooks>>,
     jobs: mpsc::UnboundedSender<Job>,
-    /// The work, until the first hook starts its thread.
+    /// The work, until the first hook starts the thread.
     unstarted: Mutex<Option<Work>>,
 }
 
 impl Releaser {
-    /// A releaser that has no thread before [`Releaser::start`].
+    /// Creates a releaser that has no thread until [`Releaser::start`] is called.
     pub(crate) fn on_demand(flush_limit: Duration) -> Self {
         let (releaser, work) = Releaser::new(flush_limit);
         Releaser { unstarted: Mutex::new(Some(work)), ..releaser }
     }
 
-    /// Starts the thread unless it runs. Call this before you set a hook.
+    /// Starts the thread if it is not already running. Call this before you set a hook.
     pub(crate) fn start(&self, shared: &Shared, runtime: fn() -> io::Result<Background>) {
         let Some(work) = unpoisoned(self.unstarted.lock()).take() else { return };
-        // A failed start drops its closure, so the work must outlive that.
+        // A failed start drops its closure, so the work must outlive the closure.
         let work = Arc::new(Mutex::new(Some(work)));
         let run = |work: Arc<Mutex<Option<Work>>>| async move {
             let work = unpoisoned(work.lock()).take();
@@ -118,7 +117,7 @@ impl Releaser {
         }
     }
 
-    /// Returns the sender, and the work of the releaser's thread.
+    /// Returns the sender, and the work for the releaser thread.
     pub(crate) fn new(flush_limit: Duration) -> (Self, Work) {
         let (jobs, queue) = mpsc::unbounded_channel();
         let hooks = Arc::new(RwLock::new(Hooks::default()));
@@ -143,12 +142,12 @@ impl Releaser {
 
     pub(crate) fn tell(&self, event: SessionEvent) {
         if unpoisoned(self.unstarted.lock()).is_none() {
-            // The send fails only after the releaser's thread has ended. Then there is no hook to call.
+            // The send fails only after the releaser thread has exited, and then there is no hook to call.
             drop(self.jobs.send(Job::Tell(event)));
         }
     }
 
-    /// Removes the hooks after the end of the session.
+    /// Removes the hooks once the session has ended.
     pub(crate) fn end(&self) {
         let unstarted = unpoisoned(self.unstarted.lock()).take();
         match unstarted {
@@ -158,7 +157,7 @@ impl Releaser {
     }
 }
 
-/// The work of the releaser's thread.
+/// The releaser thread's work.
 pub(crate) struct Work {
     hooks: Arc<RwLock<Hooks>>,
     queue: mpsc::UnboundedReceiver<Job>,
@@ -166,7 +165,7 @@ pub(crate) struct Work {
 }
 
 impl Work {
-    /// Returns the queue of jobs, for an owner that runs the hooks itself.
+    /// Returns the job queue, for an owner that runs the hooks itself.
     pub(crate) fn into_queue(self) -> mpsc::UnboundedReceiver<Job> {
         self.queue
     }
@@ -188,7 +187,7 @@ impl Work {
     /// the hooks.
     fn remove_hooks(&self) {
         let hooks = std::mem::replace(&mut *unpoisoned(self.hooks.write()), Hooks { ended: true, ..Hooks::default() });
-        // The mutex must be free here, because the drop of a hook's values may call the client.
+        // The mutex must be unlocked here, because dropping a hook's captured values may call the client.
         drop(hooks);
     }
 
@@ -207,13 +206,13 @@ impl Work {
     }
 }
 
-/// Starts the releaser's thread, which ends with the client.
+/// Starts the releaser thread, which exits with the client.
 fn spawn(runtime: Background, work: impl Future<Output = ()> + Send + 'static) -> io::Result<()> {
     let name = "plumeria-releaser".to_owned();
     std::thread::Builder::new().name(name).spawn(move || runtime.runtime().block_on(work)).map(drop)
 }
 
-/// Calls the hook until it has succeeded or must not run.
+/// Calls the hook until it succeeds or must no longer run.
 async fn flush(flush: Flush, hooks: Arc<RwLock<Hooks>>, permits: Arc<Semaphore>, limit: Duration) {
     select(std::pin::pin!(flush.moot()), std::pin::pin!(until_flushed(&flush, &hooks, &permits, limit))).await;
     flush.end();
@@ -223,7 +222,7 @@ async fn until_flushed(flush: &Flush, hooks: &RwLock<Hooks>, permits: &Semaphore
     let lease = flush.local.lease();
     let mut pause = RETRY_MIN;
     loop {
-        // The wait for the permit can be long, so the lease is checked after it.
+        // Waiting for the permit can take a long time, so the lease is checked afterwards.
         let permit = permits.acquire().await;
         let changed = lease.changed.notified();
         if lease.left().is_zero() {

@@ -1,7 +1,7 @@
-//! Acquiring one lock: at once if it is cached and free, otherwise by waiting.
+//! Acquiring a single lock: immediately if it is cached and free, and otherwise by waiting.
 //!
-//! A try or a timed wait reports "in use" only if a local user or the server has said so. Otherwise
-//! the service is unavailable (C6).
+//! A try-acquire or a timed wait reports "in use" only if a local user or the server has said so. Otherwise it reports
+//! that the service is unavailable (C6).
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -17,18 +17,18 @@ use crate::shell::locks::local_lock::LocalLock;
 use crate::shell::locks::maintenance::Locks;
 use crate::shell::shared::Shared;
 
-/// Longest time that counts as a round trip. A longer one was a search for the primary. It grows if the cluster is
-/// slow, see [`Shared::timeout`].
+/// The longest delay that counts as a round trip. Anything longer was a search for the primary. The limit grows if the
+/// cluster is slow; see [`Shared::timeout`].
 pub(super) const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
-/// A shorter wait goes on until the first answer, for at most this time. It would otherwise report an
-/// outage whenever it is shorter than a round trip.
+/// A shorter wait is extended until the first answer, up to this long. Otherwise any wait shorter than a round trip
+/// would report an outage.
 const ANSWER_WAIT: Duration = Duration::from_millis(250);
-/// How often such a wait looks for that answer.
+/// How often such a wait checks for that answer.
 const ANSWER_CHECK: Duration = Duration::from_millis(1);
-/// The reason of a timeout without an answer and without a known outage.
+/// The reason given for a timeout when there is neither an answer nor a known outage.
 const NO_REPORT: &str = "the primary did not respond in time";
 
-/// Removes a lock from the table when an acquire ends without it (C7).
+/// Removes a lock from the table if an acquire ends without getting it (C7).
 pub(crate) struct Wanted<'a> {
     locks: &'a Locks,
     local: Option<Arc<LocalLock>>,
@@ -46,14 +46,14 @@ impl<'a> Wanted<'a> {
 
 impl Drop for Wanted<'_> {
     fn drop(&mut self) {
-        // The table has one reference. A guard or another user would have a third.
+        // The table holds one reference. A guard or another user would hold a third.
         if let Some(local) = self.local.take_if(|local| Arc::strong_count(local) == 2 && !local.is_inherited()) {
             self.locks.table.remove_unknown(local);
         }
     }
 }
 
-/// The acquire of one lock by one user.
+/// One user's request to acquire one lock.
 #[derive(Clone, Copy)]
 pub(crate) struct Acquire<'a> {
     pub(crate) locks: &'a Locks,
@@ -63,7 +63,7 @@ pub(crate) struct Acquire<'a> {
 }
 
 impl Acquire<'_> {
-    /// Waits without a limit.
+    /// Waits indefinitely.
     pub(crate) async fn unlimited(self) -> Result<LockGuard, AcquireError> {
         match self.cached() {
             Some(guard) => Ok(guard),
@@ -97,7 +97,7 @@ impl Acquire<'_> {
         let Acquire { locks, local, mode, cache_mode } = self;
         let _counted = locks.count_waiters(1)?;
         let (reply, waiting) = Waiting::prepare(local, cache_mode);
-        // The stage is read while the mutex is held, see `closing.rs`.
+        // The stage is read while the mutex is held; see `closing.rs`.
         let waiter = local.step(|cache, step| {
             locks.shared.ending().map_or(Ok(()), Err)?;
             cache.on_user(cache_mode);
@@ -109,7 +109,7 @@ impl Acquire<'_> {
     }
 }
 
-/// The locks of one acquire.
+/// The locks requested by one acquire.
 pub(super) type LocalLocks = [(Arc<LocalLock>, Mode)];
 
 /// Runs an acquire of these locks for at most `timeout`.
@@ -122,7 +122,7 @@ pub(crate) async fn with_timeout<T>(
     let limited = async {
         let began_ns = shared.lease.clock.boot_ns();
         let reason = || {
-            // A busy lock has a request under way whenever it changes its user. That is no outage.
+            // A busy lock has a request in flight whenever it changes hands, which does not indicate an outage.
             let recent_ns = shared.lease.clock.boot_ns().saturating_sub(nanoseconds(shared.timeout(ROUND_TRIP_MAX)));
             timeout_reason(shared, has_local_user(shared, locals) || was_in_use(locals, began_ns.max(recent_ns)))
         };
@@ -131,7 +131,7 @@ pub(crate) async fn with_timeout<T>(
     shared.confine(AcquireError::SessionLost, limited).await
 }
 
-/// Runs an acquire for at most `timeout`, or until its first answer. `reason` tells why it still waits.
+/// Runs an acquire for at most `timeout`, or until its first answer. `reason` explains why it is still waiting.
 pub(crate) async fn timed<T>(
     shared: &Shared,
     timeout: Duration,
@@ -152,7 +152,7 @@ pub(crate) async fn timed<T>(
     }
 }
 
-/// Whether a local user has one of the locks in a conflicting mode. A suspended user counts, too.
+/// Whether a local user holds one of the locks in a conflicting mode. A suspended user counts too.
 pub(super) fn has_local_user(shared: &Shared, locals: &LocalLocks) -> bool {
     if shared.lease.origin.is_forked() {
         return false;
@@ -167,7 +167,7 @@ pub(super) fn was_in_use(locals: &LocalLocks, since_ns: u64) -> bool {
     locals.iter().any(|(local, _)| local.look(|cache| cache.was_in_use_since(since_ns)))
 }
 
-/// The cause of a timeout. `is_in_use` says that the server or a local user has reported that.
+/// The cause of a timeout. `is_in_use` means that the server or a local user has reported the lock in use.
 pub(crate) fn timeout_reason(shared: &Shared, is_in_use: bool) -> &'static str {
     outage(shared).unwrap_or(if is_in_use { IN_USE } else { NO_REPORT })
 }

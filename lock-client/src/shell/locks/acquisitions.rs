@@ -1,4 +1,4 @@
-//! What a lock records of its acquisitions for the libraries: see [`sections`](super::sections) and
+//! What a lock records about its acquisitions for the libraries; see [`sections`](super::sections) and
 //! [`receipt`](super::receipt).
 
 use std::sync::atomic::AtomicU64;
@@ -9,7 +9,7 @@ use lock_protocol::FencingToken;
 use crate::core::cache::GuardKey;
 use crate::shell::sync::unpoisoned;
 
-/// Only the mutex of the lease's outages is taken while this one is held.
+/// The only mutex taken while this one is held is the one for the lease's outages.
 #[derive(Debug, Default)]
 pub(super) struct Acquisitions(Mutex<List>);
 
@@ -19,9 +19,9 @@ pub(super) struct List {
     pub(super) running: Vec<GuardKey>,
     /// Number of acquires that may pass a stale critical section.
     pub(super) passes: u32,
-    /// Greatest token of a stale critical section that such an acquire has passed.
+    /// The highest token of a stale critical section that such an acquire has passed.
     pub(super) passed: Option<FencingToken>,
-    /// The grant of the latest receipt, and the number of its acquisitions.
+    /// The latest receipt's grant, and how many acquisitions it has had.
     pub(super) latest: Option<(FencingToken, Arc<AtomicU64>)>,
 }
 
@@ -30,7 +30,7 @@ impl Acquisitions {
         unpoisoned(self.0.lock())
     }
 
-    /// Greatest token that a stale critical section keeps, or 0.
+    /// The highest token that a stale critical section keeps, or 0.
     pub(super) fn kept(&self, is_lost: impl Fn(&GuardKey) -> bool) -> FencingToken {
         let list = self.lock();
         let lost = list.running.iter().filter(|key| is_lost(key) && list.passes == 0);

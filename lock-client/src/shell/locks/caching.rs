@@ -1,5 +1,5 @@
-//! Decides for a client whether it keeps a lock after its acquisition ends, see
-//! [`reuse`](crate::core::cache::reuse) and [`heat`](crate::core::heat).
+//! Decides whether a client keeps a lock after its acquisition ends; see [`reuse`](crate::core::cache::reuse) and
+//! [`heat`](crate::core::heat).
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
@@ -21,18 +21,18 @@ pub(crate) struct Ended {
     pub(super) now_ns: u64,
 }
 
-/// The caching of one client. No other mutex is taken while one of these is held.
+/// One client's caching policy. No other mutex is taken while one of these is held.
 #[derive(Debug)]
 pub(crate) struct CachePolicy {
     caching: Caching,
-    /// A race between threads loses at most the result of a trial.
+    /// A race between threads loses at most one trial's result.
     score: AtomicU16,
     heat: Mutex<Heat>,
-    /// The grants that are cached because they are hot, by the boot time of their next check, ns.
+    /// The grants that are cached because they are hot, ordered by the boot time of their next check, in ns.
     hot: Mutex<BTreeSet<(u64, LockName, FencingToken)>>,
-    /// The first time in `hot`, or `u64::MAX`. It changes only while that mutex is held.
+    /// The earliest time in `hot`, or `u64::MAX`. It changes only while that mutex is held.
     next_check_ns: AtomicU64,
-    /// Number of cached locks, see [`CachedLock::recount`].
+    /// The number of cached locks; see [`CachedLock::recount`].
     cached: AtomicU64,
 }
 
@@ -52,7 +52,7 @@ impl CachePolicy {
         self.score.store(self.score().after(is_won).0, Ordering::Relaxed);
     }
 
-    /// Call this after each change of the lock. Returns whether it has become the only cached one.
+    /// Call this after every change to the lock. Returns whether it has become the only cached lock.
     pub(super) fn recount<W>(&self, cache: &mut CachedLock<W>) -> bool {
         let change = cache.recount();
         if change == Some(false) {
@@ -69,7 +69,7 @@ impl CachePolicy {
         Score(self.score.load(Ordering::Relaxed))
     }
 
-    /// Boot time at which the next check of a hot lock is due, ns.
+    /// The boot time at which the next hot lock check is due, in ns.
     pub(crate) fn next_check_ns(&self) -> Option<u64> {
         Some(self.next_check_ns.load(Ordering::SeqCst)).filter(|check_ns| *check_ns != u64::MAX)
     }
@@ -89,8 +89,8 @@ impl CachePolicy {
         Some((name, token))
     }
 
-    /// Whether to keep this grant after an acquisition ends in this cache mode. A program that has a hook keeps data
-    /// under its locks.
+    /// Whether to keep this grant after an acquisition ends in this cache mode. An application that has a hook keeps
+    /// data under its locks.
     pub(crate) fn keeps<W>(
         &self,
         cache: &mut CachedLock<W>,

@@ -32,7 +32,7 @@ impl LockGuard {
     /// Waits while the guard is suspended. If it is valid, returns immediately without sending a request.
     ///
     /// # Errors
-    /// The guard is lost.
+    /// Fails if the guard is lost.
     pub async fn confirm(&self) -> Result<(), Loss> {
         if self.until(GuardState::Valid).await { Ok(()) } else { Err(self.loss().unwrap_or(Loss::LeaseEnded)) }
     }

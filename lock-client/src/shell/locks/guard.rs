@@ -1,4 +1,4 @@
-//! The acquisition of a lock by one local user.
+//! One local user's acquisition of a lock.
 
 use std::fmt;
 use std::pin::Pin;
@@ -31,10 +31,10 @@ pub struct LockGuard {
     pub(super) key: GuardKey,
     pub(super) cache_mode: CacheMode,
     validity: Validity,
-    /// Whether dropping this guard ends a user of the lock. False after a release or a transfer, and during an
+    /// Whether dropping this guard removes a user from the lock. False after a release or a transfer, and during an
     /// upgrade, whose waiter counts as the user instead.
     counts: AtomicBool,
-    /// It was acquired together with other locks.
+    /// Whether it was acquired together with other locks.
     pub(super) is_in_set: bool,
 }
 
@@ -51,7 +51,7 @@ impl LockGuard {
         }
     }
 
-    /// A guard, if the lock is cached and free.
+    /// Returns a guard if the lock is cached and free.
     #[inline]
     pub(crate) fn cached(local: &Arc<LocalLock>, mode: Mode, cache_mode: CacheMode) -> Option<Self> {
         local.start(mode, cache_mode).map(|key| LockGuard::new(local, key, cache_mode))
@@ -76,7 +76,8 @@ impl LockGuard {
         self.key.token
     }
 
-    /// Makes the client's pending tries fail if they conflict with this guard. Call it before the application gets it.
+    /// Makes the client's pending try-acquires fail if they conflict with this guard. Call this before the application
+    /// gets the guard.
     pub(super) fn count_win(&self) {
         self.local.wins.count(self.key.mode);
         if let Some(context) = self.local.context() {
@@ -88,8 +89,8 @@ impl LockGuard {
         self.key
     }
 
-    /// Makes the guard invalid, and leaves it to the caller to end the acquisition. Returns false if another caller was
-    /// first.
+    /// Invalidates the guard, and leaves it to the caller to end the acquisition. Returns false if another caller got
+    /// there first.
     pub(super) fn take_acquisition(&self) -> bool {
         let is_first = self.counts.swap(false, Ordering::Relaxed);
         self.validity.end();
@@ -158,7 +159,7 @@ impl LockGuard {
         self.cache_mode = CacheMode::Never;
     }
 
-    /// Like a drop, or like [`LockGuard::release`]. Returns the session and the request if the lock is
+    /// Like dropping the guard, or like [`LockGuard::release`]. Returns the session and the request if the lock is
     /// being released.
     #[inline]
     pub(crate) fn end(mut self, may_cache: bool) -> Option<(Arc<Shared>, RequestNumber)> {
@@ -180,7 +181,7 @@ impl LockGuard {
     /// See [`PublishError`].
     pub async fn publish(&self, value: impl AsRef<str>) -> Result<(), PublishError> {
         let value = LockValue::new(value)?;
-        // This comes before the request, because the answer can get lost.
+        // Do this before sending the request, because the answer can get lost.
         let shared = self.stop_caching().ok_or(PublishError::NotHeld)?;
         let number = shared.calls.next_value.fetch_add(1, Ordering::Relaxed);
         let session = shared.session_id();
@@ -195,8 +196,8 @@ impl LockGuard {
         }
     }
 
-    /// Lets the session release the grant after its last acquisition ends (L27). Returns the session, or `None` if
-    /// the guard is lost.
+    /// Makes the session release the grant after its last acquisition ends (L27). Returns the session, or `None` if the
+    /// guard is lost.
     pub(crate) fn stop_caching(&self) -> Option<Arc<Shared>> {
         let shared = self.local.shared()?;
         if self.is_lost() {
@@ -248,8 +249,8 @@ impl LockGuard {
             Upgrade::Waits(waiter) => waiter,
         };
 
-        // The server decides. The waiter takes over the acquisition, so the drop of this guard must not end it. The
-        // answer is a new guard, which is still shared if the server has refused.
+        // The server decides. The waiter takes over the acquisition, so dropping this guard must not end it. The answer
+        // is a new guard, which is still shared if the server rejected the upgrade.
         *self.counts.get_mut() = false;
         match waiting(waiter).await {
             Ok(guard) if guard.mode() == Mode::Exclusive => Ok(guard),
@@ -279,18 +280,17 @@ pub enum UpgradeError {
     Ended(AcquireError),
 }
 
-/// A place in the local queue of a lock. The error is `None` if the waiter's set has dissolved or its ticket
-/// is spent.
+/// A place in a lock's local queue. The error is `None` if the waiter's set has dissolved or its ticket is spent.
 pub(super) struct Waiting {
     local: Arc<LocalLock>,
     cache_mode: CacheMode,
-    /// `None` when the waiter has its guard.
+    /// `None` once the waiter has its guard.
     waiter: Option<WaiterId>,
     answer: oneshot::Receiver<Result<GuardKey, AcquireError>>,
 }
 
 impl Waiting {
-    /// Returns the reply for the core, and a function that makes the wait from the core's id of the waiter.
+    /// Returns the reply to pass to the core, and a function that builds the wait from the core's waiter id.
     pub(super) fn prepare(
         local: &Arc<LocalLock>,
         cache_mode: CacheMode,
@@ -328,8 +328,8 @@ impl Drop for LockGuard {
     #[inline]
     fn drop(&mut self) {
         if *self.counts.get_mut() {
-            // A drop does not wait for the write. If the user's next acquire is faster than the clerk, both
-            // requests share one message, and so one flush of the members.
+            // A drop does not wait for the write. If the user's next acquire beats the clerk, both requests share one
+            // message, and so one flush on the members.
             self.local.end(self.key, self.cache_mode, Shared::wake_clerk);
         }
     }

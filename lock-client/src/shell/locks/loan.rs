@@ -1,25 +1,25 @@
-//! Lets one user at a time use a cached lock without its mutex.
+//! Lets one user at a time use a cached lock without locking its mutex.
 //!
-//! When the last user of a cached lock stops, the core *lends* the grant. The next user takes it
-//! with one atomic operation, and gives it back with another.
+//! When the last user of a cached lock finishes, the core *lends* the grant. The next user takes it with one atomic
+//! operation, and gives it back with another.
 //!
-//! **The core never decides while it has lent its grant.** Each thread that locks the core's mutex
-//! first recalls the loan, and the core counts the user that has taken it. That user then cannot
-//! give the loan back, so it ends its acquisition under the mutex.
+//! **The core never makes a decision while its grant is on loan.** Any thread that locks the core's mutex first recalls
+//! the loan, and the core counts the user that has taken it. That user can then no longer give the loan back, so it
+//! ends its acquisition under the mutex.
 //!
-//! **One word describes the whole loan:** grant, lease term and user. A thread that was paused may
-//! find the same word again after any number of recalls. Its step is then as valid as before.
+//! **One word describes the whole loan:** grant, lease term and user. A thread that was paused may find the same word
+//! again after any number of recalls, in which case its step is as valid as before.
 
 use lock_protocol::{FencingToken, Mode};
 
 use crate::core::cache::GuardKey;
 use crate::shell::sync::atomic::{AtomicU64, Ordering};
 
-/// Value of the word while nothing is lent. No grant has the fencing token 0.
+/// The word's value while nothing is on loan. No grant has fencing token 0.
 const NONE: u64 = 0;
-/// Bit that says that the session holds the lock exclusively.
+/// The bit that is set if the session holds the lock exclusively.
 const HELD_EXCLUSIVE: u64 = 1;
-/// Bits for the mode of the user. Both are 0 while the loan has no user.
+/// The bits for the user's mode. Both are 0 while the loan has no user.
 const USED_SHARED: u64 = 2;
 const USED_EXCLUSIVE: u64 = 4;
 const USED: u64 = USED_SHARED | USED_EXCLUSIVE;
@@ -27,15 +27,15 @@ const USED: u64 = USED_SHARED | USED_EXCLUSIVE;
 const TERM_SHIFT: u32 = 3;
 /// Lowest bit of the fencing token. Tokens are below 2^53.
 const TOKEN_SHIFT: u32 = 11;
-/// First lease term that does not fit. After 256 lapses of its lease, a session uses the
-/// mutex for each acquire.
+/// The first lease term that does not fit. After its lease has lapsed 256 times, a session uses the mutex for every
+/// acquire.
 const TERM_END: u64 = 1 << (TOKEN_SHIFT - TERM_SHIFT);
 
 /// The loan of one lock.
 #[derive(Debug, Default)]
 pub(crate) struct Loan {
     word: AtomicU64,
-    /// Boot time at which a user last took a loan, ns.
+    /// The boot time at which a user last took the loan, in ns.
     used_ns: AtomicU64,
 }
 
@@ -61,7 +61,7 @@ impl Loan {
         self.replace(word, word | used_bit(mode)).then_some(FencingToken(word >> TOKEN_SHIFT))
     }
 
-    /// Gives the loan back. Returns false if the guard does not have it.
+    /// Gives the loan back. Returns false if the guard does not hold it.
     #[inline]
     pub(crate) fn give_back(&self, guard: GuardKey) -> bool {
         let word = self.word.load(Ordering::Relaxed);
@@ -69,11 +69,11 @@ impl Loan {
             && self.replace(word, word & !USED)
     }
 
-    /// Ends the loan, if there is one. Returns the mode of its user, if it has one, and the boot
-    /// time of its last use in ns. The caller holds the core's mutex.
+    /// Ends the loan, if there is one. Returns its user's mode, if it has a user, and the boot time of its last use in
+    /// ns. The caller holds the core's mutex.
     #[inline]
     pub(crate) fn recall(&self) -> Option<(Option<Mode>, u64)> {
-        // Only a holder of the mutex changes the word from or to `NONE`.
+        // Only a thread that holds the mutex changes the word to or from `NONE`.
         if self.word.load(Ordering::Relaxed) == NONE {
             return None;
         }
@@ -85,7 +85,7 @@ impl Loan {
         Some((user, self.used_ns.load(Ordering::Relaxed)))
     }
 
-    /// Orders memory like a mutex, because programs protect their own data with a lock.
+    /// Orders memory accesses like a mutex, because applications protect their own data with a lock.
     #[inline]
     fn replace(&self, old: u64, new: u64) -> bool {
         self.word.compare_exchange(old, new, Ordering::AcqRel, Ordering::Relaxed).is_ok()

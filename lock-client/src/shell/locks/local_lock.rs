@@ -1,13 +1,13 @@
-//! A lock with its mutex, as the threads of a program use it.
+//! A lock with its mutex, as an application's threads use it.
 //!
-//! [`LocalLock::start`] and [`LocalLock::end`] are the fast path for a lock that is cached and
-//! free. They read one clock and allocate nothing. If the lock has one user at a time, they use its
-//! [`Loan`] instead of its mutex. Everything else is a *step*: the core decides while the mutex is
-//! held, and its effects are carried out after that. So no waker and no hook runs while a mutex is
-//! held.
+//! [`LocalLock::start`] and [`LocalLock::end`] are the fast path for a lock that is cached and free. They read one
+//! clock and allocate nothing. If the lock has one user at a time, they use its [`Loan`] instead of its mutex.
+//! Everything else is a *step*: the core decides while the mutex is held, and its effects are carried out afterwards,
+//! so that no waker or hook runs while a mutex is held.
 //!
 //! The *loan* is a cached grant that one user can take and give back with atomic operations. Locking the mutex
-//! *recalls* it. A *trial* caches a grant to see whether that pays, and is won if a local user needs the grant again.
+//! *recalls* it. A *trial* caches a grant to see whether that pays off, and is won if a local user needs the grant
+//! again.
 //!
 //! Mutexes are taken in this order: locks by name, then the outbox.
 
@@ -36,17 +36,17 @@ use crate::shell::sync::atomic::{AtomicU64, Ordering};
 use crate::shell::sync::{Mutex, MutexGuard, Notify};
 use crate::shell::validity;
 
-/// What the locks of one session share.
+/// The state shared by one session's locks.
 pub(crate) struct LockContext {
     pub(super) shared: Arc<Shared>,
     pub(super) policy: CachePolicy,
-    /// The sets that users wait for.
+    /// The sets that users are waiting for.
     pub(super) sets: Mutex<BTreeMap<SetId, Cells>>,
-    /// The next renewal checks whether the revokes of these locks are still due.
+    /// The next renewal checks whether the revokes for these locks still apply.
     pub(super) revoked: Mutex<BTreeSet<LockName>>,
-    /// Notified after each step. It may have ended a flush, or shown that a lock is in use.
+    /// Notified after each step, which may have finished a flush or shown that a lock is in use.
     pub(crate) stepped: Notify,
-    /// Passes a lock to the program's revoke hook.
+    /// Passes a lock to the application's revoke hook.
     pub(crate) revoke_hook: OnceLock<Box<dyn Fn(Flush) + Send + Sync>>,
     pub(super) has_recovery_hook: bool,
     pub(crate) drop_wait: DropWait,
@@ -60,8 +60,8 @@ impl LockContext {
         self.revoke_hook.get().is_some()
     }
 
-    /// The set is first in the queue of one of its locks. If it is first in the queues of all its
-    /// locks, this requests the set.
+    /// Called when the set is first in the queue of one of its locks. If it is first in all of their queues, this
+    /// requests the set.
     fn on_ready(&self, id: SetId) {
         let Some(locals) = self.sets.lock().get(&id).cloned() else { return };
         {
@@ -90,17 +90,17 @@ pub(crate) struct Flush {
 }
 
 impl Flush {
-    /// Whether the grant was ended by force or with its session. Then its hook must not run.
+    /// Whether the grant was forcibly released or ended with its session, in which case its hook must not run.
     pub(crate) fn is_moot(&self) -> bool {
         !self.local.look(|cache| cache.is_to_flush(self.token))
     }
 
-    /// Resolves when the hook must not run.
+    /// Resolves once the hook must no longer run.
     pub(crate) async fn moot(&self) {
         self.local.lease().until(|| self.is_moot()).await;
     }
 
-    /// The hook has ended, so the server may grant the lock to another client.
+    /// Reports that the hook has finished, so the server may grant the lock to another client.
     pub(crate) fn end(self) {
         self.local.step(|cache, step| cache.on_flushed(self.token, step));
     }
@@ -113,27 +113,28 @@ pub struct Reply {
     pub(super) cache_mode: CacheMode,
 }
 
-/// Who sends the requests of a step: [`Shared::send`] or [`Shared::wake_clerk`].
+/// Who sends a step's requests: [`Shared::send`] or [`Shared::wake_clerk`].
 type Sender = fn(&Shared);
 
-/// The result of a step, to be carried out when no mutex is held.
+/// The result of a step, to be carried out once no mutex is held.
 pub(crate) struct Decided {
     effects: Vec<Effect<Reply>>,
     /// The step has learned that an operator has ended a grant.
     forced: bool,
     /// The outbox has requests that can be sent.
     unsent: bool,
-    /// A local user has the lock or waits for it.
+    /// A local user holds the lock or is waiting for it.
     wanted: bool,
     /// A revoke keeps new shared users from joining the current ones.
     revoked: bool,
-    /// Boot time until which users with invalid guards may rely on the grant, ns. The lock needs a step then (L28).
+    /// The boot time until which users with invalid guards may rely on the grant, in ns. The lock needs a step at that
+    /// time (L28).
     stale_until_ns: Option<u64>,
-    /// Whether caching the lock has paid, if the step has shown that.
+    /// Whether caching the lock has paid off, if the step revealed that.
     trial: Option<bool>,
 }
 
-/// A lock that the client knows.
+/// A lock that the client knows about.
 pub(crate) struct LocalLock {
     name: LockName,
     /// Hash of the name in the session's table.
@@ -147,8 +148,8 @@ pub(crate) struct LocalLock {
     is_pinned: AtomicBool,
     /// The lock is cached only because it is hot. Also a hint.
     is_hot: AtomicBool,
-    /// Greatest fencing token that the program has read. The read comes before the drop of its guard,
-    /// so the loan or the mutex orders it before the next acquisition.
+    /// The highest fencing token that the application has read. The read happens before its guard is dropped, so the
+    /// loan or the mutex orders it before the next acquisition.
     read: atomic::AtomicU64,
     /// Number of [`Unused`](super::unused::Unused) marks.
     pub(super) unused_guards: atomic::AtomicU32,
@@ -198,7 +199,7 @@ impl LocalLock {
         self.lease.origin.is_forked()
     }
 
-    /// How long the guard is valid from now on. Zero if it is invalid.
+    /// How much longer the guard is valid, or zero if it is invalid.
     pub(crate) fn valid_for(&self, guard: GuardKey) -> Duration {
         validity::time_left(&self.lease, Some((guard.term, guard.grace)), |_| !self.is_forced(guard.token))
     }
@@ -208,19 +209,19 @@ impl LocalLock {
         token.0 <= self.forced.load(Ordering::Acquire)
     }
 
-    /// Like [`LocalLock::valid_for`], and the client keeps the grant for that time (L28).
+    /// Like [`LocalLock::valid_for`], but also makes the client keep the grant for that long (L28).
     pub(crate) fn guarantee(&self, guard: GuardKey) -> Duration {
         validity::time_left(&self.lease, Some((guard.term, guard.grace)), |until_ns| {
             self.lock().guarantee(guard, until_ns)
         })
     }
 
-    /// How long the revoke hook may write under this grant from now on. Zero if it must stop.
+    /// How much longer the revoke hook may write under this grant, or zero if it must stop.
     pub(crate) fn guarantee_hook(&self, token: FencingToken) -> Duration {
         validity::time_left(&self.lease, None, |until_ns| self.lock().guarantee_hook(token, until_ns))
     }
 
-    /// The program reads this fencing token (C3).
+    /// Records that the application is reading this fencing token (C3).
     #[inline]
     pub(crate) fn on_token_read(&self, token: FencingToken) {
         if !self.is_token_read(token) {
@@ -239,7 +240,7 @@ impl LocalLock {
         let (term, now_ns) = self.lease.live_term()?;
         let token = self.loan.take(mode, term, now_ns).or_else(|| self.start_in_core(mode, term, now_ns))?;
         let key = GuardKey::new(token, mode, term);
-        // Such an acquisition must not share a token that was read. Its end gives up the grant.
+        // Such an acquisition must not share a token that has been read. Ending it gives up the grant.
         if matches!(cache_mode, CacheMode::Hot | CacheMode::Never) && self.is_token_read(token) {
             self.end(key, cache_mode, Shared::send);
             return None;
@@ -260,7 +261,7 @@ impl LocalLock {
         token
     }
 
-    /// The program asks for this lock in the cache, so the client always keeps it there.
+    /// Makes the client always cache this lock, because the application has asked for it from the cache.
     #[inline]
     pub(crate) fn pin(&self) {
         if !self.is_pinned() {
@@ -277,7 +278,7 @@ impl LocalLock {
         self.is_hot.load(Ordering::Relaxed)
     }
 
-    /// A guard was dropped. Returns false if it is certain that no release follows from that.
+    /// Handles a dropped guard. Returns false if it is certain that no release will follow.
     #[inline]
     pub(crate) fn end(self: &Arc<Self>, guard: GuardKey, cache_mode: CacheMode, send: Sender) -> bool {
         if self.is_inherited() {
@@ -288,7 +289,7 @@ impl LocalLock {
             CacheMode::Explicit if self.is_hot.load(Ordering::Relaxed) => self.is_hot.store(false, Ordering::Relaxed),
             CacheMode::Explicit => {}
             CacheMode::Hot if !self.is_token_read(guard.token) => {}
-            // The user wants no caching, or its token was read, so that the next acquisition needs a new one (C3).
+            // Either the user wants no caching, or its token was read and the next acquisition needs a new one (C3).
             CacheMode::Hot | CacheMode::Never => {
                 self.step_with(send, |cache, step| {
                     let term = cache.end_grace(guard);
@@ -299,8 +300,8 @@ impl LocalLock {
             }
         }
 
-        // Giving the loan back ends the acquisition without the mutex. That fails if the user has no loan, or if it was
-        // recalled. The core must also learn of a user whose lease term has ended (L10).
+        // Giving the loan back ends the acquisition without the mutex. That fails if the user has no loan, or if the
+        // loan was recalled. The core must also learn about a user whose lease term has ended (L10).
         let needs_core = guard.term < self.lease.lock_term() || !self.loan.give_back(guard);
         let may_release = needs_core && self.end_in_core(guard, cache_mode, send);
         self.after_acquisition();
@@ -308,7 +309,8 @@ impl LocalLock {
     }
 
     /// Ends an acquisition under the mutex. Returns true if a release may follow, and false if the session keeps the
-    /// lock. The caller then does not look for a release, because that would lock the mutex and so recall the loan.
+    /// lock. In the latter case, the caller does not check for a release, because that would lock the mutex and so
+    /// recall the loan.
     fn end_in_core(self: &Arc<Self>, guard: GuardKey, cache_mode: CacheMode, send: Sender) -> bool {
         let mut cache = self.lock();
         cache.on_user(cache_mode);
@@ -335,8 +337,8 @@ impl LocalLock {
         !is_settled
     }
 
-    /// Keeps an idle grant cached or gives it up, as the policy decides. Returns true if it gives the grant up. It
-    /// unlocks the mutex before it wakes the clerk or carries out effects.
+    /// Keeps an idle grant cached or gives it up, as the policy decides. Returns true if it gives the grant up. The
+    /// mutex is unlocked before waking the clerk or carrying out effects.
     fn keep_or_release(
         self: &Arc<Self>,
         context: &LockContext,
@@ -363,7 +365,7 @@ impl LocalLock {
         let is_first_cached = context.policy.recount(&mut cache);
         drop(cache);
 
-        // The clerk releases a hot lock when it has become cold, and sends probes while a lock is cached.
+        // The clerk releases a hot lock once it has gone cold, and sends probes while a lock is cached.
         let mut is_earliest_check = false;
         if is_hot {
             let cold_ns = now_ns.saturating_add(HOT_IDLE_NS);
@@ -384,8 +386,7 @@ impl LocalLock {
         if self.is_inherited() { None } else { self.context.upgrade() }
     }
 
-    /// To be called when a local user has stopped. If the client has no handles, its session may
-    /// end now.
+    /// Must be called when a local user has finished. If the client has no handles left, its session may now end.
     #[inline]
     pub(super) fn after_acquisition(&self) {
         if self.lease.is_orphaned()
@@ -408,7 +409,7 @@ impl LocalLock {
         cache.has_valid_user_against(mode, live_term) && self.unused_guards.load(Ordering::SeqCst) == 0
     }
 
-    /// Reads the core.
+    /// Reads the core's state.
     pub(crate) fn look<R>(&self, at: impl FnOnce(&CachedLock<Reply>) -> R) -> R {
         at(&self.lock())
     }
@@ -435,8 +436,7 @@ impl LocalLock {
         Some(result)
     }
 
-    /// Lets the core decide. The caller holds both mutexes, and calls [`LocalLock::after`] when it
-    /// has released them.
+    /// Lets the core decide. The caller holds both mutexes, and calls [`LocalLock::after`] once it has released them.
     pub(crate) fn decide<R>(
         &self,
         context: &LockContext,
@@ -461,7 +461,7 @@ impl LocalLock {
         }
         cache.report_queued(was_queued, &mut outbox.queued);
         context.policy.recount(cache);
-        // Guards must see the forced end before the client can send the release that confirms it.
+        // Guards must see the forced release before the client can send the release that confirms it.
         let forced = cache.forced().0 > self.forced.load(Ordering::Relaxed);
         if forced {
             self.forced.store(cache.forced().0, Ordering::Release);
@@ -479,11 +479,11 @@ impl LocalLock {
         if done.unsent {
             send(&context.shared);
         }
-        // Users and hooks that wait for the loss of their grant listen to the lease.
+        // Users and hooks that are waiting for the loss of their grant listen on the lease.
         if done.forced {
             self.lease.changed.notify_waiters();
         }
-        // The next renewal checks whether this revoke is still due (L16).
+        // The next renewal checks whether this revoke still applies (L16).
         if done.revoked {
             context.revoked.lock().insert(self.name.clone());
         }
@@ -494,7 +494,7 @@ impl LocalLock {
             context.policy.on_trial_ended(is_won);
         }
         context.stepped.notify_waiters();
-        // A client whose handles are all dropped ends its session when no lock has a user.
+        // A client whose handles have all been dropped ends its session once no lock has a user.
         if !done.wanted && self.lease.is_orphaned() {
             self.lease.changed.notify_waiters();
         }
@@ -503,9 +503,9 @@ impl LocalLock {
         }
     }
 
-    /// Locks the mutex of the core, and recalls the loan. If the lease term has ended, this then tells
-    /// the core. So the client need not visit every lock when the lease ends. To prevent deadlocks, a
-    /// caller that locks several cores locks them in the order of their names.
+    /// Locks the core's mutex, and recalls the loan. If the lease term has ended, this also tells the core, so the
+    /// client need not visit every lock when the lease expires. To prevent deadlocks, a caller that locks several cores
+    /// must lock them in name order.
     #[inline]
     pub(crate) fn lock(&self) -> MutexGuard<'_, CachedLock<Reply>> {
         let mut cache = self.cache.lock();
@@ -519,7 +519,7 @@ impl LocalLock {
             cache.keep_until(self.lease.lapsed_deadline_ns());
             cache.suspend(term);
         }
-        // No critical section is lost in the first term.
+        // No critical section can be stale in the first term.
         if term > 0 {
             if cache.has_graces() {
                 cache.end_graces(|began, grace| self.lease.has_outlasted(began, grace));

@@ -1,4 +1,4 @@
-//! All locks of a session. The clerk passes events to them, and does their periodic work in small parts.
+//! All of a session's locks. The clerk passes events to them, and does their periodic work in small batches.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -19,17 +19,17 @@ use crate::shell::shared::Shared;
 use crate::shell::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use crate::shell::sync::{Mutex, Notify};
 
-/// After this many locks, the clerk looks at the lease before it settles others.
+/// After settling this many locks, the clerk checks the lease before it settles more.
 const SETTLED_AT_ONCE: usize = 4096;
-/// The time between two sweeps is the limit on idle time divided by this number, within the two bounds.
+/// The interval between sweeps is the idle time limit divided by this number, clamped to the two bounds.
 const SWEEPS_IN_IDLE_TIME: u32 = 8;
 const SWEEP_MIN: Duration = Duration::from_millis(5);
 const SWEEP_MAX: Duration = Duration::from_secs(60);
-/// Limit on idle time while the cluster is near its limit of lock entries, ns.
+/// The idle time limit while the cluster is near its limit of lock entries, in ns.
 const NEAR_LOCK_LIMIT_IDLE_NS: u64 = 1_000_000_000;
-/// Most hot locks that the clerk checks before it looks at the lease again.
+/// Maximum number of hot locks that the clerk examines before it checks the lease again.
 const CHECKS_AT_ONCE: usize = 1024;
-/// Most local users of a client that wait at the same time. The server has the same limit for a session.
+/// Maximum number of a client's local users that can wait at the same time. The server has the same limit per session.
 const WAITERS_MAX: usize = 65_536;
 
 /// The locks of one session.
@@ -37,18 +37,18 @@ pub(crate) struct Locks {
     pub(super) shared: Arc<Shared>,
     pub(crate) context: Arc<LockContext>,
     pub(crate) table: Table,
-    /// Number of local users that wait for a lock.
+    /// The number of local users that are waiting for a lock.
     waiters: AtomicUsize,
     pub(super) next_set: AtomicU64,
-    /// Number of tries that have succeeded since the last one failed, apart from those of cached locks.
+    /// The number of try-acquires that have succeeded since the last one failed, excluding those of cached locks.
     pub(super) successful_tries: AtomicU64,
     pub(super) refusals: Mutex<Refusals>,
     limits: CacheLimits,
-    /// Whether the last sweep ended at its limit and should continue.
+    /// Whether the last sweep stopped at its limit and should continue.
     is_sweeping: AtomicBool,
     /// Whether the current sweep uses [`NEAR_LOCK_LIMIT_IDLE_NS`].
     is_near_lock_limit: AtomicBool,
-    /// Next shard of the table whose locks have to settle after a renewal of the lease.
+    /// The next table shard whose locks have to settle after a lease renewal.
     next_shard: AtomicUsize,
 }
 
@@ -93,7 +93,7 @@ impl Locks {
         (before + count <= WAITERS_MAX).then_some(counted).ok_or_else(limit)
     }
 
-    /// Lets the first locks settle. [`LockTable::settle_more`] handles the others.
+    /// Settles the first batch of locks. [`LockTable::settle_more`] handles the rest.
     pub(crate) fn settle_all(&self) {
         self.next_shard.store(0, Ordering::Relaxed);
         self.settle_more();
@@ -117,7 +117,7 @@ impl LockTable for Locks {
         make: bool,
         decide: impl FnOnce(&mut CachedLock<Reply>, &mut Step<'_, Reply>) -> R,
     ) -> Option<R> {
-        // `LockName` has checked the name, so the table returns no error.
+        // `LockName` has already validated the name, so the table returns no error.
         let made = || self.table.local(name.as_str()).ok();
         let local = self.table.find(name.as_str()).or_else(|| make.then(made).flatten())?;
         let result = local.step(decide);
@@ -182,7 +182,7 @@ impl LockTable for Locks {
         for local in &overdue.locals {
             evicted |= local.step(|cache, step| cache.evict(step)) == Some(true);
         }
-        // Without a valid lease the client evicts no lock, and sweeps again at the next interval.
+        // Without a valid lease, the client evicts nothing and sweeps again at the next interval.
         let is_sweeping = overdue.is_cut() && evicted;
         self.is_sweeping.store(is_sweeping, Ordering::Relaxed);
         self.is_near_lock_limit.fetch_and(is_sweeping, Ordering::Relaxed);

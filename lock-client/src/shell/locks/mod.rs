@@ -1,8 +1,8 @@
-//! The locks of a session.
+//! A session's locks.
 //!
-//! [`table`] finds a [`local_lock`] by its name. [`acquire`] and [`sets`] wait for locks, and return a
-//! [`guard`] for each. [`tries`] ends that wait if a lock is in use, and [`pending_tries`] if another local caller gets
-//! it. A [`loan`] is the fast path for a cached lock. [`caching`] decides whether a lock stays cached, and
+//! [`table`] looks up a [`local_lock`] by name. [`acquire`] and [`sets`] wait for locks, and return a [`guard`] for
+//! each. [`tries`] ends that wait if a lock is in use, and [`pending_tries`] ends it if another local caller gets the
+//! lock. A [`loan`] is the fast path for a cached lock. [`caching`] decides whether a lock stays cached, and
 //! [`maintenance`] is the clerk's periodic work.
 
 pub(crate) mod acquire;

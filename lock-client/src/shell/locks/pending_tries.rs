@@ -1,10 +1,11 @@
-//! Lets a pending try notice that another caller of its own client has won the lock (C6).
+//! Lets a pending try-acquire notice that another caller in the same client has won the lock (C6).
 //!
-//! Invariant: a try returns no guard if its client has given a conflicting guard to another caller since the try began.
+//! Invariant: a try-acquire returns no guard if its client has given a conflicting guard to another caller since it
+//! began.
 //!
-//! The winner counts its win before it returns the guard, and a loser can be served only after that guard is dropped.
-//! So a loser that checks the count after being served sees the win, however the threads are scheduled. Cached
-//! acquisitions are not counted, because a try that finds the lock cached does not wait.
+//! The winner counts its win before it returns the guard, and a loser can be served only after that guard is dropped. A
+//! loser that checks the count after being served therefore sees the win, however the threads are scheduled. Cached
+//! acquisitions are not counted, because a try-acquire that finds the lock cached does not wait.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use crate::shell::locks::local_lock::LocalLock;
 use crate::shell::locks::maintenance::Locks;
 use crate::shell::sync::until;
 
-/// A run of a job that the cluster has confirmed. It ends when this is dropped.
+/// A job run that the cluster has confirmed. It ends when this is dropped.
 #[derive(Debug)]
 pub(crate) struct ActiveRun(Arc<LocalLock>);
 
@@ -38,7 +39,7 @@ impl Drop for ActiveRun {
     }
 }
 
-/// Runs a try, but returns `None` if another caller of this client has one of its locks, or wins one first.
+/// Runs a try-acquire, but returns `None` if another caller in this client holds one of its locks, or wins one first.
 pub(super) async fn unless_won_locally<T>(
     locks: &Locks,
     locals: &LocalLocks,
@@ -59,8 +60,8 @@ fn is_held_by_application(locks: &Locks, lock: &(Arc<LocalLock>, Mode)) -> bool 
     !may_be_unused && has_local_user(&locks.shared, std::slice::from_ref(lock))
 }
 
-/// Like [`unless_won_locally`], but only a run of the job ends the try. Other holders get time to finish, because they
-/// would make the period lose its run.
+/// Like [`unless_won_locally`], but only a run of the job ends the attempt. Other holders are given time to finish,
+/// because otherwise the period would miss its run.
 pub(super) async fn unless_run_locally<T>(
     locks: &Locks,
     job: &[(Arc<LocalLock>, Mode); 1],

@@ -1,7 +1,7 @@
 //! Lets a library read a token after its acquisition has ended (C3).
 //!
 //! Each acquisition takes a number from its grant. Only the acquisition with the last number can claim the token later,
-//! and the claim ends the grant. The core refuses the claim while a user has not taken its number yet.
+//! and the claim ends the grant. The core rejects the claim while any user has yet to take its number.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -12,7 +12,7 @@ use crate::core::cache::acquisitions::CacheMode;
 use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::local_lock::LocalLock;
 
-/// The place of one acquisition among the acquisitions of its grant.
+/// One acquisition's position among the acquisitions of its grant.
 #[derive(Debug)]
 pub struct Receipt {
     local: Weak<LocalLock>,
@@ -22,12 +22,12 @@ pub struct Receipt {
 }
 
 impl Receipt {
-    /// Counts an acquisition. Returns `None` if it may share its token, because it is shared or cached explicitly.
+    /// Counts an acquisition. Returns `None` if it may share its token, because it is shared or explicitly cached.
     pub fn take(guard: &LockGuard) -> Option<Self> {
         let token = guard.peek_token();
         let latest = &mut guard.local.acquisitions.lock().latest;
         latest.take_if(|(latest, _)| *latest < token);
-        // A guard of an earlier grant is invalid, and no acquisition of that grant follows it.
+        // A guard from an earlier grant is invalid, and no further acquisition of that grant follows it.
         let (_, acquisitions) =
             Some(latest.get_or_insert_with(|| (token, Arc::default()))).filter(|grant| grant.0 == token)?;
         let number = acquisitions.fetch_add(1, Ordering::SeqCst) + 1;
@@ -40,8 +40,8 @@ impl Receipt {
         })
     }
 
-    /// Returns whether no later acquisition has had the grant. If so, none will. Call it after the acquisition has
-    /// ended.
+    /// Returns true if no later acquisition has used the grant, in which case none will. Call this after the
+    /// acquisition has ended.
     pub fn claim(self) -> bool {
         let is_last = || self.acquisitions.load(Ordering::SeqCst) == self.number;
         self.local.upgrade().map_or_else(is_last, |local| local.end_grant(self.token, is_last))

@@ -1,18 +1,18 @@
-//! Slows down a loop that tries a busy lock without a pause.
+//! Slows down a loop that retries a busy lock without pausing.
 //!
-//! Every try asks the primary and the holder (L45), so such a loop would cost both of them much CPU time.
+//! Every try-acquire asks the primary and the holder (L45), so such a loop would cost both of them a lot of CPU time.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use lock_protocol::LockName;
 
-/// A refusal that comes this soon after the previous one of its lock is returned this much later.
+/// A refusal that comes this soon after the previous one for the same lock is delayed by this long.
 pub(super) const REFUSAL_PAUSE: Duration = Duration::from_millis(1);
-/// Number of names at which all are forgotten. That only saves a loop one pause.
+/// The number of names at which all of them are forgotten. At worst, that saves a loop one pause.
 const NAMES_MAX: usize = 256;
 
-/// When the latest refusal of each lock reached its caller, or will reach it.
+/// When each lock's latest refusal reached its caller, or will reach it.
 #[derive(Default)]
 pub(super) struct Refusals(HashMap<LockName, Instant>);
 

@@ -1,4 +1,4 @@
-//! The critical sections that run under one lock (C11). Only the libraries on top of this crate have sections.
+//! The critical sections running under one lock (C11). Only the libraries built on this crate have sections.
 //!
 //! A section changes the list and then reads the lease term. The core reads the list after the term has ended, so
 //! either the core sees the change, or the section sees the end of its term.
@@ -12,11 +12,11 @@ use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::local_lock::LocalLock;
 use crate::shell::validity::GuardState;
 
-/// Identifies one lock of one session, while a critical section runs under it.
+/// Identifies one lock in one session, while a critical section is running under it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LockId(usize);
 
-/// Keeps the grant of a guard if its lease ends. Drop it before the guard.
+/// Keeps a guard's grant even if its lease expires. Drop it before the guard.
 #[derive(Debug)]
 pub struct RunningSection {
     lock: BlockedLock,
@@ -25,7 +25,7 @@ pub struct RunningSection {
 }
 
 impl RunningSection {
-    /// Records that a critical section runs under this guard.
+    /// Records that a critical section is running under this guard.
     pub fn begin(guard: &LockGuard) -> Self {
         let key = guard.key();
         let mut list = guard.local.acquisitions.lock();
@@ -39,7 +39,7 @@ impl RunningSection {
         self.lock.has_lost(&self.key, self.lock.0.lease().term())
     }
 
-    /// Whether a critical section of an earlier lease term ran under the lock when this one began.
+    /// Whether a critical section from an earlier lease term was running under the lock when this one began.
     pub fn follows_stale_section(&self) -> bool {
         self.follows_stale_section
     }
@@ -67,7 +67,7 @@ impl Drop for RunningSection {
     }
 }
 
-/// A lock under which critical sections run. It can outlive its session.
+/// A lock under which critical sections are running. It can outlive its session.
 #[derive(Clone, Debug)]
 pub struct BlockedLock(Arc<LocalLock>);
 
@@ -81,7 +81,7 @@ impl BlockedLock {
         self.0.name()
     }
 
-    /// Differs from the id of the same name in another session.
+    /// An id that differs from that of the same lock name in another session.
     pub fn id(&self) -> LockId {
         LockId(Arc::as_ptr(&self.0).addr())
     }
@@ -90,12 +90,12 @@ impl BlockedLock {
         self.0.lease().has_lost(section.term, section.grace, term)
     }
 
-    /// Whether any critical section still runs.
+    /// Whether any critical section is still running.
     pub fn has_blocks(&self) -> bool {
         !self.0.acquisitions.lock().running.is_empty()
     }
 
-    /// Whether the guard of a critical section is lost. That can happen before its lease term has ended.
+    /// Whether any critical section's guard is lost. That can happen before its lease term has ended.
     pub fn has_invalid_block(&self) -> bool {
         let list = self.0.acquisitions.lock();
         // Without a grace period, no critical section is lost before the oldest.
@@ -120,7 +120,7 @@ impl BlockedLock {
         self.0.lease().until(|| !self.excludes(mode)).await;
     }
 
-    /// Lets the session release the grant of a stale critical section, until the result is dropped.
+    /// Lets the session release a stale critical section's grant, until the result is dropped.
     pub fn pass(self) -> Pass {
         self.0.acquisitions.lock().passes += 1;
         self.0.step(CachedLock::settle);
@@ -133,8 +133,8 @@ impl BlockedLock {
 pub struct Pass(BlockedLock);
 
 impl Pass {
-    /// The name of the lock, if the session now releases it under a stale critical section. Each grant is reported
-    /// once.
+    /// The lock's name, if the session is now releasing it from under a stale critical section. Each grant is reported
+    /// only once.
     pub fn take_report(&self) -> Option<&LockName> {
         let Pass(BlockedLock(local)) = self;
         let (term, _) = local.lease().live_term().filter(|_| !local.look(CachedLock::has_graces))?;

@@ -1,11 +1,10 @@
-//! Lock sets: several locks that a user acquires in one step.
+//! Lock sets: several locks that a user acquires atomically.
 //!
-//! Two steps concern all locks of a set at once: the set joins their queues, and it asks for all of
-//! them. Both hold the mutexes of all these locks, taken in the order of names. See
-//! `core/cache/sets.rs` for the reasons.
+//! Two steps involve all of a set's locks at once: joining their queues, and requesting them. Both hold the mutexes of
+//! all these locks, taken in name order. See `core/cache/sets.rs` for the reasons.
 //!
-//! The client first releases any locks of the set that it has cached, unless all are cached and free. Otherwise, one
-//! session could have a grant, a place in the queue and a set for the same name.
+//! The client first releases any of the set's locks that it has cached, unless all of them are cached and free.
+//! Otherwise, one session could have a grant, a place in the queue and a set for the same name.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -57,41 +56,40 @@ async fn join_queues(locks: &Locks, locals: Cells, cache_mode: CacheMode) -> Res
         {
             break guards;
         }
-        // The lease ran out, or an operator ended a grant. A set is acquired as a whole, so it
-        // starts again.
+        // The lease ran out, or an operator ended a grant. A set is acquired as a whole, so start over.
         if let Some(error) = locks.shared.ending() {
             return Err(error);
         }
     };
 
-    // The flag keeps a lock of a set from being transferred.
+    // The flag keeps a lock that belongs to a set from being transferred.
     for guard in &mut guards {
         guard.is_in_set = locals.len() > 1;
     }
     Ok(guards)
 }
 
-/// Returns the guards if all locks are cached and free. If one is not, the guards of the others are dropped.
+/// Returns the guards if all locks are cached and free. If any is not, the other guards are dropped.
 #[inline]
 fn take_cached(locals: &Cells, cache_mode: CacheMode) -> Option<Vec<LockGuard>> {
     locals.iter().map(|(local, mode)| LockGuard::cached(local, *mode, cache_mode)).collect()
 }
 
-/// Waits for all locks of the set. Returns `None` if the set dissolved.
+/// Waits for all locks in the set. Returns `None` if the set dissolved.
 async fn wait(locks: &Locks, locals: &Cells, cache_mode: CacheMode) -> Result<Option<Vec<LockGuard>>, AcquireError> {
     let _counted = locks.count_waiters(locals.len())?;
     let id = SetId(locks.next_set.fetch_add(1, Ordering::Relaxed));
     let mut queueing = Queueing { context: &locks.context, id, waits: Vec::new() };
     queueing.join(locals, cache_mode)?;
-    // Waits for all answers at the same time. So if the server refuses one lock, the error is
-    // returned at once, even if another lock stays in use for a long time.
+    // Wait for all answers concurrently, so that if the server rejects one lock, the error is returned immediately,
+    // even if another lock stays in use for a long time.
     match try_join_all(&mut queueing.waits).await {
         Ok(guards) => Ok(Some(guards)),
         Err(error) => error.map_or(Ok(None), Err),
     }
 }
 
-/// Its drop removes the set from all queues.
+/// Dropping this removes the set from all queues.
 struct Queueing<'a> {
     context: &'a LockContext,
     id: SetId,
@@ -103,7 +101,7 @@ impl Queueing<'_> {
         let Queueing { context, id, ref mut waits } = *self;
         context.sets.lock().insert(id, Arc::clone(locals));
         let mut caches: Vec<_> = locals.iter().map(|(local, _)| local.lock()).collect();
-        // The stage is read while the mutexes are held, see `closing.rs`.
+        // The stage is read while the mutexes are held; see `closing.rs`.
         if let Some(error) = context.shared.ending() {
             return Err(error);
         }
@@ -127,7 +125,7 @@ impl Queueing<'_> {
 
 impl Drop for Queueing<'_> {
     fn drop(&mut self) {
-        // This comes before the waits end, so that no other thread requests the set.
+        // Do this before the waits end, so that no other thread requests the set.
         self.context.sets.lock().remove(&self.id);
     }
 }

@@ -1,13 +1,12 @@
-//! All locks that the client knows, by name.
+//! All locks that the client knows about, by name.
 //!
-//! The table is divided into shards, each with its own mutex, so that threads that use different
-//! locks rarely wait for each other. A lock is removed only while the mutex of its shard is held and
-//! no other handle to it exists. So there are never two [`LocalLock`]s with the same name.
+//! The table is divided into shards, each with its own mutex, so that threads using different locks rarely wait for
+//! each other. A lock is removed only while its shard's mutex is held and no other handle to it exists, so there are
+//! never two [`LocalLock`]s with the same name.
 //!
-//! Each shard orders its locks by the time of their last known use. An acquire of a cached lock does
-//! not update this order. [`Table::overdue`] corrects the position of a lock when it examines the
-//! lock. So an acquire has no cost here, and the cost of a search is proportional to the number of
-//! locks that it finds.
+//! Each shard orders its locks by their last known use. Acquiring a cached lock does not update this order. Instead,
+//! [`Table::overdue`] corrects a lock's position when it examines the lock. An acquire therefore costs nothing here,
+//! and the cost of a search is proportional to the number of locks it finds.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -23,24 +22,24 @@ use crate::shell::locks::local_lock::{LocalLock, LockContext};
 use crate::shell::sync::Mutex;
 use crate::shell::sync::atomic::{AtomicUsize, Ordering};
 
-/// Number of shards. Few machines have more threads that access the table at the same time.
+/// The number of shards. Few machines have more threads than this accessing the table at once.
 #[cfg(not(test))]
 const SHARDS: usize = 32;
 /// The thread tests need short schedules.
 #[cfg(test)]
 const SHARDS: usize = 2;
-/// Most locks that one search examines. This takes about a millisecond of the thread that renews the
+/// Maximum number of locks that one search examines. This takes about a millisecond on the thread that renews the
 /// lease.
 const LOOKS_MAX: usize = 4096;
-/// Consecutive locks in use after which a search ends, because most of the cache is in use.
+/// A search gives up after this many consecutive locks that are in use, because most of the cache is then in use.
 const FUTILE_LOOKS_MAX: usize = 1024;
 
 /// Hash function for lock names.
 #[derive(Clone, Debug)]
 enum NameHasher {
-    /// Random keys. An attacker who chooses lock names cannot make them collide.
+    /// Random keys, so that an attacker who chooses lock names cannot make them collide.
     Random(RandomState),
-    /// Constant keys. Every run of a simulation visits the locks in the same order.
+    /// Constant keys, so that every run of a simulation visits the locks in the same order.
     Fixed,
 }
 
@@ -58,7 +57,7 @@ impl BuildHasher for NameHasher {
 
 #[cfg(test)]
 thread_local! {
-    /// Calls of [`Table::cells`].
+    /// The number of calls to [`Table::locals`].
     pub(crate) static VISITS_TO_ALL: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
 }
 
@@ -76,26 +75,26 @@ pub(crate) struct Table {
 #[derive(Debug)]
 struct Shard {
     locals: HashTable<Entry>,
-    /// Boot time of the last known use of each lock, ns.
+    /// The boot time of each lock's last known use, in ns.
     by_use: BTreeSet<(u64, LockName)>,
 }
 
 #[derive(Debug)]
 struct Entry {
     local: Arc<LocalLock>,
-    /// Hash of the name. It is stored, so that the shard can grow without reading all names.
+    /// The name's hash, stored so that the shard can grow without reading all names.
     hash: u64,
-    /// Time of the lock in `by_use`.
+    /// The lock's time in `by_use`.
     used_ns: u64,
 }
 
-/// State of the first lock in the order of a shard.
+/// The state of the first lock in a shard's order.
 enum Oldest {
-    /// The lock is cached and was not used after its known time.
+    /// The lock is cached and has not been used since its recorded time.
     Idle(Arc<LocalLock>),
-    /// The session neither held the lock nor asked for it. The lock was removed.
+    /// The session neither held the lock nor had requested it, so it was removed.
     Removed,
-    /// The lock was used after its known time and was moved to its correct position.
+    /// The lock has been used since its recorded time, and was moved to its correct position.
     Moved,
     /// The lock is in use and was moved to the end.
     InUse,
@@ -110,7 +109,7 @@ pub(crate) struct Overdue {
 }
 
 impl Overdue {
-    /// Whether the search ended at its limit, so that there may be more overdue locks.
+    /// Whether the search stopped at its limit, so that there may be more overdue locks.
     pub(crate) fn is_cut(&self) -> bool {
         self.looks == LOOKS_MAX
     }
@@ -125,7 +124,7 @@ impl Table {
         Table { hasher, shards, count: AtomicUsize::new(0), lease, context }
     }
 
-    /// Returns the lock with this name, and adds it if the table does not contain it.
+    /// Returns the lock with this name, adding it if it is not in the table.
     pub(crate) fn local(&self, name: &str) -> Result<Arc<LocalLock>, NameError> {
         let hash = self.hasher.hash_one(name);
         let mut shard = self.shard(hash).lock();
@@ -151,8 +150,7 @@ impl Table {
         self.count.load(Ordering::Relaxed)
     }
 
-    /// Returns all locks. This takes time in proportion to the size of the table, so only the end of
-    /// a session may use it.
+    /// Returns all locks. This takes time proportional to the size of the table, so use it only when ending a session.
     pub(crate) fn locals(&self) -> Vec<Arc<LocalLock>> {
         #[cfg(test)]
         VISITS_TO_ALL.set(VISITS_TO_ALL.get() + 1);
@@ -165,10 +163,10 @@ impl Table {
         Some(shard.locals.iter().map(|entry| Arc::clone(&entry.local)).collect())
     }
 
-    /// Removes a lock that the session neither holds nor asks for, if this is the last handle to it.
+    /// Removes a lock that the session neither holds nor has requested, if this is the last handle to it.
     pub(crate) fn remove_unknown(&self, local: Arc<LocalLock>) {
-        // The release that confirms a grant's end by force may be unanswered. A search removes such
-        // a lock later. It also removes the locks that stay because they are worth caching.
+        // The release that confirms a forced release may still be unanswered. A later search removes such a lock, as
+        // well as the locks that are kept because they are worth caching.
         if local.is_pinned()
             || !local.look(|cache| cache.is_unknown() && cache.forced().0 == 0 && !cache.has_won_trial())
         {
@@ -177,7 +175,8 @@ impl Table {
         let name = local.name().clone();
         let hash = local.name_hash;
         let mut shard = self.shard(hash).lock();
-        // Another thread may have taken a handle since the check. The next check counts the handles, without this one.
+        // Another thread may have taken a handle since the check. The next check counts the handles, excluding this
+        // one.
         drop(local);
         if let Ok(entry) = shard.locals.find_entry(hash, is_named(hash, name.as_str()))
             && entry.get().is_unknown()
@@ -188,15 +187,14 @@ impl Table {
         }
     }
 
-    /// Finds cached locks that the client should release: locks that were idle for longer than the
-    /// limit and, if the table is too large, the locks with the longest idle time. One search
-    /// examines at most [`LOOKS_MAX`] locks.
+    /// Finds cached locks that the client should release: those that have been idle for longer than the limit and, if
+    /// the table is too large, those that have been idle the longest. One search examines at most [`LOOKS_MAX`] locks.
     pub(crate) fn overdue(&self, now_ns: u64, limits: CacheLimits) -> Overdue {
         let mut excess = self.len().saturating_sub(limits.locks);
-        // The heap merges the orders of all shards, so the search always examines the oldest lock of the table.
+        // The heap merges the orders of all shards, so the search always examines the oldest lock in the table.
         let mut fronts: BinaryHeap<_> = (0..SHARDS).filter_map(|index| self.front_of(index)).collect();
         let mut locals = Vec::new();
-        // Number of locks in use that the search has met since it last found one to release or remove.
+        // The number of locks in use that the search has seen since it last found one to release or remove.
         let mut futile = 0;
 
         // A lock in use moves to the end of the order, so the search examines it only once.
@@ -229,7 +227,7 @@ impl Table {
         Overdue { locals, looks: looks_max }
     }
 
-    /// Time of the oldest known use in a shard, with the shard's index. `Reverse` puts the oldest on top of a heap.
+    /// The time of the oldest known use in a shard, with the shard's index. `Reverse` puts the oldest on top of a heap.
     fn front_of(&self, index: usize) -> Option<Reverse<(u64, usize)>> {
         self.shards[index].lock().by_use.first().map(|(used_ns, _)| Reverse((*used_ns, index)))
     }
@@ -240,14 +238,14 @@ impl Table {
     }
 }
 
-/// Selects the entry of the name with this hash.
+/// Matches the entry for this name and hash.
 fn is_named(hash: u64, name: &str) -> impl Fn(&Entry) -> bool {
     move |entry| entry.hash == hash && entry.local.name().as_str() == name
 }
 
 impl Entry {
-    /// Whether the lock can be removed: the session neither holds it nor asks for it, and there is no
-    /// other handle to it.
+    /// Whether the lock can be removed: the session neither holds it nor has requested it, and there is no other handle
+    /// to it.
     fn is_unknown(&self) -> bool {
         Arc::strong_count(&self.local) == 1 && self.local.look(|cache| cache.is_unknown())
     }
@@ -269,7 +267,7 @@ impl Shard {
         let idle_since_ns = entry.local.look(|cache| cache.is_idle().then(|| cache.last_used_ns()));
         let (used_ns, oldest) = match idle_since_ns {
             Some(idle_since_ns) if idle_since_ns > listed_ns => (idle_since_ns, Oldest::Moved),
-            // The client releases the lock, so its position does not matter.
+            // The client is about to release the lock, so its position does not matter.
             Some(_) => (now_ns, Oldest::Idle(Arc::clone(&entry.local))),
             None => (now_ns, Oldest::InUse),
         };
@@ -292,8 +290,8 @@ mod tests {
     const MS: u64 = 1_000_000;
     const HOUR_NS: u64 = 3_600_000 * MS;
 
-    /// Runs the test with a table of idle locks. Lock `n` was requested `n` ms after the boot and
-    /// used one microsecond later.
+    /// Runs the test with a table of idle locks. Lock `n` was requested `n` ms after boot and used one microsecond
+    /// later.
     fn with_table(test: impl Fn(&Table, &[Arc<LocalLock>]) + Send + Sync + 'static) {
         let run = move || {
             let clock = Clock::simulated(Clocks { boot_ns: 0, real_ns: 0 });

@@ -1,7 +1,7 @@
-//! The waits for a transfer and for a claim (C13). `core/cache/transfer.rs` makes the decisions.
+//! Waiting for a transfer or a claim (C13). `core/cache/transfer.rs` makes the decisions.
 //!
-//! A transfer ends a grant and *parks* the lock at the server, for at most the time `within`. A *claim* presents the
-//! transfer's *ticket*, which contains a secret, and obtains the parked lock.
+//! A transfer ends a grant and *parks* the lock on the server for at most `within`. A *claim* presents the transfer's
+//! *ticket*, which contains a secret, and obtains the parked lock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +36,7 @@ impl LockGuard {
 
     /// Like [`LockGuard::transfer`]. The guard stays valid only if the checks fail.
     pub(crate) async fn park(&self, within: Duration) -> Result<Ticket, TransferError> {
-        // A child of `fork()` would repeat the numbers of a generator in memory.
+        // A forked child would repeat the output of an in-memory generator.
         let mut secret = TicketSecret([0; 16]);
         SysRng.try_fill_bytes(&mut secret.0).expect("the operating system provides random numbers");
         let origin = self.local.lease().origin.clone();
@@ -46,7 +46,7 @@ impl LockGuard {
     /// Performs the initial checks of [`LockGuard::transfer`] without consuming the guard.
     ///
     /// # Errors
-    /// [`TransferError::Invalid`] or [`TransferError::NotHeld`].
+    /// Fails with [`TransferError::Invalid`] or [`TransferError::NotHeld`].
     pub fn check_transfer(&self, within: Duration) -> Result<(), TransferError> {
         // The context is missing if the client is gone, or if a forked child has inherited the guard.
         let context = self.local.context().ok_or(TransferError::NotHeld)?;
@@ -79,13 +79,13 @@ impl LockGuard {
         let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
         let ticket = Ticket::new(shared.calls.cluster_id(), self.name().clone(), secret);
 
-        // Several threads can transfer one guard, and only the first may end its acquisition.
+        // Several threads can try to transfer the same guard, and only the first may end its acquisition.
         let is_first = self.take_acquisition();
         if !is_first {
             return Err(TransferError::NotHeld);
         }
 
-        // The drop of `pending` cleans up, also if the caller drops this future.
+        // Dropping `pending` cleans up, even if the caller drops this future.
         let local = &self.local;
         let key = self.key;
         let pending = Pending { shared, local, grant: (local.name().clone(), key.token) };
@@ -110,7 +110,7 @@ impl LockGuard {
     }
 }
 
-/// A transfer for which its caller waits.
+/// A transfer that its caller is waiting for.
 struct Pending<'a> {
     shared: &'a Shared,
     local: &'a Arc<LocalLock>,
@@ -125,19 +125,19 @@ impl Pending<'_> {
 
 impl Drop for Pending<'_> {
     fn drop(&mut self) {
-        // The step wakes a close that waits for the transfer.
+        // The step wakes any close that is waiting for the transfer.
         self.local.step(|_, step| step.outbox.end_transfer(&self.grant));
         self.local.after_acquisition();
     }
 }
 
-/// Waits without a limit for the answer to a claim.
+/// Waits indefinitely for the answer to a claim.
 pub(crate) async fn claim(locks: &Locks, ticket: &Ticket, cache_mode: CacheMode) -> Result<LockGuard, ClaimError> {
     ticket.check_cluster(locks.shared.calls.cluster_id())?;
     let wanted = Wanted::new(locks, locks.table.local(ticket.name().as_str()).map_err(AcquireError::from)?);
     let _counted = locks.count_waiters(1)?;
     let (reply, waiting) = Waiting::prepare(wanted.local(), cache_mode);
-    // The stage is read while the mutex is held, see `closing.rs`.
+    // The stage is read while the mutex is held; see `closing.rs`.
     let claimer = wanted.local().step(|cache, step| match locks.shared.ending() {
         Some(error) => Err(error),
         None => Ok(cache.claim(ticket.secret(), reply, step)),

@@ -1,9 +1,9 @@
-//! A try: an acquire that ends when its lock is known to be in use (L18).
+//! A try-acquire, or *try*: an acquire that gives up once its lock is known to be in use (L18).
 //!
-//! The try first asks the primary, which asks the holders (L45). After a "no" it joins the queue, which revokes a
-//! cached lock, and asks again while it waits there. A timer ends the try if the holder gives no answer.
+//! The try first asks the primary, which asks the holders (L45). After a "no", it joins the queue, which revokes a
+//! cached lock, and asks again while it waits there. A timer ends the try if the holder does not answer.
 //!
-//! The first question only delays a try that succeeds, so a session whose tries keep succeeding skips it.
+//! For a try that succeeds, the first question is only a delay, so a session whose tries keep succeeding skips it.
 
 use std::future::pending;
 use std::pin::pin;
@@ -27,20 +27,20 @@ use crate::shell::locks::refusals::REFUSAL_PAUSE;
 use crate::shell::shared::Shared;
 use crate::shell::sync::until;
 
-/// How long [`crate::LockClient::try_acquire`] waits in the queue if no holder says that it uses the lock.
-/// This is enough for another client to hand over a lock it has merely cached. One round trip to the
-/// server is added, to allow for that client's release.
+/// How long [`crate::LockClient::try_acquire`] waits in the queue if no holder reports that it is using the lock. This
+/// is enough for another client to hand over a lock it has merely cached. One round trip to the server is added, to
+/// allow for that client's release.
 pub const TRY_WAIT: Duration = Duration::from_millis(100);
-/// Longest wait of a try for the server's report, which includes a search for a new primary. It grows if the cluster is
-/// slow, see [`Shared::timeout`].
+/// How long a try-acquire waits for the server's report, including any search for a new primary. The limit grows if the
+/// cluster is slow; see [`Shared::timeout`].
 const REPORT_WAIT_MAX: Duration = Duration::from_secs(5);
-/// Longest time for which the first question delays the acquire. Only the acquire can show that the primary hangs,
-/// and a silent holder must not double the time of a try.
+/// How long the first question may delay the acquire. Only the acquire can reveal a hung primary, and a silent holder
+/// must not double the time that a try-acquire takes.
 const FIRST_QUESTION_MAX: Duration = Duration::from_millis(10);
-/// First pause between the questions of a queued try. It doubles after each "no".
+/// The initial pause between a queued try-acquire's questions. It doubles after each "no".
 const QUESTION_PAUSE: Duration = Duration::from_millis(1);
 
-/// A session skips the first question after this many successful tries in a row.
+/// A session skips the first question after this many successful try-acquires in a row.
 const SUCCESSES_TO_SKIP: u64 = 8;
 
 impl Acquire<'_> {
@@ -53,7 +53,7 @@ impl Acquire<'_> {
         Ok(guard.inspect(LockGuard::count_win))
     }
 
-    /// Like [`Acquire::attempt`], but does not wait for a local user that has the lock, or gets it first.
+    /// Like [`Acquire::attempt`], but does not wait for a local user that holds the lock or gets it first.
     pub(crate) async fn attempt_fast(self) -> Result<Option<LockGuard>, AcquireError> {
         if let Some(guard) = self.cached() {
             return Ok(Some(guard));
@@ -63,8 +63,8 @@ impl Acquire<'_> {
         Ok(guard.inspect(LockGuard::count_win))
     }
 
-    /// Waits in the queue until the lock has been in use for `holder_wait`, but not for a local run of this job. The
-    /// guard is no win yet, because the job may be done.
+    /// Waits in the queue until the lock has been in use for `holder_wait`, but does not wait for a local run of this
+    /// job. The guard does not count as a win yet, because the job may already be done.
     pub(crate) async fn attempt_for_job(self, holder_wait: Duration) -> Result<Option<LockGuard>, AcquireError> {
         if let Some(guard) = self.cached() {
             return Ok(Some(guard));
@@ -77,7 +77,7 @@ impl Acquire<'_> {
         pending_tries::unless_run_locally(self.locks, &set, acquire).await
     }
 
-    /// Waits until the lock is reported as in use, and then asks once whether another session really uses it.
+    /// Waits until the lock is reported as in use, and then asks once whether another session is really using it.
     pub(crate) async fn is_queued_behind_user(self) -> bool {
         let set = self.as_set();
         until_reported_in_use(self.locks, &set).await;
@@ -85,7 +85,7 @@ impl Acquire<'_> {
     }
 }
 
-/// Runs an acquire of these locks as a try. Returns `None` if one of them is in use.
+/// Runs an acquire of these locks as a try-acquire. Returns `None` if one of them is in use.
 pub(super) async fn attempt<T>(
     locks: &Locks,
     locals: &LocalLocks,
@@ -152,8 +152,8 @@ fn expects_success(locks: &Locks) -> bool {
     locks.successful_tries.load(Relaxed) >= SUCCESSES_TO_SKIP
 }
 
-/// The first question of a try whose caller acquires the locks itself. After a "no", the try counts as successful
-/// unless [`until_used_elsewhere`] resolves.
+/// Asks the first question for a try-acquire whose caller acquires the locks itself. After a "no", the try-acquire
+/// counts as successful unless [`until_used_elsewhere`] resolves.
 pub(crate) async fn ask_before_acquire(locks: &Locks, locals: &LocalLocks) -> bool {
     let question = locks.shared.within(FIRST_QUESTION_MAX, is_used_elsewhere(&locks.shared, locals));
     let is_in_use = !expects_success(locks) && question.await == Some(true);
@@ -169,7 +169,7 @@ fn count_try(locks: &Locks, has_succeeded: bool) {
     }
 }
 
-/// Returns `None` if the client already has or wants one of the locks, so that a question would save no request.
+/// Returns `None` if the client already holds or wants one of the locks, because a question would then save no request.
 fn begin_first_question(locals: &LocalLocks) -> Option<Vec<RwLockReadGuard<'_, ()>>> {
     let is_foreign = |local: &LocalLock| local.look(CachedLock::is_foreign);
     locals.iter().map(|(local, _)| local.first_questions.begin().filter(|_| is_foreign(local))).collect()
@@ -181,7 +181,8 @@ pub(super) async fn wait_for_first_questions(locals: &LocalLocks) {
     }
 }
 
-/// Resolves when the primary says that another session uses one of the locks. It asks only while their acquire waits.
+/// Resolves when the primary reports that another session is using one of the locks. It asks only while their acquire
+/// is waiting.
 pub(crate) async fn until_used_elsewhere(locks: &Locks, locals: &LocalLocks) {
     let mut pause = QUESTION_PAUSE;
     loop {
@@ -218,12 +219,12 @@ async fn stays_in_use(locks: &Locks, locals: &LocalLocks, holder_wait: Duration)
         let had_primary = outage(shared).is_none();
         let round_trip_max = shared.timeout(ROUND_TRIP_MAX);
         shared.sleep(holder_wait + asked.elapsed().min(round_trip_max)).await;
-        // The user may have stopped meanwhile, so that the lock depends on another answer.
+        // The user may have finished in the meantime, so that the lock depends on another answer.
         if !is_reported_in_use(locks, locals, time_left().max(round_trip_max)).await {
             return false;
         }
 
-        // Without a primary, no grant could have arrived during the wait, so the try waits again.
+        // Without a primary, no grant could have arrived during the wait, so wait again.
         let was_reachable = had_primary && outage(shared).is_none();
         if was_reachable || has_local_user(shared, locals) {
             return true;

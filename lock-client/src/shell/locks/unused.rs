@@ -6,15 +6,15 @@ use std::sync::atomic::Ordering::SeqCst;
 use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::local_lock::LocalLock;
 
-/// While this mark exists, the client tells no other client that the lock is in use, so that their tries wait for it.
+/// While this mark exists, the client does not report the lock as in use, so other clients' try-acquires wait for it.
 ///
-/// It covers a guard that the application does not have yet, as during the check whether a job is due, or has given up.
-/// Drop it after that guard, or when the application gets the guard.
+/// It covers a guard that the application has given up or does not have yet, such as while checking whether a job is
+/// due. Drop it after that guard, or when the application gets the guard.
 #[derive(Debug)]
 pub struct Unused(Arc<LocalLock>);
 
 impl Unused {
-    /// Marks the lock of this guard.
+    /// Marks this guard's lock.
     pub fn of(guard: &LockGuard) -> Self {
         Unused::new(&guard.local)
     }

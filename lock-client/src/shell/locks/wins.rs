@@ -1,11 +1,11 @@
-//! Counts how often the callers of a client have won a lock, for [`super::pending_tries`].
+//! Counts how often a client's callers have won a lock, for [`super::pending_tries`].
 
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::SeqCst;
 
 use lock_protocol::Mode;
 
-/// The wins of one lock. The totals wrap around, so they only show that something has changed.
+/// The win counts for one lock. The totals wrap around, so they only show that something has changed.
 #[derive(Debug, Default)]
 pub(super) struct Wins {
     shared: AtomicU32,
@@ -23,7 +23,7 @@ impl Wins {
         };
     }
 
-    /// The total of the wins that conflict with this mode.
+    /// The total number of wins that conflict with this mode.
     pub(super) fn against(&self, mode: Mode) -> u32 {
         let exclusive = self.exclusive.load(SeqCst);
         match mode {
@@ -42,7 +42,7 @@ impl Wins {
         self.active_runs.fetch_sub(1, SeqCst);
     }
 
-    /// The total of the runs that have begun.
+    /// The total number of runs that have begun.
     pub(super) fn runs(&self) -> u32 {
         self.runs.load(SeqCst)
     }

@@ -15,7 +15,7 @@ use crate::shell::permits::PermitTable;
 use crate::shell::sync::Mutex;
 use crate::shell::validity::{self, GuardState, Loss, Validity};
 
-/// An acquire that the client knows. Its drop releases the permit.
+/// An acquire that the client is tracking. Dropping it releases the permit.
 #[derive(Debug)]
 struct PermitRequest {
     table: Arc<PermitTable>,
@@ -42,9 +42,8 @@ impl PermitRequest {
         !self.table.shared.lease.origin.is_forked() && self.table.core.lock().state(self.acquire) == Some(state)
     }
 
-    /// Waits for the answer. A grant is returned only while the lease is in force, with the lease
-    /// term. The term is read before the stage, because a close sets the stage before it begins a
-    /// new term.
+    /// Waits for the answer. A grant is returned, together with the lease term, only while the lease is in force. The
+    /// term is read before the stage, because a close sets the stage before it begins a new term.
     async fn answer(&self) -> Result<(PermitState, u64), AcquireError> {
         poll_fn(|context| {
             let mut permits = self.table.core.lock();
@@ -71,7 +70,7 @@ impl Drop for PermitRequest {
     }
 }
 
-/// The latest request of a wait for a permit.
+/// The latest request made while waiting for a permit.
 #[derive(Default)]
 pub(crate) struct Asked(Mutex<Option<RequestNumber>>);
 
@@ -92,9 +91,9 @@ pub(crate) async fn acquire_permit(
     asked: &Asked,
 ) -> Result<Option<HeldPermit>, AcquireError> {
     let shared = &table.shared;
-    // Repeats only if an operator takes the permit before its user has it.
+    // This loops only if an operator forcibly releases the permit before its user gets it.
     loop {
-        // A try must not overtake a release, or it would find the semaphore full.
+        // A try-acquire must not overtake a release, or it would find the semaphore full.
         let release = if wait { None } else { table.core.lock().last_release(name) };
         if let Some(release) = release {
             table.until_released(&release).await;
@@ -125,13 +124,13 @@ pub(crate) async fn acquire_permit(
     }
 }
 
-/// A granted permit. Its drop releases it.
+/// A granted permit, which is released when dropped.
 #[derive(Debug)]
 pub struct HeldPermit {
     request: PermitRequest,
-    /// Fencing token of the permit.
+    /// The permit's fencing token.
     pub token: FencingToken,
-    /// Slot of the permit.
+    /// The permit's slot.
     pub slot: u32,
     term: u64,
     grace: Grace,
@@ -139,17 +138,17 @@ pub struct HeldPermit {
 }
 
 impl HeldPermit {
-    /// As [`crate::Permit::valid_for`].
+    /// See [`crate::Permit::valid_for`].
     pub fn valid_for(&self) -> Duration {
         self.validity.check(self.grace, || self.left(true))
     }
 
-    /// As [`crate::Permit::is_valid`].
+    /// See [`crate::Permit::is_valid`].
     pub fn is_valid(&self) -> bool {
         !self.validity.check(self.grace, || self.left(false)).is_zero()
     }
 
-    /// As [`crate::Permit::loss`].
+    /// See [`crate::Permit::loss`].
     pub fn loss(&self) -> Option<Loss> {
         let shared = &self.request.table.shared;
         (!self.is_valid()).then(|| Loss::of(&shared.lease, Some(shared), || self.request.is(&PermitState::Forced)))
@@ -160,7 +159,8 @@ impl HeldPermit {
         self.request.table.shared.identity.get().cloned()
     }
 
-    /// As [`crate::Permit::set_outage_grace`]. The client keeps a permit until its drop, so the core need not know.
+    /// See [`crate::Permit::set_outage_grace`]. The client keeps a permit until it is dropped, so the core need not
+    /// know.
     pub fn set_outage_grace(&mut self, grace: Duration) {
         if self.grace.is_none() && self.is_valid() {
             self.grace = Grace::new(grace);
@@ -182,8 +182,8 @@ impl HeldPermit {
         GuardState::until(wanted, (&shared.lease, self.grace), || self.guard_state(), on_stale).await
     }
 
-    /// How long the permit is valid from now on, whatever earlier calls have returned. If `guarantees` is
-    /// true, the client keeps the session for that time.
+    /// How much longer the permit is valid, regardless of what earlier calls returned. If `guarantees` is true, the
+    /// client keeps the session for that long.
     pub fn left(&self, guarantees: bool) -> Duration {
         let PermitRequest { table, acquire } = &self.request;
         validity::time_left(&table.shared.lease, Some((self.term, self.grace)), |until_ns| {
@@ -196,7 +196,7 @@ impl HeldPermit {
         })
     }
 
-    /// Like a drop. Returns the release that was sent.
+    /// Like dropping the permit, but returns the release that was sent.
     pub(crate) fn release(self) -> Option<Release> {
         self.request.end()
     }

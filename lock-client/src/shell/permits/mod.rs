@@ -1,7 +1,7 @@
-//! The futures and handles around the permits of a session. They need no thread and no timer.
+//! The futures and handles for a session's permits. They need neither a thread nor a timer.
 //!
-//! Like a guard, a permit belongs to the lease term in which its user got it, and is invalid when
-//! that term or its grace period ends. The mutex of the permits is taken before that of the outbox.
+//! Like a guard, a permit belongs to the lease term in which its user acquired it, and becomes invalid when that term
+//! or its grace period ends. The permits' mutex is taken before the outbox's.
 
 pub(crate) mod held;
 
@@ -15,7 +15,7 @@ use crate::core::shared_session::PermitEvents;
 use crate::shell::shared::Shared;
 use crate::shell::sync::{Mutex, Notify, until};
 
-/// What the permits of one session share.
+/// The state shared by one session's permits.
 #[derive(Debug)]
 pub(crate) struct PermitTable {
     shared: Arc<Shared>,
@@ -57,7 +57,7 @@ impl PermitTable {
         Arc::new(PermitTable { shared: Arc::clone(shared), core: Mutex::default(), changed: Notify::default() })
     }
 
-    /// The lease is in force again, a guarantee has ended, or the session ends.
+    /// Called when the lease is in force again, a guarantee has expired, or the session is ending.
     pub(super) fn wake_all(&self) {
         let wakers = self.core.lock().wake_all();
         wakers.into_iter().for_each(Waker::wake);
@@ -79,18 +79,18 @@ impl PermitTable {
         .await;
     }
 
-    /// Waits until the server has answered this release and the earlier ones of its semaphore.
-    /// Returns false if the session ends before.
+    /// Waits until the server has answered this release and the earlier ones for its semaphore. Returns false if the
+    /// session ends first.
     pub(crate) async fn until_released(&self, release: &Release) -> bool {
         self.until_permits(|permits| permits.is_released(release)).await
     }
 
-    /// Whether a user has a permit, valid or not.
+    /// Whether any user holds a permit, valid or not.
     pub(super) fn has_users(&self) -> bool {
         self.core.lock().has_users()
     }
 
-    /// Whether a user has a permit of this semaphore.
+    /// Whether any user holds a permit for this semaphore.
     pub(crate) fn is_granted(&self, name: &lock_protocol::LockName) -> bool {
         self.core.lock().is_granted(name)
     }

@@ -1,10 +1,9 @@
-//! Mutexes, atomics and notifications of the standard library and tokio.
+//! Mutexes, atomics and notifications from the standard library and tokio.
 //!
-//! This crate's unit tests use shuttle instead. It decides at each operation which thread runs
-//! next.
+//! This crate's unit tests use shuttle instead, which decides at each operation which thread runs next.
 //!
-//! The client does not use parking_lot. All its mutexes share one table of waiting threads, so a
-//! new client in a forked process could wait for a thread of the parent.
+//! The client does not use parking_lot, because all of its mutexes share one table of waiting threads, so a new client
+//! in a forked process could wait for one of the parent's threads.
 
 #[cfg(test)]
 mod notify;
@@ -24,7 +23,7 @@ pub(crate) use shuttle::sync::{MutexGuard, atomic};
 #[cfg(not(test))]
 pub(crate) use tokio::sync::Notify;
 
-/// A mutex that stays usable after a panic of its holder.
+/// A mutex that stays usable after its holder panics.
 #[derive(Debug, Default)]
 pub(crate) struct Mutex<T>(Inner<T>);
 
@@ -39,7 +38,7 @@ impl<T> Mutex<T> {
     }
 }
 
-/// Ignores that a thread panicked while it held a lock.
+/// Ignores poisoning from a thread that panicked while holding a lock.
 #[inline]
 pub(crate) fn unpoisoned<T>(locked: Result<T, PoisonError<T>>) -> T {
     locked.unwrap_or_else(PoisonError::into_inner)
@@ -48,7 +47,7 @@ pub(crate) fn unpoisoned<T>(locked: Result<T, PoisonError<T>>) -> T {
 /// Waits until the condition holds. It is checked again after each `notify_waiters`.
 pub(crate) async fn until(changed: &Notify, mut holds: impl FnMut() -> bool) {
     loop {
-        // It gets all notifications from here on, even before its first poll.
+        // This receives all notifications from here on, even before its first poll.
         let notified = changed.notified();
         if holds() {
             return;

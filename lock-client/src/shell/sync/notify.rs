@@ -1,15 +1,14 @@
-//! tokio's `Notify`, with a scheduling point of the checker before each operation.
+//! tokio's `Notify`, with a scheduling point for the checker before each operation.
 //!
-//! A wake-up is lost if a thread reads the state before it starts to wait, or if the notification
-//! comes before the change of the state. Without these scheduling points no schedule would contain
-//! the two steps in that order.
+//! A wake-up is lost if a thread reads the state before it starts to wait, or if the notification comes before the
+//! state change. Without these scheduling points, no schedule would contain the two steps in that order.
 
 use super::atomic::{AtomicBool, Ordering};
 
 #[derive(Debug, Default)]
 pub(crate) struct Notify {
     inner: tokio::sync::Notify,
-    /// Each read of it is a scheduling point.
+    /// Every read of this is a scheduling point.
     point: AtomicBool,
 }
 

@@ -1,5 +1,5 @@
-//! The clerk of a schedule. It carries requests and notices between the client and a model of the
-//! server, and it advances the clock. It also acts as another client that wants the same lock.
+//! The clerk in a schedule. It carries requests and notices between the client and a model of the server, and advances
+//! the clock. It also acts as another client that wants the same lock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use crate::core::session_events::{Stage, on_notices, on_outcomes, on_renewed, on
 use crate::core::shared_session::{LockTable, SharedSession};
 use crate::shell::clock::Clocks;
 
-/// Numbers of the two clients in the model of the server.
+/// The two clients' numbers in the server model.
 const OURS: usize = 0;
 const OTHERS: usize = 1;
 
 pub(super) struct Clerk {
     bench: Arc<Bench>,
-    /// Number of the last request of the other client.
+    /// The number of the other client's last request.
     other_number: u64,
     /// The request that released each grant.
     releases: BTreeMap<FencingToken, RequestNumber>,
@@ -35,7 +35,7 @@ impl Clerk {
         Clerk { bench, other_number: 0, releases: BTreeMap::new(), forced: BTreeSet::new(), suspended: false }
     }
 
-    /// Takes some random steps, and then does what every user needs to finish.
+    /// Takes some random steps, and then does whatever is needed for every user to finish.
     pub(super) fn run(mut self, steps: usize) {
         block_on(async {
             for _ in 0..steps {
@@ -127,8 +127,8 @@ impl Clerk {
         true
     }
 
-    /// A grant is released by one request, which may be sent several times. The forced end of a
-    /// grant may be confirmed by two requests, because the client may forget the lock in between.
+    /// A grant is released by one request, which may be sent several times. A forced release may be confirmed by two
+    /// requests, because the client may forget the lock in between.
     fn check_release(&mut self, request: &Request) {
         if let Command::Release { token, .. } = request.command
             && !self.forced.contains(&token)
@@ -138,7 +138,7 @@ impl Clerk {
         }
     }
 
-    /// Delivers all notices that follow from the state of the server.
+    /// Delivers all notices that follow from the server's state.
     fn notify(&mut self) {
         let notices = self.server(|server| server.notices());
         let ours = notices.into_iter().filter(|(client, _)| *client == OURS).map(|(_, notice)| match notice {
@@ -178,7 +178,7 @@ impl Clerk {
         self.suspended = true;
     }
 
-    /// A keep-alive is answered. Sometimes the lease ran out before, and no timer noticed it.
+    /// A keep-alive is answered. Sometimes the lease has already run out without a timer noticing.
     fn renew(&mut self) {
         let shared = &self.bench.shared;
         if thread_rng().gen_range(0..4) == 0 {
@@ -200,12 +200,11 @@ impl Clerk {
                 server.force(0);
             }
         });
-        // This comes before the next grant, because the server blocks the lock until the client
-        // confirms.
+        // Do this before the next grant, because the server blocks the lock until the client confirms.
         self.notify();
     }
 
-    /// Ends this grant of the client by force. Returns false if the client has no such grant.
+    /// Forcibly releases this grant of the client's. Returns false if the client has no such grant.
     fn force_ours(&mut self, token: FencingToken) -> bool {
         let is_forced = self.server(|server| {
             let which = server.holders.iter().position(|holder| (holder.0, holder.3) == (OURS, token.0));
@@ -215,7 +214,7 @@ impl Clerk {
         is_forced
     }
 
-    /// The server ends the session after the lease has run out at the client.
+    /// The server ends the session after the lease has run out on the client.
     fn server_ends(&mut self) {
         self.advance(LEASE_MS);
         if let Some(local) = self.bench.parts.locks.table.find("l") {

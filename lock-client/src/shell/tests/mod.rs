@@ -1,10 +1,9 @@
 //! Thread tests: a checker decides which thread runs next at each mutex and atomic.
 //!
-//! The threads are those of a client: users that acquire, give up and drop; a clerk that carries
-//! requests to a model of the server, delivers notices, and lets the lease run out; a releaser with
-//! the program's hook; and a thread that ends the session. [`oracle`] checks their results. The
-//! checker reports a deadlock if a thread waits for ever, because no timer fires that could hide a
-//! lost wake-up.
+//! The threads are those of a client: users that acquire, give up and drop; a clerk that carries requests to a model of
+//! the server, delivers notices, and lets the lease run out; a releaser with the application's hook; and a thread that
+//! ends the session. [`oracle`] checks their results. The checker reports a deadlock if a thread waits forever, because
+//! no timer fires that could hide a lost wake-up.
 //!
 //! The checker is shuttle, not loom. Five threads with several mutexes have too many interleavings
 //! for an exhaustive search, and loom needs its own channels. Shuttle draws schedules at random,
@@ -43,12 +42,12 @@ use clerk::Clerk;
 use oracle::Oracle;
 use users::{Bench, release, user, yields};
 
-/// Schedules of each test and scheduler in the long run. `PLUMERIA_SCHEDULES` sets another number.
+/// The number of schedules per test and scheduler in the long run. `PLUMERIA_SCHEDULES` overrides it.
 const SCHEDULES: usize = 400;
 /// Depth of the bugs that PCT looks for: the number of preemptions that must occur at the right
 /// moment.
 const DEPTH: usize = 4;
-/// Stack of a thread, with room for the message of a panic.
+/// The stack size for each thread, with room for a panic message.
 const STACK_SIZE_BYTES: usize = 0x4_0000;
 const SECOND_NS: u64 = 1_000_000_000;
 const LEASE_MS: u64 = 10_000;
@@ -68,7 +67,7 @@ fn bench() -> (Arc<Bench>, crate::shell::hooks::releaser::Work) {
     (Arc::new(Bench::new(parts, Arc::new(Oracle::default()))), work)
 }
 
-/// One schedule with users, clerk, releaser and `ender`.
+/// Runs one schedule with users, a clerk, a releaser and `ender`.
 fn run(users: usize, steps: usize, ender: fn(&Arc<Bench>)) {
     let (bench, work) = bench();
     bench.enter(users);
@@ -91,7 +90,7 @@ fn run(users: usize, steps: usize, ender: fn(&Arc<Bench>)) {
     releasing.join().expect("the schedule has failed");
 }
 
-/// `PLUMERIA_REPLAY` repeats the schedule that a failure printed.
+/// `PLUMERIA_REPLAY` replays the schedule that a failure printed.
 fn check(test: impl Fn() + Send + Sync + Clone + 'static) {
     if let Ok(schedule) = std::env::var("PLUMERIA_REPLAY") {
         return shuttle::replay(test, &schedule);

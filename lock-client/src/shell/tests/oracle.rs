@@ -1,4 +1,4 @@
-//! Checks that hold in every schedule.
+//! Invariants that must hold in every schedule.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -8,7 +8,7 @@ use lock_protocol::{FencingToken, Mode};
 use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::local_lock::LocalLock;
 
-/// The guard of a user.
+/// A user's guard.
 #[derive(Clone, Copy, Debug)]
 struct Acquisition {
     token: FencingToken,
@@ -22,12 +22,11 @@ struct Seen {
     acquisitions: BTreeMap<u64, Acquisition>,
     /// Lease terms before this one have ended.
     term: u64,
-    /// The grant whose hook runs, and the mode that the session keeps.
+    /// The grant whose hook is running, and the mode that the session keeps.
     flushing: Option<(FencingToken, Option<Mode>)>,
 }
 
-/// The guards of all users. Its mutex is the standard library's, so the checker does not switch
-/// threads there.
+/// All users' guards. Its mutex comes from the standard library, so the checker does not switch threads there.
 #[derive(Debug, Default)]
 pub(super) struct Oracle {
     seen: Mutex<Seen>,
@@ -38,7 +37,7 @@ impl Oracle {
         at(&mut self.seen.lock().expect("a thread that panics fails the whole schedule"))
     }
 
-    /// A user got a guard. `held` says whether the server knew its grant a moment before.
+    /// A user got a guard. `held` says whether the server knew its grant a moment earlier.
     pub(super) fn begin(&self, guard: &LockGuard, held: bool) -> u64 {
         let this = Acquisition { token: guard.token(), mode: guard.mode(), term: guard.key().term };
         let (id, others, flushing) = self.look(|seen| {
@@ -53,8 +52,7 @@ impl Oracle {
         assert!(held, "a valid guard without a grant at the server");
         let is_flushed = flushing.is_some_and(|(token, to)| token == this.token && !is_kept(to, this.mode));
         assert!(!is_flushed, "{this:?} while the hook runs");
-        // A guard that died by force also counts until it is dropped, because its user may not know
-        // yet.
+        // A guard that was forcibly released also counts until it is dropped, because its user may not know yet.
         for other in others.iter().filter(|other| !other.mode.is_compatible_with(this.mode)) {
             assert!(other.term != this.term, "{this:?} beside {other:?}");
         }
@@ -90,7 +88,7 @@ impl Oracle {
         self.look(|seen| seen.term = seen.term.max(term));
     }
 
-    /// Fails if the guard is valid although its lease term had ended before.
+    /// Fails if the guard is valid even though its lease term has already ended.
     pub(super) fn check_dead(&self, guard: &LockGuard) {
         let ended = self.look(|seen| seen.term > guard.key().term);
         let valid = guard.is_valid();

@@ -1,4 +1,4 @@
-//! The program of a schedule: its users and its revoke hook.
+//! The application in a schedule: its users and its revoke hook.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -22,11 +22,11 @@ use crate::shell::parts::SessionParts;
 use crate::shell::shared::Shared;
 use lock_protocol::{FencingToken, Mode};
 
-/// How often each user acquires the lock.
+/// How many times each user acquires the lock.
 const ACQUIRES: usize = 2;
 
-/// What the threads of one schedule share. Its counters and mutexes are the standard library's, so
-/// the checker does not switch threads there.
+/// The state shared by one schedule's threads. Its counters and mutexes come from the standard library, so the checker
+/// does not switch threads there.
 pub(super) struct Bench {
     pub(super) shared: Arc<Shared>,
     pub(super) parts: Arc<SessionParts>,
@@ -86,7 +86,7 @@ impl Bench {
         self.shared.wake_clerk();
     }
 
-    /// Lets the clerk end the session at the server.
+    /// Lets the clerk end the session on the server.
     pub(super) fn let_server_end(&self) {
         self.server_ends.store(1, Ordering::SeqCst);
         self.wake_clerk();
@@ -96,8 +96,7 @@ impl Bench {
         self.server_ends.swap(0, Ordering::SeqCst) == 1
     }
 
-    /// Whether the server knows this grant of ours, or waits for the confirmation of its forced
-    /// end.
+    /// Whether the server knows this grant of ours, or is waiting for its forced release to be confirmed.
     fn holds(&self, token: u64) -> bool {
         let server = self.server.lock().expect("a thread that panics fails the whole schedule");
         server.holders.iter().any(|holder| (holder.0, holder.3) == (0, token)) || server.forced.contains(&(0, token))
@@ -107,14 +106,13 @@ impl Bench {
         self.hooks_hang.store(true, Ordering::SeqCst);
     }
 
-    /// Ends the releaser.
+    /// Stops the releaser.
     pub(super) fn stop(&self) {
         self.stop.notify_one();
     }
 }
 
-/// A user acquires the lock, uses it and drops it. Sometimes it gives up waiting, or it waits until
-/// its guard dies.
+/// A user acquires the lock, uses it and drops it. Sometimes it gives up waiting, or waits until its guard dies.
 pub(super) fn user(bench: &Arc<Bench>) {
     block_on(async {
         for _ in 0..ACQUIRES {
@@ -168,8 +166,7 @@ async fn one_or_all(locks: &Locks, local: &Arc<LocalLock>, mode: Mode) -> Result
     Ok(guards.into_iter().next().expect("one for each"))
 }
 
-/// Sometimes changes the mode of the guard, and sometimes gives up an upgrade. Returns `None` if
-/// the guard is gone.
+/// Sometimes changes the guard's mode, and sometimes abandons an upgrade. Returns `None` if the guard is gone.
 async fn change_mode(bench: &Bench, mut guard: LockGuard, id: u64, local: &LocalLock) -> Option<LockGuard> {
     if thread_rng().gen_range(0..4) > 0 {
         return Some(guard);

@@ -1,7 +1,8 @@
 //! An acquisition that survives an outage (C14).
 //!
-//! A loop such as `while held.valid` ends at a suspension, although its work is not done. So an acquisition records
-//! that the program has seen it invalid. Until the program confirms it, the library treats its work as lost.
+//! A loop such as `while held.valid` exits when the guard is suspended, even though its work is not done. An
+//! acquisition therefore records that the application has seen it invalid, and the library treats its work as lost
+//! until the application confirms it.
 
 use std::sync::Arc;
 
@@ -16,24 +17,24 @@ const GRACE_IS_OVER: &str = "is lost: its lease could not be renewed within its 
 const UNCONFIRMED: &str = "is treated as lost, because your code found it invalid during an outage and did not call \
     confirm() afterwards; the work may be incomplete, so check its results";
 
-/// What the library knows of the work under an acquisition with a grace period.
+/// What the library knows about the work under an acquisition with a grace period.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Work {
     #[default]
     Runs,
-    /// The program has seen the acquisition invalid, and has not confirmed it since.
+    /// The application has seen the acquisition invalid, and has not confirmed it since.
     MayHaveStopped,
     /// The work has succeeded, and the acquisition was valid after that.
     IsDone,
 }
 
 impl Held {
-    /// Whether the acquisition has an outage grace. Without one, no confirmation waits.
+    /// Whether the acquisition has an outage grace period. Without one, confirmations never wait.
     pub fn has_grace(&self) -> bool {
         self.has_grace
     }
 
-    /// Whether the acquisition is invalid for good.
+    /// Whether the acquisition is permanently invalid.
     pub fn is_lost(&self) -> bool {
         self.state.get().is_none_or(|state| self.loss_in(&state.lock()).is_some())
     }
@@ -43,28 +44,28 @@ impl Held {
         self.has_grace && self.cause().is_some() && !self.is_lost()
     }
 
-    /// The program's confirmation. It waits while the acquisition is suspended.
+    /// A confirmation requested by the application. Waits while the acquisition is suspended.
     pub fn confirm(&self) -> impl Future<Output = Result<(), Error>> + use<> {
         self.confirm_as(Some(Work::Runs))
     }
 
-    /// The library's confirmation before a fenced transaction, a transfer or a publication. Unlike
-    /// [`Held::confirm`], it fails if the program has seen the acquisition invalid and has not confirmed it since.
+    /// The library's own confirmation before a fenced transaction, a transfer or publishing a value. Unlike
+    /// [`Held::confirm`], it fails if the application has seen the acquisition invalid and has not confirmed it since.
     pub fn confirm_step(&self) -> impl Future<Output = Result<(), Error>> + use<> {
         self.confirm_as(None)
     }
 
-    /// Like [`Held::confirm_step`], after the work of a critical section has succeeded. The release does not report
-    /// what a later outage causes.
+    /// Like [`Held::confirm_step`], for when a critical section's work has succeeded. The release then does not report
+    /// anything caused by a later outage.
     pub fn confirm_end(&self) -> impl Future<Output = Result<(), Error>> + use<> {
         let is_transferred = self.cause() == Some(Loss::Transferred);
         let confirmed = self.confirm_as(Some(Work::IsDone));
         async move { if is_transferred { Ok(()) } else { confirmed.await } }
     }
 
-    /// Waits while the acquisition is suspended, and then sets the state of its work to `next`, if that is given.
+    /// Waits while the acquisition is suspended, and then sets the state of its work to `next`, if given.
     fn confirm_as(&self, next: Option<Work>) -> impl Future<Output = Result<(), Error>> + use<> {
-        // Only the program's own confirmation can declare that work which may have stopped runs again.
+        // Only the application's own confirmation can declare that work which may have stopped is running again.
         let is_by_program = next == Some(Work::Runs);
         let refusal =
             if !is_by_program && self.needs_confirmation_by_program() { Some(self.unconfirmed()) } else { None };
@@ -85,7 +86,7 @@ impl Held {
         }
     }
 
-    /// Whether the acquisition is not lost, but the program has seen it invalid and has not confirmed it since.
+    /// Whether the acquisition is not lost, but the application has seen it invalid and has not confirmed it since.
     fn needs_confirmation_by_program(&self) -> bool {
         self.while_held(|state| state.work == Work::MayHaveStopped && self.loss_in(state).is_none()).unwrap_or(false)
     }
@@ -94,11 +95,11 @@ impl Held {
         self.call_within_hold(|guard| async move { guard.confirm().await })
     }
 
-    /// The result that [`Held::release`] would have.
+    /// The result that [`Held::release`] would return.
     ///
     /// # Errors
-    /// The acquisition is lost. Or it has a grace period, and is suspended or unconfirmed without a
-    /// [`Held::confirm_end`].
+    /// Fails if the acquisition is lost. With a grace period, it also fails if the acquisition is suspended or
+    /// unconfirmed and there has been no [`Held::confirm_end`].
     pub fn check_end(&self) -> Result<(), Error> {
         let state = self.state.get().ok_or_else(|| self.error(Loss::Forked))?.lock();
         self.check_end_in(&state, self.cause_in(&state))
@@ -115,9 +116,9 @@ impl Held {
         }
     }
 
-    /// Why the acquisition is invalid for good. `None` if it is valid or suspended.
+    /// Why the acquisition is permanently invalid. `None` if it is valid or suspended.
     pub(super) fn loss_in(&self, state: &State) -> Option<Loss> {
-        // This comes first, because the cause of a suspension can change to that of a loss.
+        // Check this first, because the cause of a suspension can turn into the cause of a loss.
         let may_resume = self.has_grace && state.guard.as_ref().is_ok_and(|guard| !guard.is_lost());
         let cause = self.cause_in(state)?;
         let is_suspended = may_resume && cause == Loss::LeaseEnded;
@@ -136,7 +137,7 @@ impl Held {
         is_valid
     }
 
-    /// Returns the function that makes the error for a loss.
+    /// Returns a function that builds the error for a loss.
     pub(super) fn errors(&self) -> impl Fn(Loss) -> Error + Send + use<> {
         let name = self.name.clone();
         let is_permit = self.slot.is_some();

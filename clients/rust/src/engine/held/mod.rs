@@ -27,42 +27,42 @@ pub struct Held {
     mode: Mode,
     slot: Option<u32>,
     period: Option<Period>,
-    /// End of the maximum hold.
+    /// When the maximum hold time expires.
     deadline: Option<Instant>,
-    /// Length of the maximum hold, for error messages.
+    /// The maximum hold time, for error messages.
     max_hold: Duration,
     has_grace: bool,
     is_claimed: bool,
-    /// Explains a loss, also after the release.
+    /// Used to explain a loss, even after the release.
     cluster: Option<lock_client::ClusterIdentity>,
     state: ProcessLocal<Arc<Mutex<State>>>,
 }
 
 struct State {
-    /// After the release, why the lock is invalid. Only `calls` share the guard.
+    /// The guard or, after the release, the reason the lock is invalid. Only `calls` share the guard.
     guard: Result<Arc<Hold>, Loss>,
     sections: Arc<Sections>,
     /// Whether `sections` counts this acquisition.
     is_section: bool,
     work: Work,
-    /// Keeps the lock of a critical section after the end of its lease (C11).
+    /// Keeps a critical section's lock after its lease has expired (C11).
     running: Option<RunningSection>,
-    /// Exists until the first read, if the acquisition needs a token of its own (C3).
+    /// Present until the token is first read, if the acquisition needs a token of its own (C3).
     receipt: Option<Receipt>,
-    /// The first read of the token came after a later acquisition of the same grant.
+    /// The token was first read after a later acquisition had reused the grant.
     is_read_late: bool,
-    /// The write of the release.
+    /// Tracks the sending of the release.
     releasing: Releasing,
-    /// Running calls on the guard. The release drops their futures (B2).
+    /// Calls in progress on the guard. The release drops their futures (B2).
     calls: Vec<Weak<Mutex<Call>>>,
-    /// The task that releases the lock after the maximum hold, and its thread.
+    /// The task that releases the lock after the maximum hold time, and the thread it runs on.
     expiry: Option<(tokio::task::AbortHandle, Arc<Timer>)>,
-    /// Exists until the end of the acquisition, if the client has a listener.
+    /// Present until the acquisition ends, if the client has a listener.
     record: Option<Box<Record>>,
 }
 
 struct Call {
-    /// After the release, why the lock is invalid.
+    /// The future or, after the release, the reason the lock is invalid.
     future: Result<BoxFuture<'static, Result<(), Error>>, Loss>,
     waker: Waker,
 }
@@ -112,7 +112,7 @@ impl Held {
     }
 
     pub(super) fn report_to(&self, mut record: Record) {
-        // The maximum hold can have ended the acquisition already.
+        // The maximum hold time may already have ended the acquisition.
         record.outcome = Outcome::Lost;
         self.while_held(|state| state.record = Some(Box::new(record)));
     }
@@ -122,13 +122,13 @@ impl Held {
         self
     }
 
-    /// Whether a ticket has obtained the grant.
+    /// Whether the grant was obtained with a ticket.
     #[doc(hidden)]
     pub fn is_claimed(&self) -> bool {
         self.is_claimed
     }
 
-    /// Makes the lock invalid after `max_hold`, and releases it one margin later (B3).
+    /// Invalidates the lock after `max_hold`, and releases it one safety margin later (B3).
     pub(super) fn limit(&mut self, max_hold: Duration, lease: Duration, timer: Arc<Timer>) {
         let (Some(state), Some(deadline)) = (self.state.get(), Instant::now().checked_add(max_hold)) else { return };
         let Some(end) = deadline.checked_add(lease_margin(lease)) else { return };
@@ -149,8 +149,8 @@ impl Held {
         &self.name
     }
 
-    /// Fencing token of the grant, for the program. Without explicit caching, no later acquisition of an
-    /// exclusive lock gets this grant (C3). The result is 0 if one has had it before the first call.
+    /// The grant's fencing token, as read by the application. Without explicit caching, no later acquisition of an
+    /// exclusive lock reuses this grant (C3). Returns 0 if one already did before the first call.
     pub fn token(&self) -> u64 {
         let Some(mut state) = self.state.get().map(|state| state.lock()) else { return self.token };
         let receipt = state.receipt.take();
@@ -161,33 +161,33 @@ impl Held {
         if state.is_read_late { 0 } else { self.token }
     }
 
-    /// The token for a message or a copy. The read has no effect.
+    /// The token, for a message or a copy. Reading it this way has no side effects.
     pub fn peek_token(&self) -> u64 {
         self.token
     }
 
-    /// Mode in which the lock is used. A permit counts as shared.
+    /// The mode in which the lock is held. A permit counts as shared.
     pub fn mode(&self) -> Mode {
         self.mode
     }
 
-    /// Slot of a permit.
+    /// The slot, if this is a permit.
     pub fn slot(&self) -> Option<u32> {
         self.slot
     }
 
-    /// Period of a job's run.
+    /// The period, if this is a run of a job.
     pub fn period(&self) -> Option<Period> {
         self.period
     }
 
-    /// Whether the parent of this process acquired the lock.
+    /// Whether the lock was acquired by the parent process.
     pub fn is_inherited(&self) -> bool {
         self.state.get().is_none()
     }
 
-    /// See [`LockGuard::is_valid`]. This is the program's question: a library asks [`Held::is_lost`] or
-    /// [`Held::is_suspended`].
+    /// See [`LockGuard::is_valid`]. This is for checks made by the application. A library should use [`Held::is_lost`]
+    /// or [`Held::is_suspended`].
     pub fn is_valid(&self) -> bool {
         self.shown(self.cause().is_none())
     }
@@ -205,13 +205,13 @@ impl Held {
         }
     }
 
-    /// Calls `use_it` under the mutex. Returns `None` without that call after the release, and in a forked child.
+    /// Calls `use_it` under the mutex. After the release, or in a forked child, returns `None` without calling it.
     fn while_held<T>(&self, use_it: impl FnOnce(&mut State) -> T) -> Option<T> {
         let mut state = self.state.get()?.lock();
         if state.guard.is_ok() { Some(use_it(&mut state)) } else { None }
     }
 
-    /// See [`LockGuard::valid_for`]. Like [`Held::is_valid`], this is the program's question.
+    /// See [`LockGuard::valid_for`]. Like [`Held::is_valid`], this is for checks made by the application.
     pub fn valid_for(&self) -> Duration {
         let left =
             self.state.get().and_then(|state| Some(state.lock().guard.as_ref().ok()?.valid_for())).unwrap_or_default();
@@ -220,7 +220,7 @@ impl Held {
         left
     }
 
-    /// The error for a lock that is invalid.
+    /// The error for an invalid lock.
     pub fn loss(&self) -> Error {
         let Some(state) = self.state.get().map(|state| state.lock()) else { return self.error(Loss::Forked) };
         match self.loss_in(&state) {
@@ -234,8 +234,8 @@ impl Held {
         (self.errors())(loss)
     }
 
-    /// Lets a close wait until this acquisition is released, or until [`Held::end_section`] (C5). Returns false if
-    /// a close has begun. The critical section must not run then.
+    /// Makes a close wait until this acquisition is released, or until [`Held::end_section`] (C5). Returns false if a
+    /// close has already begun, in which case the critical section must not run.
     pub fn begin_section(&self) -> bool {
         let begin = |state: &mut State| {
             state.keep_for_section();
@@ -244,7 +244,7 @@ impl Held {
         self.while_held(begin).unwrap_or(true)
     }
 
-    /// Keeps the lock until the release, even if the lease ends (C11). Returns the result of `check`.
+    /// Keeps the lock until the release, even if the lease expires (C11). Returns the result of `check`.
     pub(super) fn keep_for_section(&self, check: impl FnOnce(&RunningSection) -> bool) -> bool {
         self.while_held(|state| state.keep_for_section().is_none_or(check)).unwrap_or(true)
     }
@@ -254,16 +254,15 @@ impl Held {
         self.while_held(|state| state.running.as_ref().map(RunningSection::lock_id))?
     }
 
-    /// Makes the acquisition a manual guard again.
+    /// Turns the acquisition back into a manual guard.
     pub fn end_section(&self) {
         self.while_held(State::end_section);
     }
 
-    /// Frees the lock. It does not wait until the release has left the process.
+    /// Frees the lock, without waiting for the release to leave the process.
     ///
     /// # Errors
-    /// The lock was invalid before this call, unless a transfer has ended its acquisition. See also
-    /// [`Held::check_end`].
+    /// Fails if the lock was already invalid, unless a transfer ended its acquisition. See also [`Held::check_end`].
     pub fn release(&self) -> Result<(), Error> {
         let mut state = self.state.get().ok_or_else(|| self.error(Loss::Forked))?.lock();
         let cause = self.cause_in(&state);
@@ -284,11 +283,11 @@ impl Held {
         checked
     }
 
-    /// Ends the acquisition. The future parks the lock and returns the ticket, see [`LockGuard::transfer`]. With a
+    /// Ends the acquisition. The future parks the lock and returns the ticket (see [`LockGuard::transfer`]). With a
     /// grace period, call [`Held::confirm_step`] first.
     ///
     /// # Errors
-    /// The lock is invalid or cannot be transferred. The acquisition has not ended then.
+    /// Fails, without ending the acquisition, if the lock is invalid or cannot be transferred.
     pub fn transfer(&self, within: Duration) -> Result<impl Future<Output = Result<String, Error>> + use<>, Error> {
         let mut state = self.state.get().ok_or_else(|| self.error(Loss::Forked))?.lock();
         if let Some(loss) = self.loss_in(&state) {
@@ -326,7 +325,7 @@ impl Held {
         self.state.get().map(|state| std::mem::take(&mut state.lock().releasing)).unwrap_or_default()
     }
 
-    /// See [`LockGuard::publish`]. It begins with [`Held::confirm_step`].
+    /// See [`LockGuard::publish`]. Calls [`Held::confirm_step`] first.
     pub fn publish(&self, value: String) -> impl Future<Output = Result<(), Error>> + use<> {
         let confirmed = self.has_grace.then(|| self.confirm_step());
         let published = self.call(|guard| async move { publish(&guard, value).await }.boxed());
@@ -336,21 +335,21 @@ impl Held {
         }
     }
 
-    /// See [`lock_client::Run::succeeded`]. It begins with [`Held::confirm_end`].
+    /// See [`lock_client::Run::succeeded`]. Calls [`Held::confirm_end`] first.
     pub fn succeeded(&self) -> impl Future<Output = Result<(), Error>> + use<> {
         let (before, after) = self.has_grace.then(|| (self.confirm_end(), self.until_valid())).unzip();
         let reported = self.call(|guard| async move { succeeded(&guard).await }.boxed());
         async move {
             OptionFuture::from(before).await.transpose()?;
             reported.await?;
-            // The answer can come before that of the renewal, without which the release cannot leave the process.
+            // The reply can arrive before the reply to the renewal, without which the release cannot leave the process.
             OptionFuture::from(after).await;
             Ok(())
         }
     }
 
-    /// Reports that the job has failed. The caller has the job's error to return, so this has none. If
-    /// the report does not arrive, the run counts as lost.
+    /// Reports that the job has failed. This returns no error, because the caller already has the job's error to
+    /// return. If the report does not arrive, the run counts as lost.
     pub fn failed(&self) -> impl Future<Output = ()> + use<> {
         self.call(|guard| async move { failed(&guard).await }.boxed()).map(drop)
     }
@@ -360,7 +359,7 @@ impl Held {
         self.call_within_hold(|guard| async move { guard.lost().map(Ok).await }).map(drop)
     }
 
-    /// Like [`Held::call`], but also fails at the end of the maximum hold.
+    /// Like [`Held::call`], but also fails when the maximum hold time expires.
     fn call_within_hold<F, W>(&self, start: F) -> impl Future<Output = Result<(), Error>> + use<F, W>
     where
         F: FnOnce(Arc<Hold>) -> W,
@@ -380,7 +379,7 @@ impl Held {
         })
     }
 
-    /// Runs a future that uses the guard. It fails if the lock is lost, or is released meanwhile.
+    /// Runs a future that uses the guard. It fails if the lock is lost or is released in the meantime.
     fn call<F>(&self, start: F) -> impl Future<Output = Result<(), Error>> + use<F>
     where
         F: FnOnce(Arc<Hold>) -> BoxFuture<'static, Result<(), Error>>,
@@ -408,7 +407,7 @@ impl Held {
 }
 
 impl State {
-    /// Returns `None` for a permit, which stays taken in any case.
+    /// Returns `None` for a permit, which stays held regardless.
     fn keep_for_section(&mut self) -> Option<&RunningSection> {
         let guard = self.guard.as_ref().ok()?.lock()?;
         Some(self.running.get_or_insert_with(|| RunningSection::begin(guard)))
@@ -421,7 +420,7 @@ impl State {
         }
     }
 
-    /// Forgets a finished write, which would keep the descriptors of a closed client open.
+    /// Forgets a finished write, which would otherwise keep a closed client's descriptors open.
     fn is_sending(&mut self) -> bool {
         let is_done = self.releasing.is_done();
         if is_done {
@@ -430,10 +429,10 @@ impl State {
         !is_done
     }
 
-    /// Ends the acquisition, unless it has ended.
+    /// Ends the acquisition, if it has not ended already.
     fn release(&mut self, loss: Loss) {
         if let Some(guard) = self.take_guard(loss) {
-            // After a loss, the next user needs a greater token than the one that may still write.
+            // After a loss, the next acquisition needs a higher token than the one that may still be writing.
             self.releasing = guard.finish(loss == Loss::Released);
         }
         self.end_section();
@@ -446,8 +445,8 @@ impl State {
         }
     }
 
-    /// Makes the lock invalid, and stops all that refers to its guard. Returns `None` if the acquisition has ended
-    /// before.
+    /// Invalidates the lock, and stops everything that refers to its guard. Returns `None` if the acquisition has
+    /// already ended.
     fn take_guard(&mut self, loss: Loss) -> Option<Hold> {
         let loss = self.guard.as_ref().err().copied().unwrap_or(loss);
         let guard = std::mem::replace(&mut self.guard, Err(loss)).ok()?;

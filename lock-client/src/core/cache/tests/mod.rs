@@ -1,4 +1,4 @@
-//! Tests of one cached lock: scripts, and random interleavings with a model of the server.
+//! Tests for a single cached lock: scripted scenarios, and random interleavings with a model of the server.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Which locks a client keeps after their use.
+//! Which locks a client keeps cached after using them.
 
 use std::ops::Range;
 
@@ -74,7 +74,8 @@ impl User {
         }
     }
 
-    /// The first hundred locks move to other clients after each acquisition ends. Returns how many it keeps then.
+    /// The first hundred locks move to other clients after each acquisition ends. Returns how many the client then
+    /// keeps.
     fn use_moving_locks(&mut self) -> usize {
         self.use_locks(0..100);
         self.revoke(0..100);

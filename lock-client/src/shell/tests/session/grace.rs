@@ -1,4 +1,4 @@
-//! Guards with an outage grace (C14). The lease runs out 9 s after its renewal.
+//! Guards with an outage grace period (C14). The lease runs out 9 s after its renewal.
 
 use std::time::Duration;
 
@@ -17,13 +17,13 @@ impl Script {
         self.guards.get_mut(&user).expect("a guard")[0].set_outage_grace(GRACE);
     }
 
-    /// User 'a' has the lock with token 5 and a grace period.
+    /// User 'a' holds the lock with token 5 and a grace period.
     fn use_with_grace(&mut self) {
         self.use_lock(5);
         self.give_grace('a');
     }
 
-    /// The client has no connection until this time after the end of its lease.
+    /// The client stays disconnected until this long after its lease has run out.
     fn suspend_for(&mut self, ms: u64) {
         self.disconnect();
         self.run(9_000 + ms);

@@ -1,4 +1,4 @@
-//! Repeated uses of a cached lock need no mutex.
+//! Repeated acquisitions of a cached lock need no mutex.
 
 use super::*;
 
@@ -6,7 +6,7 @@ use super::*;
 fn finishing_a_guard_keeps_the_loan_like_a_drop() {
     script(|mut script| {
         script.use_lock(5);
-        // Counts the operations on mutexes and atomics in the third of three uses.
+        // Counts the mutex and atomic operations in the last of three acquisitions.
         let mut operations = |end: fn(LockGuard)| {
             let counts = [(); 3].map(|()| {
                 let before = shuttle::current::context_switches();

@@ -1,4 +1,4 @@
-//! Scripts: one client, event by event. The script acts as the server and sets the clock.
+//! Scripted tests that drive one client, event by event. The script acts as the server and sets the clock.
 
 mod caching;
 mod grace;
@@ -56,8 +56,7 @@ struct Script {
     errors: BTreeMap<char, AcquireError>,
 }
 
-/// Runs a script under the checker of the thread tests, because the mutexes of this crate's unit
-/// tests work only there.
+/// Runs a script under the thread tests' checker, because the mutexes in this crate's unit tests work only there.
 fn script(run: impl Fn(Script) + Send + Sync + 'static) {
     shuttle::check_random(move || run(Script::new(LIMITS, true)), 1);
 }
@@ -66,7 +65,7 @@ fn endpoint(port: u16) -> Endpoint {
     Endpoint::Tcp(format!("h:{port}"))
 }
 
-/// Each member's address has its id as the port.
+/// Each member's address uses its id as the port.
 fn port_of(endpoint: &Endpoint) -> u64 {
     endpoint.to_string()[2..].parse().expect("a port")
 }
@@ -104,7 +103,7 @@ impl Script {
         Script::at(&[1, 2, 3], limits, flushes, lease_ms)
     }
 
-    /// A client with these addresses, whose first one has led it to member 1.
+    /// A client with these addresses, the first of which led it to member 1.
     fn at(ports: &[u16], limits: CacheLimits, flushes: bool, lease_ms: u64) -> Self {
         let now = Clocks { boot_ns: 100_000 * MS, real_ns: 0 };
         let opened = Opened { session: SESSION, lease_ms };
@@ -128,7 +127,7 @@ impl Script {
         script
     }
 
-    /// Lets users and clerk go on as far as they can.
+    /// Runs the users and the clerk as far as they can go.
     fn settle(&mut self) {
         self.client.set_clocks(self.now);
         loop {
@@ -218,7 +217,7 @@ impl Script {
         self.event(ClerkEvent::Disconnected("gone".into()));
     }
 
-    /// The addresses of the running dials, the oldest first.
+    /// The addresses of the dials in progress, oldest first.
     fn dialling(&self) -> Vec<Endpoint> {
         self.dials.values().cloned().collect()
     }
@@ -230,7 +229,7 @@ impl Script {
         members
     }
 
-    /// Ends a running dial with the welcome of this member, or else with a failure.
+    /// Completes a dial with this member's welcome, or else with a failure.
     fn end_dial(&mut self, socket: SocketId, member: Option<u64>) {
         let endpoint = self.dials.remove(&socket).expect("the dial is running");
         let event = match member {
@@ -272,7 +271,7 @@ impl Script {
         self.answer_attach(|count| Ok(vec![true; count])).1
     }
 
-    /// Refuses the last request to attach sessions. Returns its address if it belongs to a search.
+    /// Rejects the last request to attach sessions. Returns its address if it belongs to a search.
     fn refuse_attach(&mut self, refusal: Refusal) -> Option<Endpoint> {
         self.answer_attach(|_| Err(refusal)).0
     }
@@ -317,7 +316,7 @@ impl Script {
         self.settle();
     }
 
-    /// One user that has the lock exclusively, with this fencing token.
+    /// One user holds the lock exclusively, with this fencing token.
     fn use_lock(&mut self, token: u64) {
         self.acquire(Exclusive, 'a');
         let batch = self.submitted()[0].0;
@@ -341,7 +340,7 @@ impl Script {
         self.settle();
     }
 
-    /// The submissions since the last look: the batch, and the number and text of each request.
+    /// The submissions since the last call: each batch, with the number and text of each request.
     fn submitted(&mut self) -> Vec<(BatchId, Vec<(u64, String)>)> {
         let mut all = Vec::new();
         self.effects.retain(|effect| {
@@ -370,7 +369,7 @@ impl Script {
         self.event(ClerkEvent::Submitted { session: SESSION, batch, answer: Ok(vec![outcome]) });
     }
 
-    /// The stamps of the keep-alives since the last look.
+    /// The stamps of the keep-alives since the last call.
     fn stamps(&mut self) -> Vec<u64> {
         let mut all = Vec::new();
         self.effects.retain(|effect| {
@@ -391,7 +390,7 @@ impl Script {
         self.renew(stamp, notices);
     }
 
-    /// The hook that was called since the last look succeeds.
+    /// Completes the hook that has been invoked since the last check, successfully.
     fn flush(&mut self) {
         let call = self.effects.extract_if(.., |effect| matches!(effect, ClientEffect::Flush(_))).next();
         let Some(ClientEffect::Flush(call)) = call else { panic!("the hook was not called") };
@@ -533,7 +532,7 @@ fn a_client_never_visits_all_its_locks_at_once_before_it_closes() {
         script.connect();
         script.renew_newest(Vec::new());
         assert!(script.is_told(SessionEvent::Suspended) && script.is_told(SessionEvent::Resumed));
-        // Long enough for a sweep of the cache, and for asking again about queued locks.
+        // Long enough for a cache sweep, and for asking again about queued locks.
         for _ in 0..40 {
             script.run(2_000);
             script.renew_newest(Vec::new());
@@ -641,7 +640,7 @@ fn view<const N: usize>(id: u64, primary: u64, members: [u64; N]) -> ViewSummary
 }
 
 impl Script {
-    /// The server leaves a call without an answer, and member 3 replaces it.
+    /// The server leaves a call unanswered, and member 3 replaces it.
     fn follows_view_change(&mut self) {
         self.run(149);
         assert_eq!(self.dialled, []);

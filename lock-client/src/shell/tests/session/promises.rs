@@ -1,4 +1,4 @@
-//! Every way in which a guard becomes invalid before the time that it reported (L28).
+//! Every way in which a guard can become invalid before the time that it reported (L28).
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::shell::permits::held::HeldPermit;
 use crate::shell::validity::Loss;
 
 impl Script {
-    /// User 'a' has the lock with token 5, and has read that its guard is valid for 9 s.
+    /// User 'a' holds the lock with token 5, and has read that its guard is valid for 9 s.
     fn guarantee(&mut self) {
         self.use_lock(5);
         assert_eq!(self.guards[&'a'][0].valid_for().as_millis(), 9_000);
@@ -25,7 +25,7 @@ impl Script {
         }
     }
 
-    /// The wall-clock time steps forward, and the session resumes within 3 s.
+    /// The wall clock jumps forward, and the session resumes within 3 s.
     fn step_wall_clock(&mut self) {
         self.now.real_ns += 9_000 * MS;
         self.run_renewed(3_000);
@@ -158,7 +158,7 @@ fn l28_abandoning_a_session_waits_for_a_hook_that_has_read_its_time() {
 }
 
 impl Script {
-    /// A permit with token 6 and the request number 1.
+    /// A permit with token 6 and request number 1.
     pub(super) fn permit(&mut self) -> HeldPermit {
         let mut acquire = self.client.acquire_permit(&name(), PermitSize::new(1, 1).expect("a size"), true);
         assert!((&mut acquire).now_or_never().is_none());
@@ -178,12 +178,12 @@ fn l10_a_permit_that_died_with_the_lease_stays_dead_when_the_lease_is_renewed() 
         script.now.real_ns += 9_000 * MS;
         script.run_renewed(3_000);
         assert!(script.is_told(SessionEvent::Resumed) && !script.client.lease_left(script.now).is_zero());
-        // The first question comes only now, so the permit cannot remember an earlier answer.
+        // This is the first time the permit is asked, so it cannot remember an earlier answer.
         assert_eq!((permit.valid_for(), permit.loss()), (Duration::ZERO, Some(Loss::LeaseEnded)));
     });
 }
 
-/// A user's thread asks for the validity while the clerk's thread takes in a renewal with a forced release.
+/// A user's thread asks for the remaining time while the clerk thread handles a renewal with a forced release.
 #[test]
 fn l28_a_lock_or_permit_that_was_taken_by_force_never_reports_the_renewed_lease() {
     let run = || {

@@ -8,7 +8,7 @@ use super::*;
 use crate::shell::simulated::Companion;
 
 impl Script {
-    /// Opens and attaches further sessions, which have the numbers from 100.
+    /// Opens and attaches additional sessions, numbered from 100.
     fn companions(&mut self, count: u64) -> Vec<Companion> {
         let mut all = Vec::new();
         for id in 100..100 + count {
@@ -22,7 +22,7 @@ impl Script {
         all
     }
 
-    /// The messages with keep-alives since the last look.
+    /// The keep-alive messages since the last call.
     fn renewals(&mut self) -> Vec<Vec<KeepAlive>> {
         let mut all = Vec::new();
         self.effects.retain(|effect| {
@@ -33,7 +33,7 @@ impl Script {
         all
     }
 
-    /// Answers all keep-alives, and returns the number of their messages.
+    /// Answers all keep-alives, and returns the number of messages that carried them.
     fn renew_all(&mut self, answer: impl Fn(KeepAlive) -> Result<Renewed, Refusal>) -> usize {
         let messages = self.renewals();
         for message in &messages {

@@ -6,7 +6,7 @@ use super::*;
 
 impl Script {
     /// Lets time pass while the server answers each keep-alive and each acquire after `delay_ms`, and each status call
-    /// after `status_ms`. No dial gets an answer.
+    /// after `status_ms`. Dials are never answered.
     fn run_slow(&mut self, ms: u64, delay_ms: u64, status_ms: u64) {
         let mut due: Vec<(u64, ClerkEvent)> = Vec::new();
         for now_ms in (0..ms).step_by(100) {

@@ -1,5 +1,5 @@
-//! The spare connections of a client whose primary has 15,000 clients with TLS (L32). The lease is 15 s, so the spread
-//! is 3 s.
+//! The spare connections of a client whose primary has 15,000 TLS clients (L32). The lease is 15 s, so the spread is 3
+//! s.
 
 use super::*;
 
@@ -15,7 +15,7 @@ struct Work {
 /// The client's shell and the members. Member 1 is the primary.
 struct Members {
     view: ViewSummary,
-    /// The member that a dial reaches. `None` is a failure.
+    /// The member that a dial reaches, or `None` if the dial fails.
     reach: fn(&Endpoint, &[u64]) -> Option<u64>,
     /// Answers, each with its boot time in ns.
     due: Vec<(u64, ClerkEvent)>,
@@ -71,7 +71,7 @@ fn not_primary(hint: &str) -> Refusal {
     Refusal::NotPrimary { hint: Some(hint.to_owned()) }
 }
 
-/// Runs a script with a client that holds a lock. It has only these configured addresses.
+/// Runs a script with a client that holds a lock and is configured with only these addresses.
 fn holding(ports: &'static [u16], run: impl Fn(Script) + Send + Sync + 'static) {
     let run = move || {
         let mut script = Script::at(ports, LIMITS, true, 15_000);

@@ -1,11 +1,11 @@
-//! Scripts of a user whose acquire is queued.
+//! Scripts for a user whose acquire is queued.
 
 use lock_protocol::{SessionWaits, WaitsVersion};
 
 use super::*;
 
 impl Script {
-    /// User `a` waits with the request 1.
+    /// User `a` waits with request 1.
     fn queue(&mut self) {
         self.acquire(Exclusive, 'a');
         let batch = self.submitted()[0].0;
@@ -21,7 +21,7 @@ impl Script {
         self.run_awake(2000);
     }
 
-    /// Number of requests for the list since the last look.
+    /// The number of list requests since the last call.
     fn lists(&mut self) -> usize {
         self.effects.extract_if(.., |effect| matches!(effect, ClientEffect::Clerk(ClerkEffect::ListWaits(_)))).count()
     }

@@ -1,9 +1,8 @@
-//! Three clients and a model of the server. Messages are delivered, repeated, reordered and lost at
-//! random.
+//! Three clients and a model of the server. Messages are delivered, duplicated, reordered and lost at random.
 //!
-//! Safety: two clients never have users that conflict, and no user gets a token whose release was sent.
-//! Liveness: when no more messages are lost and every user leaves, every waiter has been served, and
-//! client and server agree about the lock.
+//! Safety: two clients never have conflicting users, and no user gets a token whose release was sent. Liveness: once
+//! messages stop being lost and every user leaves, every waiter has been served, and client and server agree about the
+//! lock.
 
 mod server;
 
@@ -20,7 +19,7 @@ const CLIENTS: usize = 3;
 const SEEDS: u64 = 3000;
 const STEPS: usize = 250;
 
-/// Number of a connection of one client.
+/// Numbers one client's connections.
 type Connection = u32;
 
 #[derive(Clone, Debug)]
@@ -38,7 +37,7 @@ struct Client {
     flushing: Option<FencingToken>,
     live: bool,
     connection: Connection,
-    /// Greatest token whose release was sent.
+    /// The highest token whose release was sent.
     released: FencingToken,
     served: usize,
     left: usize,
@@ -53,7 +52,7 @@ struct World {
     messages: Vec<Message>,
     now_ns: u64,
     asked: usize,
-    /// Number of acquires that have arrived before the release of their client's grant.
+    /// The number of acquires that arrived before the release of their client's grant.
     overtaking: usize,
 }
 
@@ -62,7 +61,7 @@ impl Client {
         user.1 == self.lock.term() && user.2 > self.lock.forced()
     }
 
-    /// The users that have the lock, or may not know yet that they lost it.
+    /// The users that hold the lock, or may not know yet that they lost it.
     fn acting(&self) -> impl Iterator<Item = Mode> {
         self.users.iter().filter(|user| user.1 == self.lock.term()).map(|user| user.0)
     }
@@ -131,8 +130,8 @@ impl World {
         result
     }
 
-    /// A user with a valid guard has a grant of the server. No other user conflicts with it. A
-    /// guard that died by force also counts until it is dropped, because its user may not know yet.
+    /// Checks that a user with a valid guard has a grant from the server, and that no other user conflicts with it. A
+    /// guard that was forcibly released also counts until it is dropped, because its user may not know yet.
     fn check(&self) {
         for (at, client) in self.clients.iter().enumerate() {
             for (mode, _, token) in client.users.iter().filter(|user| client.is_valid(user)) {
@@ -193,7 +192,7 @@ impl World {
         }
     }
 
-    /// One turn of a loop on the lock, which sends an acquire behind a release.
+    /// One iteration of a loop over the lock, which sends an acquire right behind a release.
     fn release_and_ask_again(&mut self, at: usize) {
         let Some((_, term, token)) = self.clients[at].users.pop() else { return };
         self.step(at, |lock, step| lock.end_uncached(term, token, step));
@@ -305,8 +304,7 @@ impl World {
             roll if !self.messages.is_empty() => {
                 let which = self.random.index(self.messages.len());
                 match (&self.messages[which], roll) {
-                    // Only notices are repeated or lost on their own. TCP does not do that to a
-                    // request.
+                    // Only notices are duplicated or lost individually. TCP does not do that to a request.
                     (Message::Notice(..), 78) => drop(self.messages.swap_remove(which)),
                     (Message::Notice(..), 79..82) => self.deliver(which, true),
                     _ => self.deliver(which, false),
@@ -324,8 +322,7 @@ impl World {
         }
     }
 
-    /// No user arrives, no message is lost, and every user leaves. Then every waiter must be
-    /// served.
+    /// Runs with no new users and no lost messages, while every user leaves. Every waiter must then be served.
     fn come_to_rest(&mut self, seed: u64) {
         for at in 0..CLIENTS {
             if !self.clients[at].live {

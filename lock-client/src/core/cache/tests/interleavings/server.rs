@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use lock_protocol::{Command, FencingToken, LockSet, Mode, Outcome, Request, Requeued};
 
-/// One lock. It executes requests in the order of their arrival.
+/// A single lock. Requests are executed in order of arrival.
 #[derive(Default)]
 pub(crate) struct Server {
     ops: u64,
-    /// Client, number of its acquire, mode and token.
+    /// Client, acquire number, mode and token.
     pub(crate) holders: Vec<(usize, u64, Mode, u64)>,
-    /// Client and token of each forced end that is not confirmed.
+    /// Client and token for each unconfirmed forced release.
     pub(crate) forced: Vec<(usize, u64)>,
     pub(crate) queue: Vec<(usize, u64, Mode)>,
     executed: BTreeMap<(usize, u64), Outcome>,
@@ -67,8 +67,8 @@ impl Server {
         self.entry(client, number).expect("it is queued or granted")
     }
 
-    /// A client that requests a set believes that it holds none of its locks. So the server first
-    /// ends any grant that the client still has.
+    /// A client that requests a set believes that it holds none of its locks, so the server first ends any grant that
+    /// the client still has.
     fn acquire_all(&mut self, client: usize, number: u64, set: &LockSet) -> Outcome {
         if !self.executed.contains_key(&(client, number)) {
             self.holders.retain(|holder| holder.0 != client);
@@ -120,7 +120,7 @@ impl Server {
         self.queue.iter().any(|place| (place.0, place.1) == (client, number)).then_some(Outcome::Queued)
     }
 
-    /// Ends all grants and requests of a client, as an expiry does.
+    /// Ends all of a client's grants and requests, as an expiry does.
     pub(crate) fn end(&mut self, client: usize) {
         self.holders.retain(|holder| holder.0 != client);
         self.queue.retain(|place| place.0 != client);

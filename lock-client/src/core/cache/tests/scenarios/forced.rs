@@ -1,4 +1,4 @@
-//! A grant that an operator ends by force (L23).
+//! A grant that an operator forcibly releases (L23).
 
 use super::*;
 
@@ -51,7 +51,7 @@ fn l23_a_guard_that_is_never_dropped_delays_the_confirmation_until_its_former_de
     assert_eq!(text, "release 5 requeue exclusive");
     script.outcome(number, released(Some(Requeued::Granted { token: FencingToken(9), others_waiting: false })));
     assert_eq!(script.served(), ['b']);
-    // The drop of the dead guard does not concern the new grant.
+    // Dropping the dead guard does not affect the new grant.
     script.lock.end_cached(0, FencingToken(5));
     assert_eq!(script.lock.start_cached(Exclusive, 0, 3), None);
 }

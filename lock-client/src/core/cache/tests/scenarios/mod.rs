@@ -1,4 +1,4 @@
-//! Tests of one lock that list events one by one.
+//! Single-lock tests that spell out each event.
 
 use std::assert_matches;
 
@@ -128,7 +128,7 @@ fn l10_a_grant_that_was_in_use_at_the_deadline_is_released_and_requested_again()
     script.flushed(5);
     let (number, text) = script.sent_one();
     assert_eq!(text, "release 5 requeue exclusive");
-    // The drop of the dead guard does not concern the new grant.
+    // Dropping the dead guard does not affect the new grant.
     script.lock.end_cached(0, FencingToken(5));
     let requeued = Requeued::Granted { token: FencingToken(9), others_waiting: false };
     script.outcome(number, released(Some(requeued)));

@@ -25,7 +25,7 @@ impl Script {
         self.step(|lock, step| lock.upgrade(grant(token, Shared), 'u', step))
     }
 
-    /// A lock during an upgrade: the waiter, and the number of the request.
+    /// A lock in the middle of an upgrade, with the waiter and the request number.
     fn upgrading(token: u64) -> (Self, WaiterId, u64) {
         let mut script = Script::used(Shared, token);
         let Upgrade::Waits(id) = script.upgrade(token) else { panic!("the server has to be asked") };

@@ -1,4 +1,4 @@
-//! A lock with its outbox and its effects, for tests that list events one by one.
+//! A lock with its outbox and its effects, for tests that spell out each event.
 
 use lock_protocol::{Command, FencingToken, LockName, Mode, Outcome, RequestNumber, Requeued};
 
@@ -6,7 +6,7 @@ use crate::core::cache::{CachedLock, Effect, Step, WaiterId};
 use crate::core::outbox::Outbox;
 
 const NAME: &str = "orders/42";
-/// No guard reported a validity beyond this time.
+/// No guard has reported being valid beyond this time.
 pub(super) const VALID_UNTIL_NS: u64 = 1_000;
 
 pub(super) struct Script {
@@ -23,7 +23,7 @@ impl Script {
         Script { lock, outbox: Outbox::new(), now_ns: 1, live: true, effects: Vec::new() }
     }
 
-    /// A cached lock with this grant. User 'a' had it before.
+    /// A cached lock with this grant, previously held by user 'a'.
     pub(super) fn cached(mode: Mode, token: u64) -> Self {
         let mut script = Script::new();
         script.wait('a', mode);
@@ -79,7 +79,7 @@ impl Script {
         self.step(|lock, step| lock.on_flushed(FencingToken(token), step));
     }
 
-    /// The requests since the last look, as (number, text).
+    /// The requests sent since the last call, as (number, text).
     pub(super) fn sent(&mut self) -> Vec<(u64, String)> {
         let mut all = Vec::new();
         while let Some(batch) = self.outbox.take() {
@@ -128,7 +128,7 @@ impl Script {
             .collect()
     }
 
-    /// Expects one call of the hook, and returns the mode that the session keeps.
+    /// Expects one call to the hook, and returns the mode that the session keeps.
     pub(super) fn flush(&mut self) -> Option<Mode> {
         let effects = std::mem::take(&mut self.effects);
         match effects.as_slice() {

@@ -35,7 +35,7 @@ fn asked(client: &mut Script, set: u64) -> u64 {
     number.0
 }
 
-/// User 'a' asked for a set, 'b' waits behind it, and the server gave this outcome.
+/// User 'a' requested a set, 'b' is waiting behind it, and the server returned this outcome.
 fn answered(outcome: Outcome) -> Script {
     let mut client = Script::new();
     join(&mut client, 1, 'a');

@@ -9,7 +9,7 @@ use crate::core::tickets::Transfer;
 
 const TRANSFER: TicketUse = TicketUse::Transfer { secret: TicketSecret([1; 16]), within_ms: 1000 };
 
-/// A user of the cached grant 5 has begun a transfer while 'w' waited. The hook runs.
+/// A user of cached grant 5 began a transfer while 'w' was waiting. The hook is running.
 fn transferring() -> Script {
     let mut client = Script::cached(Exclusive, 5);
     let token = client.lock.start_cached(Exclusive, 0, 1).expect("it is cached");
@@ -19,7 +19,7 @@ fn transferring() -> Script {
     client
 }
 
-/// The acquire 1 for 'w' is queued.
+/// Acquire 1, for 'w', is queued.
 fn queued() -> Script {
     let mut client = Script::new();
     client.wait('w', Exclusive);
