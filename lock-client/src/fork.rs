@@ -72,8 +72,9 @@ impl<F> Drop for Confined<'_, F> {
 /// The suffix for error messages from an inherited client. It is empty unless the current process has inherited a
 /// client.
 pub(crate) fn hint() -> &'static str {
-    match FIRST.get().is_some_and(Origin::is_forked) {
-        true => " (a client created before fork() cannot be used in the child process)",
-        false => "",
+    if FIRST.get().is_some_and(Origin::is_forked) {
+        " (a client created before fork() cannot be used in the child process)"
+    } else {
+        ""
     }
 }

@@ -148,7 +148,9 @@ impl Client {
 
     /// Frees all locks when the process exits.
     fn free_all_locks(&self, py: Python<'_>) {
-        self.all_holds(py).iter().for_each(|hold| drop(hold.lock().release()));
+        for hold in &self.all_holds(py) {
+            drop(hold.lock().release());
+        }
     }
 
     fn lose_locks(&self) -> Operation {

@@ -44,7 +44,11 @@ impl Released {
     /// Blocks the thread for at most 1 s, then raises the release's error, if any.
     pub(crate) fn wait(&self, py: Python<'_>) -> PyResult<()> {
         if !self.sending.is_empty() {
-            py.detach(|| self.locks().for_each(|lock| lock.wait_sent()));
+            py.detach(|| {
+                for lock in self.locks() {
+                    lock.wait_sent();
+                }
+            });
         }
         self.check(py)
     }

@@ -196,9 +196,10 @@ impl fmt::Debug for Builder {
 }
 
 fn on_event(Event { kind, message }: &Event, on_session_lost: Option<&Notice>) {
-    match kind.is_warning() {
-        true => tracing::warn!(target: "plumeria", event = kind.as_str(), "{message}"),
-        false => tracing::info!(target: "plumeria", event = kind.as_str(), "{message}"),
+    if kind.is_warning() {
+        tracing::warn!(target: "plumeria", event = kind.as_str(), "{message}");
+    } else {
+        tracing::info!(target: "plumeria", event = kind.as_str(), "{message}");
     }
     // The thread that reports an event may be the one that renews the lease, so it must not run application code.
     if let (EventKind::Lost, Some(notice)) = (kind, on_session_lost.cloned())

@@ -393,7 +393,9 @@ impl<F: Form> Deref for GuardSet<F> {
 impl<F: Form> Drop for GuardSet<F> {
     fn drop(&mut self) {
         if F::BLOCKS {
-            self.finish_all().for_each(Releasing::wait);
+            for releasing in self.finish_all() {
+                releasing.wait();
+            }
         }
     }
 }

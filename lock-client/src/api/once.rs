@@ -311,7 +311,11 @@ impl LockGuard {
     }
 
     fn exclusive_session(&self) -> Result<Arc<Shared>, OnceError> {
-        self.stop_caching().filter(|_| self.mode() == Mode::Exclusive).ok_or(OnceError::NotHeld)
+        let shared = self.stop_caching().ok_or(OnceError::NotHeld)?;
+        if self.mode() != Mode::Exclusive {
+            return Err(OnceError::NotHeld);
+        }
+        Ok(shared)
     }
 
     fn attempt(&self, shared: &Shared, period: Period, started: SystemTime) -> SetMark {

@@ -182,7 +182,9 @@ mod tests {
     fn l32_the_pace_is_that_of_the_shared_traces() {
         let traces: Vec<&str> = include_str!("../../../spec/pacing.txt").split("\ntrace ").skip(1).collect();
         assert!(!traces.is_empty());
-        traces.into_iter().for_each(replay);
+        for trace in traces {
+            replay(trace);
+        }
     }
 
     fn replay(trace: &str) {

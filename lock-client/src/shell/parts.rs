@@ -121,10 +121,7 @@ impl SharedSession for SessionParts {
     }
 
     fn end_term(&self) -> u64 {
-        match self.shared.is_over() {
-            true => self.shared.lease.end(),
-            false => self.shared.lease.end_term(),
-        }
+        if self.shared.is_over() { self.shared.lease.end() } else { self.shared.lease.end_term() }
     }
 
     fn end_guards(&self) -> u64 {

@@ -526,5 +526,7 @@ fn block_on_works_within_a_task() {
             }
         });
     });
-    (0..300).for_each(|_| result.recv_timeout(Duration::from_secs(60)).expect("the next acquire ends"));
+    for _ in 0..300 {
+        result.recv_timeout(Duration::from_secs(60)).expect("the next acquire ends");
+    }
 }

@@ -33,9 +33,10 @@ async fn take(client: &LockClient, name: &str) -> LockGuard {
 }
 
 async fn wait(releasing: Releasing, is_blocking: bool) {
-    match is_blocking {
-        true => tokio::task::spawn_blocking(|| releasing.wait()).await.expect("no panic"),
-        false => releasing.written().await,
+    if is_blocking {
+        tokio::task::spawn_blocking(|| releasing.wait()).await.expect("no panic");
+    } else {
+        releasing.written().await;
     }
 }
 

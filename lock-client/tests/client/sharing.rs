@@ -50,7 +50,9 @@ async fn hundreds_of_sessions_use_one_connection_and_exclude_each_other() {
     // If the member is slow, the clerk dials again, but for all sessions together.
     assert!(cluster.control.hellos.load(SeqCst) <= 30);
     // Otherwise, dropping each client would wait for the member.
-    clients.iter().for_each(LockClient::abandon);
+    for client in &clients {
+        client.abandon();
+    }
 }
 
 #[tokio::test]

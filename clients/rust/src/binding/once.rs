@@ -27,9 +27,12 @@ pub fn every(length: Duration, offset: Duration) -> Result<Period, Error> {
 /// # Errors
 /// Fails if a time is negative or not finite, or if the length is out of range.
 pub fn between(start_s: f64, end_s: f64) -> Result<Period, Error> {
-    let ms = |seconds: f64| match seconds.is_finite() && seconds >= 0.0 {
-        true => Ok((seconds * 1000.0).round() as u64),
-        false => Err(Error::invalid("the period must start and end after 1970")),
+    let ms = |seconds: f64| {
+        if seconds.is_finite() && seconds >= 0.0 {
+            Ok((seconds * 1000.0).round() as u64)
+        } else {
+            Err(Error::invalid("the period must start and end after 1970"))
+        }
     };
     engine::period_between(ms(start_s)?, ms(end_s)?)
 }

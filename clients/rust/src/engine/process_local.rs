@@ -18,12 +18,12 @@ impl<T> ProcessLocal<T> {
     /// Returns `None` in a forked child. This makes no system call.
     pub fn get(&self) -> Option<&T> {
         // `detected_fork` reports a fork only once, so call it on a copy.
-        self.value.as_ref().filter(|_| !self.origin.clone().detected_fork())
+        if self.origin.clone().detected_fork() { None } else { self.value.as_ref() }
     }
 
     /// Like [`ProcessLocal::get`].
     pub fn get_mut(&mut self) -> Option<&mut T> {
-        self.value.as_mut().filter(|_| !self.origin.clone().detected_fork())
+        if self.origin.clone().detected_fork() { None } else { self.value.as_mut() }
     }
 }
 

@@ -110,7 +110,11 @@ impl Sessions {
     ) -> T {
         let blocked = locks.iter().filter_map(|(name, _)| blocked_lock(&session.client, name.as_str()));
         let passes: Vec<_> = blocked.map(BlockedLock::pass).collect();
-        let warn = || passes.iter().filter_map(Pass::take_report).for_each(|name| self.warn(name, GOES_BACK));
+        let warn = || {
+            for name in passes.iter().filter_map(Pass::take_report) {
+                self.warn(name, GOES_BACK);
+            }
+        };
         if passes.is_empty() { acquire.await } else { after_losses(&session.client, warn, acquire).await }
     }
 

@@ -37,7 +37,9 @@ async fn a_dropped_wait_is_a_span_of_its_caller_and_a_cancelled_use() {
         assert!(current().is_empty());
         client.close().await.expect("it closes");
         assert_eq!(events.lock().expect("no panic").last(), Some(&Event::State(listener::Change::Closed)));
-        events.lock().expect("no panic").iter().for_each(listener::trace);
+        for event in events.lock().expect("no panic").iter() {
+            listener::trace(event);
+        }
     };
     steps.with_subscriber(log.finish()).await;
 

@@ -42,7 +42,9 @@ async fn blocks_of_tasks_and_threads_exclude_each_other_and_each_has_a_greater_t
                 assert_eq!(count.load(Ordering::SeqCst), 0);
                 sender.send(guard.token()).expect("sent");
             };
-            (0..20).for_each(|_| blocking.with_lock("a", block).expect("held"));
+            for _ in 0..20 {
+                blocking.with_lock("a", block).expect("held");
+            }
         }));
         let sender = tokens.clone();
         let count = Arc::clone(&inside);

@@ -159,7 +159,9 @@ mod tests {
     fn l32_the_dials_are_those_of_the_shared_cases() {
         let cases: Vec<&str> = include_str!("../../../../spec/search.txt").split("\ncase ").skip(1).collect();
         assert!(!cases.is_empty());
-        cases.into_iter().for_each(check);
+        for case in cases {
+            check(case);
+        }
     }
 
     fn check(case: &str) {

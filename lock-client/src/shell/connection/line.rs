@@ -163,9 +163,10 @@ impl Line {
                 requests.filter(|it| matches!(it.command, Command::Release { .. } | Command::ReleasePermit { .. }));
             open.unwritten.extend(releases.map(|release| (session, release.number)));
             open.untraced.deadline = Instant::now() + CALL_DEADLINE;
-            let request = match tickets.is_empty() {
-                true => Extended::Base(LockServiceRequest::Submit { submission }),
-                false => Extended::Auxiliary(AuxiliaryCall::Submit(submission, tickets)),
+            let request = if tickets.is_empty() {
+                Extended::Base(LockServiceRequest::Submit { submission })
+            } else {
+                Extended::Auxiliary(AuxiliaryCall::Submit(submission, tickets))
             };
             // This fails only if a frame is too large, and the outbox limits the size of each batch.
             drop(open.start(open.untraced, request, Caller::Clerk(session, batch)));

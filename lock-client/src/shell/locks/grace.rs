@@ -46,7 +46,11 @@ impl LockGuard {
     }
 
     pub(super) async fn until(&self, wanted: GuardState) -> bool {
-        let on_stale = |until_ns| self.local.shared().into_iter().for_each(|shared| shared.on_stale(until_ns));
+        let on_stale = |until_ns| {
+            if let Some(shared) = self.local.shared() {
+                shared.on_stale(until_ns);
+            }
+        };
         GuardState::until(wanted, (self.local.lease(), self.key.grace), || self.guard_state(), on_stale).await
     }
 }

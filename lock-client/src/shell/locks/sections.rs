@@ -137,7 +137,10 @@ impl Pass {
     /// only once.
     pub fn take_report(&self) -> Option<&LockName> {
         let Pass(BlockedLock(local)) = self;
-        let (term, _) = local.lease().live_term().filter(|_| !local.look(CachedLock::has_graces))?;
+        let (term, _) = local.lease().live_term()?;
+        if local.look(CachedLock::has_graces) {
+            return None;
+        }
         let mut list = local.acquisitions.lock();
         let lost = list.running.iter().filter(|key| self.0.has_lost(key, term)).map(|key| key.token).max()?;
         (list.passed < Some(lost) && !local.is_forced(lost)).then(|| {

@@ -28,7 +28,9 @@ pub(crate) async fn acquire_all(
 ) -> Result<Vec<LockGuard>, AcquireError> {
     tries::wait_for_first_questions(&locals).await;
     let guards = join_queues(locks, locals, cache_mode).await?;
-    guards.iter().for_each(LockGuard::count_win);
+    for guard in &guards {
+        guard.count_win();
+    }
     Ok(guards)
 }
 
@@ -40,7 +42,9 @@ pub(crate) async fn attempt_all(
 ) -> Result<Option<Vec<LockGuard>>, AcquireError> {
     let attempt = tries::attempt(locks, locals, join_queues(locks, Arc::clone(locals), cache_mode));
     let guards = pending_tries::unless_won_locally(locks, locals, attempt).await?;
-    guards.iter().flatten().for_each(LockGuard::count_win);
+    for guard in guards.iter().flatten() {
+        guard.count_win();
+    }
     Ok(guards)
 }
 

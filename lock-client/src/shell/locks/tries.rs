@@ -20,7 +20,6 @@ use crate::shell::locks::acquire::{
     Acquire, LocalLocks, ROUND_TRIP_MAX, has_local_user, outage, timeout_reason, was_in_use,
 };
 use crate::shell::locks::guard::LockGuard;
-use crate::shell::locks::local_lock::LocalLock;
 use crate::shell::locks::maintenance::Locks;
 use crate::shell::locks::pending_tries;
 use crate::shell::locks::refusals::REFUSAL_PAUSE;
@@ -171,8 +170,15 @@ fn count_try(locks: &Locks, has_succeeded: bool) {
 
 /// Returns `None` if the client already holds or wants one of the locks, because a question would then save no request.
 fn begin_first_question(locals: &LocalLocks) -> Option<Vec<RwLockReadGuard<'_, ()>>> {
-    let is_foreign = |local: &LocalLock| local.look(CachedLock::is_foreign);
-    locals.iter().map(|(local, _)| local.first_questions.begin().filter(|_| is_foreign(local))).collect()
+    let mut questions = Vec::new();
+    for (local, _) in locals {
+        let question = local.first_questions.begin()?;
+        if !local.look(CachedLock::is_foreign) {
+            return None;
+        }
+        questions.push(question);
+    }
+    Some(questions)
 }
 
 pub(super) async fn wait_for_first_questions(locals: &LocalLocks) {

@@ -32,7 +32,9 @@ impl PermitEvents for PermitTable {
         }
         let is_release = outcome == Outcome::Cancelled;
         let waker = self.core.lock().on_outcome(request, outcome, &mut self.shared.outbox.lock());
-        waker.into_iter().for_each(Waker::wake);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
         if is_release {
             self.changed.notify_waiters();
         }
@@ -42,12 +44,16 @@ impl PermitEvents for PermitTable {
         self.shared.on_token(token);
         let waker =
             self.core.lock().on_answer(acquire, PermitState::Granted { token, slot }, &mut self.shared.outbox.lock());
-        waker.into_iter().for_each(Waker::wake);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
     }
 
     fn on_forced(&self, acquire: RequestNumber) {
         let Some(waker) = self.core.lock().on_forced(acquire, &mut self.shared.outbox.lock()) else { return };
-        waker.into_iter().for_each(Waker::wake);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
         self.shared.lease.changed.notify_waiters();
     }
 }
@@ -60,7 +66,9 @@ impl PermitTable {
     /// Called when the lease is in force again, a guarantee has expired, or the session is ending.
     pub(super) fn wake_all(&self) {
         let wakers = self.core.lock().wake_all();
-        wakers.into_iter().for_each(Waker::wake);
+        for waker in wakers {
+            waker.wake();
+        }
         self.changed.notify_waiters();
     }
 

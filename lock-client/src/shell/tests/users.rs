@@ -225,9 +225,10 @@ pub(super) fn release(bench: &Arc<Bench>, work: Work) {
             }
             if !flush.is_moot() {
                 bench.oracle.begin_flush(flush.token, flush.to, &flush.local);
-                match bench.hooks_hang.load(Ordering::SeqCst) {
-                    true => flush.moot().await,
-                    false => yields(2).await,
+                if bench.hooks_hang.load(Ordering::SeqCst) {
+                    flush.moot().await;
+                } else {
+                    yields(2).await;
                 }
                 bench.oracle.end_flush();
             }

@@ -10,7 +10,9 @@ fn finishing_a_guard_keeps_the_loan_like_a_drop() {
         let mut operations = |end: fn(LockGuard)| {
             let counts = [(); 3].map(|()| {
                 let before = shuttle::current::context_switches();
-                script.guards.remove(&'a').expect("the cached lock").into_iter().for_each(end);
+                for guard in script.guards.remove(&'a').expect("the cached lock") {
+                    end(guard);
+                }
                 let count = shuttle::current::context_switches() - before;
                 script.acquire(Exclusive, 'a');
                 count

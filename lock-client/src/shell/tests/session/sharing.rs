@@ -149,7 +149,9 @@ fn sessions_take_turns_when_the_connection_has_no_room_for_their_requests() {
     script(|mut script| {
         let companions = script.companions(100);
         let mut acquires: Vec<_> = companions.iter().map(|companion| companion.acquire(&name(), Shared)).collect();
-        acquires.iter_mut().for_each(|acquire| assert!(acquire.now_or_never().is_none()));
+        for acquire in &mut acquires {
+            assert!(acquire.now_or_never().is_none());
+        }
         script.settle();
         let mut served = Vec::new();
         while served.len() < companions.len() {
@@ -177,7 +179,9 @@ fn a_release_gets_the_next_turn_while_other_sessions_wait_for_room_for_their_acq
         script.use_lock(5);
         let companions = script.companions(100);
         let mut acquires: Vec<_> = companions.iter().map(|companion| companion.acquire(&name(), Shared)).collect();
-        acquires.iter_mut().for_each(|acquire| assert!(acquire.now_or_never().is_none()));
+        for acquire in &mut acquires {
+            assert!(acquire.now_or_never().is_none());
+        }
         script.settle();
         script.notices(revoke(5));
         script.drop_guards('a');

@@ -29,7 +29,9 @@ impl Members {
     /// Members that hide their addresses.
     fn behind_one_address(reach: fn(&Endpoint, &[u64]) -> Option<u64>) -> Self {
         let mut view = view(1, 1, [1, 2, 3]);
-        view.members.iter_mut().for_each(|member| member.address.clear());
+        for member in &mut view.members {
+            member.address.clear();
+        }
         Members { view, reach, due: Vec::new() }
     }
 
@@ -60,7 +62,9 @@ impl Members {
                     _ => {}
                 }
             }
-            self.due.extract_if(.., |(due_ns, _)| *due_ns <= now_ns).for_each(|(_, event)| script.event(event));
+            for (_, event) in self.due.extract_if(.., |(due_ns, _)| *due_ns <= now_ns) {
+                script.event(event);
+            }
             script.run(100);
         }
         work

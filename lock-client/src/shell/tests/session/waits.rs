@@ -48,7 +48,9 @@ fn l11_an_idle_waiter_causes_no_request_and_a_failover_causes_one_list() {
         script.queue();
         script.renew_at(2);
         script.list(2, &[1]);
-        (0..10).for_each(|_| script.renew_at(2));
+        for _ in 0..10 {
+            script.renew_at(2);
+        }
         assert_eq!(script.lists(), 0);
         script.disconnect();
         script.connect();
