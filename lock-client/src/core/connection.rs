@@ -60,7 +60,7 @@ pub(crate) enum Origin {
 /// How well the server is responding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Health {
-    Prompt,
+    Responsive,
     /// An answer is [late](crate::core::lateness). The client searches for another primary, but does not redial this
     /// one.
     Late,
@@ -348,7 +348,7 @@ impl Connection {
         } else if self.late_ns(pace).is_some_and(|late_ns| now_ns >= late_ns) {
             Health::Late
         } else {
-            Health::Prompt
+            Health::Responsive
         }
     }
 

@@ -79,7 +79,7 @@ impl<L: SharedSession> Clerk<L> {
     // ----- the start and the end of a search
 
     fn follow_health(&mut self, now_ns: u64, health: Health) {
-        if health == Health::Prompt {
+        if health == Health::Responsive {
             return self.end_search();
         }
         let mut search = self.take_search(now_ns);
