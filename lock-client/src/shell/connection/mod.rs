@@ -37,7 +37,7 @@ pub(crate) struct Connection {
     cluster_id: u128,
     /// The last server at which the search failed, and how.
     departure: String,
-    program: Arc<Calls>,
+    application_calls: Arc<Calls>,
     server: Option<Connected>,
     calls: FuturesUnordered<BoxFuture<'static, ClerkEvent>>,
     /// Whether the client has begun to fetch notices from the server.
@@ -46,17 +46,17 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Wraps a connection that has just opened a session. `program` can use the server for as long as it is the
-    /// primary.
-    pub(crate) fn new(connected: Connected, cluster: Arc<Cluster>, program: Arc<Calls>) -> Self {
-        program.set_server(Some(connected.server.clone()));
+    /// Wraps a connection that has just opened a session. `application_calls` can use the server for as long as it is
+    /// the primary.
+    pub(crate) fn new(connected: Connected, cluster: Arc<Cluster>, application_calls: Arc<Calls>) -> Self {
+        application_calls.set_server(Some(connected.server.clone()));
         let mut connection = Connection {
             endpoint: connected.server.endpoint.clone(),
             spares: Sockets::new(Arc::clone(&cluster)),
             cluster,
             cluster_id: connected.cluster,
             departure: String::new(),
-            program,
+            application_calls,
             server: None,
             calls: FuturesUnordered::new(),
             is_fetching: false,
@@ -69,7 +69,7 @@ impl Connection {
     pub(crate) async fn event(&mut self) -> ClerkEvent {
         let line = poll_fn(|context| self.server.as_ref().map_or(Poll::Pending, |it| it.line.poll_event(context)));
         // Outside a search, no other report would show that a dial has failed.
-        let warns = !self.program.is_disconnected();
+        let warns = !self.application_calls.is_disconnected();
         let event = tokio::select! {
             biased;
             Some(event) = self.calls.next() => event,
@@ -101,7 +101,7 @@ impl Connection {
     /// Describes the connection for logging.
     pub(crate) fn describe(&self) -> String {
         let endpoint = &self.endpoint;
-        match (self.cluster.take_move(), self.program.is_disconnected()) {
+        match (self.cluster.take_move(), self.application_calls.is_disconnected()) {
             (Some(moved), _) => format!("{endpoint}: {moved}"),
             (None, true) => self.departure.clone(),
             (None, false) => format!("the primary is {endpoint}"),
@@ -119,7 +119,7 @@ impl Connection {
             ClerkEffect::Searching(tried) => {
                 tracing::debug!(endpoint = %tried.endpoint, answer = %tried.answer, "looking for the primary");
                 self.departure = tried.to_string();
-                self.program.set_server(None);
+                self.application_calls.set_server(None);
             }
             ClerkEffect::Leave(socket) => self.leave(socket),
             ClerkEffect::Pool(effect) => {
@@ -180,7 +180,7 @@ impl Connection {
 
     /// Lets the application use the connection and asks for notices, now that the server is known to be the primary.
     fn begin_to_serve(&mut self) {
-        self.program.set_server(self.server.as_ref().map(|connected| connected.server.clone()));
+        self.application_calls.set_server(self.server.as_ref().map(|connected| connected.server.clone()));
         if !self.is_fetching {
             self.is_fetching = true;
             self.fetch_mail(Vec::new());
@@ -190,7 +190,7 @@ impl Connection {
     /// Makes this the sessions' connection.
     fn adopt(&mut self, mut connected: Connected) {
         connected.reader = None;
-        *self.program.cluster_id.lock() = connected.cluster;
+        *self.application_calls.cluster_id.lock() = connected.cluster;
         self.endpoint = connected.server.endpoint.clone();
         self.server = Some(connected);
     }

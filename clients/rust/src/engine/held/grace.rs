@@ -66,9 +66,12 @@ impl Held {
     /// Waits while the acquisition is suspended, and then sets the state of its work to `next`, if given.
     fn confirm_as(&self, next: Option<Work>) -> impl Future<Output = Result<(), Error>> + use<> {
         // Only the application's own confirmation can declare that work which may have stopped is running again.
-        let is_by_program = next == Some(Work::Runs);
-        let refusal =
-            if !is_by_program && self.needs_confirmation_by_program() { Some(self.unconfirmed()) } else { None };
+        let is_by_application = next == Some(Work::Runs);
+        let refusal = if !is_by_application && self.needs_confirmation_by_application() {
+            Some(self.unconfirmed())
+        } else {
+            None
+        };
 
         let state = self.state.get().map(Arc::downgrade);
         let valid = self.until_valid();
@@ -87,7 +90,7 @@ impl Held {
     }
 
     /// Whether the acquisition is not lost, but the application has seen it invalid and has not confirmed it since.
-    fn needs_confirmation_by_program(&self) -> bool {
+    fn needs_confirmation_by_application(&self) -> bool {
         self.while_held(|state| state.work == Work::MayHaveStopped && self.loss_in(state).is_none()).unwrap_or(false)
     }
 
