@@ -1,4 +1,4 @@
-"""Imitates a busy host, which pauses processes or limits their CPU time."""
+"""Simulates a busy host by pausing processes or limiting their CPU time."""
 
 import ctypes
 import os
@@ -13,9 +13,9 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 CPU_CGROUPS = Path("/sys/fs/cgroup/cpu")
-# The period of Docker and Kubernetes.
+# The CPU quota period that Docker and Kubernetes use.
 PERIOD_US = 100_000
-# Limits of the kernel.
+# Limits imposed by the kernel.
 QUOTA_MIN_US = 1000
 PERIOD_MAX_US = 1_000_000
 PTRACE_DETACH, PTRACE_SEIZE, PTRACE_INTERRUPT = 17, 0x4206, 0x4207
@@ -26,10 +26,10 @@ Process = subprocess.Popen[bytes]
 
 
 class Pauses:
-    """Stops each process repeatedly and independently, until the context ends.
+    """Pauses each process repeatedly and independently, until the context exits.
 
-    A gap between two pauses lasts 0.5 to 1.5 times as long as a pause. The schedule
-    depends only on the seed and on the position of the process.
+    The gap between pauses is 0.5 to 1.5 times as long as a pause. The schedule depends
+    only on the seed and on the process's index.
     """
 
     def __init__(self, processes: Sequence[Process], pause_s: float, seed: int) -> None:
@@ -50,7 +50,7 @@ class Pauses:
             self.end(process)
 
     def end(self, process: Process) -> None:
-        """Ends the pauses of one process, and leaves it running."""
+        """Stops pausing one process, and leaves it running."""
         self.ends[process].set()
         self.threads[process].join()
 
@@ -87,7 +87,7 @@ def stopped_thread(process: Process, name: str) -> Iterator[None]:
 
 
 def own_cpu_cgroup() -> Path | None:
-    """This program's cgroup, if the CPU controller uses cgroup v1."""
+    """This process's cgroup, if the CPU controller uses cgroup v1."""
     for line in Path("/proc/self/cgroup").read_text().splitlines():
         _, controllers, path = line.split(":", 2)
         if "cpu" in controllers.split(","):

@@ -1,4 +1,4 @@
-"""What is measured. docs/reference/performance.md explains the methods."""
+"""The benchmark cases. docs/reference/performance.md explains the methods."""
 
 import json
 import signal
@@ -19,7 +19,7 @@ FORMER, FORMER_SECURE = "former", "former, TLS"
 MINIMAL, SINGLE = "minimal client", "one new name at a time"
 KILLED, HUNG = "the primary is killed", "the primary hangs"
 LOCKCTL, TEAMS = "lockctl bench", "a quiet team beside a greedy one"
-# The name of each language's worker is in lower case.
+# Each language's worker is named after it, in lower case.
 LIBRARIES = {
     "Python": "Python, 32 processes (redis-py)",
     "Node": "Node, 32 processes (node-redlock)",
@@ -31,23 +31,23 @@ LIBRARIES = {
 New = Callable[[], Cluster]
 # Measures one round.
 Trial = Callable[[], Values]
-# Starts what a trial needs. That ends with the stack.
+# Starts what a trial needs, and registers its cleanup on the stack.
 Setup = Callable[[ExitStack], Trial]
 
 
 @dataclass(frozen=True)
 class Row:
-    """Setups that take turns. The first one is Plumeria."""
+    """Setups that are measured in turn. The first one is Plumeria."""
 
     name: str
     columns: dict[str, Setup]
-    # Rounds if the differences are large, and if one is small.
+    # The number of rounds if all differences are large, and if any is small.
     rounds: tuple[int, int] = (5, 11)
 
 
 @dataclass(frozen=True)
 class Cases:
-    """Each method with the name of a part returns its rows."""
+    """Each part has a method of the same name that returns its rows."""
 
     programs: Path
     peers: Path
@@ -74,7 +74,7 @@ class Cases:
             shape = (1, 32) if language in ("Python", "Node") else (128, 1)
             load = Load(self.programs / language.lower(), "new", *shape)
             safe = "waits" if language in ("Python", "Java") else "redlock"
-            # These runtimes compile the code while it runs.
+            # These runtimes need a warm-up for their JIT compilers.
             warm_up = {"Java": 15, "Node": 12}.get(language, 1)
             clusters = self.beside_valkey(safe).items()
             yield Row(name, {c: self.loaded(new, load, warm_up) for c, new in clusters})
@@ -99,7 +99,7 @@ class Cases:
         }
         with ExitStack() as stack:
             running = {c: stack.enter_context(new()) for c, new in clusters.items()}
-            # Its JVM compiles the code meanwhile.
+            # Give ZooKeeper's JVM time to compile its code.
             self.warm(running[ZOOKEEPER], Load(go, "new", 16), 20, stack)
             for name, load in loads.items():
                 setups = {c: partial(self.briefly, r, load) for c, r in running.items()}
@@ -173,7 +173,7 @@ class Cases:
         return workers
 
     def lockctl(self, programs: Path) -> Values:
-        """Each version has its own client here."""
+        """Each version is measured with its own client here."""
         cluster = Plumeria(self.data, programs)
         with cluster:
             ended = cluster.lockctl("bench", f"--duration={self.seconds * 300:.0f}ms")
@@ -203,5 +203,5 @@ class Cases:
 
 
 def each_time(trial: Trial) -> Setup:
-    """The setup of a trial that starts its own cluster."""
+    """The setup for a trial that starts its own cluster."""
     return lambda _: trial

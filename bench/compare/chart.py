@@ -1,6 +1,7 @@
-"""Draws the README's chart from the table of libraries in the page Performance.
+"""Draws the README's chart from the library table on the Performance page.
 
-`bench/run compare` calls it. As a program, it draws the chart from the page as it is.
+Called by `bench/run compare`. When run as a script, it draws the chart from the page's
+current contents.
 """
 
 from html import escape
@@ -13,7 +14,7 @@ PAGE = DOCS / "reference/performance.md"
 PICTURE = DOCS / "pictures/libraries.svg"
 
 TITLE = "Locks acquired and released per second"
-# The columns that get a bar, with their label in the legend and their colour.
+# The columns that are drawn as bars, with their legend label and colour.
 SYSTEMS = {
     OURS: ("Plumeria, three servers", "#0969da"),
     SAFE: ("Valkey, three durable servers", "#bc4c00"),
@@ -31,7 +32,7 @@ text { fill: #e6edf3 } .dim { fill: #9198a1 }
 
 
 def cells(page: str) -> list[list[str]]:
-    """The head of the table, and a row for each library."""
+    """The table header, and a row for each library."""
     table = page.split("<!-- libraries -->")[1].split("<!-- end of libraries -->")[0]
     lines = [line for line in table.splitlines() if line.startswith("| ")]
     return [line.strip("| ").split(" | ") for line in lines]
@@ -53,7 +54,7 @@ def text(x: float, y: int, content: str, style: str = "") -> str:
 
 
 def draw(page: str) -> str:
-    """An SVG picture with three bars for each library, all on the same scale."""
+    """An SVG image with three bars for each library, all on the same scale."""
     names, *lines = cells(page)
     rows = {line[0]: dict(zip(names, line, strict=True)) for line in lines}
     scale = BAR_WIDTH_MAX / max(

@@ -16,7 +16,7 @@ from pathlib import Path
 
 MEMBERS = 3
 START_TIMEOUT_S = 60
-# Variables such as LOCK_ENDPOINTS would lead the programs to another cluster.
+# Variables such as LOCK_ENDPOINTS would point the binaries at another cluster.
 VARIABLES = {k: v for k, v in os.environ.items() if not k.startswith("LOCK_")}
 # Earlier versions ignore this variable, but would reject the flag.
 MEMBER_VARIABLES = VARIABLES | {"LOCK_SERVER_AUTO_INIT": "true"}
@@ -31,14 +31,14 @@ Command = Sequence[str | Path]
 
 
 def guarded(command: Command) -> Command:
-    """Makes the kernel kill the process when this program ends."""
+    """Makes the kernel kill the process when this script exits."""
     return ["setpriv", "--pdeathsig", "KILL", *command]
 
 
 def spawn(
     stack: contextlib.ExitStack, command: Command, variables: dict[str, str]
 ) -> subprocess.Popen[str]:
-    """Starts a process that talks in lines, and ends with the stack."""
+    """Starts a process with line-based I/O. It is stopped when the stack closes."""
     pipe = subprocess.PIPE
     process = subprocess.Popen(
         guarded(command), env=variables, stdin=pipe, stdout=pipe, text=True, bufsize=1
@@ -49,7 +49,7 @@ def spawn(
 
 
 def free_ports() -> Iterator[int]:
-    """Ports below the range for outgoing connections."""
+    """Ports below the ephemeral port range."""
     while True:
         for port in range(20_000 + os.getpid() % 100 * 100, 32_000):
             with socket.socket() as probe:
@@ -68,7 +68,7 @@ def addresses(count: int) -> list[str]:
 
 
 def ask(endpoint: str, question: bytes) -> str:
-    """Returns all that a server sends before it closes the connection."""
+    """Returns everything a server sends before it closes the connection."""
     host, port = endpoint.split(":")
     with socket.create_connection((host, int(port)), timeout=2) as connection:
         connection.sendall(question)
@@ -95,9 +95,9 @@ def http_service(
 
 
 class Cluster:
-    """Members with new data. The context ends them and removes their data."""
+    """A fresh cluster. Exiting the context stops it and removes its data."""
 
-    # Name of the system for the workers.
+    # The name by which the workers know this system.
     system: str
 
     def __init__(self, data: Path, size: int = MEMBERS) -> None:
@@ -111,15 +111,15 @@ class Cluster:
         raise NotImplementedError
 
     def find_primary(self) -> int | None:
-        """Returns the primary's index if all members serve."""
+        """Returns the primary's index if all members are up."""
         raise NotImplementedError
 
     def variables(self, identity: str) -> dict[str, str]:
-        """Environment of a client."""
+        """The environment variables for a client."""
         return VARIABLES
 
     def for_clients(self, fails: bool) -> list[str]:
-        """Addresses for a client. `fails` says that the primary will fail."""
+        """Addresses for a client. `fails` is true if the primary is going to fail."""
         primary = self.endpoints[self.primary]
         return [e for e in self.endpoints if e != primary] if fails else [primary]
 
@@ -147,7 +147,7 @@ class Cluster:
         self.directory.cleanup()
 
     def wait(self) -> None:
-        """Waits until all members serve, and notes the primary."""
+        """Waits until all members are up, and records which is the primary."""
         end = time.monotonic() + START_TIMEOUT_S
         while time.monotonic() < end and all(m.poll() is None for m in self.members):
             with contextlib.suppress(OSError):
@@ -160,7 +160,7 @@ class Cluster:
 
     def cpu_us(self) -> list[float]:
         """CPU time that each member has used."""
-        # The number of a process's CPU clock, as in clock_getcpuclockid(3).
+        # The ID of a process's CPU clock, as in clock_getcpuclockid(3).
         return [time.clock_gettime(~m.pid << 3 | 2) * 1e6 for m in self.members]
 
 
@@ -213,7 +213,7 @@ class Plumeria(Cluster):
 class Valkey(Cluster):
     """The setups:
 
-    - `alone`: one server, which writes nothing.
+    - `alone`: one server, without persistence.
     - `replicas`: the same with two replicas.
     - `waits`: two replicas. All flush each write, and clients wait for a replica.
     - `redlock`: three independent servers, which flush each write.
@@ -230,7 +230,7 @@ class Valkey(Cluster):
         flags = ["--bind", host, "--port", port, "--dir", f"{self.dir}/{member}"]
         flags += ["--save", "", "--repl-diskless-sync-delay", "0"]
         if self.setup in ("waits", "redlock"):
-            # `hz` lets the timeout of WAITAOF end in time.
+            # `hz` makes WAITAOF time out promptly.
             flags += ["--appendonly", "yes", "--appendfsync", "always", "--hz", "100"]
         if member and self.replicas:
             flags += ["--replicaof", *self.endpoints[0].split(":")]
@@ -304,7 +304,7 @@ class PostgreSQL(Cluster):
     def command(self, member: int) -> Command:
         host, port = self.endpoints[member].split(":")
         flags = [f"-D{self.dir}/0", f"-h{host}", f"-p{port}", "-k", ""]
-        # The default has no room for a listing of 10,000 locks.
+        # The default is too small for listing 10,000 locks.
         flags += ["--max_locks_per_transaction=256"]
         return [*self.as_user, self.programs / "postgres", *flags]
 
@@ -314,7 +314,7 @@ class PostgreSQL(Cluster):
         return None if ready.returncode else 0
 
     def __exit__(self, *error: object) -> None:
-        # After SIGKILL, its other processes and its shared memory would remain.
+        # SIGKILL would leave its other processes and its shared memory behind.
         for member in self.members:
             member.send_signal(signal.SIGQUIT)
             member.wait()
@@ -322,7 +322,7 @@ class PostgreSQL(Cluster):
 
 
 class ZooKeeper(Cluster):
-    """The values of its sample configuration and of its start script."""
+    """Uses the values from ZooKeeper's sample configuration and start script."""
 
     system = "zookeeper"
 

@@ -1,13 +1,13 @@
-"""Many clients of one library on one host, which hold one lock each.
+"""Runs many clients of one library on one host, each holding one lock.
 
     crowd-LIBRARY CLIENTS LEASE_MS SPACING_US GRACE_MS
 
-The program starts one client per spacing, with the settings in lockctl's variables.
-When all have finished, and after each order on its input, it prints a JSON object
-whose field `failed` counts the clients that did not succeed. The orders are:
+The process starts one client per spacing interval, configured by lockctl's environment
+variables. When all have finished, and after each command on stdin, it prints a JSON
+object whose `failed` field counts the clients that did not succeed. The commands are:
 
 - `"AcquireOne"`: the first client acquires a new lock.
-- `"CheckGuard"`: each client checks that it still has its first lock.
+- `"CheckGuard"`: each client checks that it still holds its first lock.
 """
 
 import json
@@ -21,14 +21,14 @@ from clusters import spawn
 from network import Host
 
 LEASE_S = 15
-# A process may have 20,000 descriptors on small systems.
+# On small systems, a process is limited to 20,000 file descriptors.
 CLIENTS_EACH = 2500
-# Clients start evenly within one renewal interval, but no faster than this.
+# Client starts are spread evenly over one renewal interval, up to this rate.
 ARRIVALS_PER_S = 286
 
 
 class Crowd:
-    """The clients begin to arrive at once, and end with the stack."""
+    """The clients start arriving immediately, and stop when the stack closes."""
 
     def __init__(
         self,
@@ -49,7 +49,7 @@ class Crowd:
             self.processes.append(spawn(stack, command, variables))
 
     def wait_for_arrival(self) -> int:
-        """Returns the number of clients that got no lock."""
+        """Returns the number of clients that failed to acquire their lock."""
         return sum(map(failures, self.processes))
 
     def lost(self) -> int:
@@ -58,7 +58,7 @@ class Crowd:
         return sum(map(failures, self.processes))
 
     def time_request(self) -> float:
-        """Seconds until a connected client has a new lock, or infinity if it fails."""
+        """Seconds for a connected client to acquire a new lock; inf on failure."""
         began = time.monotonic()
         print('"AcquireOne"', file=self.processes[0].stdin)
         return math.inf if failures(self.processes[0]) else time.monotonic() - began

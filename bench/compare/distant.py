@@ -1,4 +1,4 @@
-"""Failovers of distant members. A relay in front of each member delays all bytes."""
+"""Failovers between distant members. A relay in front of each delays all traffic."""
 
 import argparse
 import asyncio
@@ -12,7 +12,7 @@ from pathlib import Path
 from clusters import MEMBERS, Command, Plumeria, addresses
 
 ONE_WAY_S = 0.04
-# A member treats the first second of a view differently.
+# Members behave differently during the first second of a view.
 SETTLE_S = 2
 FAILOVER_MAX_S = 30
 
@@ -60,7 +60,7 @@ async def delay(source: asyncio.StreamReader, sink: asyncio.StreamWriter) -> Non
 
 async def relay(front: str, back: str) -> asyncio.Server:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        # The handshake of TCP. Only the refusal of a connection has no delay.
+        # Simulate the TCP handshake. Only a refused connection is not delayed.
         try:
             await asyncio.sleep(2 * ONE_WAY_S)
             answers, questions = await asyncio.open_connection(*back.split(":"))
@@ -73,7 +73,7 @@ async def relay(front: str, back: str) -> asyncio.Server:
 
 
 async def failover_ms(programs: Path, how: signal.Signals) -> float:
-    """Time from the signal until another member of a new cluster serves."""
+    """Time from the signal until another member of a fresh cluster takes over."""
     cluster = Distant(programs, programs)
     relays = [
         await relay(*pair)

@@ -21,9 +21,9 @@ from pauses import progress
 from report import markdown
 
 LIGHT_CASES = [name for name, case in CASES.items() if not case.is_heavy]
-# Each run has a process, because it needs namespaces of its own.
+# Each run gets its own process, because it needs its own namespaces.
 PROCESSES = multiprocessing.get_context("fork")
-# Limits the runs whose clients arrive at the same time. Later they need little CPU.
+# Limits how many runs start clients at once. After that, they need little CPU.
 STARTING = PROCESSES.Semaphore(2)
 # Heading, value and decimal places.
 COLUMNS: list[tuple[str, Callable[[Result], float], int]] = [
@@ -64,7 +64,7 @@ def plans(names: list[str], options: Options) -> Iterator[Plan]:
 
 
 def measure(plan: Plan) -> list[Result]:
-    """Returns no results if the run fails, so that the others can continue."""
+    """Returns no results if the run fails, so that the other runs can continue."""
     try:
         with ExitStack() as stack:
             with STARTING:
@@ -84,7 +84,7 @@ def measure(plan: Plan) -> list[Result]:
 def in_processes(batch: list[Plan], parallel: int) -> list[list[Result]]:
     with PROCESSES.Pool(parallel, maxtasksperchild=1) as pool:
         results = pool.map(measure, batch, chunksize=1)
-        # The end of the context would interrupt the idle processes.
+        # Exiting the context would interrupt the idle processes.
         pool.close()
         pool.join()
     return results

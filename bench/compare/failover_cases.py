@@ -1,4 +1,4 @@
-"""The cases of `bench/run failover`, and one run of a case."""
+"""The cases of `bench/run failover`, and the code that runs one."""
 
 import os
 import random
@@ -21,13 +21,13 @@ from routes import RoutedCluster
 RENEWAL_S = LEASE_S / 5
 # Dials and handshakes are counted for this long after the start of a fault.
 BURST_S = 12
-# It outlasts the lease, so a holder that has its lock afterwards has renewed meanwhile.
+# Longer than the lease, so a holder that keeps its lock must have renewed it.
 FAULT_S = 18
 STEADY_S = 15
 # The clients have settled when none has dialled for this long.
 QUIET_S = 2 * RENEWAL_S
 PARTITION_S = 5
-# Long enough for each client to miss the answer to a renewal.
+# Long enough for each client to miss a renewal response.
 STALL_S = 5
 
 
@@ -38,7 +38,7 @@ class Plan:
     case: str
     programs: Path
     libraries: list[str]
-    # Holders in each library.
+    # Number of holders per library.
     clients: int
     # The share of a core that each member gets in the cases with a quota.
     quota: float
@@ -47,16 +47,16 @@ class Plan:
 
 @dataclass(frozen=True)
 class Result:
-    """What a fault did to the holders of one library. Dials are per client."""
+    """The effect of a fault on one library's holders. Dials are per client."""
 
     row: str
     library: str
     build: str
     clients: int
     arrival_s: float
-    # Dials before the fault, which include the first connection.
+    # Dials before the fault, including the first connection.
     early_dials: float
-    # This includes the clients that never got their lock.
+    # Includes clients that never acquired their lock.
     lost: int
     dials: float
     handshakes: float
@@ -65,7 +65,7 @@ class Result:
 
 
 class Run:
-    """A cluster with holders. Each library has a host, which counts its dials."""
+    """A cluster with holders. Each library has its own host, which counts dials."""
 
     def __init__(self, stack: ExitStack, plan: Plan) -> None:
         self.stack, self.plan, self.case = stack, plan, CASES[plan.case]
@@ -94,7 +94,7 @@ class Run:
         return [host.dials() for host in self.hosts]
 
     def settle(self) -> None:
-        """Waits for the spare connections, but not forever if the dials never stop."""
+        """Waits for the spare connections, but gives up if the dials never stop."""
         self.cluster.wait()
         end = time.monotonic() + 3 * QUIET_S + self.plan.clients / 100
         dials, quiet_since = self.dials(), time.monotonic()
@@ -102,9 +102,9 @@ class Run:
             time.sleep(1)
             if (now := self.dials()) != dials:
                 dials, quiet_since = now, time.monotonic()
-        # The fault has a random distance from the renewals.
+        # Randomize the fault's timing relative to the renewals.
         time.sleep(random.uniform(0, RENEWAL_S))
-        # This comes last, because a fault that misses the primary would cost no lock.
+        # Do this last, because a fault that misses the primary would lose no locks.
         self.cluster.wait()
 
     def measure(self) -> Iterator[Result]:
@@ -148,7 +148,7 @@ class Run:
         ]
 
 
-# A fault begins before its `yield`, and is repaired after it.
+# A fault is injected before its `yield`, and repaired after it.
 Fault = Callable[[Run], Iterator[None]]
 
 
@@ -213,19 +213,19 @@ def drop_idle_connections(run: Run) -> None:
 
 @dataclass(frozen=True)
 class Case:
-    # The faults happen one after the other. Each has a row with its name.
+    # The faults are injected one after another, and each gets its own named row.
     faults: dict[str, Fault]
     route: Callable[[ExitStack, RoutedCluster], str] = routes.direct
-    # Holders in each library.
+    # Number of holders per library.
     clients: int = 6
     has_tls: bool = True
-    # Whether the members have the setting forward-spares.
+    # Whether forward-spares is enabled on the members.
     allows_spares: bool = False
     # Runs before the clients arrive.
     impair: Callable[[Run], None] | None = None
-    # Runs just before a fault. Its dials do not count as the fault's.
+    # Runs just before a fault. Its dials are not attributed to the fault.
     prepare: Callable[[Run], None] | None = None
-    # Whether the case uses `Plan.quota`, and so a cluster for each library.
+    # Whether the case uses `Plan.quota`, and so needs one cluster per library.
     has_quota: bool = False
     # Whether the steady state lasts for `Plan.down_s`.
     is_long: bool = False

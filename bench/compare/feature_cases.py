@@ -13,14 +13,14 @@ WATCHES_MAX = {"lockctl": 1, "http": 100}
 
 @dataclass(frozen=True)
 class Case:
-    # The row's heading, in which {} stands for the size.
+    # The row's heading, with {} as a placeholder for the size.
     title: str
     step: str
     interfaces: tuple[str, ...] = OURS
     sizes: tuple[int, ...] = (1,)
     # Whether the result is the time of a step divided by the size.
     per_element: bool = False
-    # Whether each step has a name that was never used, so that nothing is cached.
+    # Whether each step uses a fresh lock name, so that nothing is cached.
     new_names: bool = False
     # A step that another client with the same interface runs first.
     holder: str = ""
@@ -90,7 +90,7 @@ CASES = {
     "cpu": Case(
         "CPU time of a run, beside {} idle processes", "cpu", ("lockctl",), (0, 3000)
     ),
-    # These cases come last, because the servers then have to clean up after them.
+    # These cases come last, because the servers have to clean up after them.
     "list": Case(
         "list {} locks, per lock",
         "list",

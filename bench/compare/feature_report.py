@@ -37,7 +37,7 @@ class Cell:
         )
 
 
-# The keys are the case, the size and the interface.
+# Keyed by case, size and interface.
 Results = dict[str, dict[int, dict[str, Cell]]]
 # A value for each interface, which is NaN after a failure.
 Values = dict[str, float]
@@ -61,7 +61,7 @@ def title(key: str, size: int) -> str:
 
 
 def ends(results: Results, key: str) -> Iterator[tuple[str, Cell, Cell]]:
-    """Each interface's result with its smallest size and with its largest."""
+    """Each interface's results for its smallest and largest sizes."""
     rows = list(results.get(key, {}).values())
     for interface in rows[0] if rows else ():
         small, *larger = (row[interface] for row in rows if interface in row)
@@ -83,7 +83,7 @@ def growth(results: Results, key: str) -> Values:
 
 
 def beside_peer(row: dict[str, Cell], peer: str) -> Values:
-    """lockctl starts a process for each step, so only etcdctl is its peer."""
+    """lockctl starts a process per step, so it is only compared with etcdctl."""
     ours = ["lockctl"] if peer == "etcdctl" else [*LIBRARIES, "http"]
     return {i: row[i].cost / row[peer].cost for i in ours if i in row and peer in row}
 
@@ -99,7 +99,7 @@ def costs(results: Results, interfaces: list[str]) -> Iterator[list[str]]:
 
 
 def published(results: Results) -> str:
-    """The times alone, for the manual. etcdctl shares the column of lockctl."""
+    """Just the times, for the manual. etcdctl shares lockctl's column."""
     columns = {i: i.title() for i in LIBRARIES} | HEADINGS
     rows = []
     for key, sizes in results.items():

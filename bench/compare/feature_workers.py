@@ -2,20 +2,21 @@
 
     PROGRAM SYSTEM ENDPOINTS 1 features
 
-SYSTEM is `plumeria`, or in Go also a peer such as `etcd`. DATABASE_URL leads to
-PostgreSQL. For each input line `STEP NAME SIZE MS`, the worker repeats the step for MS
-milliseconds, at least once, and prints the mean time in ns. It replaces a `*` in NAME
-with the number of the repetition. After a wrong answer, it exits with a message.
+SYSTEM is `plumeria` or, for the Go worker, a peer such as `etcd`. DATABASE_URL points
+to PostgreSQL. For each input line `STEP NAME SIZE MS`, the worker repeats the step for
+MS milliseconds, at least once, and prints the mean time in ns. It replaces a `*` in
+NAME with the iteration number. If it gets a wrong response, it exits with a message.
 
-feature_cases.py and round_trip_cases.py describe the steps that are timed. A step with
-several names uses NAME/0, NAME/1 and so on. These last until the worker exits:
+feature_cases.py and round_trip_cases.py describe the timed steps. A step with several
+names uses NAME/0, NAME/1 and so on. The effects of the following steps last until the
+worker exits:
 
 - `hold` and `hold-shared` acquire a lock, and `connect-hold` does so with a new client.
-- `block` acquires a lock, and lets another client wait for it (Go).
-- `watch` opens SIZE watches, and from then on prints each value that is published.
+- `block` acquires a lock, and makes another client wait for it (Go).
+- `watch` opens SIZE watches, and from then on prints each published value.
 - `fill` and `fill-permits` acquire SIZE locks or permits (Go).
 - `publish` sets the value of a lock from `fill` to SIZE (Go).
-- `queue` lets SIZE new clients wait for a lock (Go).
+- `queue` makes SIZE new clients wait for a lock (Go).
 - `start-job` starts a run-once job that never finishes (Go and lockctl).
 - `create-tables` creates the fence table and `counter` (Go).
 """
@@ -39,7 +40,7 @@ TIMEOUT_S = 10
 
 
 class Failure(Exception):
-    """A worker has exited or does not answer."""
+    """A worker has exited or is not responding."""
 
 
 class Worker:
@@ -66,7 +67,7 @@ class Worker:
             self.process.stdin.write(f"{step} {name} {size} {ms}\n".encode())
 
     def poll(self, deadline: float) -> int | None:
-        """Returns the next line of the output, or None at the deadline."""
+        """Returns the next line of output, or None if the deadline passes."""
         assert (output := self.process.stdout)
         while b"\n" not in self.unread:
             left_s = max(0, deadline - time.monotonic())
@@ -90,9 +91,9 @@ class Worker:
 
 
 class Team:
-    """Workers that start on demand, and end with the stack.
+    """Workers that start on demand, and stop when the stack closes.
 
-    `clusters` are by system, and include Plumeria and PostgreSQL.
+    `clusters` is keyed by system, and includes Plumeria and PostgreSQL.
     """
 
     def __init__(
@@ -118,7 +119,7 @@ class Team:
         return self.workers[interface, role]
 
     def helper(self, interface: str) -> Worker:
-        """The worker in Go that prepares a case on this interface's service."""
+        """The Go worker that prepares a case on this interface's service."""
         return self.worker("go" if interface in OURS else interface, "helper")
 
     def stop(self, interface: str | None = None, role: str | None = None) -> None:

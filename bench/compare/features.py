@@ -26,11 +26,11 @@ from selection import parse_with_choices
 ROUNDS = 5
 ROUND_MS = {"lockctl": 120, "etcdctl": 120}
 DEFAULT_ROUND_MS = 40
-# These runtimes compile a step only after many repetitions.
+# These runtimes JIT-compile a step only after many repetitions.
 WARM_UP_MS = {"java": 400, "node": 150}
 CHANGE_INTERVAL_S = 0.005
 CHANGES_PER_ROUND = 60
-# The changes go to this many of the watched locks.
+# The changes are spread over this many of the watched locks.
 CHANGED_LOCKS_MAX = 50
 QUICK_SIZE_MAX = 128
 NAMES = (f"bench/{number}x" for number in itertools.count())
@@ -38,7 +38,7 @@ NAMES = (f"bench/{number}x" for number in itertools.count())
 
 @contextmanager
 def sleeping_processes(count: int) -> Iterator[None]:
-    """They wait for the end of a pipe, so they cannot outlive this program."""
+    """They wait for EOF on a pipe, so they cannot outlive this script."""
     output, end = os.pipe()
     sleepers = [subprocess.Popen(["cat"], stdin=output) for _ in range(count)]
     try:
@@ -53,7 +53,7 @@ def sleeping_processes(count: int) -> Iterator[None]:
 def change_delays(writer: Worker, watcher: Worker, names: list[str]) -> list[float]:
     """Changes each name in turn, and returns the delays in ns.
 
-    The changes follow a fixed schedule, so a stall counts for all that it delays.
+    Changes follow a fixed schedule, so a stall counts for every change it delays.
     """
     delays: list[float] = []
 
@@ -113,7 +113,7 @@ class Row:
                 try:
                     self.prepare_helper(helper, name)
                 except Failure:
-                    # Its late answer would be mistaken for the next one.
+                    # Its late response would be mistaken for the next one.
                     self.team.stop("go" if interface in OURS else interface, "helper")
                     raise
             name = self.prepared[helper]
@@ -171,7 +171,7 @@ class Row:
         count = CHANGES_PER_ROUND * self.rounds * (4 if watches > 1000 else 1)
         names = [f"{name}/{number % changed}" for number in range(count * 5 // 4)]
         try:
-            # The first changes warm the new worker up.
+            # The first changes only warm up the new worker.
             delays = sorted(change_delays(writer, watcher, names)[-count:])
         finally:
             if not has_waiters:
@@ -204,7 +204,7 @@ def main() -> None:
         clusters = {it.system: stack.enter_context(it) for it in services}
         team = Team(stack, programs, peers, clusters)
         for interface in set(WARM_UP_MS) & set(options.interfaces):
-            # The first cell reports a worker that cannot start.
+            # If a worker cannot start, the first cell reports it.
             with suppress(Failure):
                 team.worker(interface).run("lock", f"{next(NAMES)}*", 1, 2000)
         for key, case in CASES.items():

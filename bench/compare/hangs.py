@@ -22,7 +22,7 @@ from holders import Holders, SecurePlumeria
 from report import markdown
 
 CASES = ("new request", "queued waiter", "cached lock")
-# Whether each of the measured clients caches.
+# Whether each measured client uses caching.
 CACHES = ("false", "false", "false", "false", "true")
 RENEWAL_S = 3
 # A hang of up to 2 s would raise the members' election timeout, and slow the next
@@ -38,7 +38,7 @@ def acquire(driver: Driver, key: int, name: str) -> None:
 
 
 def answered(driver: Driver, word: str = "granted") -> float:
-    """Returns the time of the next answer."""
+    """Returns the time at which the next response arrives."""
     assert driver.stdout
     if word not in (line := driver.stdout.readline()):
         raise RuntimeError(f"expected {word}, got {line!r}")
@@ -46,7 +46,7 @@ def answered(driver: Driver, word: str = "granted") -> float:
 
 
 def hang(cluster: SecurePlumeria, drivers: list[Driver]) -> list[float]:
-    """Seconds for each case."""
+    """The time in seconds for each case."""
     (new, waiter, asker, holder, idle), key = drivers, next(KEYS)
     for driver, name in ((new, "a"), (asker, "b"), (holder, "held"), (idle, "cached")):
         acquire(driver, key, name)
@@ -55,7 +55,8 @@ def hang(cluster: SecurePlumeria, drivers: list[Driver]) -> list[float]:
     answered(idle, "released")
     acquire(waiter, key, "held")
     cluster.wait()
-    # The other clients return, and the hang has a random distance from the renewals.
+    # Let the other clients reconnect, and randomize the hang's timing relative to the
+    # renewals.
     time.sleep(random.uniform(RENEWAL_S / 2, 3 * RENEWAL_S / 2))
     primary, began = cluster.members[cluster.primary], time.monotonic()
     primary.send_signal(signal.SIGSTOP)

@@ -1,4 +1,4 @@
-"""Clusters with TLS that report their views, and clients that hold locks on them."""
+"""TLS clusters that report their views, and clients that hold locks on them."""
 
 import itertools
 import json
@@ -12,7 +12,7 @@ from pathlib import Path
 from clusters import MEMBERS, VARIABLES, Command, Etcd, Plumeria, addresses, spawn
 from workers import TIMEOUT_S
 
-# A member that needs longer to report its metrics is treated as paused.
+# A member that takes longer than this to report its metrics counts as paused.
 PAUSED_AFTER_S = 0.1
 NAMES = (f"bench/new-{number}" for number in itertools.count())
 
@@ -94,7 +94,7 @@ SecureCluster = SecurePlumeria | SecureEtcd
 
 
 class Holders:
-    """A process of bench/libraries/go/worker/holders. It ends with the stack."""
+    """A bench/libraries/go/worker/holders process. Stops when the stack closes."""
 
     def __init__(
         self,

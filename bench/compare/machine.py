@@ -1,4 +1,4 @@
-"""Describes the machine of a measurement."""
+"""Describes the machine that a benchmark runs on."""
 
 import os
 import re
@@ -40,7 +40,7 @@ def forget_cached(directory: Path) -> None:
 
 
 def describe(programs: Path, about_disk: str | None = None) -> str:
-    """The build, the date, the processor, and by default the programs' disk."""
+    """The build, the date, the CPU and, by default, the disk of the binaries."""
     model = re.search(r"Model name: *(.*)", printed("env", "LC_ALL=C", "lscpu"))
     processor = re.sub(r"\((R|TM)\)", "", model[1]) if model else "an unknown processor"
     mount = ("findmnt", "--noheadings", "--nofsroot", "--target", programs, "--output")

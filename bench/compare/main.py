@@ -29,8 +29,8 @@ TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
 PROGRAMS, PEERS = TARGET / "bench/programs", TARGET / "peers"
 # After one of these errors, the run continues with the next row or part.
 FAILURES = (RuntimeError, OSError, ValueError, subprocess.SubprocessError)
-# For each client of another system, a file in bench/libraries and the text before its
-# version.
+# For each third-party client: a file in bench/libraries, and the text that precedes its
+# version there.
 CLIENTS = {
     "redis-py": ("python/requirements.txt", "=="),
     "node-redlock": ("node/packages.txt", "redlock@"),
@@ -55,7 +55,7 @@ def describe() -> str:
 
 
 def is_close(columns: Columns) -> bool:
-    """Whether the rate of another system is within a factor of two of ours."""
+    """Whether another system's rate is within a factor of two of ours."""
     others = [rounds for name, rounds in columns.items() if not name.startswith(OURS)]
     each = [report.ratios(columns[OURS], rounds, "rate") for rounds in others]
     return any(0.5 < statistics.median(ratios) < 2 for ratios in each)
@@ -87,7 +87,7 @@ def has_measured(row: Row, rounds: int | None, rows: dict[str, Columns]) -> bool
 
 
 def run(options: argparse.Namespace, file: Path) -> bool:
-    """Measures, and saves after each row. Returns whether all rows have succeeded."""
+    """Runs the benchmarks, saving after each row. Returns whether all succeeded."""
     if not (PROGRAMS / "build").exists():
         sys.exit(f"{PROGRAMS} is incomplete: run `bench/run build`")
     about, built = describe(), (PROGRAMS / "build").stat().st_mtime_ns

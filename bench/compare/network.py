@@ -1,7 +1,7 @@
-"""Hosts in network namespaces, with a router that can disturb their traffic.
+"""Hosts in network namespaces, with a router that can disrupt their traffic.
 
-This process is the router. Packets are discarded there, because a sender's kernel would
-notice the loss of its own.
+This process is the router. Packets are dropped here, because a sender's kernel would
+notice if it dropped its own packets.
 """
 
 import math
@@ -17,11 +17,12 @@ from clusters import Command, guarded
 
 # The router's address, at which load balancers and tunnels listen.
 FRONT = "10.1.0.1"
-# A directory in memory that only this run sees.
+# An in-memory directory that only this run can see.
 PRIVATE = Path("/run")
-# The size of a welcome. A TLS alert is shorter, and a member's TLS hello is longer.
+# The size of a welcome message. A TLS alert is shorter, and a member's TLS hello is
+# longer.
 WELCOME_BYTES = 41
-# Selects the connections to members and to load balancers in `ss`.
+# An `ss` filter for the connections to members and load balancers.
 TO_CLUSTER = "( dport = :7101 or dport = :7121 )"
 
 
@@ -30,7 +31,7 @@ def shell(script: str) -> str:
 
 
 def become_router() -> None:
-    """Moves this process into new namespaces. It must not have started a thread."""
+    """Moves this process into new namespaces. Call it before starting any thread."""
     os.unshare(os.CLONE_NEWNS | os.CLONE_NEWNET)
     shell(f"""
         mount --make-rprivate /; mount -t tmpfs none {PRIVATE}; ip link set lo up
@@ -71,13 +72,13 @@ class Host:
         return subprocess.check_output(self.command(*words), text=True)
 
     def dials(self) -> int:
-        """The TCP connections that this host has tried to open."""
+        """The number of TCP connections that this host has tried to open."""
         lines = self.output("cat", "/proc/net/snmp").splitlines()
         names, values = (line.split() for line in lines if line.startswith("Tcp:"))
         return int(values[names.index("ActiveOpens")])
 
     def drop_connections(self, but_to: str) -> None:
-        """Discards the packets of its current connections, as a firewall would."""
+        """Drops the packets of its current connections, as a firewall would."""
         for line in self.output("ss", "-tnH", TO_CLUSTER).splitlines():
             own, peer = line.split()[3:5]
             # Java's addresses look like [::ffff:10.0.0.1]:7101.
@@ -89,9 +90,9 @@ class Host:
                 """)
 
     def lose_packets(self, share: float) -> None:
-        """Loses this share of the packets on their way to this host."""
-        # Not every kernel has netem. This classic BPF program draws a random number,
-        # and selects a queue without room if it is below the threshold.
+        """Drops this fraction of the packets on their way to this host."""
+        # Not every kernel has netem. Instead, this classic BPF program draws a random
+        # number and, if it is below the threshold, selects a zero-length queue.
         threshold = round(share * 2**32)
         program = f"4,32 0 0 4294963256,37 1 0 {threshold},6 0 0 4294967295,6 0 0 0"
         device = f"dev {self.name}"

@@ -20,14 +20,14 @@ from pauses import SETTLE_S, our_clusters, progress
 from report import markdown
 from workers import TIMEOUT_S
 
-# Multiples of the rate of arrivals that the cluster can sustain.
+# Multiples of the arrival rate that the cluster can sustain.
 MULTIPLES = "1,2,4,10"
 HOLDERS = 50
-# Clients at a time while the capacity is measured. They keep the members busy.
+# Concurrent clients while the capacity is measured. They keep the members busy.
 VISITORS = 24
-# A younger view gives leases extra time while handshakes wait.
+# In a younger view, leases get extra time while handshakes are waiting.
 OLD_VIEW_S = 125
-# The case 'process'.
+# Parameters of the 'process' case.
 PROCESS_CLIENTS, PROCESS_RATE, PROCESS_LIMIT_S = 600, 25, 90
 
 
@@ -45,7 +45,7 @@ class Options(argparse.Namespace):
 
 
 def accepted() -> int:
-    """The TCP connections that were accepted in this network namespace."""
+    """The number of TCP connections accepted in this network namespace."""
     lines = Path("/proc/net/snmp").read_text().splitlines()
     names, values = (line.split() for line in lines if line.startswith("Tcp:"))
     return int(values[names.index("PassiveOpens")])
@@ -59,7 +59,7 @@ def arrivals(cluster: SecureCluster, options: Options) -> list[Load]:
         began = time.monotonic()
 
         def disturb(order: str) -> tuple[float, int]:
-            """Returns the answer to the order, and the locks that were lost."""
+            """Returns the response to the command, and the number of lost locks."""
             with ExitStack() as stack:
                 name = f"held-{time.monotonic_ns()}"
                 holders = Holders(stack, cluster, name, HOLDERS)
@@ -102,7 +102,7 @@ def process(stack: ExitStack, cluster: SecurePlumeria, options: Options) -> str:
 
 
 def compare_arrivals(options: Options) -> None:
-    """The quotas keep the systems apart, so they run side by side."""
+    """The quotas isolate the systems from each other, so they run side by side."""
     clusters: list[SecureCluster] = list(our_clusters(options.folders))
     if not options.no_etcd:
         data = Path(tempfile.gettempdir())

@@ -1,4 +1,4 @@
-"""The table of `bench/run overload`."""
+"""Formats the results of `bench/run overload` as a table."""
 
 import statistics
 from collections.abc import Callable

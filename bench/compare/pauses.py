@@ -32,13 +32,13 @@ HOLDERS = 100
 # With fewer holders, the quota can be below the kernel's minimum.
 QUOTA_HOLDERS = 250
 GRACE_S = 3600
-# Under a quota, the holders need this multiple of the primary's CPU time.
+# Under a quota, the primary needs this multiple of the CPU time that it gets.
 OVERLOAD = 1.5
 # Duration of the CPU measurement. It covers whole renewal intervals of both systems.
 IDLE_S = 15
-# Duration of the pauses before a holder or the primary fails.
+# How long the pauses go on before a holder or the primary fails.
 LEAD_S = 8
-# Time in which the clients of both systems renew at least once.
+# Long enough for the clients of both systems to renew at least once.
 SETTLE_S = 5
 
 
@@ -57,7 +57,7 @@ class Options(argparse.Namespace):
 
 
 def primary_first(cluster: SecureCluster) -> list[Process]:
-    """The order that gives each system's primary the same schedule of pauses."""
+    """Orders the members so that each system's primary gets the same pauses."""
     cluster.wait()
     return cluster.members[cluster.primary :] + cluster.members[: cluster.primary]
 
@@ -83,7 +83,7 @@ def idle_share(cluster: SecureCluster, options: Options) -> float:
 def under_pauses(
     stack: ExitStack, cluster: SecureCluster, options: Options, pause_s: float
 ) -> str:
-    """All members pause repeatedly, and one further holder dies meanwhile."""
+    """All members pause repeatedly, and meanwhile one additional holder dies."""
     count = options.holders or HOLDERS
     dead, waiter = Holders(stack, cluster, "dead"), Holders(stack, cluster, "waiter")
     holders = Holders(stack, cluster, "held", count)
@@ -121,10 +121,9 @@ def under_quota(
 
 
 def slow_return(stack: ExitStack, cluster: SecureCluster, options: Options) -> str:
-    """The primary dies, and the others get only the CPU time that it has needed.
+    """The primary dies, and the others get only as much CPU time as it used.
 
-    The holders have a grace period, so they lose a lock only if the cluster ends its
-    session.
+    With their grace period, holders lose a lock only if the cluster ends the session.
     """
     count = options.holders or QUOTA_HOLDERS
     holders = Holders(stack, cluster, "held", count, GRACE_S)
@@ -135,7 +134,7 @@ def slow_return(stack: ExitStack, cluster: SecureCluster, options: Options) -> s
     with cpu_quota(backups, share):
         primary.kill()
         time.sleep(options.seconds)
-        # An early end of the quota would save the holders that have not yet returned.
+        # Lifting the quota early would rescue holders that have not reconnected yet.
         holders.send("lost")
         have_returned = holders.answers_within(options.seconds)
     holders.answer()
@@ -179,7 +178,7 @@ class Failover:
     how: signal.Signals
     # Length of the pauses before and during each failover, or 0 for a quiet cluster.
     pause_s: float = 0
-    # Whether long pauses and a rest precede the first round.
+    # Whether long pauses and a quiet period precede the first round.
     follows_pauses: bool = False
     # Whether one backup pauses once before the first round.
     follows_one_pause: bool = False
@@ -222,7 +221,8 @@ class Failover:
         self, cluster: SecurePlumeria, client: Holders, seed: int
     ) -> float:
         """Returns the seconds until a new request is granted. Restores the member."""
-        # The holders return, and the failure has a random distance from the renewals.
+        # Let the holders reconnect, and randomize the failure's timing relative to the
+        # renewals.
         settle_s = random.Random(seed).uniform(0.5, 1.5) * RENEWAL_S
         with ExitStack() as stack:
             if self.pause_s:

@@ -1,8 +1,8 @@
-"""The recovery experiment: how long a killed backup needs until it is in sync again.
+"""The recovery experiment: how long a killed backup takes to get back in sync.
 
-Run it with `bench/run recovery`, which gives it a network namespace of its own. No
-system uses TLS. The probes use IPv6, so the counted bytes of IPv4 exclude them. A
-complete run with a release build writes its results into docs/reference/performance.md.
+Run it with `bench/run recovery`, which gives it its own network namespace. None of the
+systems uses TLS. The probes use IPv6, so the IPv4 byte counts exclude them. A complete
+run with a release build writes its results to docs/reference/performance.md.
 """
 
 import argparse
@@ -39,14 +39,14 @@ MODES = {
 SIZES = [10_000, 100_000, 1_000_000]
 ROUNDS = 3
 DOCS = Path(__file__).resolve().parents[2] / "docs"
-# Each task of the work `hold` takes this many locks in a step.
+# Each task of the `hold` workload acquires this many locks per step.
 HOLD_STEP, HOLD_TASKS = 250, 20
-# The last tenth of the locks follows the snapshot. The limit is about half of the
-# longest interval between two snapshots, with the default size of the log.
+# The last tenth of the locks is acquired after the snapshot. The limit is about half of
+# the longest interval between snapshots, with the default log size.
 TAIL_SHARE, TAIL_MAX = 10, 100_000
-# The default limit of operations in a transaction is 128.
+# By default, etcd allows 128 operations per transaction.
 ETCD_STEP = 125
-# Uses of a lock that the backup misses.
+# The number of lock acquisitions that the backup misses.
 MISSED_USES = 200
 RETURN_MAX_S = 300
 DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -77,7 +77,7 @@ class OurMembers(Plumeria):
         return ["env", "RUST_LOG=info", *super().command(member), *flags]
 
     def fill(self, locks: int, stack: ExitStack, programs: Path) -> None:
-        """All members take a snapshot at the same point, so the modes replay alike."""
+        """All members snapshot at the same point, so all modes replay the same ops."""
         self.hold(locks - min(locks // TAIL_SHARE, TAIL_MAX), stack, programs)
         with ThreadPoolExecutor() as pool:
             list(pool.map(self.take_snapshot, self.endpoints))
@@ -108,7 +108,7 @@ class OurMembers(Plumeria):
             self.locks += HOLD_STEP * HOLD_TASKS
 
     def restart_host(self, member: int) -> None:
-        """Mapped memory stands in for persistent memory, so it stays."""
+        """Mapped memory stands in for persistent memory, so it is kept."""
         machine.forget_cached(self.dir / str(member))
         if self.mode == "ring":
             shutil.rmtree(self.memory / str(member))
@@ -154,7 +154,7 @@ Members = OurMembers | EtcdMembers
 
 
 def limit_link(is_slow: bool) -> None:
-    """All traffic of the namespace shares the limit."""
+    """The limit is shared by all traffic in the namespace."""
     script = "tc qdisc del dev lo root 2> /dev/null || true"
     if is_slow:
         script += """
@@ -204,7 +204,7 @@ def restart(
 
 
 def compare(cluster: OurMembers, client: Workers, former: Path, rounds: int) -> None:
-    """Two versions take turns at restarting the same store."""
+    """Two versions take turns restarting on the same store."""
     times: dict[Path, list[float]] = {former: [], cluster.programs: []}
     for cluster.programs in [*times] * rounds:
         times[cluster.programs].append(restart(cluster, client, False)[0])
@@ -239,7 +239,7 @@ def measure(
             statistics.median(workers.measure(1)["rate"] for _ in range(rounds))
             for workers in (one, many)
         )
-    # In the first cluster, those uses would count as a part of the state.
+    # In the first cluster, those acquisitions would count as part of the state.
     with ExitStack() as stack:
         cluster = start(stack)
         one = Workers(stack, cluster, Load(programs / "go", "new"))

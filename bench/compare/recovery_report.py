@@ -1,4 +1,4 @@
-"""The table and the plots of the recovery experiment."""
+"""Produces the table and the plots for the recovery experiment."""
 
 import math
 from dataclasses import dataclass
@@ -61,7 +61,7 @@ def text(x: float, y: float, words: str, anchor: str, colour: str = "#222") -> s
 
 
 def plot(results: list[Result]) -> str:
-    """One plot for each state of the cache, with the same logarithmic axes."""
+    """One plot for each cache state, with the same logarithmic axes."""
     sizes = sorted({result.locks for result in results})
     low = math.floor(math.log10(min(result.seconds for result in results)))
     high = math.floor(math.log10(max(result.seconds for result in results))) + 1

@@ -1,4 +1,4 @@
-"""Turns the results into the tables of the pages, and into verdicts on the goals."""
+"""Turns the results into tables for the docs, and into verdicts on the goals."""
 
 import math
 import re
@@ -15,7 +15,7 @@ Columns = dict[str, list[Values]]
 # The rows of each part.
 Parts = dict[str, dict[str, Columns]]
 
-# Part, row, figure, our column, the other column, and the limit of their ratio. A rate
+# Part, row, metric, our column, the other column, and the limit on their ratio. A rate
 # must reach its limit, and a time must not exceed it.
 GOALS = [
     ("server", cases.MINIMAL, "rate", OURS, SAFE, 1.45),
@@ -37,15 +37,15 @@ def median(rounds: list[Values], figure: str) -> float:
 
 
 def overall(rounds: list[Values], figure: str) -> float:
-    """The figure of all rounds together."""
-    # The percentile of each round includes the steps of the earlier rounds.
+    """The metric's value across all rounds."""
+    # Each round's percentile includes the steps of the earlier rounds.
     if figure == "p99_ms":
         return rounds[-1][figure]
     return median(rounds, figure)
 
 
 def with_range(values: list[float]) -> str:
-    """The median, followed by the least and the greatest value."""
+    """The median, followed by the minimum and the maximum."""
     middle = short(statistics.median(values))
     return f"{middle} ({short(min(values))} to {short(max(values))})"
 
@@ -55,7 +55,7 @@ def ratios(ours: list[Values], other: list[Values], figure: str) -> list[float]:
 
 
 def short(value: float) -> str:
-    """The number with three significant digits."""
+    """Formats the number with three significant digits."""
     digits = 2 - math.floor(math.log10(value)) if value else 0
     return f"{round(value, digits):,.{max(0, digits)}f}"
 
@@ -100,7 +100,7 @@ def rates_with_ranges(title: str, rows: dict[str, Columns]) -> str:
 
 
 def sections(about: str, parts: Parts) -> dict[str, str]:
-    """The text for each marker of the pages."""
+    """The text to insert at each marker in the docs."""
     figures = ("rate", "primary_us", "servers_us")
     server = [
         [name, *(short(median(rounds, figure)) for figure in figures)]
@@ -147,7 +147,7 @@ def sections(about: str, parts: Parts) -> dict[str, str]:
 
 
 def filled(page: Path, texts: dict[str, str]) -> str:
-    """The page with each text between the markers of its name."""
+    """Returns the page with each text inserted between its named markers."""
     content = page.read_text()
     for name, text in texts.items():
         begin, end = f"<!-- {name} -->", f"<!-- end of {name} -->"

@@ -54,7 +54,7 @@ class Caller:
 
 
 def latency(caller: Caller, rounds: int) -> None:
-    """Alternates in blocks, because a session's release commits after its answer."""
+    """Alternates in blocks, because a session's release commits after the reply."""
     session = caller.ask("POST", "session?lease_ms=60000")["session"]
 
     def reserved() -> None:
@@ -78,8 +78,8 @@ def latency(caller: Caller, rounds: int) -> None:
 
 
 def lateness(address: str, number: int) -> tuple[float, float]:
-    """Lateness of the next grant in s, from the take's answer and from its sending."""
-    # The terms begin at different moments between two ticks of the primary.
+    """Delay of the next grant in s, from the reservation's response and request."""
+    # Start the reservations at different points between two of the primary's ticks.
     time.sleep(number * 0.137)
     caller, sent = Caller(address), time.monotonic()
     caller.take(f"term/{number}", f"{TERM_S}s")

@@ -16,7 +16,7 @@ class Case:
     step: str
     interfaces: tuple[str, ...] = OURS
     size: int = 1
-    # Whether each step has a name that was never used, so that nothing is cached.
+    # Whether each step uses a fresh lock name, so that nothing is cached.
     new_names: bool = False
     # A step that another client of the same service runs first.
     helper: str = ""

@@ -13,9 +13,9 @@ BASE, FLUSH = "base", "flush"
 README = PAGE.parents[2] / "README.md"
 NAMES = HEADINGS | {"zookeeper": "ZooKeeper", "valkey": "Valkey, durable"}
 
-# The time in ms, by what was slower than usual: nothing, the flush or a link.
+# The time in ms, keyed by what was slowed down: nothing, the flush or a link.
 Cell = dict[str, float]
-# The interface, and whether it has TLS.
+# The interface, and whether it uses TLS.
 Column = tuple[str, bool]
 Results = dict[str, dict[Column, Cell]]
 
@@ -53,7 +53,7 @@ def columns_of(interfaces: tuple[str, ...], has_tls: bool) -> dict[Column, str]:
 
 
 def goals(results: Results) -> Iterator[list[str]]:
-    """Each goal limits the time of one case, divided by that of another."""
+    """Each goal limits the ratio between the times of two cases."""
     quotients = [
         *(("again", it, "again", "valkey", 1.0) for it in LIBRARIES),
         *(("again", it, "again", "etcd", 1 / 1.3) for it in LIBRARIES),
@@ -108,7 +108,7 @@ def publish(results: Results, added_ms: float, about: str) -> None:
     everything = columns_of(OURS, False) | peers
     some = {("go", False): "Go", ("go", True): "Go, TLS"}
     some |= columns_of(("http", "lockctl"), False) | peers
-    # The crowd waits for this machine's CPU, which hides the added delays.
+    # The `crowd` case is CPU-bound on this machine, which hides the added delays.
     counted = {key: row for key, row in results.items() if key != "crowd"}
     texts = {
         "network": f"{about}\n\n{table('ms', results, everything, time_of)}",

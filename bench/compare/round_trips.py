@@ -25,12 +25,12 @@ from round_trip_report import BASE, FLUSH, Results
 from selection import parse_with_choices
 
 ROUND_TRIP_MS, FLUSH_MS = 1, 2
-# The delay that is added for a count.
+# The delay that is added in order to count waits.
 ADDED_MS = 10
 ROUNDS, ROUND_MS = 5, 50
-# A count needs only a few steps, because the added delay is far above the noise.
+# Counting needs only a few steps, because the added delay is far above the noise.
 COUNT_MS = 120
-# These runtimes compile a step only after many repetitions.
+# These runtimes JIT-compile a step only after many repetitions.
 FIRST_WARM_UP_MS = {"java": 1000, "zookeeper": 5000}
 WARM_UP_MS = {"java": 300, "node": 100, "zookeeper": 300}
 INTERFACES = (*OURS, *PEERS, "postgresql")
@@ -56,7 +56,7 @@ class Column:
         self.name = next(NAMES)
         if case.helper:
             self.team.helper(self.interface).run(case.helper, self.name)
-        # The first step of a new worker includes its start.
+        # A new worker's first step includes its startup time.
         self.time_ms(case, 0)
         if self.interface in WARM_UP_MS:
             self.time_ms(case, WARM_UP_MS[self.interface])
@@ -74,7 +74,7 @@ class Column:
         began = time.monotonic()
         for worker in workers:
             worker.send(case.step, self.name, case.size, ms)
-        # A worker reports its mean time, and finishes the step that passes the end.
+        # A worker reports its mean time, and finishes its last step after the deadline.
         steps = sum(ms * 1_000_000 // worker.receive() + 1 for worker in workers)
         return (time.monotonic() - began) * 1000 / steps
 
@@ -110,11 +110,11 @@ def start_columns(
 
 
 def settings(case: Case, has_slower_flush: bool, rounds: int) -> Iterator[str]:
-    """What is slower in each round of a case."""
+    """What is slowed down in each round of a case."""
     if has_slower_flush:
         yield FLUSH
         return
-    # The fence examines only the first blocks of a process, so this count comes first.
+    # The fence inspects only a process's first critical sections, so count this first.
     if case.step == "fence":
         yield slow.DATABASE
     yield from [BASE] * rounds
@@ -124,7 +124,7 @@ def settings(case: Case, has_slower_flush: bool, rounds: int) -> Iterator[str]:
 def measure(
     options: argparse.Namespace, links: slow.Links, slower_flush: bool, results: Results
 ) -> None:
-    """The flush is a setting of the members, so each value needs its own clusters."""
+    """The flush time is a member setting, so each value needs its own clusters."""
     usual = dict.fromkeys(slow.LINKS, float(ROUND_TRIP_MS))
     links.set_round_trips(usual)
     with ExitStack() as stack:

@@ -18,7 +18,8 @@ from reservations import FILLERS, Caller, Scraped, fill, secure_service
 FILL_MAX_S = 35
 FILL_BATCH = 1000
 WINDOW_S = 0.25
-# The steps of a round are 4 s apart, so no window of a round is further from one.
+# A round's steps are 4 s apart, so every window in a round is at most this far from
+# one.
 STEP_DISTANCE_WINDOWS = 8
 # Fewer samples say little about a 99th percentile.
 SAMPLES_MIN = 2000
@@ -27,12 +28,12 @@ SAMPLES_MIN = 2000
 @dataclass
 class Window:
     latencies_ms: list[float]
-    # The members that have finished a step of the scrub in this window.
+    # The members that finished a scrub step in this window.
     stepped: set[int]
 
 
 def metric(cluster: Scraped, name: str) -> list[float]:
-    """The value of each member."""
+    """The metric's value on each member."""
     pages = [ask(at, b"GET /metrics HTTP/1.0\r\n\r\n") for at in cluster.metrics]
     return [float(page.split(f"\nplumeria_{name} ")[1].split()[0]) for page in pages]
 
@@ -65,7 +66,7 @@ def measure(cluster: Scraped, caller: Caller, seconds: float) -> list[Window]:
         caller.ask("PUT", "session", session)
         after = metric(cluster, "scrubbed_bytes_total")
         stepped = {m for m in range(MEMBERS) if after[m] > before[m]}
-        # The first acquire may have waited for the work of the scrape.
+        # The first acquire may have been delayed by the scrape.
         windows.append(Window(latencies_ms[1:] or latencies_ms, stepped))
         before = after
     return windows

@@ -1,4 +1,4 @@
-"""Mounts ext4 on a loop device whose image is slow. It needs root."""
+"""Mounts ext4 on a loop device backed by a slow image. Requires root."""
 
 import os
 import subprocess
@@ -30,7 +30,7 @@ def mounted(programs: Path) -> Iterator[Path]:
         script = Path(__file__).with_name("slow_image.py")
         variables = os.environ | {"PYTHONPATH": str(programs / "python-files")}
         command = guarded([sys.executable, script, image])
-        # In our session, Ctrl-C would end the server before the unmount.
+        # Without its own session, Ctrl-C would kill the server before the unmount.
         server = subprocess.Popen(command, env=variables, start_new_session=True)
         stack.callback(server.wait)
         stack.callback(server.kill)
@@ -39,7 +39,7 @@ def mounted(programs: Path) -> Iterator[Path]:
                 raise RuntimeError("the slow disk does not start; it needs FUSE")
             time.sleep(0.05)
         stack.callback(run, "umount", "--lazy", image)
-        # The image is all zeros, so no initialisation has to run beside a measurement.
+        # The image is all zeros, so no initialisation has to run during a measurement.
         options = "nodiscard,lazy_itable_init=1,lazy_journal_init=1"
         run("mkfs.ext4", "-qE", options, image)
         run("mount", "-o", "loop,noinit_itable", image, root)
@@ -49,7 +49,7 @@ def mounted(programs: Path) -> Iterator[Path]:
 
 
 def describe(programs: Path) -> str:
-    """What a program measures on such a disk."""
+    """Describes the performance that a process measures on such a disk."""
     with mounted(programs) as directory:
         probe, size = directory / "probe", ["bs=1M", "status=none"]
         began = time.monotonic()

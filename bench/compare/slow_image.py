@@ -1,6 +1,6 @@
-"""Serves the image of a slow disk over FUSE, at the file that the argument names.
+"""Serves the image of a slow disk over FUSE, at the path given as the argument.
 
-The disk does one thing at a time, and has no seek time. Its data is in memory.
+The disk handles one request at a time, has no seek time, and keeps its data in memory.
 """
 
 import os
@@ -13,8 +13,8 @@ from mfusepy import FUSE  # type: ignore[import-not-found]
 SIZE = 8 << 30
 BYTES_PER_S = 125e6
 FLUSH_S = 0.005
-# A read or write within this time after another request counts as queued behind it.
-# Otherwise the time in FUSE would lower the throughput.
+# A read or write that arrives within this time after another request counts as queued
+# behind it. Otherwise, FUSE overhead would lower the throughput.
 QUEUED_S = 0.003
 
 
@@ -49,5 +49,5 @@ class Image:
 
 
 if __name__ == "__main__":
-    # Without `direct_io`, the page cache of the image would answer a second read.
+    # Without `direct_io`, a second read would be served from the image's page cache.
     FUSE(Image(), sys.argv[1], foreground=True, nothreads=True, direct_io=True)

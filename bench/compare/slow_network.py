@@ -1,9 +1,10 @@
 """Clusters behind delayed links and with slow flushes, for `bench/run network`.
 
-Not every kernel has netem, so a process delays the packets. It reads those for the
-address of a *link* from a TUN device, swaps their source and destination, and writes
-them back. To the servers, which listen on all addresses of the network namespace, they
-then seem to come from that link, so the answers take the same way.
+Not every kernel has netem, so a process delays the packets instead. It reads the
+packets addressed to a link from a TUN device, swaps their source and destination, and
+writes them back. To the servers, which listen on all addresses in the network
+namespace, the packets then appear to come from that link, so the responses take the
+same path.
 """
 
 import fcntl
@@ -51,7 +52,7 @@ def mirror(device: int, round_trips_s: MutableSequence[float]) -> None:
 
 
 class Links:
-    """Needs a network namespace of its own, and no other thread in this process."""
+    """Needs its own network namespace, and a single-threaded process."""
 
     def __init__(self, stack: ExitStack) -> None:
         device = os.open("/dev/net/tun", os.O_RDWR)
@@ -76,7 +77,7 @@ class Links:
 
 
 def measured_round_trip_ms() -> float:
-    """The median time until a closed port refuses a client."""
+    """The median time it takes for a connection to a closed port to be refused."""
     times = []
     for _ in range(100):
         began = time.monotonic()

@@ -23,15 +23,15 @@ from clusters import http_service, spawn
 
 PERMITS = 10_000
 WAIT_FOR_INPUT = ("sh", "-c", "echo; exec cat")
-# The service closes idle connections, so one that has rested this long is replaced.
+# The service closes idle connections, so we replace one that is idle this long.
 IDLE_MAX_S = 2
-# The parent has chosen them, including those for TLS.
+# The parent process has set these, including the TLS variables.
 VARIABLES = dict(os.environ)
 PR_SET_CHILD_SUBREAPER = 36
 
 
 def print_values(lines: Iterable[str], pattern: str) -> None:
-    """Prints the values in a stream of events, in the background."""
+    """Prints the values from an event stream, in the background."""
 
     def follow() -> None:
         for line in lines:
@@ -42,7 +42,7 @@ def print_values(lines: Iterable[str], pattern: str) -> None:
 
 
 class Http:
-    """One session on one connection, to a service of its own."""
+    """One session on one connection, to a dedicated service."""
 
     def __init__(self, address: str) -> None:
         self.address, self.session = address, ""
@@ -144,7 +144,7 @@ class Tool:
         return ended.stdout
 
     def start(self, *arguments: str) -> Iterable[str]:
-        """Returns once the command has printed a line, with the remaining lines."""
+        """Waits for the command's first line, and returns the remaining lines."""
         output = spawn(self.stack, [*self.command, *arguments], VARIABLES).stdout
         assert output and output.readline(), "the command has exited"
         return output

@@ -1,4 +1,4 @@
-"""Runs the worker programs in bench/libraries.
+"""Runs the workers in bench/libraries.
 
     PROGRAM SYSTEM ENDPOINTS TASKS WORK
 
@@ -11,14 +11,15 @@ addresses, `valkey` uses Redlock. The TASKS share one client, and repeat a step:
 - `fenced` does it once with that name, and reads the token (Go).
 - `minimal` and `greedy` use the protocol without a library (Rust).
 - `hold` acquires 250 new names in that way, and keeps them (Rust).
-- `failover` is `new`, but begins another attempt after 100 ms (Go).
-- `waiter` releases a lock for which a second client waits, once (Go).
-- `revoke` acquires a lock that a second client caches, once (Go).
+- `failover` is like `new`, but starts another attempt after 100 ms (Go).
+- `waiter` releases a lock that a second client is waiting for, once (Go).
+- `revoke` acquires a lock that a second client has cached, once (Go).
 
-Each line of the input is a deadline in ms since 1970. The worker works until then, and
-prints the number of steps that ended before it. With one task, the worker in Go adds
-the time of each step in µs. For the last three, it prints only the longest step. A
-worker is idle between lines, so systems can take turns and stay warm.
+Each input line is a deadline, as Unix time in ms. The worker runs until then, and
+prints the number of steps that finished before the deadline. With one task, the Go
+worker also prints the time of each step in µs. For the last three workloads, it prints
+only the longest step. A worker is idle between lines, so systems can take turns and
+stay warm.
 """
 
 import math
@@ -34,7 +35,7 @@ from pathlib import Path
 from clusters import Cluster, guarded
 
 Values = dict[str, float]
-# Longest wait for a worker's answer.
+# Timeout for a worker's response.
 TIMEOUT_S = 120
 
 
@@ -48,7 +49,7 @@ class Load:
 
 
 class Workers:
-    """Connected workers. They end with the stack."""
+    """Connected workers. They are stopped when the stack closes."""
 
     def __init__(self, stack: ExitStack, cluster: Cluster, load: Load) -> None:
         self.cluster, self.load = cluster, load
@@ -69,7 +70,7 @@ class Workers:
             stack.enter_context(process)
             stack.callback(process.kill)
             self.processes.append(process)
-            # Many processes that start at once would starve the members.
+            # Starting many processes at once would starve the members of CPU.
             if started % 4 == 0 or started == load.processes:
                 self.begin(0)
                 self.end()
@@ -93,9 +94,9 @@ class Workers:
         return total
 
     def measure(self, seconds: float) -> Values:
-        """Uses per second, and times for one use.
+        """Acquisitions per second, and the latency of one acquisition.
 
-        One round has too few steps for a percentile, so that covers all rounds so far.
+        One round has too few steps for a percentile, so it covers all rounds so far.
         """
         before = self.cluster.cpu_us()
         self.begin(seconds)
@@ -118,7 +119,7 @@ class Workers:
     def fail_primary(self, how: signal.Signals) -> Values:
         """Longest time without a grant."""
         primary = self.cluster.members[self.cluster.primary]
-        # A member treats the first second of a view differently.
+        # Members behave differently during the first second of a view.
         if self.load.work == "failover":
             self.begin(2)
             self.end()

@@ -1,6 +1,6 @@
-"""The goals of yfs for large trees and files. `bench/run yfs --goal NAME` measures one.
+"""Performance goals of yfs for large trees and files. `bench/run yfs --goal NAME` measures one.
 
-Each function prints what it has measured, and the goal. `scale` multiplies its sizes.
+Each function prints its measurement next to the goal. `scale` multiplies its sizes.
 """
 
 import contextlib
@@ -17,13 +17,13 @@ from pathlib import Path
 from typing import Any, Self
 
 MIB = 1 << 20
-# Files in one directory.
+# Files per directory.
 DIRECTORY_FILES = 1000
 ROOT = Path(__file__).resolve().parents[2]
 
 
 class Cluster:
-    """A running `yfs dev` with two mounts, and with the default size of a member's log."""
+    """A running `yfs dev` with two mounts and the default log size."""
 
     def __init__(self, program: Path, directory: Path, replicas: int = 3, flags: Sequence[str] = ()) -> None:
         self.program, self.directory, self.one, self.other = program, directory, directory / "1", directory / "2"
@@ -53,7 +53,7 @@ class Cluster:
         return json.loads(subprocess.run(command, capture_output=True, check=True).stdout)
 
     def peak_mib(self) -> int:
-        """The most memory that a member has had."""
+        """The peak memory usage of any member."""
         texts = [Path(f"/proc/{pid}/status").read_text() for pid in self.members.values()]
         return max(int(re.findall(r"VmHWM:\s*(\d+)", text)[0]) for text in texts) >> 10
 
@@ -67,7 +67,7 @@ class Cluster:
         return sum(map(of, self.members.values())), sum(map(of, self.mounts))
 
     def wait_until_tidy(self, size: int) -> None:
-        """Waits until the only file, which has this size, is completely in extents."""
+        """Waits until the only file, which has this size, is stored entirely in extents."""
         while (space := self.status()["space"])["extent_used_bytes"] < size or space["disk_used_bytes"] > size * 1.002:
             time.sleep(1)
 
@@ -81,7 +81,7 @@ class Cluster:
             time.sleep(0.01)
         self.restarted.append(subprocess.Popen(command, stderr=subprocess.DEVNULL, text=True))
         self.members[member] = self.restarted[-1].pid
-        # A member compares its extents when it serves and has executed its log.
+        # A member compares its extents once it is active and has executed its log.
         while not any(it["id"] == member and it["missing_extents"] is not None for it in self.status()["members"]):
             time.sleep(0.05)
         return time.monotonic() - began
@@ -137,7 +137,7 @@ def small_files(program: Path, directory: Path, scale: float) -> None:
 
 
 def costs(cluster: Cluster, name: str, files: int) -> dict[str, float]:
-    """Microseconds for each file. Except for `create`, the files are old ones of the other mount."""
+    """Microseconds per file. Except for `create`, it uses existing files from the other mount."""
     count = max(min(5, files // DIRECTORY_FILES // 10), 1)
     present = sorted(path.name for path in cluster.one.glob("folder-*") if int(path.name[7:]) % 2 == 0)
     chosen = [cluster.other / it for it in random.Random(1).sample(present[: max(len(present) // 2, 3)], 3 * count)]
@@ -198,7 +198,7 @@ def tree(program: Path, directory: Path, scale: float) -> None:
             if name == "rm -rf":
                 source = directory / "source"
                 shell(f"diff -r -x .git {source} git && diff -r -x .git {source} tar", cluster.other)
-                # The other mount has the locks of the compared tree, so a new one is removed.
+                # The other mount holds the locks on the compared tree, so extract a new tree to remove.
                 shell(f"mv tar compared && {steps['tar x']} && sync .", cluster.one)
             os.sync()
             on_disk = timed(lambda: shell(f"{command} && sync -f .", local))  # noqa: B023
@@ -247,7 +247,7 @@ def random_writes(program: Path, directory: Path, scale: float) -> None:
 
 
 def bucket_writes(program: Path, directory: Path, scale: float) -> None:
-    """Random writes of 4 KiB and their tidying, on a bucket with 30 ms for each request. It needs `weed` in PATH."""
+    """Random 4 KiB writes and their tidying, on a bucket with 30 ms of latency per request. Needs `weed` in PATH."""
     size, dice, keys = max(int(1024 * scale), 1) * MIB, random.Random(1), ROOT / "yfs/tests/fixtures/bucket-credentials"
     command = ["cargo", "run", "-q", "-p", "plumeria-bench", "--bin", "slow-bucket", "--", str(directory), "30"]
     with subprocess.Popen(command, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as bucket:
@@ -321,7 +321,7 @@ def removal(program: Path, directory: Path, scale: float) -> None:
 
 
 def sequential(one: Path, other: Path, scale: float) -> dict[str, int]:
-    """MiB/s of writing a file on one mount and of reading it on the other."""
+    """Throughput in MiB/s for writing a file on one mount and reading it on the other."""
     mib, block = max(int(1024 * scale), 1), os.urandom(MIB)
     began = time.monotonic()
     with open(one / "large", "wb", buffering=0) as file:

@@ -1,3 +1,3 @@
-//! The benchmark with many clients. `bench/run scale` builds and starts it.
+//! The scale benchmark. `bench/run scale` builds and runs it.
 
 pub mod scale_bench;

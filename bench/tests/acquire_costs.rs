@@ -1,7 +1,7 @@
-//! Compares what an acquire costs with the recorded costs.
+//! Compares the costs of an acquire with the recorded baseline.
 //!
-//! The counts of a cached lock do not depend on the load of the machine, so a rise fails the test. Those
-//! of a new lock include background work, and are only printed. This command records the new counts:
+//! The counts for a cached lock do not depend on machine load, so an increase fails the test. The counts for a new lock
+//! include background work, and are only printed. To record new counts, run:
 //!
 //! ```sh
 //! RECORD_ACQUIRE_COSTS=1 bench/run costs
@@ -18,15 +18,15 @@ use nix::unistd::Pid;
 
 /// File with the recorded costs. Each line has a name and the count for one acquire.
 const RECORDED: &str = "tests/acquire-costs.txt";
-/// Factor by which a count may exceed the recorded one, for example with another compiler.
+/// Factor by which a count may exceed the recorded one, for example with a different compiler.
 const TOLERANCE: f64 = 1.15;
 const PROGRAM: &str = env!("CARGO_BIN_EXE_acquire-costs");
-/// Signals before each acquire.
+/// Number of signals sent before each acquire.
 const SIGNALS_EACH: usize = 2;
-/// Acquires whose system calls are counted together, and the number of such groups.
+/// Number of acquires whose system calls are counted together, and the number of such groups.
 const GROUP: usize = 25;
 const GROUPS: usize = 8;
-/// Acquires whose instructions are counted.
+/// Number of acquires whose instructions are counted.
 const STEPPED: usize = 20;
 const STEPPED_SIGNALS: usize = STEPPED * SIGNALS_EACH;
 
@@ -44,8 +44,8 @@ fn parse(text: &str) -> Costs {
     lines.map(|(name, count)| (name.to_owned(), count.parse().expect("a count"))).collect()
 }
 
-/// System calls of the members and the client for one acquire, in the cheapest group. `sched_yield`
-/// is not counted, because its number depends on the load.
+/// System calls per acquire made by the members and the client, in the cheapest group. `sched_yield` is excluded,
+/// because its count depends on the load.
 fn system_calls() -> f64 {
     let file = tempfile::NamedTempFile::new().expect("a file");
     let mut command = Command::new("strace");
@@ -60,15 +60,15 @@ fn system_calls() -> f64 {
             calls[(signals - 1) / SIGNALS_EACH / GROUP] += 1;
         }
     }
-    // The calls after the last signal include the end of the program.
+    // The calls after the last signal include the process's shutdown.
     calls.truncate(GROUPS - 1);
     calls.into_iter().min().map_or(0.0, |calls| f64::from(calls) / GROUP as f64)
 }
 
-/// Instructions of the client's thread for one acquire of a cached lock, counted one by one. The
-/// program sends itself two signals before each acquire. Only the cost of a signal lies between the
-/// two, and it is subtracted. The lowest counts are used, because reading the clock is repeated if
-/// the kernel changes its data meanwhile.
+/// Instructions that the client's thread executes to acquire a cached lock, counted by single-stepping. The process
+/// sends itself two signals before each acquire. The stretch between them is just the cost of a signal, which is
+/// subtracted. We use the lowest counts, because a clock read is retried if the kernel updates its data at the same
+/// time.
 fn instructions() -> f64 {
     let mut command = Command::new(PROGRAM);
     let child = command.args(["--cached", "--mark", &format!("--acquires={STEPPED}")]).stdout(Stdio::null()).spawn();

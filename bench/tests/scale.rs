@@ -1,6 +1,6 @@
-//! Small runs of the scale benchmark. `bench/run scale` measures the published figures.
+//! Small runs of the scale benchmark. The published results come from `bench/run scale`.
 //!
-//! They use the `lock-server` beside the benchmark, so build that first.
+//! They use the `lock-server` binary next to the benchmark, so build that first.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! A client's cached objects, and the order of its writes: log entry, objects, lock.
+//! A client's object cache, and its write ordering: log entry first, then objects, then the lock.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -13,11 +13,11 @@ use crate::log::{Log, TRANSACTION_MAX_BYTES};
 use crate::objects;
 use crate::storage::in_parallel;
 
-/// Entries and bytes of a log from which on the client writes its objects in the background.
+/// Log size, in entries and bytes, at which the client starts writing its objects in the background.
 const LOG_LONG: (usize, usize) = (128, 16 << 20);
-/// Entries and bytes of a log from which on a commit waits for that. This limits the work of a replay.
+/// Log size, in entries and bytes, at which commits wait for those writes. This bounds the work of a replay.
 const LOG_FULL: (usize, usize) = (1024, 64 << 20);
-/// Longest delay of an error by the request to end the session.
+/// How long the request to end the session may delay returning an error.
 const ABANDON_WAIT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
@@ -36,19 +36,19 @@ pub(crate) struct Cache {
 enum Tail {
     /// Number of the next entry.
     Open(u64),
-    /// An append has begun and not succeeded. Only a replay may free the exclusive locks (J2).
+    /// An append has started but not succeeded. Only a replay may free the exclusive locks (J2).
     Broken,
     Closed,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// Objects, with the grant in which they were read. The revoke hook removes them, so the lock
-    /// client's cache limits their number.
+    /// Cached objects, each with the grant under which it was read. The revoke hook evicts them, so their number is
+    /// bounded by the lock client's cache.
     objects: HashMap<String, (FencingToken, Object)>,
     /// Versions that are only in the log.
     unwritten: Changes,
-    /// Size of each entry that is not trimmed, in bytes.
+    /// Size in bytes of each entry that has not been trimmed.
     entries: BTreeMap<u64, usize>,
     /// Sum of `entries`.
     log_bytes: usize,
@@ -64,14 +64,14 @@ impl State {
     }
 }
 
-/// A locked object, as it was when it was locked.
+/// A locked object, with its state at the time it was locked.
 #[derive(Debug)]
 pub(crate) struct Locked {
     pub(crate) guard: LockGuard,
     pub(crate) object: Object,
 }
 
-/// Checks that no lock of a transaction is lost.
+/// Checks that a transaction has not lost any of its locks.
 pub(crate) fn check(locked: &BTreeMap<String, Locked>) -> Result<(), Error> {
     if locked.values().all(|locked| locked.guard.is_valid()) { Ok(()) } else { Err(Error::LockLost) }
 }
@@ -81,13 +81,13 @@ impl Cache {
         Cache { client, log, log_is_long: Notify::new(), tail: Tail::Open(1).into(), state: Mutex::default() }
     }
 
-    /// Returns an object from the cache or the storage. The result counts only if the guard is still
-    /// valid afterwards (J7).
+    /// Returns an object from the cache or from storage. The result can only be trusted if the guard is still valid
+    /// afterwards (J7).
     pub(crate) async fn get(&self, name: &str, guard: &LockGuard) -> Result<Object, Error> {
         if let Some(object) = self.state.lock().object(name, guard) {
             return Ok(object.clone());
         }
-        // An earlier grant has left a version if an operator ended it by force.
+        // An earlier grant may have left an unwritten version, if an operator forced its release.
         self.write_object(name).await?;
         let loaded = objects::load(&self.log.storage, name).await?;
         let mut state = self.state.lock();
@@ -97,7 +97,7 @@ impl Cache {
         Ok(loaded)
     }
 
-    /// Appends a transaction to the log, and then changes the cache (J1).
+    /// Appends a transaction to the log, and then updates the cache (J1).
     pub(crate) async fn commit(&self, locked: &BTreeMap<String, Locked>, changes: Changes) -> Result<(), Error> {
         let mut tail = self.tail.lock().await;
         let Tail::Open(number) = *tail else { return Err(Error::Ended) };
@@ -129,7 +129,7 @@ impl Cache {
         Ok(())
     }
 
-    /// Prepares the release or downgrade of an object's lock (J2).
+    /// Prepares for an object's lock to be released or downgraded (J2).
     pub(crate) async fn before_revoke(&self, name: &str, from: Mode) -> Result<(), Error> {
         // The lock client does not wait for a commit whose guard has become invalid.
         if from == Mode::Exclusive && *self.tail.lock().await == Tail::Broken {
@@ -153,7 +153,7 @@ impl Cache {
         Ok(())
     }
 
-    /// Writes the objects of all entries. Returns the numbers of the first and the last of these entries.
+    /// Writes the objects of all entries. Returns the first and last entry numbers covered.
     async fn write_objects(&self) -> Result<Option<(u64, u64)>, Error> {
         let (names, numbers) = {
             let state = self.state.lock();
@@ -199,9 +199,9 @@ impl Cache {
         Err(self.abandon(error).await)
     }
 
-    /// Ends the session like a crash, so that another client replays the log. Returns the cause.
+    /// Ends the session as if the client had crashed, so that another client replays the log. Returns the cause.
     async fn abandon(&self, cause: Error) -> Error {
-        // Without an answer, the session ends with its lease.
+        // If there is no response, the session expires with its lease.
         drop(tokio::time::timeout(ABANDON_WAIT, self.client.abandon_now()).await);
         self.client.abandon();
         cause

@@ -1,4 +1,4 @@
-//! Errors of the journal's functions.
+//! The journal's error type.
 
 use lock_client::{AcquireError, CloseError, ConnectError, QueryError};
 use object_store::path::Path;

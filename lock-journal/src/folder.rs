@@ -1,8 +1,8 @@
-//! A directory as a storage whose answers can be believed.
+//! A directory-backed store whose responses can be trusted.
 //!
-//! [`LocalFileSystem`] does the work, with four corrections. Its listing leaves out a file whose
-//! metadata cannot be read. It reports a file as existing although its name may not be on the disk yet.
-//! Its errors do not say that a write must not be repeated. And it follows its path into an empty mount point.
+//! [`LocalFileSystem`] does the work, but it has four problems that this module corrects. Its listings omit files whose
+//! metadata cannot be read. It reports a file as existing even though the name may not be on disk yet. Its errors do
+//! not say when a write must not be retried. And it follows its path into an empty mount point.
 
 use std::fs::{self, File};
 use std::sync::Arc;
@@ -23,9 +23,9 @@ use tokio::sync::{Semaphore, oneshot};
 use crate::error::Error;
 use crate::root::Root;
 
-/// Requests that run at the same time. Each needs a thread and a few descriptors.
+/// Maximum number of concurrent requests. Each needs a thread and a few file descriptors.
 const REQUESTS_MAX: usize = 64;
-/// Files that one call deletes at the same time.
+/// Number of files that one call deletes concurrently.
 const DELETES_AT_ONCE: usize = 10;
 
 /// Opens an existing directory as a store that flushes its writes to disk.
@@ -38,13 +38,12 @@ pub fn folder(path: impl AsRef<std::path::Path>) -> Result<Arc<dyn ObjectStore>,
     Ok(Arc::new(Folder { files, root: Arc::new(Root::new(root)), threads: Arc::new(Semaphore::new(REQUESTS_MAX)) }))
 }
 
-/// A failed write to a directory. A second attempt proves nothing, because Linux reports a failed flush
-/// only once.
+/// A failed write to a directory. A retry would prove nothing, because Linux reports a failed flush only once.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 struct WriteFailed(StoreError);
 
-/// Whether the write that returned this error must not be repeated.
+/// Whether the write that returned this error must not be retried.
 pub(crate) fn is_final(error: &StoreError) -> bool {
     matches!(error, StoreError::Generic { source, .. } if source.is::<WriteFailed>())
 }
@@ -57,7 +56,7 @@ struct Folder {
 }
 
 impl Folder {
-    /// Runs a request about `location` in the root that has its journal.
+    /// Runs a request for `location` in the root directory that contains its journal.
     async fn request<T: Send + 'static>(
         &self,
         location: &Path,
@@ -65,8 +64,8 @@ impl Folder {
     ) -> Result<T> {
         let root = Arc::clone(&self.root);
         let location = location.clone();
-        // Outside of a runtime, `LocalFileSystem` works on the calling thread. So none of its calls outlives the
-        // descriptor of the root, even if the request is cancelled.
+        // Outside a runtime, `LocalFileSystem` works on the calling thread, so none of its calls can outlive the root's
+        // descriptor, even if the request is cancelled.
         let (answer, answered) = oneshot::channel();
         let permit = Arc::clone(&self.threads).acquire_owned().await;
         let request = move || {
@@ -82,7 +81,7 @@ impl Folder {
     }
 }
 
-/// The root during one request.
+/// The root directory, held open for one request.
 struct Entered<'a> {
     files: PrefixStore<LocalFileSystem>,
     root: &'a std::path::Path,
@@ -101,8 +100,8 @@ impl Entered<'_> {
         }
     }
 
-    /// Flushes the directories from that of a file up to the root. The file's writer has flushed its
-    /// content before it gave it its name, but may have failed after that.
+    /// Flushes every directory from the file's parent up to the root. The writer flushed the file's content before
+    /// giving it its name, but may have failed after that.
     fn flush_name(&self, location: &Path) -> Result<()> {
         let file = self.root.join(location.as_ref());
         for directory in file.ancestors().skip(1).take_while(|directory| directory.starts_with(self.root)) {
@@ -111,7 +110,7 @@ impl Entered<'_> {
         Ok(())
     }
 
-    /// Deletes a file, and the directories below the root that become empty.
+    /// Deletes a file, along with any directories below the root that this leaves empty.
     fn delete(&self, location: &Path) -> Result<Path> {
         finished(self.files.delete(location))?;
         let file = self.root.join(location.as_ref());
@@ -136,7 +135,7 @@ impl Entered<'_> {
             if metadata.is_dir() {
                 self.walk(&location, found)?;
             } else if metadata.is_file() && !is_temporary(&name) {
-                // `head` returns the metadata in the form of the object store, which includes an ETag.
+                // `head` returns the metadata in the object store's format, which includes an ETag.
                 match finished(self.files.head(&location)) {
                     Ok(file) => found.push(ObjectMeta { location, ..file }),
                     Err(StoreError::NotFound { .. }) => {}
@@ -148,7 +147,7 @@ impl Entered<'_> {
     }
 }
 
-/// Returns the result of a call of [`LocalFileSystem`] on a thread without a runtime.
+/// Returns the result of a [`LocalFileSystem`] call made on a thread without a runtime.
 fn finished<T>(call: impl Future<Output = T>) -> T {
     call.now_or_never().expect("without a runtime, the call blocks until it has finished")
 }
@@ -230,7 +229,7 @@ impl ObjectStore for Folder {
     }
 }
 
-/// Whether a write failed only because another client has just made or removed its empty directory.
+/// Whether a write failed only because another client has just created or removed its empty directory.
 fn is_race_with_cleanup(error: &StoreError) -> bool {
     let mut causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
     causes.any(|cause| {

@@ -1,7 +1,6 @@
-//! The contents of the files, and the spelling of names in the storage.
+//! File formats, and how names are encoded in storage.
 //!
-//! An entry or a version is stored as the CRC-32C of its body, little-endian, and then the body in the
-//! format of `postcard`.
+//! An entry or a version is stored as the little-endian CRC-32C of its body, followed by the body in `postcard` format.
 
 use std::collections::BTreeMap;
 
@@ -13,11 +12,11 @@ use crate::error::Error;
 
 /// Name of the file that identifies a journal.
 pub(crate) const FORMAT_FILE: &str = "format";
-/// Start of the file `format`. The id of the journal follows, in 8 hexadecimal digits.
+/// Prefix of the `format` file. It is followed by the journal's id, as 8 hexadecimal digits.
 pub(crate) const FORMAT: &str = "lock-journal 1 ";
 /// Content of a seal. It is not a valid entry.
 pub(crate) const SEAL: Bytes = Bytes::from_static(b"sealed\n");
-/// Longest file name of the common file systems.
+/// Maximum file name length on common file systems.
 const NAME_MAX_BYTES: usize = 255;
 
 /// One version of an object. Version 0 is an object that was never written.
@@ -28,13 +27,13 @@ pub(crate) struct Object {
     pub(crate) value: Option<Bytes>,
 }
 
-/// New versions, by the name of their object.
+/// New versions, keyed by object name.
 pub(crate) type Changes = BTreeMap<String, Object>;
 
 /// One transaction in a log.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Entry {
-    /// Sequence number in the log, from 1.
+    /// Sequence number in the log, starting at 1.
     pub(crate) number: u64,
     pub(crate) changes: Changes,
 }
@@ -47,7 +46,7 @@ pub(crate) fn encode(body: &impl Serialize) -> Bytes {
     file.into()
 }
 
-/// Whether the checksum of an entry or a version is right.
+/// Whether the checksum of an entry or a version is correct.
 pub(crate) fn is_intact(file: &Bytes) -> bool {
     decode::<()>(file).is_some()
 }
@@ -58,8 +57,8 @@ pub(crate) fn decode<T: DeserializeOwned>(file: &[u8]) -> Option<T> {
     (u32::from_le_bytes(*checksum) == crc32c::crc32c(body)).then(|| postcard::from_bytes(body).ok())?
 }
 
-/// Returns a name as one part of a path. Different names stay different on a file system that ignores
-/// case or normalises Unicode.
+/// Encodes a name as a single path component. Distinct names stay distinct even on a file system that ignores case or
+/// normalises Unicode.
 pub(crate) fn escape(name: &str) -> Result<String, Error> {
     let spell = |byte: u8| match byte {
         b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' => char::from(byte).to_string(),

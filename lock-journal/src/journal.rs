@@ -1,4 +1,4 @@
-//! One client of a journal: its start, its hooks and its end.
+//! A journal client: opening, hooks and closing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -29,9 +29,9 @@ use crate::transaction::Transaction;
 pub struct Journal {
     pub(crate) cache: Arc<Cache>,
     pub(crate) runtime: Handle,
-    /// Start of the names of the objects' locks.
+    /// Prefix of the objects' lock names.
     prefix: Arc<str>,
-    /// Its drop lets the background task close the journal.
+    /// Dropping this tells the background task to close the journal.
     _in_use: Arc<oneshot::Sender<()>>,
 }
 
@@ -63,7 +63,7 @@ impl Journal {
         let mut storage = Storage::new(store, name)?;
         probe(&storage, versioning).await?;
         let name = format!("{name}/{:08x}", storage.id().await?);
-        // The hooks move their work to one runtime, because the connections to a bucket belong to it.
+        // The hooks run their work on this one runtime, because it owns the connections to the bucket.
         let of_hook = storage.clone();
         let on = runtime.clone();
         let locks = locks.recovery_group(&name, move |dead| {
@@ -82,7 +82,7 @@ impl Journal {
         let presence = match join(&cache, &format!("{name}/logs/")).await {
             Ok(presence) => presence,
             Err(error) => {
-                // A log that stays registered would get a seal, which is never deleted.
+                // If the log stayed registered it would be sealed, and seals are never deleted.
                 drop(cache.close().await);
                 return Err(error);
             }
@@ -119,14 +119,14 @@ impl Journal {
         Ok(names.iter().map(|name| locked[name].object.value.clone()).collect())
     }
 
-    /// Acquires the locks one by one. A lock set would first release the cached ones, with their objects.
+    /// Acquires the locks one by one, because a lock set would first release the cached locks and evict their objects.
     async fn lock(&self, names: &BTreeSet<String>, mode: Mode) -> Result<BTreeMap<String, Locked>, Error> {
         let lock_name = |name: &String| {
             escape(name)?;
             Ok(LockName::new(format!("{}{name}", self.prefix)).map_err(AcquireError::from)?)
         };
         let locks = names.iter().map(lock_name).collect::<Result<Vec<_>, Error>>()?;
-        // A further round follows only if a lock was lost, and waits until the lease is renewed.
+        // We only loop if a lock was lost, and the next iteration waits until the lease is renewed.
         loop {
             let mut guards = Vec::new();
             for lock in &locks {
@@ -155,12 +155,12 @@ impl Journal {
     }
 }
 
-/// Registers the client's log, and replays the unknown logs (J6). Returns the guard of the lock that
-/// shows other clients that the log has an owner. It is a shared lock, so it ends with the session.
+/// Registers the client's log, and replays any unknown logs (J6). Returns the guard for the presence lock, which shows
+/// other clients that the log has an owner. It is a shared lock, so it is freed when the session ends.
 async fn join(cache: &Cache, prefix: &str) -> Result<LockGuard, Error> {
     let presence = cache.client.acquire(format!("{prefix}{}", cache.log.name), Mode::Shared).await?;
     cache.log.register().await?;
-    // In this order, the owner of each listed log has acquired its lock before the query.
+    // Listing first ensures that the owner of each listed log acquired its lock before the query.
     let logs = Log::registered(&cache.log.storage).await?;
     let locks = cache.client.locks(prefix).await?;
     let known: BTreeSet<&str> = locks.iter().filter_map(|lock| lock.name.as_str().strip_prefix(prefix)).collect();

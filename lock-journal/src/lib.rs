@@ -65,7 +65,7 @@ pub use crate::transaction::Transaction;
 pub use bytes::Bytes;
 pub use object_store;
 
-/// Compiles the examples of the manual.
+/// Compiles the examples in the manual.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/journal.md")]
 struct Manual;

@@ -1,8 +1,8 @@
 //! The files of one client's log.
 //!
-//! A log is named `SESSION-RANDOM`. Clusters use the same session ids, so the random part tells their
-//! logs apart. The file `open/SESSION-RANDOM` registers the log until it is closed or replayed. The
-//! entries and the seal are `logs/SESSION-RANDOM/NUMBER`.
+//! A log is named `SESSION-RANDOM`. Different clusters can use the same session ids, so the random part tells their
+//! logs apart. The file `open/SESSION-RANDOM` registers the log until it is closed or replayed. The entries and the
+//! seal are stored as `logs/SESSION-RANDOM/NUMBER`.
 
 use std::ops::Range;
 
@@ -61,7 +61,7 @@ impl Log {
         numbered(&self.directory, number)
     }
 
-    /// Creates the owner's next entry. After [`Error::Ended`], no replay has seen it or will see it.
+    /// Creates the owner's next entry. If this returns [`Error::Ended`], no replay has seen the entry or ever will.
     pub(crate) async fn append(&self, number: u64, entry: Bytes) -> Result<(), Error> {
         let uncertain = |error| Error::Uncertain(Box::new(error));
         let found = self.storage.create(&self.entry(number), entry.clone()).await.map_err(uncertain)?;
@@ -71,14 +71,14 @@ impl Log {
         if found != SEAL {
             return Err(uncertain(Error::Damaged(self.entry(number))));
         }
-        // If this seal is not the last file, a slow replay has put it in the place of a replayed entry.
-        // That entry came from an earlier attempt of this call.
+        // If this seal is not the last file, a slow replay has put it in place of an entry that was already replayed.
+        // That entry came from an earlier attempt by this call.
         let is_last = self.storage.numbers(&self.directory).await.map_err(uncertain)?.pop() == Some(number);
         Err(if is_last { Error::Ended } else { uncertain(Error::Ended) })
     }
 
-    /// Deletes entries whose objects are written. The entry `numbers.end` must exist already (J5).
-    /// Returns false, and deletes nothing, if another client is sealing the log.
+    /// Deletes entries whose objects have been written. The entry `numbers.end` must already exist (J5). Returns false,
+    /// and deletes nothing, if another client is sealing the log.
     pub(crate) async fn trim(&self, numbers: Range<u64>) -> Result<bool, Error> {
         if self.storage.read(&self.closing()).await?.is_some() {
             return Ok(false);

@@ -1,6 +1,6 @@
-//! The objects in the storage: one file `objects/NAME/VERSION` for each version (J3).
+//! Objects in storage, with one file `objects/NAME/VERSION` per version (J3).
 //!
-//! A *tombstone* is the version of an object that records its deletion.
+//! A *tombstone* is a version that records an object's deletion.
 
 use object_store::path::Path;
 
@@ -12,8 +12,8 @@ fn directory(storage: &Storage, name: &str) -> Result<Path, Error> {
     Ok(storage.path(["objects", &escape(name)?]))
 }
 
-/// Reads the greatest version. The caller must hold the object's lock, so that this version neither
-/// appears nor disappears during the listing.
+/// Reads the highest version. The caller must hold the object's lock, so that this version cannot appear or disappear
+/// during the listing.
 pub(crate) async fn load(storage: &Storage, name: &str) -> Result<Object, Error> {
     let directory = directory(storage, name)?;
     let Some(version) = storage.numbers(&directory).await?.pop() else {
@@ -24,9 +24,8 @@ pub(crate) async fn load(storage: &Storage, name: &str) -> Result<Object, Error>
     object.filter(|object| object.version == version).ok_or(Error::Damaged(path))
 }
 
-/// Writes a logged version, unless the object has a later one. Then deletes the older
-/// versions. This needs no lock: if a greater version appears meanwhile, it hides the new file, and
-/// the next write deletes it.
+/// Writes a logged version unless the object has a later one, and then deletes the older versions. No lock is needed:
+/// if a higher version appears in the meantime, it hides the new file, which the next write deletes.
 pub(crate) async fn store(storage: &Storage, name: &str, object: Object) -> Result<(), Error> {
     let directory = directory(storage, name)?;
     let mut versions = storage.numbers(&directory).await?;
@@ -34,7 +33,7 @@ pub(crate) async fn store(storage: &Storage, name: &str, object: Object) -> Resu
     if stored >= object.version {
         versions.pop();
     }
-    // A listed file with this version may come from a write that failed, so it is created again (J8).
+    // A listed file with this version may be left over from a failed write, so create it again (J8).
     if stored <= object.version {
         let path = numbered(&directory, object.version);
         let file = encode(&object);

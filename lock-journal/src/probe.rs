@@ -1,7 +1,7 @@
-//! Checks that a storage keeps the promises on which the journal relies.
+//! Checks that a store provides the guarantees that the journal relies on.
 //!
-//! A versioned bucket is rejected because each deletion leaves a marker that slows down listings, and that the storage
-//! interface cannot remove.
+//! A versioned bucket is rejected because each deletion leaves a marker, which slows down listings and cannot be
+//! removed through the storage interface.
 
 use futures::future::join_all;
 use object_store::path::Path;
@@ -10,11 +10,11 @@ use object_store::{Error as StoreError, GetOptions, ObjectStore, PutMode};
 use crate::error::Error;
 use crate::storage::Storage;
 
-/// Requests that create the same file at once. Some servers check the condition before they write, and
-/// refuse a second create only after the first one has finished.
+/// Number of requests that race to create the same file. Some servers check the condition before they write, so they
+/// only reject a second create once the first has finished.
 const RIVALS: u8 = 4;
 
-/// What `open` does with a bucket that keeps deleted files.
+/// How `open` treats a bucket that retains deleted files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Versioning {
     Refuse,
@@ -31,7 +31,7 @@ pub(crate) async fn probe(storage: &Storage, versioning: Versioning) -> Result<(
     if version.is_none() || versioning == Versioning::Accept {
         return Ok(());
     }
-    // Some stores name a version even if they keep only the newest one.
+    // Some stores return a version id even if they keep only the newest version.
     match storage.store.get_opts(&path, GetOptions { version, ..GetOptions::default() }).await {
         Err(StoreError::NotFound { .. }) => Ok(()),
         Ok(_) | Err(StoreError::PermissionDenied { .. }) => Err(Error::Versioned(storage.store.to_string())),
@@ -39,12 +39,12 @@ pub(crate) async fn probe(storage: &Storage, versioning: Versioning) -> Result<(
     }
 }
 
-/// Checks that at most one of several creates succeeds. Returns the store's version id of the file.
+/// Checks that at most one of several creates succeeds. Returns the version id that the store gave the file.
 async fn race(store: &dyn ObjectStore, path: &Path) -> Result<Option<String>, Error> {
     let unsupported = || Error::Unsupported(store.to_string());
     let create = |rival| store.put_opts(path, vec![rival].into(), PutMode::Create.into());
     let mut results = join_all((0..RIVALS).map(create)).await;
-    // The last create comes after the race, so it meets a file whose write has finished.
+    // The last create comes after the race, so it runs into a file that has been fully written.
     results.push(create(RIVALS).await);
 
     let mut created_versions = Vec::new();
@@ -62,12 +62,13 @@ async fn race(store: &dyn ObjectStore, path: &Path) -> Result<Option<String>, Er
     if created_versions.len() > 1 {
         return Err(unsupported());
     }
-    // Only a refusal shows that the store checks for an existing file. After one, other failures do not matter.
+    // Only a rejection proves that the store checks for an existing file. Once we have seen one, other failures do not
+    // matter.
     if !has_refusal && let Some(error) = failure {
         return Err(error.into());
     }
 
-    // The caller uses the version id to detect a bucket that keeps deleted files. If the winner's answer was lost,
+    // The caller uses the version id to detect a bucket that retains deleted files. If the winner's response was lost,
     // there is no id, and that check is left to the next client that opens the journal.
     let version = created_versions.pop().flatten();
     // S3 uses the id "null" for a file that was written without versioning.

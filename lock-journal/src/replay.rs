@@ -1,4 +1,4 @@
-//! Seals and replays the log of another client. Every step can be repeated, and none needs a lock.
+//! Seals and replays another client's log. Every step is safe to repeat, and none needs a lock.
 
 use bytes::Bytes;
 use lock_client::SessionId;
@@ -9,7 +9,7 @@ use crate::log::Log;
 use crate::objects;
 use crate::storage::{Storage, in_parallel};
 
-/// The recovery hook. A session has no registered log if it was closing, or if its log is replayed.
+/// The recovery hook. A session has no registered log if it was closing, or if its log has already been replayed.
 pub(crate) async fn recover(storage: Storage, dead: SessionId) -> Result<(), Error> {
     for log in Log::registered(&storage).await? {
         if log.name.starts_with(&format!("{dead}-")) {
@@ -19,11 +19,11 @@ pub(crate) async fn recover(storage: Storage, dead: SessionId) -> Result<(), Err
     Ok(())
 }
 
-/// Ends a log, writes its changes to the objects, and deletes all of it but the seal.
+/// Seals a log, applies its changes to the objects, and deletes everything but the seal.
 pub(crate) async fn replay(log: &Log) -> Result<(), Error> {
     let storage = &log.storage;
     let end = seal(log).await?;
-    // The listing of `seal` may have missed entries that the owner was appending.
+    // The listing in `seal` may have missed entries that the owner was appending.
     let mut numbers = storage.numbers(&log.directory).await?;
     numbers.retain(|number| *number < end);
     let changes = read(log, &numbers).await?;
@@ -34,8 +34,8 @@ pub(crate) async fn replay(log: &Log) -> Result<(), Error> {
     log.unregister().await
 }
 
-/// Takes the owner's next number, and returns it (J4). An owner that still appends cannot trim, so
-/// the loop ends when its log is full at the latest.
+/// Claims the owner's next entry number, and returns it (J4). An owner that is still appending cannot trim, so at worst
+/// the loop continues until its log is full.
 async fn seal(log: &Log) -> Result<u64, Error> {
     log.storage.create(&log.closing(), Bytes::new()).await?;
     let mut number = log.storage.numbers(&log.directory).await?.pop().unwrap_or(1);

@@ -1,10 +1,10 @@
-//! Binds each request to the directory that has the opened journals (J9).
+//! Binds each request to the directory that contains the opened journals (J9).
 //!
 //! While a share is unmounted, requests fail with `Storage`, and commits with `Uncertain`.
 //!
-//! After an unmount, the path of a share leads to an empty directory. So each request opens the root, finds
-//! its journal's file `format` there, and works relative to that descriptor. No descriptor stays open between
-//! requests, so a share can be unmounted and mounted again.
+//! After an unmount, a share's path points to an empty directory. Each request therefore opens the root, looks for its
+//! journal's `format` file there, and works relative to that descriptor. No descriptor stays open between requests, so
+//! the share can be unmounted and remounted.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -20,7 +20,7 @@ use crate::format::{FORMAT, FORMAT_FILE};
 #[derive(Debug)]
 pub(crate) struct Root {
     pub(crate) path: PathBuf,
-    /// Content of the file `format` of each journal that was opened, by the journal's directory.
+    /// Contents of each opened journal's `format` file, keyed by the journal's directory.
     journals: Mutex<BTreeMap<PathBuf, Vec<u8>>>,
 }
 
@@ -29,7 +29,7 @@ impl Root {
         Root { path, journals: Mutex::default() }
     }
 
-    /// Runs a request about `location`. `work` gets the path under which it must use the root.
+    /// Runs a request for `location`. `work` receives the path through which it must access the root.
     pub(crate) fn enter<T>(&self, location: &Path, work: impl FnOnce(&std::path::Path) -> Result<T>) -> Result<T> {
         let location = std::path::Path::new(location.as_ref());
         let directory = File::open(&self.path).map_err(|error| failed(&self.path, &error))?;
@@ -70,14 +70,14 @@ impl Root {
     }
 }
 
-/// Returns a path that leads to an open directory, whatever is mounted or renamed meanwhile.
+/// Returns a path that keeps pointing to an open directory, regardless of later mounts or renames.
 #[cfg(target_os = "linux")]
 fn path_of(directory: &File) -> Option<PathBuf> {
     let path = PathBuf::from(format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(directory)));
     path.is_symlink().then_some(path)
 }
 
-/// Other systems have only the checks before and after the request.
+/// On other systems, we can only rely on the checks before and after the request.
 #[cfg(not(target_os = "linux"))]
 fn path_of(_: &File) -> Option<PathBuf> {
     None

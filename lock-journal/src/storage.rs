@@ -1,4 +1,4 @@
-//! The requests that the journal makes.
+//! The storage requests that the journal makes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,12 +13,12 @@ use crate::error::Error;
 use crate::folder;
 use crate::format::{FORMAT, FORMAT_FILE, escape};
 
-/// Requests that one operation has in progress. Enough to hide the latency of a bucket.
+/// Maximum number of requests in flight per operation. Enough to hide a bucket's latency.
 const REQUESTS_AT_ONCE: usize = 16;
-/// Pauses between the attempts to create a file. The client of a bucket has its own retries, but
-/// does not repeat a conditional write whose answer was lost.
+/// Delays between attempts to create a file. The bucket client has its own retries, but does not retry a conditional
+/// write whose response was lost.
 const RETRY_PAUSES: [Duration; 3] = [Duration::from_millis(10), Duration::from_millis(100), Duration::from_secs(1)];
-/// Most reads of a file whose content is not the expected one.
+/// Maximum number of times to read a file that has unexpected content.
 const READS_MAX: usize = 5;
 
 /// The files of one journal.
@@ -26,7 +26,7 @@ const READS_MAX: usize = 5;
 pub(crate) struct Storage {
     pub(crate) store: Arc<dyn ObjectStore>,
     root: Path,
-    /// Content of the file `format` when the journal was opened.
+    /// Contents of the `format` file when the journal was opened.
     format: Bytes,
 }
 
@@ -35,8 +35,8 @@ impl Storage {
         Ok(Storage { store, root: Path::from(escape(journal)?), format: Bytes::new() })
     }
 
-    /// Checks the format of the journal, or creates it. Returns the journal's random id, which tells it
-    /// apart from journals with the same name in other storages.
+    /// Checks the journal's format, or creates the journal. Returns its random id, which distinguishes it from journals
+    /// with the same name in other stores.
     pub(crate) async fn id(&mut self) -> Result<u32, Error> {
         let path = self.path([FORMAT_FILE]);
         let format = match self.read_expecting(&path, |_| false).await? {
@@ -48,7 +48,7 @@ impl Storage {
         id.ok_or(Error::Damaged(path))
     }
 
-    /// Checks that the storage still has the journal that was opened (J9).
+    /// Checks that the store still contains the journal that was opened (J9).
     pub(crate) async fn check_id(&self) -> Result<(), Error> {
         let path = self.path([FORMAT_FILE]);
         let is_same = |file: &Bytes| *file == self.format;
@@ -69,14 +69,14 @@ impl Storage {
         parts.into_iter().fold(self.root.clone(), Path::join)
     }
 
-    /// Creates a file if it is absent. Returns the content that it has then. After an error, the file
-    /// may exist or appear later.
+    /// Creates a file if it is absent, and returns the content that it ends up with. After an error, the file may exist
+    /// or may appear later.
     pub(crate) async fn create(&self, path: &Path, content: Bytes) -> Result<Bytes, Error> {
         let mut pauses = RETRY_PAUSES.into_iter();
         loop {
             let error = match self.store.put_opts(path, content.clone().into(), PutMode::Create.into()).await {
                 Ok(created) if !is_other_digest(created.e_tag.as_deref(), &content) => return Ok(content),
-                // S3 also reports an existing file for a concurrent write, which can still fail.
+                // S3 also reports that the file exists if there is a concurrent write, which can still fail.
                 Ok(_) | Err(StoreError::AlreadyExists { .. }) => {
                     match self.read_expecting(path, |file| *file == content).await {
                         Ok(Some(existing)) => return Ok(existing),
@@ -95,7 +95,7 @@ impl Storage {
         }
     }
 
-    /// Reads a file until its content is as expected, or two answers in a row agree (J8).
+    /// Reads a file until its content is as expected, or two consecutive reads agree (J8).
     pub(crate) async fn read_expecting(
         &self,
         path: &Path,
@@ -133,7 +133,7 @@ impl Storage {
         Ok(numbers)
     }
 
-    /// Deletes files in any order. A file may be absent.
+    /// Deletes files in any order, ignoring those that do not exist.
     pub(crate) async fn delete(&self, paths: Vec<Path>) -> Result<(), Error> {
         let mut results = self.store.delete_stream(stream::iter(paths).map(Ok).boxed());
         while let Some(result) = results.next().await {
@@ -146,7 +146,7 @@ impl Storage {
     }
 }
 
-/// Whether an entity tag has the form of an MD5 digest, as in S3, but is not that of this content.
+/// Whether an ETag looks like an MD5 digest, as in S3, but does not match this content.
 fn is_other_digest(tag: Option<&str>, content: &[u8]) -> bool {
     let digits = tag.map(|tag| tag.trim_matches('"')).filter(|digits| digits.len() == 32);
     let digest = digits.and_then(|digits| u128::from_str_radix(digits, 16).ok());
@@ -158,7 +158,7 @@ pub(crate) fn numbered(directory: &Path, number: u64) -> Path {
     directory.clone().join(format!("{number:020}"))
 }
 
-/// Runs several requests at a time, and returns their results in order.
+/// Runs requests concurrently, and returns their results in order.
 pub(crate) async fn in_parallel<T>(work: Vec<impl Future<Output = Result<T, Error>>>) -> Result<Vec<T>, Error> {
     stream::iter(work).buffered(REQUESTS_AT_ONCE).try_collect().await
 }

@@ -1,4 +1,4 @@
-//! A change of several objects.
+//! Atomic updates to several objects.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! From the command line to an exit status.
+//! Runs a command line, and turns the result into an exit status.
 
 use std::ffi::OsString;
 use std::io::{IsTerminal, Write, stderr};
@@ -28,7 +28,7 @@ use crate::run::launch;
 use crate::run::watchdog;
 use crate::{acquire, run};
 
-/// Runs the command line. Returns the exit status of the process.
+/// Runs the command line, and returns the process's exit status.
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     let done = match Arguments::try_parse_from(&arguments) {
@@ -49,7 +49,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     exit.into()
 }
 
-/// Runs the command, and adds the source of the certificate to a denial.
+/// Runs the command, and adds the certificate's source to any permission error.
 fn run_command(arguments: Arguments) -> Result<u8, Failure> {
     let hint = variables::credentials_hint(&arguments.common);
     dispatch(arguments).map_err(|failure| match hint {
@@ -69,7 +69,7 @@ fn dispatch(arguments: Arguments) -> Result<u8, Failure> {
     variables::check_credentials_flag(&common).map_err(Failure::usage)?;
     log_to_stderr(log_filter(&arguments.action, common.verbose));
 
-    // `lock-server dev` starts the service for a cluster of its own, to which the configuration files do not apply.
+    // `lock-server dev` starts the service for its own cluster, to which the configuration files do not apply.
     if matches!(&arguments.action, Action::Serve(options) if options.parent.is_some()) {
         common.config = Some("/dev/null".into());
     }
@@ -78,13 +78,13 @@ fn dispatch(arguments: Arguments) -> Result<u8, Failure> {
     }
     warn_of_expiry(&arguments.action, &common);
 
-    // `on_main_thread` runs an asynchronous command to its end.
+    // `on_main_thread` runs an async command to completion.
     match arguments.action {
         Action::Run(mut options) => {
             options.complete().map_err(Failure::usage)?;
             Ok(run::run(&options, &common))
         }
-        // `acquire` starts `lockctl` again as a background process, which holds the lock for the calling shell.
+        // `acquire` re-runs `lockctl` as a background process, which holds the lock for the calling shell.
         Action::Acquire(options) if holder::is_this_process() => holder::hold(&options, &common),
         Action::Acquire(options) => on_main_thread(acquire::acquire(&options, &common)),
         Action::Release { name, pid } => on_main_thread(acquire::release(&name, pid, &common)),
@@ -127,10 +127,10 @@ fn dispatch(arguments: Arguments) -> Result<u8, Failure> {
     }
 }
 
-/// Writes without a thread, because some commands must block their signals before the first thread exists.
+/// Writes without spawning a thread, because some commands must block their signals before the first thread exists.
 fn warn_of_expiry(action: &Action, common: &Common) {
     let holds = matches!(action, Action::Run(_) | Action::Acquire(_) | Action::Reserve(_) | Action::Serve(_));
-    // The background process of `acquire` has the settings of its parent, which has warned already.
+    // `acquire`'s background process has the same settings as its parent, which has already warned.
     if !holds || holder::is_this_process() {
         return;
     }
@@ -139,13 +139,13 @@ fn warn_of_expiry(action: &Action, common: &Common) {
     }
 }
 
-/// Chooses what is logged. `--verbose` or `RUST_LOG` turns logging on, and a valid `RUST_LOG` sets the filter.
+/// Chooses what to log. `--verbose` or `RUST_LOG` turns logging on, and a valid `RUST_LOG` sets the filter.
 fn log_filter(action: &Action, is_verbose: bool) -> EnvFilter {
     let rust_log = variable("RUST_LOG");
     // For `run`, `RUST_LOG` is meant for the command and not for `lockctl`.
     let is_enabled_by_variable = rust_log.is_some() && !matches!(action, Action::Run(_));
     if !is_verbose && !is_enabled_by_variable {
-        // Only the reports of dropped lines and of connections that cannot be accepted.
+        // Only log warnings about dropped lines and about connections that cannot be accepted.
         return EnvFilter::new("daemon=warn");
     }
 
@@ -162,6 +162,6 @@ fn log_to_stderr(filter: EnvFilter) {
         .with_env_filter(filter)
         .with_ansi(stderr().is_terminal() && allows_colour())
         .with_writer(messages::log_line);
-    // It fails only if a test in the same process has set a subscriber.
+    // This only fails if a test in the same process has already set a subscriber.
     subscriber.try_init().ok();
 }

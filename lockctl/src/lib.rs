@@ -1,15 +1,15 @@
-//! The Plumeria command line: runs commands under locks, and shows locks and members of a cluster.
+//! The Plumeria command-line tool, which runs commands under locks and shows a cluster's locks and members.
 //!
-//! `lockctl run NAME -- COMMAND` runs a command on one machine at a time. It ends or pauses the command before the
-//! lock can be lost. `run/core/mod.rs` states the rules. If `lockctl` dies, the kernel ends the command's first
-//! process (PR_SET_PDEATHSIG), and `watchdog` ends the others.
+//! `lockctl run NAME -- COMMAND` runs a command on one machine at a time, and terminates or pauses it before the lock
+//! can be lost. The rules are in `run/core/mod.rs`. If `lockctl` dies, the kernel kills the command's first process
+//! (PR_SET_PDEATHSIG), and `watchdog` kills the others.
 //!
-//! A machine that was suspended can run a few more instructions of the command before `lockctl`
-//! ends it. So the command finds its fencing token in `LOCK_TOKEN`. A resource that refuses smaller
-//! tokens is safe in every case.
+//! A machine that wakes from suspend can run a few more of the command's instructions before `lockctl` terminates it,
+//! so the command is given its fencing token in `LOCK_TOKEN`. A resource that rejects lower tokens is safe in every
+//! case.
 //!
-//! Each directory uses only those below it in this table. `dispatch` leads from the arguments to one
-//! of the commands. The HTTP service is the crate `lock-http`.
+//! Each directory only depends on those below it in this table. `dispatch` routes the arguments to one of the commands.
+//! The HTTP service is in the `lock-http` crate.
 //!
 //! | directory | content |
 //! |---|---|
@@ -24,12 +24,12 @@
 //!
 //! # Limits of this implementation
 //!
-//! - A worker in another session looks like a daemon if the script itself has ended its parent.
-//! - A `lockctl` that is stopped by SIGSTOP does not end the command in time.
-//! - If another program continues a paused command, it runs until `lockctl` looks next.
-//! - A script that lost a lock of `acquire` continues. `release` reports the loss.
-//! - Made for Linux. On other Unix systems, some guarantees are weaker, and nothing is tested there:
-//!   see `platform`.
+//! - A worker in another session looks like a daemon if the script itself has terminated the worker's parent.
+//! - If `lockctl` is stopped by SIGSTOP, it cannot terminate the command in time.
+//! - If another process resumes a paused command, the command runs until `lockctl` next checks on it.
+//! - A script keeps running after it loses a lock obtained with `acquire`. `release` reports the loss.
+//! - `lockctl` is designed for Linux. On other Unix systems, some guarantees are weaker and nothing is tested; see
+//!   `platform`.
 #![forbid(unsafe_code)]
 
 mod acquire;

@@ -1,4 +1,4 @@
-//! The Plumeria command line. See the library.
+//! The Plumeria command-line tool. The implementation is in the library crate.
 #![forbid(unsafe_code)]
 
 use std::process::ExitCode;

@@ -1,4 +1,4 @@
-//! Checks that the manual has the current help of `lockctl`.
+//! Checks that the manual contains `lockctl`'s current help text.
 
 #[path = "../../tests/reference/check.rs"]
 mod check;

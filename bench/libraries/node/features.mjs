@@ -14,7 +14,7 @@ const nothing = () => {};
 const names = (name, size) => Array.from({ length: size }, (_, index) => `${name}/${index}`);
 
 /**
- * Works until the input ends.
+ * Runs until the end of the input.
  * @param {string} endpoints
  */
 export async function serve(endpoints) {

@@ -1,4 +1,4 @@
-// The worker in Node. It has one task. bench/compare/workers.py describes its arguments and its output.
+// The Node worker, which runs one task. bench/compare/workers.py describes its arguments and its output.
 import { createRequire } from 'node:module';
 import { createInterface } from 'node:readline';
 

@@ -122,7 +122,7 @@ class Steps:
 
 
 def serve(endpoints: str) -> None:
-    """Works until the input ends."""
+    """Runs until the end of the input."""
     steps = Steps(endpoints)
     for step, pattern, size, ms in map(str.split, sys.stdin):
         began, count = time.monotonic_ns(), 0

@@ -1,4 +1,4 @@
-"""The worker in Python. It has one task.
+"""The Python worker, which runs one task.
 
 bench/compare/workers.py describes its arguments and its output.
 """
@@ -39,7 +39,7 @@ def on_valkey(endpoints: str, waits: bool) -> Callable[[str], None]:
 
 
 def main() -> None:
-    """Works until the input ends."""
+    """Runs until the end of the input."""
     system, endpoints, _, work = sys.argv[1:]
     if work == "features":
         import features

@@ -1,5 +1,5 @@
-//! Counts what an acquire costs, with three members in this process. Counts depend less on the load
-//! of the machine than times do. `tests/acquire_costs.rs` compares them with the recorded ones.
+//! Counts the costs of an acquire, with three members in this process. Counts are less sensitive to machine load than
+//! timings are. `tests/acquire_costs.rs` compares them with the recorded values.
 
 use std::alloc::System;
 use std::path::Path;
@@ -73,7 +73,7 @@ fn run(arguments: &Arguments) -> Checked<()> {
         woken = woken.min((wake_ups()? - before) as f64 / f64::from(GROUP));
     }
     println!("allocations {allocations}\nwake-ups {woken}");
-    // The members end with the process.
+    // The members stop when the process exits.
     Ok(block_on(client.close())?)
 }
 
@@ -125,7 +125,7 @@ fn serve(settings: ServerSettings) {
 fn wake_ups() -> Checked<u64> {
     let mut sum = 0;
     for thread in std::fs::read_dir("/proc/self/task")? {
-        // A thread can end meanwhile.
+        // A thread may have exited in the meantime.
         let status = std::fs::read_to_string(thread?.path().join("status")).unwrap_or_default();
         let line = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));
         sum += line.and_then(|count| count.trim().parse::<u64>().ok()).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Measures many clients, and many locks. See [`plumeria_bench::scale_bench`].
+//! Benchmarks with many clients and many locks. See [`plumeria_bench::scale_bench`].
 
 use std::path::PathBuf;
 use std::process::ExitCode;

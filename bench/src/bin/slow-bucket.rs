@@ -1,7 +1,7 @@
 //! `slow-bucket DIR DELAY_MS` serves a bucket that delays each request, for `bench/run yfs`.
 //!
-//! It prints its endpoint. For each line on stdin it prints the number of requests, and the bytes in both
-//! directions. It ends with stdin.
+//! It prints its endpoint and then, for each line on stdin, the number of requests and the bytes in both directions. It
+//! exits when stdin is closed.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Many sessions in several processes, from the benchmark's point of view.
+//! The benchmark's handle to many sessions that run in several processes.
 
 use std::process::Stdio;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! A process with many sessions that hold one lock each.
 //!
-//! It opens the sessions and prints a [`Tally`]. Then it executes one [`Order`] per line of its
-//! standard input, and answers each with a tally. At the end of the input, it exits without closing
-//! its sessions. Each line is JSON. The crowds for Go and Java do the same.
+//! It opens the sessions and prints a [`Tally`]. It then reads one [`Order`] per line from stdin, executes it and
+//! responds with a tally, all in JSON. At the end of the input, it exits without closing its sessions. The Go and Java
+//! versions do the same.
 
 use std::path::PathBuf;
 use std::time::Duration;

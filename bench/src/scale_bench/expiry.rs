@@ -1,4 +1,4 @@
-//! Measures how long the expiry of a session with very many locks takes, and how it affects another
+//! Measures how long it takes to expire a session with a very large number of locks, and how that affects another
 //! client.
 
 use std::time::{Duration, Instant};
@@ -13,11 +13,11 @@ use super::table::Row;
 use plumeria_tests::lab::{Checked, Cluster, Failure, wrong};
 
 const LEASE: Duration = Duration::from_secs(5);
-/// Number of the session, for its lock names. No other session uses it.
+/// The session number used in its lock names. No other session uses it.
 const NUMBER: u64 = 9999;
-/// Pause between two queries.
+/// Polling interval.
 const LOOK: Duration = Duration::from_millis(2);
-/// Deadline from the session's last renewal until its last lock is free.
+/// Maximum time from the session's last renewal until its last lock is free.
 const EXPIRY_MAX: Duration = Duration::from_secs(120);
 const CALL_MAX: Duration = Duration::from_secs(10);
 
@@ -33,7 +33,7 @@ pub(super) async fn expiry(scale: &Scale, cluster: &Cluster, primary: u64) -> Ch
     let (took, mark) = loop {
         let now = look(&primary).await?;
         if now.expired > before.expired && begun.is_none() {
-            // Includes the acquire that is under way.
+            // Include the acquire that is in flight.
             begun = Some((Instant::now(), probe.mark().saturating_sub(1)));
         }
         match begun {
@@ -63,7 +63,7 @@ async fn dial(endpoint: &str) -> Checked<LockServiceClient> {
     Ok(LockServiceClient::new(tarpc::client::Config::default(), wire::transport(connection)).spawn())
 }
 
-/// Whether no lock of the expired session is held.
+/// Whether all of the expired session's locks are free.
 async fn are_free(primary: &LockServiceClient) -> Checked<bool> {
     let query = Query::Locks { prefix: prefix(NUMBER), after: None, limit: 1 };
     match primary.query(tarpc::context::current(), query).await {
@@ -72,7 +72,7 @@ async fn are_free(primary: &LockServiceClient) -> Checked<bool> {
     }
 }
 
-/// Reads the number of locks and sessions, and repeats the query if the primary is too busy.
+/// Reads the number of locks and sessions, retrying if the primary is too busy.
 async fn look(primary: &LockServiceClient) -> Checked<Activity> {
     let deadline = Instant::now() + CALL_MAX;
     loop {

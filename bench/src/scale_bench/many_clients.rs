@@ -1,11 +1,11 @@
 //! The cases with many clients. Each session holds one lock throughout.
 //!
-//! Right after the primary has failed, each session acquires a new lock. All are *served* when the
-//! last of these locks is granted. The guards are checked one lease after the last failure, so only
-//! renewals at the new primary can have kept them valid.
+//! Right after the primary fails, each session acquires a new lock. The sessions count as *served* once the last of
+//! these locks is granted. The guards are checked one lease after the last failure, so only renewals at the new primary
+//! can have kept them valid.
 //!
-//! *Idle* sessions acquire nothing, so they notice a hanging primary only at a renewal. For them, each
-//! failure lasts a whole lease.
+//! *Idle* sessions acquire nothing, so they only notice a hung primary when they renew. For them, each failure lasts a
+//! whole lease.
 
 use std::time::{Duration, Instant};
 
@@ -21,9 +21,9 @@ use super::table::Outcome;
 use super::usage::{Idle, memory_bytes};
 use plumeria_tests::lab::{Checked, Cluster};
 
-/// Sessions on each shared connection.
+/// Sessions per shared connection.
 const SESSIONS_EACH: u64 = 1000;
-/// Longest CPU measurement. With the default lease, each session is renewed twice in this time.
+/// Maximum duration of a CPU measurement. With the default lease, each session is renewed twice in this time.
 const WATCH_MAX: Duration = Duration::from_secs(6);
 const IDLE_SHARE_MAX: f64 = 0.5;
 const IDLE_BYTES_MAX: u64 = 1 << 30;
@@ -38,13 +38,13 @@ pub struct ManyClients {
     /// Value of the members' `--max-connections`.
     limit: Option<u64>,
     failures: &'static [Change],
-    /// Number of times for each kind of failure.
+    /// How many times each kind of failure is injected.
     times: u64,
     served_within: Duration,
 }
 
 impl ManyClients {
-    /// Clients with a connection each. The primary is killed, and the next one is stopped.
+    /// Clients with one connection each. The primary is killed, and its successor is paused.
     pub fn own_connections(clients: u64) -> ManyClients {
         ManyClients {
             library: Library::Rust,
@@ -64,7 +64,7 @@ impl ManyClients {
         ManyClients { sessions_each: sessions / connections, ..ManyClients::own_connections(connections) }
     }
 
-    /// Twice as many clients as the members accept. The primary fails only after [`ManyClients::times`].
+    /// Twice as many clients as the members accept. The primary fails only if [`ManyClients::times`] is set.
     pub fn beyond_limit(clients: u64) -> ManyClients {
         ManyClients { limit: Some(clients / 2), times: 0, ..ManyClients::own_connections(clients) }
     }
@@ -75,13 +75,13 @@ impl ManyClients {
         ManyClients { failures: &[Change::Kill], served_within, ..ManyClients::own_connections(clients) }
     }
 
-    /// Sets how often the primary fails in each way. `None` keeps the default.
+    /// Sets how many times each kind of failure is injected. `None` keeps the default.
     #[must_use]
     pub fn times(self, times: Option<u64>) -> ManyClients {
         ManyClients { times: times.unwrap_or(self.times), ..self }
     }
 
-    /// Sets the clients' implementation. Only the one in Rust can share connections.
+    /// Sets the client library. Only the Rust library can share connections.
     #[must_use]
     pub fn library(self, library: Library) -> ManyClients {
         ManyClients { library, ..self }
@@ -110,7 +110,7 @@ impl ManyClients {
 /// Runs a case on a new cluster. `report` receives each outcome as soon as it is known.
 ///
 /// # Errors
-/// A process failed, or the members do not agree on a view. A missed goal is not an error.
+/// Fails if a process fails or the members do not agree on a view. A missed goal is not an error.
 pub async fn run_many_clients(scale: &Scale, case: &ManyClients, report: &mut impl FnMut(Outcome)) -> Checked<()> {
     let mut cluster = start(&scale.server, scale.log_mib, |cluster| {
         case.limit.into_iter().for_each(|limit| cluster.add_flag(&format!("--max-connections={limit}")));
@@ -175,7 +175,7 @@ pub async fn run_many_clients(scale: &Scale, case: &ManyClients, report: &mut im
     Ok(())
 }
 
-/// Latest view that one of these members knows.
+/// The latest view known to any of these members.
 pub(super) async fn view(cluster: &Cluster, members: &[u64]) -> u64 {
     let statuses = futures::future::join_all(members.iter().map(|id| cluster.status(*id))).await;
     statuses.into_iter().filter_map(|status| Some(status?.view?.id)).max().unwrap_or_default()

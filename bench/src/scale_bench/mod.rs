@@ -1,20 +1,20 @@
-//! Measures a cluster of three with many clients, and with many locks.
+//! Benchmarks a three-member cluster with many clients, and with many locks.
 //!
-//! **Many clients.** Each case of `many_clients.rs` and `tls_crowds.rs` has goals. Its load is the
-//! client that ships, in several processes (`crowd.rs`, `crowd_process.rs`).
+//! **Many clients.** Each case in `many_clients.rs` and `tls_crowds.rs` has goals. The load comes from the production
+//! client, running in several processes (`crowd.rs`, `crowd_process.rs`).
 //!
-//! **Many locks.** The cluster is filled by many sessions (`sessions.rs`). The benchmark reads the memory of
-//! the members and the CPU time of idle sessions from the system (`usage.rs`). Then one client
-//! acquires locks one after the other (`probe.rs`), while snapshots are taken, while a session with
-//! very many locks expires (`expiry.rs`), and while the primary changes (`outage.rs`). `run.rs`
-//! contains the order of the steps. Each figure is a [`Row`], and `table.rs` formats them.
+//! **Many locks.** Many sessions fill the cluster with locks (`sessions.rs`), and the benchmark asks the operating
+//! system for the members' memory usage and the CPU cost of idle sessions (`usage.rs`). One client then acquires locks
+//! sequentially (`probe.rs`) while snapshots are taken, while a session with a very large number of locks expires
+//! (`expiry.rs`), and while the primary changes (`outage.rs`). `run.rs` runs these steps in order. Each result is a
+//! [`Row`], which `table.rs` formats.
 //!
 //! # Limits of this implementation
 //!
-//! - All members, clients and the driver share one machine. Times until all clients are served
-//!   again are therefore upper bounds.
-//! - Memory means the anonymous pages of a member: its tables, its copies of log and snapshot, and
-//!   free memory of its allocator.
+//! - All members, clients and the driver share one machine, so the times until all clients are served again are upper
+//!   bounds.
+//! - Memory means a member's anonymous pages: its tables, its copies of the log and snapshot, and free memory held by
+//!   its allocator.
 
 mod crowd;
 mod crowd_process;

@@ -1,7 +1,7 @@
-//! Measures how long clients get nothing when the primary changes.
+//! Measures how long clients are stalled when the primary changes.
 //!
-//! The gap is the longest acquire of a client that does nothing else. The measurement begins before
-//! the change is requested and ends after it. Other delays can only make the gap longer.
+//! The gap is the slowest acquire of a client that does nothing else. The measurement starts before the change is
+//! requested and ends after it, so other delays can only make the gap longer.
 
 use std::time::{Duration, Instant};
 
@@ -14,19 +14,20 @@ use super::sessions::Sessions;
 use super::table::Row;
 use plumeria_tests::lab::{Blow, Checked, Cluster, Expected, views, wrong};
 
-/// Largest number of refused requests. A change is refused if another view came first.
+/// Maximum number of rejected requests. A change is rejected if another view change got there first.
 const REFUSED_MAX: u64 = 10;
-/// Shortest hang. A hang of up to 2 s would raise the members' election timeout, and slow the next failover.
+/// Minimum duration of a hang. A hang of up to 2 s would raise the members' election timeout, and slow down the next
+/// failover.
 pub(super) const HANG_MIN: Duration = Duration::from_secs(3);
 
-/// Kind of change.
+/// How the primary is changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Change {
     /// `lockctl members promote`.
     Promote,
-    /// SIGTERM and a new start, as in a rolling restart.
+    /// SIGTERM and a restart, as in a rolling restart.
     Restart,
-    /// SIGKILL and a new start.
+    /// SIGKILL and a restart.
     Kill,
     /// SIGSTOP until the clients are served and for at least [`HANG_MIN`], then SIGCONT. The connections
     /// stay open, as when a virtual machine is paused.
@@ -44,7 +45,7 @@ impl Change {
     }
 }
 
-/// All members serve, with any primary.
+/// Expects all members to be active, with any of them as the primary.
 pub(super) fn anywhere() -> Expected {
     views(1..=u64::MAX, 1..=REPLICAS)
 }
@@ -103,7 +104,7 @@ pub(super) async fn outages(
     Ok(rows)
 }
 
-/// Changes the primary. Returns the reason if it was refused.
+/// Changes the primary. Returns the reason if the request was rejected.
 async fn make(cluster: &mut Cluster, primary: u64, change: Change) -> Checked<Option<String>> {
     match change {
         Change::Kill => cluster.stop(primary, Blow::Kill).await.map(|()| None),

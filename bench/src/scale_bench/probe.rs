@@ -1,7 +1,7 @@
-//! A client that acquires one lock after the other and measures each acquire.
+//! A client that acquires locks sequentially and times each acquire.
 //!
-//! It has its own thread and waits only for the service. A measurement ends only when an acquire
-//! that began within it or later has been answered. Therefore it misses no delay.
+//! It has its own thread and waits only for the service. A measurement does not end until an acquire that started
+//! during or after it has completed, so it cannot miss a delay.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,12 +16,11 @@ use plumeria_tests::lab::{Checked, Failure};
 /// Longer than any measurement.
 const LEASE: Duration = Duration::from_secs(60);
 const CONNECT_MAX: Duration = Duration::from_secs(30);
-/// Timeout of an acquire.
+/// Timeout for an acquire.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
-/// Size of its cache.
+/// Size of the client's lock cache.
 const KEPT: usize = 64;
 
-/// The client.
 #[derive(Debug)]
 pub(super) struct Probe {
     shared: Arc<Shared>,
@@ -46,12 +45,12 @@ impl Probe {
         Ok(Probe { shared, thread })
     }
 
-    /// Begin of a measurement, for [`Probe::since`].
+    /// Marks the start of a measurement, for [`Probe::since`].
     pub(super) fn mark(&self) -> usize {
         self.shared.count()
     }
 
-    /// Ends a measurement. Includes the acquire that is under way, and one more.
+    /// Ends a measurement, including the acquire that is in flight and one more.
     pub(super) async fn since(&self, mark: usize) -> Checked<Latencies> {
         let enough = self.shared.count() + 2;
         let until = Instant::now() + ANSWER_MAX;
@@ -64,7 +63,7 @@ impl Probe {
         Ok(Latencies::new(self.shared.latencies()[mark..].to_vec()))
     }
 
-    /// Ends the probe.
+    /// Stops the probe.
     pub(super) fn stop(self) -> Checked<()> {
         self.shared.stop.store(true, Ordering::Relaxed);
         self.thread.join().map_err(|_| Failure::Wrong("the probe's thread panicked".into()))?
@@ -100,7 +99,7 @@ impl Latencies {
         Latencies(times)
     }
 
-    /// The quantile at `share`, or zero without measurements.
+    /// The quantile at `share`, or zero if there are no samples.
     pub(super) fn at(&self, share: f64) -> Duration {
         let last = self.0.len().saturating_sub(1);
         self.0.get(((self.0.len() as f64 * share) as usize).min(last)).copied().unwrap_or_default()
@@ -110,19 +109,19 @@ impl Latencies {
         self.at(1.0)
     }
 
-    /// Median, 99th percentile and maximum, for many measurements.
+    /// Median, 99th percentile and maximum, for use with many samples.
     pub(super) fn tail(&self) -> String {
         let [middle, most, longest] = [self.at(0.5), self.at(0.99), self.longest()].map(ms);
         format!("p50 {middle}, p99 {most}, longest {longest} of {}", self.0.len())
     }
 
-    /// Median and maximum, for few measurements.
+    /// Median and maximum, for use with few samples.
     pub(super) fn middle_and_worst(&self) -> String {
         format!("median {}, worst {} of {}", ms(self.at(0.5)), ms(self.longest()), self.0.len())
     }
 }
 
-/// A duration in ms.
+/// Formats a duration in ms.
 pub(super) fn ms(time: Duration) -> String {
     let ms = time.as_secs_f64() * 1e3;
     if ms < 10.0 { format!("{ms:.1} ms") } else { format!("{ms:.0} ms") }

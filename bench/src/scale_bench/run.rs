@@ -1,4 +1,4 @@
-//! The case with many locks: runs its measurements in order.
+//! Runs the measurements of the many-locks case in order.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -16,37 +16,37 @@ use plumeria_tests::lab::{Checked, Cluster, Failure};
 
 /// Number of members.
 pub(super) const REPLICAS: u64 = 3;
-/// Concurrent acquires of the load that causes snapshots.
+/// Concurrency of the load that triggers snapshots.
 const LOAD: u64 = 16;
-/// Cache size of that load.
+/// Lock cache size for that load.
 const LOAD_KEPT: usize = 512;
 const LOAD_LEASE: Duration = Duration::from_secs(60);
-/// Longest time for which that load continues without a snapshot.
+/// How long that load keeps running if no snapshot is taken.
 const SNAPSHOT_WAIT_MAX: Duration = Duration::from_secs(120);
 
 /// Size of the benchmark.
 #[derive(Clone, Debug)]
 pub struct Scale {
-    /// The lock server.
+    /// Path to the lock server binary.
     pub server: PathBuf,
     /// Number of sessions.
     pub sessions: u64,
     /// Locks held by each session.
     pub locks_each: u64,
-    /// Locks of the session that expires.
+    /// Locks held by the session that expires.
     pub doomed_locks: u64,
     /// The sessions' lease.
     pub lease: Duration,
     /// Log size in MiB.
     pub log_mib: u64,
-    /// Duration of each CPU measurement, and shortest duration of the acquires beside snapshots.
+    /// Duration of each CPU measurement, and minimum time spent measuring acquires during snapshots.
     pub watch: Duration,
-    /// Number of hand-overs and of clean restarts, each with one client and with all.
+    /// Number of handovers and of clean restarts. Each is measured with one client and with all clients.
     pub hand_overs: u64,
-    /// Number of times that the primary is killed, and that it is stopped, with all clients.
+    /// How many times the primary is killed, and how many times it is paused, with all clients.
     pub kills: u64,
-    /// Pause before each change of the primary. A member that has just started takes no part in
-    /// replacing a primary.
+    /// Delay before each change of primary, because a member that has just started does not take part in replacing a
+    /// primary.
     pub pause: Duration,
 }
 
@@ -59,10 +59,10 @@ impl Scale {
     }
 }
 
-/// Runs all measurements on a new cluster. `report` receives each figure as soon as it is known.
+/// Runs all measurements on a new cluster. `report` receives each result as soon as it is known.
 ///
 /// # Errors
-/// The service violated its promise.
+/// Fails if the service violates its guarantees.
 pub async fn run_scale(scale: &Scale, report: &mut impl FnMut(&Row)) -> Checked<Vec<Row>> {
     let mut cluster = start(&scale.server, scale.log_mib, |_| Ok(()))?;
     let mut rows = Vec::new();
@@ -72,8 +72,8 @@ pub async fn run_scale(scale: &Scale, report: &mut impl FnMut(&Row)) -> Checked<
     };
     let primary = cluster.agree(&anywhere()).await?.primary;
     add(vec![Idle::watch(&cluster, primary, scale.watch).await?.row("without sessions")]);
-    // With one client, only planned changes are measured here. The comparison with other lock
-    // services measures failures of the primary.
+    // With one client, we only measure planned changes here. Primary failures are covered by the comparison with other
+    // lock services.
     for change in [Change::Promote, Change::Restart] {
         add(outages(&mut cluster, None, change, scale, "one client").await?);
     }
@@ -90,7 +90,7 @@ pub async fn run_scale(scale: &Scale, report: &mut impl FnMut(&Row)) -> Checked<
     Ok(rows)
 }
 
-/// Starts three members, after `configure` has changed their settings.
+/// Starts three members, after applying `configure` to their settings.
 pub(super) fn start(
     server: &Path,
     log_mib: u64,
@@ -147,7 +147,7 @@ async fn fill(scale: &Scale, cluster: &Cluster, add: &mut impl FnMut(Vec<Row>)) 
     Ok(sessions)
 }
 
-/// Measures the acquires of one client while load causes snapshots of all held locks.
+/// Measures one client's acquires while background load triggers snapshots of all held locks.
 async fn beside_snapshots(scale: &Scale, cluster: &Cluster) -> Checked<Vec<Row>> {
     let primary = cluster.agree(&anywhere()).await?.primary;
     let (before, _) = snapshots(cluster, primary)?;

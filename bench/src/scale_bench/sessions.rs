@@ -1,7 +1,7 @@
 //! Many sessions that hold many locks.
 //!
-//! Each session keeps its locks in its cache, which is large enough for all of them. At the end the
-//! service reports how many locks are held.
+//! Each session keeps its locks in its cache, which is large enough for all of them. At the end, the service is asked
+//! how many locks are held.
 
 use std::time::Duration;
 
@@ -12,20 +12,19 @@ use rustix::process::setpriority_process;
 use plumeria_tests::lab::{Checked, Failure};
 
 const CONNECT_MAX: Duration = Duration::from_secs(60);
-/// Timeout of an acquire.
+/// Timeout for an acquire.
 const ANSWER_MAX: Duration = Duration::from_secs(120);
-/// No cached lock is released because of its age.
+/// Long enough that no cached lock is released for being idle.
 const IDLE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Priority (nice value) of the sessions' threads. The members normally have 0.
 pub(super) const GIVES_WAY: i32 = 15;
-/// Sessions that are opened at a time.
+/// Number of sessions that are opened concurrently.
 const OPENING: usize = 8;
-/// Sessions that acquire locks at a time.
+/// Number of sessions that acquire locks concurrently.
 const TAKING: usize = 16;
-/// Concurrent acquires of each session.
+/// Concurrent acquires per session.
 const IN_FLIGHT: usize = 64;
 
-/// The sessions.
 #[derive(Debug)]
 pub(super) struct Sessions {
     sessions: Vec<LockClient>,
@@ -41,13 +40,13 @@ impl Sessions {
         Ok(Sessions { sessions, rounds: 0 })
     }
 
-    /// Each session acquires and keeps this many locks.
+    /// Makes each session acquire and keep this many locks.
     pub(super) async fn take(&self, locks_each: u64) -> Checked<()> {
         let each = (0..).zip(&self.sessions).map(|(number, session)| take(session, number, locks_each));
         stream::iter(each).buffer_unordered(TAKING).try_collect().await
     }
 
-    /// All sessions acquire one more lock at the same time. Returns when each has been served.
+    /// Makes all sessions acquire one more lock at the same time, and returns once they all have it.
     pub(super) async fn is_served(&mut self) -> Checked<()> {
         self.rounds += 1;
         let each = self
@@ -66,7 +65,7 @@ impl Sessions {
         self.rounds * self.len()
     }
 
-    /// Drops the sessions without closing them, because the cluster ends.
+    /// Drops the sessions without closing them, because the cluster is about to shut down.
     pub(super) fn abandon(self) {
         self.sessions.iter().for_each(LockClient::abandon);
     }
@@ -89,13 +88,13 @@ pub(super) async fn session(endpoints: &[String], name: String, lease: Duration)
     Ok(builder.cache(LOCKS_MAX, IDLE_MAX).connect().await?)
 }
 
-/// Acquires `locks` locks with names of 32 bytes.
+/// Acquires `locks` locks with 32-byte names.
 pub(super) async fn take(session: &LockClient, number: u64, locks: u64) -> Checked<()> {
     let each = (0..locks).map(|lock| take_one(session, format!("{}{lock:014}", prefix(number))));
     stream::iter(each).buffer_unordered(IN_FLIGHT).try_collect().await
 }
 
-/// Common beginning of the names that [`take`] acquires for this session.
+/// Common prefix of the names that [`take`] acquires for this session.
 pub(super) fn prefix(number: u64) -> String {
     format!("volume-{number:04}/inode/")
 }

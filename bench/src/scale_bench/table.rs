@@ -1,8 +1,8 @@
-//! Formats the figures as Markdown tables.
+//! Formats the results as Markdown tables.
 
 use test_cluster::machine::Machine;
 
-/// One figure.
+/// One benchmark result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
     /// What was measured.
@@ -17,7 +17,7 @@ impl Row {
     }
 }
 
-/// One figure that has a goal.
+/// A benchmark result that has a goal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
     /// What was measured.
@@ -26,7 +26,7 @@ pub struct Outcome {
     pub goal: String,
     /// Result with its unit.
     pub figure: String,
-    /// Whether the result reaches the goal.
+    /// Whether the result meets the goal.
     pub met: bool,
 }
 
@@ -35,20 +35,20 @@ impl Outcome {
         Outcome { what: what.into(), goal: goal.into(), figure, met }
     }
 
-    /// The outcome as a row of a Markdown table.
+    /// Formats the outcome as a Markdown table row.
     pub fn line(&self) -> String {
         let verdict = if self.met { "yes" } else { "**no**" };
         format!("| {} | {} | {} | {verdict} |", self.what, self.goal, self.figure)
     }
 }
 
-/// The rows as Markdown, after a line about the machine.
+/// Formats the rows as Markdown, preceded by a line that describes the machine.
 pub fn table(machine: &Machine, load: &str, rows: &[Row]) -> String {
     let rows: String = rows.iter().map(|row| format!("| {} | {} |\n", row.what, row.figure)).collect();
     format!("{}\n\n| what | figure |\n|---|---|\n{rows}", heading(machine, load))
 }
 
-/// The outcomes as Markdown, after a line about the machine.
+/// Formats the outcomes as Markdown, preceded by a line that describes the machine.
 pub fn goal_table(machine: &Machine, load: &str, outcomes: &[Outcome]) -> String {
     let rows: String = outcomes.iter().map(|outcome| outcome.line() + "\n").collect();
     format!("{}\n\n| case | goal | result | met |\n|---|---|---|---|\n{rows}", heading(machine, load))

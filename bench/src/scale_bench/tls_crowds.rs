@@ -1,7 +1,8 @@
-//! Many clients with TLS and access rules. Each has a connection and a lock, and the priority of the members.
+//! Many clients with TLS and access rules. Each has its own connection and lock, and runs at the same priority as the
+//! members.
 //!
-//! After each disturbance, each client acquires a new lock. The benchmark counts all accepted connections until the
-//! next disturbance, which is an upper bound for the handshakes.
+//! After each disturbance, every client acquires a new lock. The benchmark counts all connections accepted until the
+//! next disturbance, which gives an upper bound on the number of handshakes.
 
 use std::time::{Duration, Instant};
 
@@ -20,9 +21,9 @@ use super::usage::{Idle, accepted_connections, cpu_time, memory_bytes, metric};
 use plumeria_tests::lab::{Blow, Checked, Cluster};
 
 const RULES: &str = "[[rule]]\nclient = '*'\nmay = ['acquire', 'list']";
-/// The pause between two failures grows by this time for each client, so that all open their spare connection.
+/// Extra delay between failures for each client, so that they all have time to open their spare connection.
 const PAUSE_EACH: Duration = Duration::from_micros(7000);
-/// Longest CPU measurement. With the default lease, each session is renewed twice in this time.
+/// Maximum duration of a CPU measurement. With the default lease, each session is renewed twice in this time.
 const WATCH_MAX: Duration = Duration::from_secs(6);
 const HANDSHAKES_MAX: f64 = 1.1;
 const GRACE: Duration = Duration::from_secs(600);
@@ -35,7 +36,7 @@ struct Stage {
     crowd: Crowd,
     holders: u64,
     title: String,
-    /// Memory of the first primary without clients.
+    /// Memory usage of the first primary before any clients connect.
     empty_bytes: u64,
     _rules: NamedTempFile,
 }
@@ -56,7 +57,7 @@ impl Stage {
         Ok(Stage { cluster, crowd, holders: opened.succeeded.max(1), title, empty_bytes, _rules: rules })
     }
 
-    /// Waits until all members serve and all clients have their spare connection. Returns the primary.
+    /// Waits until all members are active and all clients have their spare connection. Returns the primary.
     async fn settle(&self, scale: &Scale) -> Checked<u64> {
         self.cluster.agree(&anywhere()).await?;
         sleep(scale.pause + PAUSE_EACH.mul_f64(self.holders as f64)).await;
@@ -127,7 +128,7 @@ impl Stage {
         Ok(Outcome::new(format!("{}, {}", self.title, change.name()), goal, figure, met))
     }
 
-    /// Checks the guards. Only renewals after the disturbance can have kept them.
+    /// Checks the guards. Only renewals after the disturbance can have kept them valid.
     async fn kept(&mut self, scale: &Scale, when: &str, disturbed: Instant, details: &str) -> Checked<Outcome> {
         sleep(scale.lease.saturating_sub(disturbed.elapsed())).await;
         let lost = self.crowd.execute(Order::CheckGuard).await?.failed;
@@ -147,10 +148,10 @@ impl Stage {
     }
 }
 
-/// Kills and stops the primary, each `scale.kills` times. The locks have no outage grace.
+/// Kills and pauses the primary, `scale.kills` times each. The locks have no grace period.
 ///
 /// # Errors
-/// A process failed, or the members do not agree on a view. A missed goal is not an error.
+/// Fails if a process fails or the members do not agree on a view. A missed goal is not an error.
 pub async fn run_tls(scale: &Scale, library: Library, count: u64, report: &mut impl FnMut(Outcome)) -> Checked<()> {
     let mut stage = Stage::open(scale, Clients::new(library, count, scale.lease), report).await?;
     let primary = stage.settle(scale).await?;
@@ -162,7 +163,7 @@ pub async fn run_tls(scale: &Scale, library: Library, count: u64, report: &mut i
     Ok(())
 }
 
-/// Kills two primaries in quick succession, and later all members. The locks have an outage grace.
+/// Kills two primaries in quick succession, and later all members. The locks have a grace period.
 ///
 /// # Errors
 /// See [`run_tls`].
@@ -189,7 +190,7 @@ pub async fn run_cold(scale: &Scale, library: Library, count: u64, report: &mut 
     Ok(())
 }
 
-/// A third of the clients hold locks without an outage grace, and the others connect at the same moment.
+/// A third of the clients hold locks without a grace period, while the rest all connect at once.
 ///
 /// # Errors
 /// See [`run_tls`].

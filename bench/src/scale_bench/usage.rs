@@ -1,4 +1,4 @@
-//! Resources that a member uses, as reported by the system and by its metrics.
+//! A member's resource usage, as reported by the operating system and by its metrics.
 
 use std::time::Duration;
 
@@ -7,22 +7,22 @@ use tokio::time::{Instant, sleep};
 use super::table::Row;
 use plumeria_tests::lab::{Checked, Cluster, Failure};
 
-/// Time for which a member's memory must settle before it is measured.
+/// How long to let a member's memory usage settle before measuring it.
 const REST: Duration = Duration::from_secs(2);
 
-/// Length in ms of the ticks in which Linux reports process times.
+/// Length in ms of the clock ticks in which Linux reports process times.
 const TICK_MS: u64 = 10;
 
-/// CPU use of a member over a period, and the keep-alives that it answered.
+/// A member's CPU usage over a period, and the keep-alives that it answered.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Idle {
-    /// Share of one core.
+    /// Fraction of one core.
     pub(super) share: f64,
     pub(super) keep_alives_per_s: f64,
 }
 
 impl Idle {
-    /// Measures a member for this time.
+    /// Measures a member for the given time.
     pub(super) async fn watch(cluster: &Cluster, id: u64, time: Duration) -> Checked<Idle> {
         let began = Instant::now();
         let cpu = cpu_time(cluster, id)?;

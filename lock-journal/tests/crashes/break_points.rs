@@ -1,7 +1,7 @@
-//! A storage that records requests, and stops or fails them at break points.
+//! A store that records requests, and pauses or fails them at break points.
 //!
-//! A break point is `ACTION MOMENT REQUEST TEXT`, for example `stop before put objects/b`. It applies
-//! once, to the next such request whose path contains the text.
+//! A break point has the form `ACTION MOMENT REQUEST TEXT`, for example `stop before put objects/b`. It fires once, on
+//! the next request of that kind whose path contains the text.
 //!
 //! - `stop` prints "stopped" and waits for [`BreakPoints::resume`]. `fail` returns an error. `report`
 //!   prints "passed".
@@ -21,13 +21,13 @@ use lock_journal::object_store::{
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// How the storage treats create-if-absent.
+/// How the store handles create-if-absent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Conditions {
     Atomic,
     /// Like Garage.
     Ignored,
-    /// The check and the write are two steps.
+    /// The check and the write are separate steps.
     CheckedFirst,
 }
 
@@ -72,7 +72,7 @@ impl BreakPoints {
         self.requests.lock().push(format!("{request} {path}"));
     }
 
-    /// Removes the break point of this place, and returns its action.
+    /// Removes the break point that matches this place, and returns its action.
     fn take(&self, place: &str, path: &Path) -> Option<String> {
         let applies =
             |point: &String| point.split_once(place).is_some_and(|(_, text)| path.as_ref().contains(text.trim()));

@@ -1,4 +1,4 @@
-//! A bucket with versioning, and one whose requests fail.
+//! Tests with a versioned bucket, and with a bucket whose requests fail.
 
 use std::assert_matches;
 use std::process::Command;
@@ -76,7 +76,7 @@ pub(crate) fn failing_requests_keep_the_sum_and_every_confirmed_transfer(mut set
     let proxy = Proxy::before(&setup.storage);
     let seed = test_size::seed();
     proxy.fail_at_random(seed, 40, &Fault::TRANSIENT);
-    // The tellers use this address, and the audit uses the store that the setup has opened.
+    // The tellers go through the proxy, while the audit uses the store that the setup opened.
     setup.storage = proxy.endpoint();
     setup.has_faults = true;
     let plan = Plan { faults: 3, at_least: Duration::from_secs(seconds) };

@@ -1,4 +1,4 @@
-//! A client in a process of its own. It reads commands from stdin, and prints one line for each.
+//! A client in its own process. It reads commands from stdin, and prints one line for each.
 //!
 //! | command | answer |
 //! |---|---|
@@ -26,14 +26,14 @@ use crate::bank;
 use crate::break_points::BreakPoints;
 use crate::setup::{IMPATIENT, Setup, open_store, runtime};
 
-/// The process, as a test sees it. Dropping it sends SIGKILL.
+/// The test's handle to the process. Dropping it sends SIGKILL.
 pub(crate) struct Client {
     process: Child,
     pub(crate) lines: Receiver<String>,
 }
 
 impl Client {
-    /// Starts a process that has not opened the journal.
+    /// Starts a process without opening the journal.
     pub(crate) fn start(setup: &Setup, name: &str, lease: Duration) -> Self {
         let mut command = Command::new(std::env::current_exe().expect("it runs"));
         let server = setup.servers.endpoints[0].to_string();
@@ -47,7 +47,7 @@ impl Client {
         Client { process, lines }
     }
 
-    /// The servers give a recovery to the living client that has opened the journal first.
+    /// The servers assign a recovery to the live client that opened the journal first.
     pub(crate) fn open(setup: &Setup, lease: Duration) -> Self {
         let client = Client::start(setup, &setup.name, lease);
         client.run("open");
@@ -81,7 +81,7 @@ impl Client {
         assert_eq!(self.ask(command), "stopped");
     }
 
-    /// Checks that the last command waits.
+    /// Checks that the last command is still blocked.
     #[track_caller]
     pub(crate) fn assert_waits(&self) {
         assert_eq!(self.lines.recv_timeout(Duration::from_millis(500)), Err(mpsc::RecvTimeoutError::Timeout));
@@ -105,7 +105,7 @@ impl Client {
 
 impl Drop for Client {
     fn drop(&mut self) {
-        // It may have ended already.
+        // It may have exited already.
         drop(self.process.kill());
         drop(self.process.wait());
     }
@@ -133,7 +133,7 @@ pub(crate) fn main(arguments: &[String]) -> ExitCode {
     let (sender, mut commands) = tokio::sync::mpsc::unbounded_channel();
     std::thread::spawn(move || {
         drop(std::io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
-        // The test has ended.
+        // The test has finished.
         std::process::exit(0)
     });
     runtime().block_on(async {

@@ -1,4 +1,4 @@
-//! Damaged files, and errors of a directory.
+//! Tests with damaged files and file system errors.
 
 use std::assert_matches;
 use std::io::{BufRead, BufReader};
@@ -17,7 +17,7 @@ use crate::bank::balances;
 use crate::client::{Client, begin, read};
 use crate::setup::{LONG_LEASE, Setup, files, open_store};
 
-/// Flips one bit of a file, and returns its former content.
+/// Flips one bit of a file, and returns its previous content.
 async fn flip(setup: &Setup, path: &Path) -> Bytes {
     let good = setup.store.get(path).await.expect("it exists").bytes().await.expect("read");
     let mut bad = good.to_vec();
@@ -27,7 +27,7 @@ async fn flip(setup: &Setup, path: &Path) -> Bytes {
     good
 }
 
-/// Leaves a log with one entry for each commit, and no cluster that knows its owner.
+/// Leaves behind a log with one entry per commit, whose owner no cluster knows about.
 fn dead_log(setup: &mut Setup, commits: &[&str]) -> Vec<Path> {
     let victim = Client::open(setup, LONG_LEASE);
     commits.iter().for_each(|commit| victim.run(&format!("commit {commit}")));
@@ -46,7 +46,7 @@ pub(crate) fn a_damaged_entry_in_the_middle_of_a_log_is_reported(mut setup: Setu
     setup.run(async {
         flip(&setup, &entries[1]).await;
         assert_damaged(&setup, &entries[1]).await;
-        // The operator gives up that transaction.
+        // The operator gives up on that transaction.
         setup.store.delete(&entries[1]).await.expect("deleted");
         assert_eq!(read(&setup.open().await, "a b c").await.expect("read"), "a=1 b= c=1");
     });
@@ -89,7 +89,7 @@ pub(crate) fn an_object_whose_file_gives_an_error_is_not_absent(setup: Setup) {
     });
     let file = std::path::Path::new(&setup.storage).join(&setup.list("objects")[0]);
     let good = std::fs::read(&file).expect("read");
-    // A link to itself makes each `stat` fail.
+    // A symlink that points to itself makes every `stat` fail.
     std::fs::remove_file(&file).and_then(|()| std::os::unix::fs::symlink(&file, &file)).expect("replaced");
     setup.run(async {
         let journal = setup.open().await;
@@ -130,7 +130,7 @@ pub(crate) fn an_object_is_not_absent_in_a_storage_that_has_lost_the_journal(set
     });
 }
 
-/// Stores `a=1`. Returns an empty directory that stands for the mount point of the storage.
+/// Stores `a=1`. Returns an empty directory that stands in for the store's mount point.
 fn share_with_an_object(setup: &Setup) -> TempDir {
     setup.run(async {
         let journal = setup.open().await;
@@ -140,7 +140,7 @@ fn share_with_an_object(setup: &Setup) -> TempDir {
     TempDir::new_in(files()).expect("a directory")
 }
 
-/// Has the effect of an unmount, or of the next mount.
+/// Simulates an unmount, or the remount that follows it.
 fn exchange(directory: &str, mount_point: &TempDir) {
     renameat_with(CWD, directory, CWD, mount_point.path(), RenameFlags::EXCHANGE).expect("exchanged");
 }
@@ -191,7 +191,7 @@ pub(crate) fn a_share_that_comes_and_goes_during_requests_gives_no_wrong_answer(
     assert_eq!((setup.list("new").len(), mount_point.path().read_dir().expect("listed").count()), (stored, 0));
 }
 
-/// The example wrote the fixture, and was killed. So it has objects, and a log that is not replayed.
+/// The fixture was written by the example, which was then killed, so it contains objects and an unreplayed log.
 pub(crate) fn a_journal_of_version_0_1_2_opens_completely(setup: Setup) {
     let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/bank-6184f6a8.tar.gz");
     assert!(Command::new("tar").args(["xzf", fixture, "-C", &setup.storage]).status().expect("tar runs").success());

@@ -1,4 +1,4 @@
-//! Kills and pauses the tellers of the example at random moments.
+//! Kills and pauses the example's tellers at random moments.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,24 +14,24 @@ use crate::client::Client;
 use crate::setup::{SHORT_LEASE, Setup};
 
 const TELLERS: usize = 3;
-/// Lease in the long run. It needs a machine that is not overloaded: a transfer starts again each time
-/// that the lease runs out.
+/// The lease for the long run. The machine must not be overloaded, because a transfer starts over every time the lease
+/// expires.
 const SHORTEST_LEASE: Duration = Duration::from_millis(600);
-/// Longest pause beyond the lease.
+/// Maximum time by which a pause exceeds the lease.
 const PAUSE_BEYOND_LEASE: Duration = Duration::from_millis(1200);
-/// Longest time without a confirmed transfer.
+/// Maximum time without a confirmed transfer.
 const PROGRESS_DEADLINE: Duration = Duration::from_secs(180);
 
-/// A fault stops a bank for about a lease, so several banks run at a time.
+/// A fault stalls a bank for about one lease, so several banks run concurrently.
 pub(crate) fn kills_and_pauses_keep_the_sum_and_every_confirmed_transfer(setup: Setup) {
     let (banks, faults) = short_or_long((3, 4), (5, 200));
     run_banks(&setup, banks, Plan { faults, at_least: Duration::ZERO }, || {});
 }
 
-/// What happens to one bank.
+/// The faults to inject into one bank.
 #[derive(Clone, Copy)]
 pub(crate) struct Plan {
-    /// Kills and pauses. There are more if they take less than `at_least`.
+    /// Number of kills and pauses. More are injected if these take less than `at_least`.
     pub(crate) faults: usize,
     pub(crate) at_least: Duration,
 }
@@ -99,7 +99,7 @@ fn disturb(setup: &Setup, bank: &str, plan: Plan, seed: u64) -> (usize, Vec<Stri
     (fault, output)
 }
 
-/// Describes what the tellers wait for.
+/// Describes what the tellers are waiting for.
 async fn locks(setup: &Setup, bank: &str) -> String {
     let client = setup.locks().connect().await.expect("a session");
     let mut locks = client.locks(bank).await.expect("an answer");
@@ -107,7 +107,7 @@ async fn locks(setup: &Setup, bank: &str) -> String {
     format!("{locks:?}, retained: {:?}", client.kept_page(None).await)
 }
 
-/// Checks that the balances follow from the receipts that exist. Returns the number of confirmed transfers.
+/// Checks that the balances match the existing receipts. Returns the number of confirmed transfers.
 async fn audit(setup: &Setup, bank: &str, output: &[String]) -> usize {
     let journal = Journal::open(setup.locks(), Arc::clone(&setup.store), bank).await.expect("it opens");
     let receipts = |word| output.iter().filter_map(move |line| line.strip_prefix(word)).collect::<Vec<_>>();

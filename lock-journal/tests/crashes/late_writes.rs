@@ -60,13 +60,13 @@ pub(crate) fn the_slower_of_two_recovering_clients_changes_nothing(setup: Setup)
     victim.signal(Signal::STOP);
     assert_eq!(slow.line(), "stopped");
 
-    // Two new clients find the same log. One stops when it has read it, and the other one finishes.
+    // Two new clients find the same log. One pauses after reading it, while the other finishes.
     let reader = Client::start(&setup, &setup.name, LONG_LEASE);
     reader.stop("before put objects/b", "open");
     let fast = Client::open(&setup, LONG_LEASE);
     fast.send("commit a=3 b=");
     fast.assert_waits();
-    // The locks are free when the servers have given the recovery to another client.
+    // The locks are freed once the servers have reassigned the recovery to another client.
     slow.signal(Signal::STOP);
     assert_eq!(fast.line(), "ok");
     fast.run("flush");
@@ -79,8 +79,7 @@ pub(crate) fn the_slower_of_two_recovering_clients_changes_nothing(setup: Setup)
     assert_eq!(stored(&setup, "a b"), "a=3 b=");
 }
 
-/// A client of a new cluster has listed the log of a living client of the old cluster. That client
-/// appends and trims.
+/// A client of a new cluster has listed the log of a live client of the old cluster, which then appends and trims.
 pub(crate) fn a_log_that_grows_while_it_is_sealed_is_replayed_completely(mut setup: Setup) {
     let old = Client::open(&setup, LONG_LEASE);
     old.run("commit a=1");
@@ -95,7 +94,7 @@ pub(crate) fn a_log_that_grows_while_it_is_sealed_is_replayed_completely(mut set
     assert_eq!(new.ask("read a"), "a=3");
 }
 
-/// Lets a short lease run out. Its session lives on, because the servers do not count their own outage.
+/// Lets a short lease run out. The session survives, because the servers do not count the time of their own outage.
 fn outage(setup: &Setup) {
     signal(setup.servers.pid(1), Signal::STOP);
     std::thread::sleep(SHORT_LEASE);
@@ -121,7 +120,7 @@ pub(crate) fn a_transaction_that_outlasts_the_lease_is_refused_and_can_be_repeat
     assert_eq!(writer.ask("end"), "LockLost");
     writer.run("commit b=1");
     assert_eq!(stored(&setup, "a b"), "a= b=1");
-    // The new client has not taken the writer's log for that of a dead one.
+    // The new client has not mistaken the writer's log for that of a dead client.
     writer.run("commit a=1");
 }
 

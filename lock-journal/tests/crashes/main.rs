@@ -1,6 +1,6 @@
-//! Tests with real lock servers, and with clients that are processes and stop at break points.
+//! Tests with real lock servers, and with client processes that stop at break points.
 //!
-//! Each test runs on a directory, and on an S3 server with the feature `s3-tests`.
+//! Each test runs against a directory and, with the `s3-tests` feature, against an S3 server.
 
 #[allow(dead_code, reason = "the tests have their own main function")]
 #[path = "../../examples/bank.rs"]
@@ -22,7 +22,7 @@ use libtest_mimic::{Arguments, Trial};
 
 use crate::setup::Setup;
 
-/// Tests that run at a time. They mostly wait for the end of a lease.
+/// Number of tests that run concurrently. They spend most of their time waiting for leases to expire.
 const THREADS: usize = 8;
 
 macro_rules! tests {
@@ -87,7 +87,7 @@ fn main() -> ExitCode {
         bucket::one_bad_answer_is_not_damage,
         bucket::failing_requests_keep_the_sum_and_every_confirmed_transfer,
     ];
-    // The first test on S3 starts the server, and the end of this function stops it.
+    // The first S3 test starts the server, which stops when this function returns.
     let s3 = Arc::new(OnceLock::new());
     let mut trials = Vec::new();
     for (name, test) in tests.into_iter().chain(in_directory) {

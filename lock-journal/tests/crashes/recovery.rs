@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use crate::client::{Client, read};
 use crate::setup::{LONG_LEASE, SHORT_LEASE, Setup};
 
-/// Kills a client at a break point of its second commit, and returns what another client reads then.
+/// Kills a client at a break point in its second commit, and returns what another client reads afterwards.
 fn crash_in_commit(setup: &Setup, point: &str) -> String {
     let survivor = Client::open(setup, LONG_LEASE);
     let victim = Client::open(setup, SHORT_LEASE);
@@ -69,8 +69,8 @@ pub(crate) fn a_crash_of_the_recovering_client_during_its_cleanup_loses_nothing(
     crash_in_replay(&setup, "after delete logs/", 2);
 }
 
-/// Client 1 deletes d/f, client 2 creates it again, and client 1 dies. Client 3 replays the log of
-/// client 1 while client 2 has the lock of d.
+/// Client 1 deletes d/f, client 2 recreates it, and client 1 dies. Client 3 replays client 1's log while client 2 holds
+/// the lock on d.
 pub(crate) fn a_replay_does_not_delete_a_file_that_was_created_again(setup: Setup) {
     let [three, two, one] = [LONG_LEASE, LONG_LEASE, SHORT_LEASE].map(|lease| Client::open(&setup, lease));
     three.run("break report after delete open/");
@@ -135,7 +135,7 @@ pub(crate) fn a_journal_with_the_same_name_in_another_storage_is_independent(set
     assert_eq!(setup.run(read(&stranger, "a")).expect("read"), "a=");
     victim.kill();
     survivor.send("read a");
-    // The stranger runs meanwhile. It would find no log, and free the lock at once.
+    // The stranger is running all this time. It would find no log, and free the lock immediately.
     let mut answer = None;
     setup.wait_until("the survivor has the lock", || {
         answer = survivor.lines.try_recv().ok();

@@ -1,4 +1,4 @@
-//! A lock server and a storage for one test.
+//! A lock server and a store for one test.
 
 use std::path::Path;
 use std::process::Command;
@@ -19,14 +19,14 @@ pub(crate) const SHORT_LEASE: Duration = Duration::from_secs(2);
 /// Lease of a client that must survive.
 pub(crate) const LONG_LEASE: Duration = Duration::from_secs(60);
 
-/// Variable that gives a client's requests a timeout of 3 s instead of 30 s.
+/// Environment variable that lowers a client's request timeout from 30 s to 3 s.
 pub(crate) const IMPATIENT: &str = "JOURNAL_TEST_IMPATIENT";
 
 pub(crate) fn files() -> &'static Path {
     Path::new(env!("CARGO_TARGET_TMPDIR"))
 }
 
-/// This test program as a lock server.
+/// Runs this test binary as a lock server.
 #[derive(Default)]
 pub(crate) struct ThisProgram;
 
@@ -46,10 +46,10 @@ pub(crate) struct Setup {
     pub(crate) servers: Launcher<ThisProgram>,
     /// A directory, or the URL of an S3 server.
     pub(crate) storage: String,
-    /// Name of the journal. The tests on S3 share one bucket.
+    /// Name of the journal. The S3 tests share one bucket.
     pub(crate) name: String,
     pub(crate) store: Arc<dyn ObjectStore>,
-    /// Whether requests of the client processes can hang. They then end sooner, and a teller goes on.
+    /// Whether the client processes' requests can hang. If so, they time out sooner, and the teller carries on.
     pub(crate) has_faults: bool,
     runtime: Runtime,
     _directory: Option<TempDir>,
@@ -72,7 +72,7 @@ impl Setup {
         Setup { servers, store: open_store(&storage), storage, name, has_faults: false, runtime, _directory: directory }
     }
 
-    /// Gives later clients a new cluster that knows nothing. Returns the old one, which still runs.
+    /// Switches later clients to a new, empty cluster. Returns the old one, which keeps running.
     pub(crate) fn replace_servers(&mut self) -> Launcher<ThisProgram> {
         std::mem::replace(&mut self.servers, self.runtime.block_on(Launcher::start(1)))
     }
@@ -81,7 +81,7 @@ impl Setup {
         LockClient::builder([self.servers.endpoints[0].to_string()]).lease(LONG_LEASE).connect_timeout(DEADLINE)
     }
 
-    /// Opens the journal in this process. It works only during [`Setup::run`].
+    /// Opens the journal in this process. It only works during [`Setup::run`].
     pub(crate) async fn open(&self) -> Journal {
         Journal::open(self.locks(), Arc::clone(&self.store), &self.name).await.expect("it opens")
     }

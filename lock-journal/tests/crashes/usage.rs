@@ -1,4 +1,4 @@
-//! The journal without crashes: requests, cleanup, names and limits.
+//! Tests without crashes: requests, cleanup, names and limits.
 
 use std::assert_matches;
 use std::sync::Arc;
@@ -93,7 +93,7 @@ pub(crate) fn a_transaction_sees_its_changes_and_a_dropped_one_makes_none(setup:
         drop(transaction);
         assert_eq!(read(&journal, "b a b").await.expect("read"), "b=1 a=1 b=1");
 
-        // Tasks of two clients name the objects in both orders.
+        // Tasks on two clients list the objects in both orders.
         let other = setup.open().await;
         let increment = |journal: Journal, names: [&'static str; 2]| async move {
             for _ in 0..5 {
@@ -162,7 +162,7 @@ pub(crate) fn a_storage_without_create_if_absent_is_refused(setup: Setup) {
     });
 }
 
-/// The request that forces the release of an object's lock, and the session of its first holder.
+/// Returns a request to force the release of an object's lock, and the session of the lock's first holder.
 async fn force_of(operator: &LockClient, setup: &Setup, object: &str) -> (ForceRelease, SessionId) {
     let mut locks = operator.locks(&setup.name).await.expect("an answer").into_iter();
     let lock = locks.find(|lock| lock.name.as_str().ends_with(&format!("/objects/{object}"))).expect("it is held");
@@ -186,7 +186,7 @@ pub(crate) fn a_forced_release_cannot_skip_the_log_of_a_holder(setup: Setup) {
             assert!(error.contains(&format!("'lockctl end-session {session}'")), "{error}");
         }
 
-        // A shared lock protects no unwritten change.
+        // A shared lock never protects unwritten changes.
         assert_eq!(read(&other, "c").await.expect("read"), "c=");
         let (force, _) = force_of(&operator, &setup, "c").await;
         assert_eq!(operator.force_release(force).await.expect("an answer").len(), 1);

@@ -1,4 +1,4 @@
-// The types of what the checked files use of common.js.
+// Type declarations for the parts of common.js that the type-checked files use.
 
 export type Child = Node | string;
 export interface Client { session: number; client: string; host: string; pid: number }

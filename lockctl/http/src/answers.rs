@@ -17,7 +17,7 @@ use crate::sessions::Refusal;
 /// The response to a request.
 pub(crate) type HttpAnswer = Response<UnsyncBoxBody<Bytes, !>>;
 
-/// The page loads nothing from other hosts, runs only its own script, and cannot be embedded.
+/// The page loads nothing from other hosts, runs only its own scripts, and cannot be embedded.
 const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
                               connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
@@ -41,7 +41,7 @@ fn full(text: impl Into<Bytes>) -> UnsyncBoxBody<Bytes, !> {
     Full::new(text.into()).boxed_unsync()
 }
 
-/// A JSON object.
+/// Responds with a JSON object.
 pub(crate) fn json_answer(status: StatusCode, value: &impl Serialize) -> HttpAnswer {
     match serde_json::to_vec(value) {
         Ok(text) => answer(status, "application/json", full(text)),
@@ -53,12 +53,12 @@ pub(crate) fn json_answer(status: StatusCode, value: &impl Serialize) -> HttpAns
     }
 }
 
-/// A file of the web page.
+/// Responds with one of the web page's files.
 pub(crate) fn file(file: &'static File) -> HttpAnswer {
     answer(StatusCode::OK, file.kind, full(file.text))
 }
 
-/// Server-sent events, until the stream ends or the caller closes the connection.
+/// Streams server-sent events until the stream ends or the caller closes the connection.
 pub(crate) fn events(events: impl Stream<Item = String> + Send + 'static) -> HttpAnswer {
     use futures::StreamExt;
     let frames = events.map(|event| Ok(Frame::data(Bytes::from(event))));
@@ -68,28 +68,28 @@ pub(crate) fn events(events: impl Stream<Item = String> + Send + 'static) -> Htt
     answer
 }
 
-/// Plain text, for probes and for Prometheus.
+/// Responds with plain text, for probes and for Prometheus.
 pub(crate) fn text(status: StatusCode, text: String) -> HttpAnswer {
     answer(status, "text/plain; version=0.0.4; charset=utf-8", full(text))
 }
 
-/// A JSON object with the status 200.
+/// Responds with a JSON object and status 200.
 pub(crate) fn ok(value: &impl Serialize) -> Result<HttpAnswer, Problem> {
     Ok(json_answer(StatusCode::OK, value))
 }
 
-/// A request that is wrong.
+/// Rejects an invalid request.
 pub(crate) fn bad(reason: String) -> Problem {
     Problem::new(StatusCode::BAD_REQUEST, reason)
 }
 
-/// One server-sent event. JSON has no line ends.
+/// Formats one server-sent event. The JSON contains no line breaks.
 pub(crate) fn event(name: &str, data: &impl Serialize) -> String {
     let data = serde_json::to_string(data).unwrap_or_else(|error| json!({ "error": error.to_string() }).to_string());
     format!("event: {name}\ndata: {data}\n\n")
 }
 
-/// Why a request is refused.
+/// Why a request was rejected.
 #[derive(Debug)]
 pub(crate) struct Problem {
     status: StatusCode,
@@ -102,7 +102,8 @@ impl Problem {
         Problem { status, body: json!({ "error": reason.into() }), header: None }
     }
 
-    /// The answer to a change without a session. A proxy can send a 503 too, so the service's own says what it means.
+    /// The error response for a change made without a session. A proxy can send a 503 too, so ours states explicitly
+    /// that the change was not executed.
     pub(crate) fn of_change(refusal: Refusal) -> Self {
         match refusal {
             Refusal::Unavailable(reason) => Problem::unavailable(reason, "not_executed"),
@@ -131,7 +132,7 @@ impl From<Problem> for HttpAnswer {
 impl From<Refusal> for Problem {
     fn from(refusal: Refusal) -> Self {
         match refusal {
-            // Another service, or an earlier run of this one, may still have the session's locks.
+            // Another service, or an earlier run of this one, may still hold the session's locks.
             Refusal::Gone => Problem::new(
                 StatusCode::GONE,
                 "the session has ended, or was not opened by this service; stop using its locks and open a new session \

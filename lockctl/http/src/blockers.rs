@@ -1,4 +1,4 @@
-//! Who blocks whom, as the service lists it.
+//! Formats who is blocking whom, for the service's responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,11 +11,11 @@ use serde_json::{Value, json};
 
 use crate::cluster::OTHER_ANSWER;
 
-/// Most steps of a chain, cycles, and holders or waiters of one step in an answer.
+/// Maximum number of chain steps, cycles, and holders or waiters per step in a response.
 const LISTED_MAX: usize = 100;
 
-/// The chain from a lock or semaphore to its holders, and on to what they wait for. Without waiters, it starts at
-/// whatever the holders are waiting for.
+/// The chain from a lock or semaphore to its holders, and on to whatever they are waiting for. If there are no waiters,
+/// it starts at whatever the holders are waiting for.
 pub(crate) async fn chain(reader: &Operator, graph: &WaitGraph, resource: &Resource) -> Result<Value, QueryError> {
     let mut chain = graph.chain(resource);
     if chain.is_empty() && !graph.queues().is_empty() {
@@ -52,8 +52,8 @@ async fn holders(reader: &Operator, resource: &Resource) -> Result<Vec<SessionId
     })
 }
 
-/// The holders from which an operator has taken this lock, but which have not confirmed that yet. Each comes with the
-/// longest time for which it can still block the lock, in ms.
+/// The holders that an operator has forced to release this lock, but that have not confirmed it yet. Each comes with
+/// the maximum time in ms for which it can still block the lock.
 pub(crate) async fn forced_holders(reader: &Operator, name: &LockName) -> Result<BTreeMap<SessionId, u64>, QueryError> {
     let QueryAnswer::Forced(grants) = reader.query(Query::Forced { name: name.clone() }).await? else {
         return Err(QueryError::Refused(OTHER_ANSWER.to_owned()));
@@ -61,7 +61,7 @@ pub(crate) async fn forced_holders(reader: &Operator, name: &LockName) -> Result
     Ok(grants.into_iter().filter_map(|grant| Some((grant.session, grant.withheld_ms?))).collect())
 }
 
-/// Cycles of sessions that wait for each other.
+/// Cycles of sessions that are waiting for each other.
 pub(crate) async fn deadlocks(reader: &Operator, deadlocks: &[Deadlock]) -> Value {
     let values =
         Values::read(reader, deadlocks.iter().flat_map(|it| &it.links).map(|link| &link.resource).collect()).await;
@@ -80,14 +80,14 @@ pub(crate) async fn deadlocks(reader: &Operator, deadlocks: &[Deadlock]) -> Valu
     json!({ "deadlocks": cycles.collect::<Vec<_>>(), "more": deadlocks.len() > LISTED_MAX })
 }
 
-/// The values of a lock's holders. They only explain an answer, so a failure leaves them out.
+/// The values published by a lock's holders. They are only informational, so they are omitted on failure.
 pub(crate) async fn values_of(reader: &Operator, name: &str) -> BTreeMap<FencingToken, LockValue> {
     let (locks, _) = reader.values_page(name, None, 1).await.unwrap_or_default();
     let holders = locks.into_iter().filter(|lock| lock.name.as_str() == name).flat_map(|lock| lock.holders);
     holders.filter_map(|held| Some((held.holder.token, held.value?))).collect()
 }
 
-/// The values of the holders of at most [`LISTED_MAX`] locks.
+/// The holders' values for at most [`LISTED_MAX`] locks.
 struct Values<'a>(BTreeMap<&'a Resource, BTreeMap<FencingToken, LockValue>>);
 
 impl<'a> Values<'a> {

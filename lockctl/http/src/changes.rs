@@ -1,7 +1,7 @@
-//! Tells a change that has failed from one whose outcome is unknown.
+//! Distinguishes a change that failed from one whose outcome is unknown.
 //!
-//! A request that has reached a primary can be committed long after the service has stopped waiting. So a change has
-//! failed only if the cluster rejected it, or if the service never sent it.
+//! A request that has reached a primary can commit long after the service has stopped waiting. A change has therefore
+//! only failed if the cluster rejected it, or if the service never sent it.
 
 use lock_client::{Operator, QueryError};
 
@@ -13,7 +13,7 @@ use crate::sessions::Refusal;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Change {
     what: &'static str,
-    /// How the caller can learn the outcome.
+    /// How the caller can find out the outcome.
     check: &'static str,
 }
 

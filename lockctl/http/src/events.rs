@@ -1,7 +1,8 @@
 //! Server-sent events about locks or semaphores.
 //!
-//! `state` has all that the observer follows. Then `lock` or `semaphore` has the new state of each one
-//! that changes. An outage begins with `silent` within one lease, and ends with `resumed`.
+//! The `state` event contains everything that the observer follows. After that, a `lock` or `semaphore` event carries
+//! the new state of each one that changes. An outage is announced with `silent` within one lease, and its end with
+//! `resumed`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,22 +23,22 @@ use crate::cluster::Cluster;
 use crate::listed::{self, ListedLock, ListedSemaphore};
 use crate::requests::Names;
 
-/// Pause before the cluster is asked again for changes.
+/// Delay before asking the cluster for changes again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// Longest time without data on a connection for events.
+/// Maximum time that an event stream may go without data.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
-/// Observers at the same time. The service keeps a list of locks for each of them.
+/// Maximum number of concurrent observers. The service keeps a list of locks for each of them.
 pub(crate) const OBSERVERS_MAX: usize = 100;
 
 /// What an observer follows.
 pub(crate) struct Followed {
     pub(crate) names: Names,
     pub(crate) of_semaphores: bool,
-    /// Without waiters, the observer gets an event only when the holders change.
+    /// If false, the observer only gets an event when the holders change.
     pub(crate) has_waiters: bool,
 }
 
-/// The events for one observer, which has one of the [`OBSERVERS_MAX`] permits.
+/// The event stream for one observer, which holds one of the [`OBSERVERS_MAX`] permits.
 pub(crate) fn follow(
     cluster: Arc<Cluster>,
     followed: Followed,
@@ -48,15 +49,15 @@ pub(crate) fn follow(
     unfold(events, async |mut events| Some((events.next().await, events)))
 }
 
-/// What an observer knows of the service's contact with the cluster.
+/// What an observer knows about the service's contact with the cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Contact {
-    /// The observer has no state yet. Without a session, silence is reported at this time.
+    /// The observer has no state yet. If there is still no session at this time, we report silence.
     Awaited(Instant),
     Current,
-    /// The observer has got `silent`.
+    /// The observer has been sent `silent`.
     Silent,
-    /// The observer has got a new state after `silent`. `resumed` comes next.
+    /// The observer has been sent a new state after `silent`, and `resumed` comes next.
     Resuming,
 }
 
@@ -70,7 +71,7 @@ struct Events {
 
 impl Events {
     async fn next(&mut self) -> String {
-        // Without data for a long time, proxies close the connection.
+        // Proxies close connections that stay idle for too long.
         timeout(SILENCE_MAX, self.next_change()).await.unwrap_or_else(|_| match self.contact {
             Contact::Current => ": no change\n\n".to_owned(),
             _ => ": no answer from the cluster\n\n".to_owned(),
@@ -82,7 +83,7 @@ impl Events {
         event("silent", &json!({ "error": "the cluster is not responding, so the locks may have changed" }))
     }
 
-    /// Waits for the next event that the observer must get. It opens a watch at the start, and after each failure.
+    /// Waits for the next event to send to the observer. Opens a watch on the first call, and after each failure.
     async fn next_change(&mut self) -> String {
         loop {
             if self.contact == Contact::Resuming {
@@ -105,10 +106,10 @@ impl Events {
         }
     }
 
-    /// Returns the connection to the cluster, or `None` when the observer must learn of an outage.
+    /// Returns the connection to the cluster, or `None` when it is time to tell the observer about an outage.
     async fn wait_for_connection(&self) -> Option<Operator> {
         match self.contact {
-            // The observer knows of the outage already.
+            // The observer already knows about the outage.
             Contact::Silent => Some(self.cluster.connected().await),
             Contact::Awaited(until) => timeout_at(until, self.cluster.connected()).await.ok(),
             Contact::Current | Contact::Resuming => self.cluster.reader().ok(),
@@ -137,14 +138,14 @@ impl Events {
     /// Drops the failed watch, and returns the event for the observer, if there is one.
     async fn on_watch_failed(&mut self, error: QueryError) -> Option<String> {
         self.source = None;
-        // The observer still relies on its state, so it must not wait for the pause.
+        // The observer still relies on its state, so tell it without waiting for the retry delay.
         if self.contact == Contact::Current {
             return Some(self.silent());
         }
 
         sleep(RETRY_PAUSE).await;
         match error {
-            // The service's session has ended, and the service opens another one by itself.
+            // The service's session has ended, and a new one is opened automatically.
             QueryError::Closed => None,
             error => Some(event("problem", &json!({ "error": error.to_string() }))),
         }

@@ -1,5 +1,4 @@
-//! The state of the cluster. The members are asked only while there are observers. One answer serves
-//! all of them.
+//! Polls the state of the cluster. The members are only queried while there are observers, who all share one result.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,17 +13,17 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::Backend;
 use crate::overview::Overview;
 
-/// Pause between two questions to the members.
+/// Interval between queries to the members.
 const STATUS_PAUSE: Duration = Duration::from_millis(250);
-/// An overview of this age is still current.
+/// An overview up to this age still counts as current.
 const FRESH: Duration = Duration::from_millis(500);
 
-/// Time for which the version of a member that keeps answering is not asked again.
+/// How long a member's version is cached, as long as the member keeps responding.
 const ABOUT_KEPT: Duration = Duration::from_secs(10);
-/// Timeout of that question.
+/// Timeout for the version query.
 const ABOUT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The state of the cluster, with the answer of each reachable member about itself, by address.
+/// The state of the cluster, along with each reachable member's description of itself, keyed by address.
 #[derive(Clone, Default)]
 pub(crate) struct Status {
     overview: Overview,
@@ -46,7 +45,7 @@ impl Status {
         Status { abouts: join_all(abouts).await.into_iter().collect(), overview }
     }
 
-    /// The answer to a request for the status, with the warnings of the service itself.
+    /// Builds the response to a status request, adding the service's own warnings.
     pub(crate) fn into_answer(mut self, warnings: Vec<String>, prefixes: &[String]) -> StatusAnswer {
         self.overview.warnings.extend(warnings);
         let abouts = self.abouts.iter().filter_map(|(address, (_, about))| Some((address, about.as_ref()?)));
@@ -66,14 +65,14 @@ pub(crate) struct StatusAnswer {
     overview: Overview,
     /// Name of the cluster.
     name: Option<String>,
-    /// Versions of the members, by address.
+    /// The members' versions, keyed by address.
     versions: BTreeMap<String, String>,
     service_version: &'static str,
-    /// Beginnings of the names that the service may list.
+    /// The name prefixes that the service may list.
     prefixes: Vec<String>,
 }
 
-/// Asks the cluster for all observers.
+/// Polls the cluster on behalf of all observers.
 pub(crate) struct Feed {
     status: watch::Sender<Option<(Instant, Status)>>,
     wanted: Notify,
@@ -101,7 +100,7 @@ impl Feed {
         let mut news = self.status.subscribe();
         if news.borrow().as_ref().is_none_or(|(at, _)| at.elapsed() >= FRESH) {
             self.wanted.notify_one();
-            // The channel cannot close before, because `self` has its sender.
+            // The channel cannot close, because `self` owns its sender.
             drop(news.changed().await);
         }
         news.borrow().as_ref().map(|(_, status)| status.clone()).unwrap_or_default()

@@ -1,4 +1,4 @@
-//! Questions about the members' history. Each one reads files on all members, so few run at a time.
+//! Queries of the members' history. Each one reads files on every member, so only a few run at a time.
 
 use std::time::Duration;
 
@@ -12,14 +12,14 @@ use crate::Backend;
 use crate::requests::HistoryRequest;
 use crate::sessions::Refusal;
 
-/// Most questions that the service has open at the members.
+/// Maximum number of history queries in flight.
 const QUESTIONS_MAX: usize = 2;
-/// Longest wait of a further request for its turn.
+/// How long any other request waits for its turn.
 const TURN_WAIT: Duration = Duration::from_secs(5);
 
 type Answer = BoxFuture<'static, Result<History, HistoryError>>;
 
-/// Reads the history for all callers.
+/// Reads the history on behalf of all callers.
 pub(crate) struct HistoryReader {
     ask: Box<dyn Fn(HistoryRequest) -> Answer + Send + Sync>,
     turns: Semaphore,
@@ -44,8 +44,8 @@ impl HistoryReader {
 async fn ask_members(backend: impl Backend, request: HistoryRequest) -> Result<History, HistoryError> {
     let HistoryRequest { query, mut filter, skips_to_wait } = request;
     if skips_to_wait {
-        // Only this order makes the members ignore holds. It returns just one wait for each name, so it cannot list the
-        // waits, but with a filter by position it finds the next one.
+        // This is the only order in which the members ignore holds. It returns just one wait per name, so it cannot
+        // list the waits, but combined with a position filter it finds the next one.
         let next_wait = HistoryQuery { order: Order::LongestWaits, limit: 1, ..query.clone() };
         let mut found = backend.filtered_history(&next_wait, &filter).await?;
         let Some(wait) = found.records.pop() else { return Ok(found) };

@@ -1,4 +1,4 @@
-//! The certificate for HTTPS.
+//! The HTTPS certificate.
 
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -10,10 +10,10 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{CertificateError, Error, RootCertStore, ServerConfig};
 
-/// Time before its end from which a certificate causes a warning. For a certificate with a short
-/// life, it is a quarter of that life.
+/// How long before a certificate expires we start to warn. For a short-lived certificate, it is a quarter of its
+/// lifetime.
 const WARNING_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
-/// The last second of the year 9999, which is the last date that a certificate can have.
+/// The last second of the year 9999, which is the latest date that a certificate can contain.
 const LAST_S: u64 = 253_402_300_799;
 
 /// A certificate with its key.
@@ -40,7 +40,7 @@ impl Certificate {
         Ok(Certificate { config: Arc::new(config.map_err(|_| wrong(unusable))?), validity })
     }
 
-    /// Returns a line for the operator if callers refuse the certificate, or will soon.
+    /// Returns a warning for the operator if callers reject the certificate, or soon will.
     pub(crate) fn warning(&self, now: SystemTime) -> Option<String> {
         let start = *self.validity.start();
         let end = *self.validity.end();
@@ -59,7 +59,7 @@ impl Certificate {
     }
 }
 
-/// The verifier has no call for the dates, but it checks them first, and its errors contain them.
+/// The verifier has no API for reading the validity dates, but it checks them first and includes them in its errors.
 fn validity(certificate: &CertificateDer<'static>) -> Result<RangeInclusive<SystemTime>, String> {
     let mut roots = RootCertStore::empty();
     roots.add(certificate.clone()).map_err(|_| "is not a valid X.509 certificate; check --https-cert")?;

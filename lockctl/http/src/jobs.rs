@@ -1,14 +1,14 @@
-//! Jobs with their latest runs, as the service lists them.
+//! Formats jobs and their latest runs for the service's responses.
 
 use lock_client::{Job, RunOutcome};
 use serde_json::{Value, json};
 
-/// The clock of this host, in ms since 1970. It decides whether a job is hung or overdue.
+/// This host's wall-clock time, in ms since 1970. It determines whether a job is hung or overdue.
 pub(crate) fn now_ms() -> u64 {
     u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or_default()
 }
 
-/// The fields of the job's mark, with its schedule and its state.
+/// The fields of the job's mark, plus its schedule and its state.
 pub(crate) fn listed(job: &Job, now_ms: u64) -> Value {
     let mut listed = json!(job.run);
     listed["outcome"] = json!(job.outcome.label());
@@ -21,7 +21,7 @@ pub(crate) fn listed(job: &Job, now_ms: u64) -> Value {
     listed
 }
 
-/// How much a job needs an operator, from 0 to 4.
+/// How urgently a job needs an operator's attention, from 0 to 4.
 pub(crate) fn urgency(job: &Job, now_ms: u64) -> u8 {
     match job.outcome {
         _ if job.is_hung(now_ms) => 4,

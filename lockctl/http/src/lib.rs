@@ -1,4 +1,4 @@
-//! The HTTP API of the lock service, and its web page. `lockctl serve` starts it.
+//! The lock service's HTTP API and web page, which `lockctl serve` runs.
 //!
 //! A request passes through these files:
 //!
@@ -18,13 +18,13 @@
 //! | `listed`, `jobs`, `blockers`, `answers` | locks, jobs and chains of waits in JSON, responses and errors |
 //! | `probes` | health, readiness and metrics |
 //!
-//! Beside `src/` are the web page in `page/`, the description `openapi.json`, and programs that use
-//! the API in `examples/`. `docs/clients/http.md` is the manual. The tests that need a running service are in
+//! Next to `src/` are the web page in `page/`, the API description in `openapi.json`, and example clients in
+//! `examples/`. The user documentation is `docs/clients/http.md`. Tests that need a running service are in
 //! `lockctl/tests/commands/http`.
 //!
 //! # Limits of this implementation
 //!
-//! Sessions live in the memory of their service, and end with it. Reservations live only in the cluster.
+//! Sessions live in the service's memory, and do not outlive it. Reservations live only in the cluster.
 #![forbid(unsafe_code)]
 
 mod answers;
@@ -63,24 +63,24 @@ pub use crate::server::{Server, Settings, StartError};
 pub use crate::service::TAKE_LEASE_MAX;
 pub use crate::time_span::time_span;
 
-/// How the service reaches the cluster and the operator. The program that starts it provides this.
+/// How the service reaches the cluster and the operator. Implemented by the binary that starts the service.
 pub trait Backend: Clone + Send + Sync + 'static {
-    /// Opens the session whose connection all callers share. The error is a line for the operator.
+    /// Opens the session whose connection all callers share. The error is a one-line message for the operator.
     fn connect(&self) -> impl Future<Output = Result<LockClient, String>> + Send;
 
-    /// Returns the lease of that session, which is also the shortest lease of a caller's cluster session.
+    /// Returns that session's lease, which is also the minimum lease of a caller's cluster session.
     fn lease(&self) -> Duration;
 
     /// Asks the members for their state.
     fn overview(&mut self) -> impl Future<Output = Overview> + Send;
 
-    /// Asks one member for its version and the name of its cluster. `None` if it does not answer.
+    /// Asks one member for its version and its cluster's name. Returns `None` if it does not respond.
     fn about(&self, _address: &str) -> impl Future<Output = Option<About>> + Send {
         std::future::ready(None)
     }
 
-    /// Connects without a session, so that the service can list a cluster that opens no more sessions.
-    /// `None` if that fails.
+    /// Connects without a session, so that the service can still list a cluster that accepts no more sessions. Returns
+    /// `None` on failure.
     fn operator(&self) -> impl Future<Output = Option<Operator>> + Send {
         std::future::ready(None)
     }
@@ -90,7 +90,8 @@ pub trait Backend: Clone + Send + Sync + 'static {
         std::future::ready(Err(HistoryError::Unsupported("this service does not support history queries".to_owned())))
     }
 
-    /// See [`lock_client::history::read_filtered`]. The default filters the answer of [`Backend::history`].
+    /// See [`lock_client::history::read_filtered`]. The default implementation filters the result of
+    /// [`Backend::history`].
     fn filtered_history(
         &self,
         query: &HistoryQuery,
@@ -103,11 +104,11 @@ pub trait Backend: Clone + Send + Sync + 'static {
         }
     }
 
-    /// Asks the primary for [`lock_client::Level::listable_prefixes`]. `None` if they are not known.
+    /// Asks the primary for [`lock_client::Level::listable_prefixes`]. Returns `None` if they are unknown.
     fn listable_prefixes(&self) -> impl Future<Output = Option<Vec<String>>> + Send {
         std::future::ready(None)
     }
 
-    /// Writes a line for the operator. It must not block.
+    /// Logs a line for the operator. Must not block.
     fn say(&self, line: &str);
 }

@@ -1,4 +1,4 @@
-//! Locks, semaphores and reservations, as the service lists them.
+//! Locks, semaphores and reservations, as they appear in the service's responses.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use lock_client::{
 use serde::Serialize;
 use serde_json::{Value, json};
 
-/// Whether a program uses a lock that its session holds.
+/// Whether an application is actually using a lock that its session holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Usage {
@@ -35,13 +35,13 @@ pub(crate) struct ListedHolder {
     #[serde(rename = "use")]
     usage: Usage,
     value: Option<LockValue>,
-    /// After a forced release, the longest time for which this holder can still block the lock.
+    /// After a forced release, the maximum time for which this holder can still block the lock.
     #[serde(skip_serializing_if = "Option::is_none")]
     blocked_ms: Option<u64>,
 }
 
 impl ListedHolder {
-    /// The holder of a job's lock. It uses the lock, because it has not given it up on request.
+    /// The holder of a job's lock. It must be using the lock, because it did not give it up when asked.
     pub(crate) fn of_job(holder: Holder, value: Option<LockValue>) -> Self {
         ListedHolder { holder, usage: Usage::InUse, value, blocked_ms: None }
     }
@@ -65,7 +65,7 @@ pub(crate) struct HolderOf {
 }
 
 impl ListedLock {
-    /// `is_caller` selects the sessions of this service's callers.
+    /// `is_caller` identifies the sessions of this service's callers.
     pub(crate) fn new(lock: WatchedLock, is_caller: impl Fn(SessionId) -> bool) -> Self {
         let list = |held| ListedHolder {
             usage: Usage::of(&held, &is_caller),
@@ -81,7 +81,7 @@ impl ListedLock {
         if has_waiters { self } else { ListedLock { waiters: None, ..self } }
     }
 
-    /// Marks the holders that [`crate::blockers::forced_holders`] has returned for this lock.
+    /// Marks the holders that [`crate::blockers::forced_holders`] returned for this lock.
     pub(crate) fn with_forced(mut self, forced: &BTreeMap<SessionId, u64>) -> Self {
         for listed in &mut self.holders {
             listed.blocked_ms = forced.get(&listed.holder.session).copied();
@@ -120,7 +120,7 @@ impl From<PermitEntry> for ListedPermit {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct ListedSemaphore {
     name: LockName,
-    /// Sum of the weights of the holders.
+    /// Total weight of the holders.
     used: u64,
     holders: Vec<ListedPermit>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -150,7 +150,7 @@ pub(crate) fn unused(name: LockName) -> SemaphoreEntry {
     SemaphoreEntry { name, holders: Vec::new(), waiters: Vec::new() }
 }
 
-/// Applies a change of one permit. Holders and waiters stay ordered by token.
+/// Applies a change to one permit. Holders and waiters stay ordered by token.
 pub(crate) fn apply(semaphore: &mut SemaphoreEntry, permit: PermitEntry, has_ended: bool) {
     let find = |permits: &[PermitEntry]| permits.binary_search_by_key(&permit.token, |other| other.token);
     for permits in [&mut semaphore.holders, &mut semaphore.waiters] {

@@ -1,15 +1,15 @@
-//! Whole numbers in the forms in which programs write them.
+//! Parses integers in the various forms in which applications write them.
 
-/// Largest whole number that a floating-point number represents exactly.
+/// The largest integer that a floating-point number can represent exactly.
 const EXACT_MAX: f64 = (1u64 << 53) as f64;
 
 /// Parses the id of a reservation or session, or a fencing token.
 ///
-/// These numbers have 16 digits, and some languages print only 14 or 15. A rounded id names another reservation or
-/// none, so the text must have every digit: `1.25e2` is 125, but `1.2e2` may stand for any number near 120.
+/// These numbers have 16 digits, but some languages print only 14 or 15. A rounded id refers to another reservation or
+/// to none, so the text must include every digit: `1.25e2` is 125, but `1.2e2` could be any number near 120.
 ///
 /// # Errors
-/// The cause and the remedy, in one line.
+/// Fails with a one-line message that gives the cause and the remedy.
 pub fn id_or_token(text: &str) -> Result<u64, String> {
     let text = text.trim();
     let remedy = "use all its digits, with no exponent (keep it as a string, or format it with %.0f)";
@@ -36,7 +36,7 @@ pub(crate) fn whole_number(text: &str) -> Option<u64> {
     is_whole.then_some(number as u64)
 }
 
-/// An exponent that exceeds the digits after the point appends zeros, which can stand for any digits.
+/// An exponent larger than the number of decimal places appends zeros, which could stand for any digits.
 fn has_all_digits(number: &str) -> bool {
     let Some((digits, exponent)) = number.split_once(['e', 'E']) else { return true };
     let (_, fraction) = digits.split_once('.').unwrap_or_default();

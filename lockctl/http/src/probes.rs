@@ -1,4 +1,4 @@
-//! Health, readiness and metrics of the service.
+//! The service's health, readiness and metrics endpoints.
 
 use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -28,7 +28,7 @@ daemon::families! {
     CERTIFICATE_END: Gauge "certificate_end_seconds" "Expiry time of the HTTPS certificate, in seconds since 1970.";
 }
 
-/// Counts answers, and answers probes.
+/// Counts responses, and handles probes.
 #[derive(Default)]
 pub(crate) struct Probes {
     answers: Mutex<BTreeMap<u16, u64>>,
@@ -41,7 +41,7 @@ impl Probes {
 
     pub(crate) fn answer(&self, probe: Probe, service: &Service, secrets: &Secrets) -> HttpAnswer {
         match probe {
-            // The thread that serves the callers has answered.
+            // Getting here proves that the thread that serves callers is responsive.
             Probe::Health => text(StatusCode::OK, "ok\n".to_owned()),
             Probe::Readiness => match obstacle(service, secrets) {
                 Some(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
@@ -51,7 +51,7 @@ impl Probes {
         }
     }
 
-    /// Returns all metrics in the text format of Prometheus. No label contains text of a user.
+    /// Returns all metrics in the Prometheus text format. No label contains user-supplied text.
     fn metrics(&self, service: &Service, secrets: &Secrets) -> String {
         let counts = service.look(Sessions::counts);
         let is_ready = obstacle(service, secrets).is_none();
@@ -77,7 +77,7 @@ impl Probes {
     }
 }
 
-/// Why a new caller could not get a lock.
+/// The reason, if any, why a new caller would be unable to acquire a lock.
 fn obstacle(service: &Service, secrets: &Secrets) -> Option<&'static str> {
     if service.look(Sessions::is_stopping) {
         Some("the service is stopping")

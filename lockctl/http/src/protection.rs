@@ -1,39 +1,37 @@
-//! Which HTTP requests are accepted, by their headers.
+//! Decides from their headers which HTTP requests to accept.
 //!
-//! - **Web pages cannot use the API.** A browser sends the header `Origin` with every request that
-//!   a page of another site makes and that could change something. A page can also let its own name
-//!   point to this host (DNS rebinding). Then the header `Host` has that name. The service refuses
-//!   both kinds of requests.
-//! - **No caller gets more than it could get from the cluster directly.** So every request needs the token
-//!   if other hosts can reach the service, also through a proxy, or if it offers a client certificate on
-//!   a TCP port without trusting all local processes. Otherwise only operator commands need the token.
+//! - **Web pages cannot use the API.** A browser sends the `Origin` header with every cross-site request that could
+//!   change something. A page can also make its own host name resolve to this host (DNS rebinding), in which case the
+//!   `Host` header contains that name. The service rejects both kinds of request.
+//! - **No caller gets more access than it could get from the cluster directly.** Every request therefore needs the
+//!   token if other hosts can reach the service, even through a proxy, or if the service lends its client certificate
+//!   on a TCP port without trusting all local processes. Otherwise, only operator commands need the token.
 //!
-//! The *access token* is the password of the HTTP service. In other crates, "token" alone always
-//! means a fencing token.
+//! The *access token* is the HTTP service's password. In other crates, "token" on its own always means a fencing token.
 
 use core::net::IpAddr;
 
 use subtle::ConstantTimeEq;
 
-/// Why a request is refused.
+/// Why a request was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refused {
-    /// Its headers show that a web page of another site sent it.
+    /// Its headers show that it was sent by a web page on another site.
     Foreign(&'static str),
     /// It needs the token.
     NoToken,
-    /// It needs a token, and the service has none.
+    /// It needs a token, but the service has none configured.
     TokenUnset,
 }
 
 /// How the service is protected.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Protection {
-    /// Whether every request to the API needs the token.
+    /// Whether every API request needs the token.
     pub(crate) always: bool,
 }
 
-/// The headers that count.
+/// The headers that are checked.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Headers<'a> {
     pub(crate) host: Option<&'a str>,
@@ -42,8 +40,8 @@ pub(crate) struct Headers<'a> {
 }
 
 impl Protection {
-    /// Checks a request. `needs_token` is set for operator commands. `token` returns the content of the
-    /// token file.
+    /// Checks a request. `needs_token` is set for operator commands, and `token` returns the contents of the token
+    /// file.
     pub(crate) fn check(
         self,
         headers: Headers<'_>,
@@ -51,8 +49,8 @@ impl Protection {
         token: impl FnOnce() -> Option<String>,
     ) -> Result<(), Refused> {
         let host = headers.host.unwrap_or_default();
-        // If every request needs the token, a web page of another site cannot use the API under any
-        // host name, because it does not know the token.
+        // If every request needs the token, a page on another site cannot use the API under any host name, because it
+        // does not know the token.
         if !self.always && !is_this_host(host) {
             return Err(Refused::Foreign(
                 "the Host header must be localhost or a loopback address; behind a proxy, start the service with \
@@ -71,14 +69,14 @@ impl Protection {
         }
         let token = token().ok_or(Refused::TokenUnset)?;
         let given = headers.authorization.and_then(|value| value.split_once(' '));
-        // RFC 9110, section 11.1: the name of the scheme is case-insensitive.
+        // The scheme name is case-insensitive (RFC 9110, section 11.1).
         let given = given.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("Bearer")).map_or("", |(_, token)| token);
         let is_right: bool = given.trim().as_bytes().ct_eq(token.as_bytes()).into();
         if is_right { Ok(()) } else { Err(Refused::NoToken) }
     }
 }
 
-/// Whether an address or the header `Host` names this host, with any port.
+/// Whether an address or a `Host` header refers to this host, on any port.
 pub(crate) fn is_this_host(host: &str) -> bool {
     let name = match host.strip_prefix('[') {
         Some(rest) => rest.split(']').next().unwrap_or_default(),

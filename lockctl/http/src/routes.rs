@@ -1,18 +1,18 @@
-//! The paths of the service.
+//! The service's routing table.
 
 /// What a request asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
     OpenSession,
-    /// A request with the header `Lock-Session`.
+    /// A request with a `Lock-Session` header.
     OfSession(SessionRoute),
     Reservation(ReservationRoute),
     Read(ReadRoute),
     /// A command that always needs the token.
     Operator(OperatorRoute),
-    /// A request of a supervisor or of Prometheus.
+    /// A request from a supervisor or from Prometheus.
     Probe(Probe),
-    /// A file of the web page.
+    /// One of the web page's files.
     Page(&'static File),
 }
 
@@ -67,7 +67,7 @@ pub(crate) enum Probe {
     Metrics,
 }
 
-/// A file of the web page.
+/// One of the web page's files.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct File {
     pub(crate) kind: &'static str,
@@ -84,7 +84,7 @@ const fn script(text: &'static str) -> File {
     File { kind: "text/javascript; charset=utf-8", text }
 }
 
-/// All routes with their methods and paths. `openapi.json` describes those below `/v1/`.
+/// All routes with their methods and paths. `openapi.json` describes those under `/v1/`.
 const ROUTES: &[(&str, &str, Route)] = &[
     ("POST", "/v1/session", Route::OpenSession),
     ("PUT", "/v1/session", Route::OfSession(SessionRoute::Renew)),
@@ -141,15 +141,15 @@ const ROUTES: &[(&str, &str, Route)] = &[
     ("GET", "/waits.js", Route::Page(&script(include_str!("../page/waits.js")))),
 ];
 
-/// Why no route fits.
+/// Why no route matches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum NoRoute {
     Path,
-    /// The path has only these methods.
+    /// The path only supports these methods.
     Method(Vec<&'static str>),
 }
 
-/// Finds the route of a request. HEAD is answered like GET, without the body.
+/// Finds the route for a request. HEAD is handled like GET, without the body.
 pub(crate) fn find(method: &str, path: &str) -> Result<Route, NoRoute> {
     let method = if method == "HEAD" { "GET" } else { method };
     let of_path: Vec<_> = ROUTES.iter().filter(|(_, known, _)| *known == path).collect();

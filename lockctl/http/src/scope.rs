@@ -1,7 +1,7 @@
-//! The prefixes that the access rules let the service list.
+//! The prefixes that the access rules allow the service to list.
 //!
-//! A request that cannot name a prefix covers these. The members still check each listing, so an outdated
-//! scope reveals nothing.
+//! A request that cannot specify a prefix covers all of these. The members still check each listing, so a stale scope
+//! reveals nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,19 +12,19 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::Backend;
 use crate::sessions::Refusal;
 
-/// Shortest time between two questions to the primary.
+/// Minimum interval between queries to the primary.
 const PAUSE: Duration = Duration::from_secs(2);
-/// A request waits for a new answer if the last one is older than this.
+/// A request waits for a refresh if the last result is older than this.
 const AGE_MAX: Duration = Duration::from_secs(10);
-/// Longest time of that wait, so that a hung member does not delay requests.
+/// Timeout for that wait, so that a hung member does not hold up requests.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// Sorted prefixes, of which none begins with another. There is at least one.
+/// A non-empty, sorted list of prefixes, none of which starts with another.
 pub(crate) type Prefixes = Arc<[String]>;
 
-/// Asks the primary only while there are requests.
+/// Queries the primary only while there are requests.
 pub(crate) struct Scope {
-    /// The last answer, and its time unless it is the initial assumption.
+    /// The latest result and when it arrived. The initial assumption has no time.
     known: watch::Sender<(Prefixes, Option<Instant>)>,
     wanted: Notify,
 }
@@ -38,7 +38,7 @@ impl Scope {
             loop {
                 asking.wanted.notified().await;
                 let prefixes = match backend.listable_prefixes().await {
-                    // Without any right, a listing must get the cluster's refusal, and not an empty list.
+                    // With no permissions at all, a listing must get the cluster's rejection rather than an empty list.
                     Some(prefixes) if prefixes.is_empty() => all(),
                     Some(prefixes) => prefixes.into(),
                     None => Arc::clone(&asking.known.borrow().0),
@@ -58,7 +58,7 @@ impl Scope {
         Arc::clone(&self.known.borrow().0)
     }
 
-    /// Like [`Scope::prefixes`], but refuses a name outside them, which would look unused.
+    /// Like [`Scope::prefixes`], but rejects a name outside them, which would otherwise look unused.
     pub(crate) async fn around(&self, name: &str) -> Result<Prefixes, Refusal> {
         let prefixes = Some(self.prefixes().await).filter(|all| all.iter().any(|prefix| name.starts_with(prefix)));
         prefixes.ok_or_else(|| {

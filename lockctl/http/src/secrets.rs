@@ -1,4 +1,4 @@
-//! The files with the token and the certificate. The service reads them again when they change.
+//! The token and certificate files. The service reloads them when they change.
 
 use std::fmt;
 use std::fs;
@@ -16,9 +16,9 @@ use wire::input;
 use crate::https::Certificate;
 use crate::server::HEAD_MAX_BYTES;
 
-/// Shortest token. A shorter one could be guessed.
+/// Minimum token length. A shorter token could be guessed.
 const TOKEN_MIN_BYTES: usize = 16;
-/// Largest token file. It leaves room for the other lines in the head of a request.
+/// Maximum size of the token file. It leaves room for the rest of a request's headers.
 const TOKEN_FILE_MAX_BYTES: u64 = HEAD_MAX_BYTES as u64 - 1024;
 
 /// The token and the certificate, if the service has them.
@@ -54,7 +54,7 @@ impl Secrets {
         self.certificate.as_ref().map(|certificate| certificate.current(false))
     }
 
-    /// Reads the files even if they seem unchanged.
+    /// Reloads the files even if they appear unchanged.
     pub(crate) fn read_again(&self) {
         if let Some(token) = &self.token {
             token.current(true);
@@ -64,13 +64,13 @@ impl Secrets {
         }
     }
 
-    /// Problems that need an operator.
+    /// Problems that need an operator's attention.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let expiry = self.certificate().and_then(|certificate| certificate.warning(SystemTime::now()));
         self.rejections().into_iter().filter_map(|(_, problem)| problem).chain(expiry).collect()
     }
 
-    /// Each kind of file, and why its present content is not in use.
+    /// For each kind of file, the reason why its current contents are not in use.
     pub(crate) fn rejections(&self) -> [(&'static str, Option<String>); 3] {
         let mut is_tls_rejected = false;
         if let Some(tls) = &self.cluster_tls {
@@ -87,7 +87,7 @@ impl Secrets {
     }
 }
 
-/// Inode, size and time of the last change of a file. `None` if the file is missing.
+/// A file's inode, size and change time, or `None` if it is missing.
 type Stamp = Option<(u64, u64, i64, i64)>;
 
 fn stamps(files: &[PathBuf]) -> Vec<Stamp> {
@@ -95,7 +95,7 @@ fn stamps(files: &[PathBuf]) -> Vec<Stamp> {
     files.iter().map(stamp).collect()
 }
 
-/// A value from files. Wrong files do not replace a working value.
+/// A value loaded from files. Invalid files never replace a working value.
 struct Reloaded<T> {
     files: Vec<PathBuf>,
     read: fn(&[PathBuf]) -> Result<T, String>,
@@ -110,7 +110,7 @@ impl<T> fmt::Debug for Reloaded<T> {
 }
 
 struct Reading<T> {
-    /// Taken before the files were read. So a change during the reading causes another reading.
+    /// Taken before the files are read, so that a change during the read triggers another reload.
     stamps: Vec<Stamp>,
     value: T,
     /// Why the files with these stamps are not in use.
@@ -123,7 +123,7 @@ impl<T: Clone> Reloaded<T> {
         Ok(Reloaded { files, read, last })
     }
 
-    /// Returns the value. It first reads the files again if they have changed, or if that `is_forced`.
+    /// Returns the value, after reloading the files if they have changed or if `is_forced` is set.
     fn current(&self, is_forced: bool) -> T {
         let stamps = stamps(&self.files);
         let mut last = self.last.lock();
@@ -174,7 +174,7 @@ fn read_token(file: &Path) -> Result<String, String> {
     }
 }
 
-/// Says why a token is unsafe, or why no caller could send it. The text reveals no part of the token.
+/// Explains why a token is unsafe, or why no caller could send it. The message reveals no part of the token.
 fn token_problem(token: &str) -> Option<String> {
     let fits_in_header = HeaderValue::from_str(token).is_ok_and(|value| value.to_str().is_ok());
     if token.contains('\n') {

@@ -1,4 +1,4 @@
-//! The start and the end of the service.
+//! Startup and shutdown of the service.
 
 use std::fs;
 use std::io;
@@ -28,22 +28,20 @@ use crate::service::{Service, TICK};
 use crate::sessions::{SESSIONS_MAX, Sessions};
 use crate::survey::Survey;
 
-/// File descriptors that callers cannot take, because probes and the connections to the cluster need
-/// them.
+/// File descriptors that callers cannot use up, because probes and the connections to the cluster need them.
 const RESERVED_FILES: u64 = 100;
 /// Interval at which the service checks its token and certificate for problems.
 const SECRETS_INTERVAL: Duration = Duration::from_secs(1);
-/// Time after the last release in which a stopping service still answers, so that its callers can end
-/// their sessions.
+/// How long a stopping service keeps responding after the last release, so that its callers can end their sessions.
 const LINGER: Duration = Duration::from_millis(500);
-/// Longest wait for the cluster to confirm the end of the sessions. They then end with their leases.
+/// Timeout for the cluster to confirm that the sessions have ended. After that, they are left to expire.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Size of a request's line and headers. 64 lock names fit in.
+/// Maximum size of the request line and headers. Enough for 64 lock names.
 pub(crate) const HEAD_MAX_BYTES: usize = 128 << 10;
 const LIMITS: Limits = Limits {
     // A session can wait on one connection and renew on another.
     connections_max: 2 * SESSIONS_MAX,
-    // Longer than the time for which client libraries reuse an idle connection.
+    // Longer than the time for which HTTP client libraries reuse an idle connection.
     head_timeout: Duration::from_secs(75),
     head_max_bytes: HEAD_MAX_BYTES,
     unread_max: Duration::from_secs(30),
@@ -64,30 +62,30 @@ const PROBE_LIMITS: Limits = Limits {
 pub struct Settings {
     /// Address to listen on. If other hosts can reach it, `token_file` and `https` are required.
     pub listen: Endpoint,
-    /// File with the token. It is created if it does not exist.
+    /// The token file, which is created if it does not exist.
     pub token_file: Option<PathBuf>,
     /// PEM files with the certificate and the private key for HTTPS.
     pub https: Option<(PathBuf, PathBuf)>,
-    /// Whether every request needs the token, also on an address that only this host reaches.
+    /// Whether every request needs the token, even on an address that only this host can reach.
     pub require_token: bool,
     /// Whether every process on this host may use the certificate in `cluster_tls` without the token.
     pub trust_local: bool,
-    /// A second address with only health, readiness and metrics, without HTTPS and token.
+    /// A second address that serves only health, readiness and metrics, without HTTPS or a token.
     pub metrics_listen: Option<Endpoint>,
-    /// Longest time for which a stopping service lets its callers finish.
+    /// How long a stopping service waits for its callers to finish.
     pub stop_timeout: Duration,
-    /// The certificate with which the backend connects. With one, TCP callers need the token. The service reports it
-    /// if its files become wrong.
+    /// The certificate that the backend connects with. If set, TCP callers need the token. The service warns if its
+    /// files become invalid.
     pub cluster_tls: Option<lock_client::Tls>,
 }
 
-/// Why the service does not start.
+/// Why the service failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The settings or their files are wrong. The text names the cause.
+    /// The settings, or the files that they refer to, are invalid. The message gives the cause.
     #[error("{0}")]
     Settings(String),
-    /// The system refuses the address.
+    /// The address could not be bound.
     #[error("cannot listen on {0}: {1}; choose another address")]
     Listen(Endpoint, io::Error),
 }
@@ -158,17 +156,17 @@ impl Server {
         }
     }
 
-    /// Returns a function that reads the token and the certificate again. The service also does this
-    /// by itself when the files change.
+    /// Returns a function that reloads the token and the certificate. The service also does this automatically when the
+    /// files change.
     pub fn reloader(&self) -> impl Fn() + Send + use<> {
         let secrets = Arc::clone(&self.secrets);
         move || secrets.read_again()
     }
 
-    /// Serves until `stop` resolves and the callers have finished. Run it on a runtime with one thread.
-    /// It raises the limit on open files of this process.
+    /// Serves requests until `stop` resolves and the callers have finished. Run it on a single-threaded runtime. It
+    /// raises the process's open file limit.
     ///
-    /// Dropping the future stops at once. Locks that callers still hold are never released, but end
+    /// Dropping the future stops the service immediately. Locks that callers still hold are never released, but expire
     /// with their leases.
     pub async fn run(self, backend: impl Backend, stop: impl Future<Output = ()>) {
         let Server { address, listener, probe_listener, secrets, protection, settings } = self;
@@ -213,15 +211,15 @@ impl Server {
     }
 }
 
-/// A service that runs. Its drop ends all sessions, and removes the files of local sockets.
+/// A running service. Dropping it ends all sessions, and removes its Unix socket files.
 struct Running {
     service: Arc<Service>,
     addresses: [Option<Endpoint>; 2],
 }
 
 impl Running {
-    /// Begins a planned stop, and waits for at most `limit` until no session is busy, which means that it holds or
-    /// waits for a lock. The service answers requests meanwhile.
+    /// Starts a graceful shutdown, and waits up to `limit` until no session holds or waits for a lock. The service
+    /// keeps handling requests in the meantime.
     async fn let_callers_finish(&self, limit: Duration, backend: &impl Backend) {
         self.service.decide(Sessions::stop);
         let counts = || self.service.look(Sessions::counts);
@@ -235,9 +233,10 @@ impl Running {
         }
 
         let finished = async {
-            // `LINGER` lets the callers end their sessions, so a service without any skips it. `has_callers` adds the
-            // callers that wait for a reservation, which `counts` misses. The loop need not wait for those: the stop
-            // refuses their requests within a `TICK`, and `LINGER` leaves time to send that answer.
+            // `LINGER` gives the callers time to end their sessions, so a service without any skips it. `has_callers`
+            // adds the callers that are waiting for a reservation, which `counts` misses. The loop need not wait for
+            // those, because the shutdown rejects their requests within a `TICK`, and `LINGER` leaves time to send that
+            // response.
             let had_sessions = counts().sessions > 0 || self.service.cluster.has_callers();
             while counts().busy > 0 {
                 sleep(TICK).await;
@@ -272,7 +271,7 @@ async fn serve_probes(listener: Option<Listener>, api: Arc<Api>) {
     http::serve(listener, PROBE_LIMITS, None, move |request| std::future::ready(api.answer_probe(&request))).await;
 }
 
-/// Logs each problem of the token or the certificate once.
+/// Logs each problem with the token or the certificate once.
 async fn report_warnings(secrets: &Secrets, backend: &impl Backend) {
     let mut reported = Vec::new();
     loop {

@@ -1,4 +1,4 @@
-//! Reads a span of time as people type it.
+//! Parses time spans in the forms that people type.
 
 use std::time::Duration;
 
@@ -7,38 +7,38 @@ use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 use wire::input;
 
-/// Length of a span without a start.
+/// Length of a span that has no start.
 const DEFAULT_MS: u64 = 24 * 3600 * 1000;
-/// End of a span without one: the end of the year 9000. The members' clocks may be ahead of the client's.
+/// The end of an open-ended span, which is the end of the year 9000. The members' clocks may be ahead of the client's.
 const OPEN_END_MS: u64 = 221_876_928_000_000;
 
-/// A time as the user has typed it.
+/// A time as the user typed it.
 enum Typed {
     Instant(Timestamp),
-    /// A day and a time in the local time zone.
+    /// A date and time in the local time zone.
     Local(DateTime),
-    /// A local time whose day depends on the other end of the span.
+    /// A local time whose date depends on the other end of the span.
     TimeOfDay(Time),
 }
 
-/// Which end of the span a time is.
+/// Which end of the span a time marks.
 #[derive(Clone, Copy)]
 enum Bound {
     Start,
     End,
 }
 
-/// Returns the start and the end of a span in ms since 1970. `now` gives the time zone.
+/// Returns the start and end of a span in ms since 1970. The time zone is taken from `now`.
 ///
-/// A time is `02:00`, `3am`, `now`, `today`, `yesterday 23:00`, `2026-03-01`, `2026-03-01 02:00`, RFC 3339,
-/// or an age such as `2h` or `3 days ago`. A day alone means its start.
+/// A time can be `02:00`, `3am`, `now`, `today`, `yesterday 23:00`, `2026-03-01`, `2026-03-01 02:00`, RFC 3339, or an
+/// age such as `2h` or `3 days ago`. A date on its own means the start of that day.
 ///
-/// As `since`, a time of day is the last such time before the end. As `until`, it is the first such time
-/// after `since`, or without `since` the last such time. In a repeated hour, the span includes both
-/// readings. Without `since`, the span has 24 hours. Without `until`, it ends far in the future.
+/// As `since`, a time without a date means its last occurrence before the end. As `until`, it means its first
+/// occurrence after `since`, or its last occurrence if there is no `since`. In a repeated hour, the span includes both
+/// interpretations. Without `since`, the span is 24 hours long, and without `until`, it ends far in the future.
 ///
 /// # Errors
-/// One line, if a text is not a time, or the span begins in the future or after its end.
+/// Fails with a one-line message if a string is not a valid time, or if the span starts in the future or after its end.
 pub fn time_span(since: Option<&str>, until: Option<&str>, now: &ZonedDateTime) -> Result<(u64, u64), String> {
     let read = |text: &str| {
         parse(text, now).ok_or_else(|| {
@@ -79,7 +79,7 @@ fn latest_start(end: Option<Timestamp>, now: &ZonedDateTime) -> Timestamp {
     end.map_or(now.timestamp(), |end| end.min(now.timestamp()))
 }
 
-/// Turns the typed start and end into instants. It chooses the day for a time of day, as [`time_span`] describes.
+/// Converts the typed start and end into instants, choosing missing dates as described in [`time_span`].
 fn resolve(
     since: Option<Typed>,
     until: Option<Typed>,
@@ -87,7 +87,7 @@ fn resolve(
 ) -> Result<(Option<Timestamp>, Option<Timestamp>), jiff::Error> {
     let zone = now.time_zone();
 
-    // An end without a day follows the start, as in "from 23:00 to 01:00".
+    // An end without a date comes after the start, as in "from 23:00 to 01:00".
     if let Some(since) = &since
         && let Some(Typed::TimeOfDay(end_time)) = until
     {
@@ -96,7 +96,7 @@ fn resolve(
         return Ok((Some(start), Some(end)));
     }
 
-    // Otherwise the end is resolved first, and a start without a day precedes it.
+    // Otherwise the end is resolved first, and a start without a date comes before it.
     let end = match &until {
         Some(until) => Some(resolve_backward(until, now.timestamp(), zone, Bound::End)?),
         None => None,
@@ -106,7 +106,7 @@ fn resolve(
     Ok((Some(start), end))
 }
 
-/// Returns the instant for a typed time. A time of day gets the last day on which it has occurred by `limit`.
+/// Returns the instant for a typed time. A time without a date resolves to its last occurrence up to `limit`.
 fn resolve_backward(typed: &Typed, limit: Timestamp, zone: &TimeZone, bound: Bound) -> Result<Timestamp, jiff::Error> {
     match *typed {
         Typed::Instant(instant) => Ok(instant),
@@ -127,7 +127,7 @@ fn first_end_after(start: Timestamp, time: Time, zone: &TimeZone) -> Result<Time
     if end >= start { Ok(end) } else { instant(zone, same_day.tomorrow()?, Bound::End) }
 }
 
-/// A local time that is skipped or repeated has two readings. The one that widens the span is used.
+/// A local time that is skipped or repeated has two interpretations. We use the one that widens the span.
 fn instant(zone: &TimeZone, local: DateTime, bound: Bound) -> Result<Timestamp, jiff::Error> {
     let readings = zone.to_ambiguous_timestamp(local);
     match bound {
@@ -136,7 +136,7 @@ fn instant(zone: &TimeZone, local: DateTime, bound: Bound) -> Result<Timestamp, 
     }
 }
 
-/// Reads one of the forms that [`time_span`] lists. Returns `None` for any other text.
+/// Parses one of the forms listed in [`time_span`]. Returns `None` for anything else.
 fn parse(typed: &str, now: &ZonedDateTime) -> Option<Typed> {
     let typed = typed.trim();
     if let Ok(instant) = typed.parse() {
@@ -150,7 +150,8 @@ fn parse(typed: &str, now: &ZonedDateTime) -> Option<Typed> {
         return Some(Typed::TimeOfDay(time));
     }
 
-    // In a date of digits, the T of ISO 8601 can precede the time. In "today" and "yesterday", a t separates nothing.
+    // After a numeric date, the time may be preceded by ISO 8601's T. The t in "today" and "yesterday" is not a
+    // separator.
     let starts_with_digit = text.starts_with(|first: char| first.is_ascii_digit());
     let is_separator = |character: char| character.is_whitespace() || (starts_with_digit && character == 't');
     let (day, time) = text.split_once(is_separator).unwrap_or((&text, "0:00"));
@@ -161,7 +162,7 @@ fn parse(typed: &str, now: &ZonedDateTime) -> Option<Typed> {
     Some(Typed::Instant(now.timestamp().checked_sub(parse_age(typed)?).ok()?))
 }
 
-/// Reads `2h`, `2h ago` or `-2h`, which all mean the same.
+/// Parses `2h`, `2h ago` or `-2h`, which all mean the same.
 fn parse_age(text: &str) -> Option<Duration> {
     // As a duration, 0 needs no unit. Here it could also mean midnight or 1970.
     if text == "0" {
@@ -175,7 +176,7 @@ fn parse_day(text: &str, now: &ZonedDateTime) -> Option<Date> {
     match text {
         "today" => Some(now.date()),
         "yesterday" => now.date().yesterday().ok(),
-        // A year of two digits could also be a day.
+        // A two-digit year could also be a day.
         _ => Date::strptime("%Y-%m-%d", text).ok().filter(|date| date.year() >= 1000),
     }
 }
@@ -191,13 +192,13 @@ mod tests {
 
     use super::*;
 
-    /// 09:00 in London on the day on which the hour from 01:00 is repeated.
+    /// 09:00 in London, on the day when the hour starting at 01:00 is repeated.
     fn now() -> ZonedDateTime {
         let zone = TimeZone::posix("GMT0BST,M3.5.0/1,M10.5.0").expect("a zone");
         "2026-10-25T09:00:00Z".parse::<Timestamp>().expect("a time").to_zoned_datetime(zone)
     }
 
-    /// Days and times in UTC, or the error.
+    /// The dates and times in UTC, or the error.
     fn shown(since: &str, until: &str) -> String {
         let [since, until] = [since, until].map(|text| (text != "-").then_some(text));
         let utc = |ms: u64| match ms {

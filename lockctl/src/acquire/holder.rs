@@ -1,19 +1,18 @@
 //! The background process that holds a lock for `lockctl acquire`.
 //!
-//! `lockctl acquire` ends at once, so another process has to renew the lease. A long lease without
-//! renewals is no alternative: the lock would stay held after the script died, and could be lost
-//! before a slow script has finished. So this process stays until the lock's owner has ended or
-//! `lockctl release` asks for the lock. It cannot end the owner's work when the lock is lost,
-//! because it does not know what belongs to that work. It remembers the loss, and `release` reports
-//! it.
+//! `lockctl acquire` exits right away, so another process has to renew the lease. A long lease without renewals would
+//! not work: the lock would stay held after the script died, and could be lost before a slow script finished. This
+//! process therefore stays around until the lock's owner exits or `lockctl release` asks for the lock. It cannot stop
+//! the owner's work when the lock is lost, because it does not know what is part of that work. Instead, it remembers
+//! the loss, and `release` reports it.
 //!
-//! SIGTERM releases the lock, for an operator who has ended the owner's work. All other signals are
-//! ignored. If they released the lock, another client could work at the same time as the owner.
-//! After SIGKILL the lease runs out, as for every client.
+//! SIGTERM releases the lock, which is meant for an operator who has already stopped the owner's work. All other
+//! signals are ignored, because releasing the lock would let another client work at the same time as the owner. After
+//! SIGKILL, the lease expires as it does for any client.
 //!
-//! The process is this program with the same arguments and the environment variable [`HOLDS_FOR`].
-//! It reports the lock through its standard output, and `acquire` confirms through its standard
-//! input that it has printed the token. Without the confirmation, the lock is released.
+//! The process is this same binary, run with the same arguments and the [`HOLDS_FOR`] environment variable. It reports
+//! the lock on its stdout, and `acquire` confirms on its stdin that the token has been printed. Without that
+//! confirmation, the lock is released.
 
 use std::fs::File;
 use std::io::stdin;
@@ -44,8 +43,8 @@ use crate::process::descriptors;
 use crate::process::on_main_thread;
 use crate::process::signals::{self, Signals};
 
-/// Longest wait of a release for a suspended lock. A paused owner can continue one search for the primary before this
-/// process has its renewal. Together with the close, it is shorter than the caller's wait for the answer.
+/// How long a release waits for a suspended lock. A paused owner can resume up to one search for the primary earlier
+/// than this process gets its renewal. Even with the close added, this is shorter than the caller's timeout.
 const RENEWAL_WAIT: Duration = Duration::from_secs(7);
 
 /// What the background process reports to `acquire`.
@@ -70,7 +69,7 @@ pub(crate) fn hold(options: &Acquire, common: &Common) -> Result<u8, Failure> {
     let endpoints = common.endpoints.iter().map(absolute).collect::<std::io::Result<_>>().map_err(cannot)?;
     descriptors::leave_caller().map_err(cannot)?;
     descriptors::check()?;
-    // Signals of the terminal, such as Ctrl-C, are meant for the programs that use it.
+    // Terminal signals such as Ctrl-C are meant for the processes that use the terminal.
     setsid().map_err(|error| cannot(error.into()))?;
     on_main_thread(hold_until_released(options, &Common { endpoints, ..common.clone() }))
 }
@@ -79,7 +78,7 @@ fn cannot(error: std::io::Error) -> Failure {
     Failure::system(format!("cannot set up the background process that holds the lock: {error}"))
 }
 
-/// The endpoint as seen from another directory.
+/// Makes the endpoint independent of the working directory.
 fn absolute(endpoint: &Endpoint) -> std::io::Result<Endpoint> {
     Ok(match endpoint {
         Endpoint::Unix(path) => Endpoint::Unix(std::path::absolute(path)?),
@@ -87,8 +86,8 @@ fn absolute(endpoint: &Endpoint) -> std::io::Result<Endpoint> {
     })
 }
 
-/// Waits for the lock, reports it to `acquire`, and holds it until `lockctl release`, the end of the owner, or SIGTERM.
-/// Then releases it, and tells a waiting `lockctl release` whether the lock was held all the time.
+/// Waits for the lock, reports it to `acquire`, and holds it until `lockctl release` is called, the owner exits, or
+/// SIGTERM arrives. Then releases it, and tells any waiting `lockctl release` whether the lock was held throughout.
 async fn hold_until_released(options: &Acquire, common: &Common) -> Result<u8, Failure> {
     let mut signals = Signals::listen().map_err(cannot)?;
     let mut front = Front::connect().map_err(cannot)?;
@@ -96,8 +95,8 @@ async fn hold_until_released(options: &Acquire, common: &Common) -> Result<u8, F
     let name = &options.name;
     let watched = WatchedOwner::open(owner)?;
 
-    // An owner must not wait for a lock that it has requested itself. In that case, the socket for `lockctl release`
-    // exists already.
+    // An owner must not wait for a lock that it has already requested. In that case, the socket for `lockctl release`
+    // already exists.
     let Some(socket) = ReleaseSocket::open(owner, name).map_err(cannot)? else {
         return Err(acquired_already(owner, name));
     };
@@ -105,7 +104,7 @@ async fn hold_until_released(options: &Acquire, common: &Common) -> Result<u8, F
     let names = [name.clone()];
     let interrupted = async || {
         tokio::select! {
-            // `acquire` has no grant to confirm yet, so `confirmed` returns only if that process has ended.
+            // `acquire` has no grant to confirm yet, so `confirmed` only returns if that process has exited.
             _ = front.confirmed() => {}
             () = watched.ended() => {}
             failure = signals.interruption() => return failure,
@@ -115,14 +114,15 @@ async fn hold_until_released(options: &Acquire, common: &Common) -> Result<u8, F
                 return Failure::new(exit::NOT_HAD, "'lockctl release' cancelled the request");
             }
         }
-        // `acquire` or the owner has ended, so nothing may appear on its terminal.
+        // `acquire` or the owner has exited, so we must not write to its terminal.
         close_stderr();
         Failure::quiet(exit::OK)
     };
     let mut held = acquire(&LockRequest::new(&names, &options.how)?, common, interrupted).await?;
-    // The owner's work goes on after an outage, so the lock must stay held for as long as the session survives.
+    // The owner's work continues after an outage, so the lock must stay held for as long as the session survives.
     held.keep_through_outages();
-    // The owner's exit is a release that this process notices only later, so it never knows that the lock is in use.
+    // The owner's exit counts as a release, but we only notice it later, so we can never be sure that the lock is in
+    // use.
     let _unused = held.mark_unused();
 
     let reported = tokio::select! {
@@ -135,7 +135,7 @@ async fn hold_until_released(options: &Acquire, common: &Common) -> Result<u8, F
     close_stderr();
 
     // The owner works under the lock during this wait. If `acquire` has not confirmed the grant, the owner does not
-    // know of the lock, so the wait ends at once.
+    // know about the lock, so the wait ends immediately.
     let call = tokio::select! {
         () = std::future::ready(()), if !reported => None,
         call = socket.next() => Some(call),
@@ -143,15 +143,15 @@ async fn hold_until_released(options: &Acquire, common: &Common) -> Result<u8, F
         () = signals.termination() => None,
     };
 
-    // Only a `lockctl release` needs to know whether the lock was lost. After an outage, that is unknown until the
-    // next renewal of the lease, for which `confirm` waits.
+    // Only `lockctl release` needs to know whether the lock was lost. After an outage, we cannot tell until the lease
+    // is next renewed, which `confirm` waits for.
     let was_held = call.is_some() && tokio::time::timeout(RENEWAL_WAIT, held.confirm()).await == Ok(true);
     let mut release = pin!(held.release());
-    // `lockctl release` gets its answer after at most `CLOSE_TIMEOUT`, even during an outage.
+    // `lockctl release` gets its response within `CLOSE_TIMEOUT`, even during an outage.
     let release_result = tokio::time::timeout(CLOSE_TIMEOUT, &mut release).await;
     let has_cluster_released = release_result == Ok(true);
     let has_timed_out = release_result.is_err();
-    // The socket closes before the answer. Otherwise the owner's next `acquire` could find it, and be refused.
+    // Close the socket before responding. Otherwise the owner's next `acquire` could find it, and be rejected.
     drop(socket);
     if let Some(call) = call {
         let released = if !was_held {
@@ -164,7 +164,7 @@ async fn hold_until_released(options: &Acquire, common: &Common) -> Result<u8, F
         call.answer(released).await;
     }
 
-    // After a timeout, the release goes on without the caller.
+    // After a timeout, the release continues without the caller.
     if has_timed_out {
         tokio::select! {
             _ = release => {}
@@ -182,22 +182,22 @@ fn acquired_already(owner: Pid, name: &LockName) -> Failure {
     ))
 }
 
-/// Reports the lock to `acquire`. Returns false if `acquire` has ended.
+/// Reports the lock to `acquire`. Returns false if `acquire` has exited.
 async fn is_reported(held: &HeldLocks, front: &mut Front) -> bool {
     let waited_ms = u64::try_from(held.waited.as_millis()).unwrap_or(u64::MAX);
     let token = held.tokens().first().copied().unwrap_or_default();
     print_json(&Acquired { token, waited_ms, slot: held.slot() }).is_ok() && front.confirmed().await
 }
 
-/// Closes standard error. Otherwise a program that reads the caller's standard error to its end
-/// would wait for this process.
+/// Closes standard error. Otherwise, anything that reads the caller's standard error until EOF would wait for this
+/// process.
 fn close_stderr() {
     if let Ok(null) = File::options().write(true).open("/dev/null") {
         dup2_stderr(null).ok();
     }
 }
 
-/// `lockctl acquire`, at the other end of standard input.
+/// The `lockctl acquire` process at the other end of standard input.
 struct Front(pipe::Receiver);
 
 impl Front {
@@ -205,7 +205,7 @@ impl Front {
         pipe::Receiver::from_owned_fd(stdin().as_fd().try_clone_to_owned()?).map(Front)
     }
 
-    /// Returns true when `acquire` confirms the lock, and false when it has ended.
+    /// Returns true when `acquire` confirms the lock, or false if it has exited.
     async fn confirmed(&mut self) -> bool {
         matches!(self.0.read(&mut [0]).await, Ok(1))
     }

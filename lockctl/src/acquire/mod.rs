@@ -1,12 +1,11 @@
-//! `lockctl acquire` and `release`: a lock for a script whose work does not fit into one command.
+//! `lockctl acquire` and `release`, for scripts whose locked work does not fit into a single command.
 //!
-//! `acquire` starts the background process (`holder`), waits until that process has the lock, and
-//! prints the token. `acquire` can be killed at any moment. The background process then sees that
-//! the pipe is closed, and releases the lock.
+//! `acquire` starts the background process (`holder`), waits until that process holds the lock, and prints the token.
+//! It is safe to kill `acquire` at any moment, because the background process sees the pipe close and releases the
+//! lock.
 //!
-//! A lock belongs to one process in one PID namespace. Subshells share `$$`, so they count as one holder. The
-//! containers of a pod wait for each other and cannot release each other's locks, even if their scripts have the same
-//! PID.
+//! A lock belongs to one process in one PID namespace. Subshells share `$$`, so they count as one holder. Containers in
+//! a pod wait for each other and cannot release each other's locks, even if their scripts have the same PID.
 
 pub(crate) mod holder;
 mod owner;
@@ -31,13 +30,13 @@ use crate::platform::command_processes::HOLDS_FOR;
 use crate::platform::this_program;
 use crate::process::signals::Children;
 
-/// Acquires a lock for the process that `--pid` names, and prints its token. Returns the exit status. The background
-/// process stays and holds the lock.
+/// Acquires a lock for the process given by `--pid`, prints its token, and returns the exit status. The background
+/// process keeps running and holds the lock.
 pub(crate) async fn acquire(options: &Acquire, common: &Common) -> Result<u8, Failure> {
     owner::check(options.pid)?;
     let cannot = |error| Failure::system(format!("cannot start the background process that holds the lock: {error}"));
 
-    // If the caller ignores SIGCHLD, the kernel would otherwise discard the exit status of the background process.
+    // Without this, the kernel would discard the background process's exit status if our caller ignores SIGCHLD.
     let _children = Children::listen().map_err(cannot)?;
     let mut holder = again(HOLDS_FOR, &options.pid.to_string());
     let mut holder = holder.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().map_err(cannot)?;
@@ -45,16 +44,16 @@ pub(crate) async fn acquire(options: &Acquire, common: &Common) -> Result<u8, Fa
         return Err(Failure::system("cannot communicate with the background process that holds the lock; try again"));
     };
 
-    // The background process writes one line when it has the lock.
+    // The background process writes one line once it holds the lock.
     let mut line = String::new();
     BufReader::new(from_holder).read_line(&mut line).map_err(cannot)?;
     let Ok(acquired) = serde_json::from_str::<Acquired>(&line) else {
-        // It has failed, and has reported the reason.
+        // It failed, and has already reported why.
         let ended = holder.wait().map_err(cannot)?;
         return Ok(failure_status(ended));
     };
 
-    // A closed output has the status OK: that caller wants the lock without its token. After another error, the
+    // A closed stdout counts as OK, because that caller wants the lock but not its token. After any other error, the
     // background process gets no confirmation and releases the lock.
     let printed = print_acquired(&options.name, options.pid, acquired, common);
     if let Err(failure) = printed
@@ -68,7 +67,7 @@ pub(crate) async fn acquire(options: &Acquire, common: &Common) -> Result<u8, Fa
     Ok(exit::OK)
 }
 
-/// The exit status for a background process that has ended without the lock. It is never that of a success.
+/// The exit status to use when the background process has exited without the lock. It never indicates success.
 fn failure_status(ended: ExitStatus) -> u8 {
     let by_signal = ended.signal().map(|signal| signal + i32::from(exit::SIGNAL));
     let Some(status) = ended.code().or(by_signal) else { return exit::SYSTEM };
@@ -91,7 +90,7 @@ fn print_acquired(name: &LockName, owner: Pid, acquired: Acquired, common: &Comm
     print_json(&report)
 }
 
-/// Returns a call of this program with the same arguments and one more environment variable.
+/// Returns a command that re-runs this binary with the same arguments and one extra environment variable.
 fn again(variable: &str, value: &str) -> Command {
     let mut child = Command::new(this_program());
     child.arg0("lockctl").args(std::env::args_os().skip(1)).env(variable, value);
@@ -111,7 +110,7 @@ pub(crate) async fn release(name: &LockName, owner: Pid, common: &Common) -> Res
         ));
     };
 
-    // An error of the output counts only after a confirmed release, so that it cannot hide a loss.
+    // An output error only counts after a confirmed release, so that it cannot hide a lost lock.
     let is_lost = released == Released::Lost;
     let printed = if common.json { print_json(&json!({ "name": name, "lost": is_lost })) } else { Ok(()) };
     match released {

@@ -1,7 +1,7 @@
-//! The *owner* of a lock: the process that `--pid` names, and for which the background process holds the lock.
+//! The *owner* of a lock: the process given by `--pid`, on whose behalf the background process holds the lock.
 //!
-//! The user has to name that process, because neither the process tree nor the script's text reveals how long the work
-//! lasts.
+//! The user has to specify that process, because neither the process tree nor the script's text reveals how long the
+//! work lasts.
 
 use rustix::process::{Pid, getpid};
 use tokio::sync::watch;
@@ -9,8 +9,8 @@ use tokio::sync::watch;
 use crate::output::failure::Failure;
 use crate::platform::WatchedProcess;
 
-/// Rejects the process of this call as an owner. Shells run the last command of `sh -c` or `$(...)` in their own
-/// process, so `$$` and `$BASHPID` can name it.
+/// Rejects this `lockctl` process itself as the owner. Shells run the last command of `sh -c` or `$(...)` in their own
+/// process, so `$$` and `$BASHPID` can refer to it.
 pub(crate) fn check(owner: Pid) -> Result<(), Failure> {
     if owner != getpid() {
         return Ok(());
@@ -22,12 +22,12 @@ pub(crate) fn check(owner: Pid) -> Result<(), Failure> {
     )))
 }
 
-/// An owner that is watched.
+/// Watches an owner for its exit.
 #[derive(Debug)]
 pub(crate) struct WatchedOwner(watch::Receiver<bool>);
 
 impl WatchedOwner {
-    /// Watches the owner from now on. Fails if there is no such process.
+    /// Starts watching the owner. Fails if there is no such process.
     pub(crate) fn open(owner: Pid) -> Result<Self, Failure> {
         let cannot = |error| Failure::system(format!("cannot watch process {owner}: {error}"));
         let Some(process) = WatchedProcess::open(owner).map_err(cannot)? else {
@@ -46,7 +46,7 @@ impl WatchedOwner {
 
     /// Resolves when the owner has exited.
     pub(crate) async fn ended(&self) {
-        // An error means that the sender was dropped. Before that, it has sent `true`.
+        // An error means that the sender was dropped, which only happens after it has sent `true`.
         self.0.clone().wait_for(|ended| *ended).await.ok();
     }
 }

@@ -1,13 +1,12 @@
 //! The socket through which `lockctl release` asks a background process to release its lock.
 //!
-//! The background process listens on a local socket without a file. The socket's address,
-//! `@lockctl/USER/OWNER/LOCK`, disappears with the process, however it ends. Both sides accept only processes of the
-//! same user, as reported by the kernel.
+//! The background process listens on an abstract Unix socket, whose address, `@lockctl/USER/OWNER/LOCK`, disappears
+//! with the process however it exits. Both sides only accept processes of the same user, as reported by the kernel.
 //!
-//! The containers of a pod share these addresses but not their PIDs, so `LOCK` also depends on the PID namespace.
-//! `lockctl` can be upgraded while a script holds a lock, so the addresses must not change.
+//! Containers in a pod share these addresses but not their PIDs, so `LOCK` also depends on the PID namespace. `lockctl`
+//! can be upgraded while a script holds a lock, so the addresses must not change.
 //!
-//! Only Linux has sockets without files. On other systems, `platform` uses files in `/tmp`.
+//! Only Linux has abstract sockets. On other systems, `platform` uses socket files in `/tmp`.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
@@ -21,35 +20,34 @@ use tokio::time::timeout;
 
 use crate::platform;
 
-/// Time for the background process to answer. It answers when the cluster has confirmed the
-/// release, or when it gives up waiting for that.
+/// Timeout for the background process's response. It responds when the cluster has confirmed the release, or when it
+/// gives up waiting for that.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
-/// Time until the next try to accept a connection after an error, such as too many open files.
+/// Delay before accepting again after an error, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The background process's side.
+/// The background process's end of the socket.
 #[derive(Debug)]
 pub(crate) struct ReleaseSocket(UnixListener);
 
-/// A `lockctl release` that waits for its answer.
+/// A `lockctl release` that is waiting for its response.
 #[derive(Debug)]
 pub(crate) struct ReleaseCall(UnixStream);
 
-/// How a lock was released. A background process can be older than the `lockctl release` that calls
-/// it, so the names in the answer are fixed.
+/// How a lock was released. A background process can be older than the `lockctl release` that calls it, so the
+/// serialized names must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) enum Released {
-    /// The lock was held until now, and is free.
+    /// The lock was held until now, and has been freed.
     #[serde(rename = "Free")]
     Confirmed,
-    /// The lock was held until now. No primary confirmed the release, so the lock is free when its
-    /// lease ends.
+    /// The lock was held until now, but no primary confirmed the release, so it will be freed when its lease expires.
     Unconfirmed,
-    /// The lock was lost before.
+    /// The lock had already been lost.
     Lost,
 }
 
-/// The lock appears as a hash, because its name can be longer than an address.
+/// The lock name is hashed, because it can be too long for a socket address.
 fn address(owner: Pid, name: &LockName) -> String {
     let mut hasher = DefaultHasher::new();
     name.as_str().hash(&mut hasher);
@@ -64,7 +62,7 @@ fn is_of_this_user(stream: &UnixStream) -> bool {
 }
 
 impl ReleaseSocket {
-    /// Returns `None` if another process holds this lock for the same owner, or waits for it.
+    /// Returns `None` if another process holds or is waiting for this lock on behalf of the same owner.
     pub(crate) fn open(owner: Pid, name: &LockName) -> io::Result<Option<Self>> {
         let listener = match platform::bind(&address(owner, name)) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => return Ok(None),
@@ -74,7 +72,7 @@ impl ReleaseSocket {
         UnixListener::from_std(listener).map(ReleaseSocket).map(Some)
     }
 
-    /// The next `lockctl release` for this lock.
+    /// Waits for the next `lockctl release` of this lock.
     pub(crate) async fn next(&self) -> ReleaseCall {
         loop {
             match self.0.accept().await {
@@ -118,6 +116,6 @@ pub(crate) async fn release(owner: Pid, name: &LockName) -> io::Result<Option<Re
     }
     let mut text = Vec::new();
     timeout(ANSWER_MAX, stream.read_to_end(&mut text)).await??;
-    // Without an answer the process has died. The lock is free when its lease ends.
+    // No response means that the process has died. The lock will be freed when its lease expires.
     Ok(Some(serde_json::from_slice(&text).unwrap_or(Released::Unconfirmed)))
 }

@@ -1,4 +1,4 @@
-//! The members that would help to create an empty cluster after a loss of all data.
+//! Finds the members that would help bootstrap an empty cluster after all data is lost.
 
 use futures::future::join_all;
 use lock_client::{Operator, Tls};
@@ -6,7 +6,7 @@ use tokio::time::timeout;
 
 use crate::cluster::status::Cluster;
 
-/// Their ids. A member that does not answer is left out.
+/// Returns the ids of those members, leaving out any that do not respond.
 pub(crate) async fn members(cluster: &Cluster, tls: Option<&Tls>) -> Vec<u64> {
     let ask = |(id, address): (u64, &str)| {
         let endpoint = address.parse();
@@ -17,7 +17,7 @@ pub(crate) async fn members(cluster: &Cluster, tls: Option<&Tls>) -> Vec<u64> {
     join_all(cluster.answered_in_view().into_iter().map(ask)).await.into_iter().flatten().collect()
 }
 
-/// The line of `status` about these members.
+/// The line that `status` prints about these members.
 pub(crate) fn line(members: &[u64]) -> Option<String> {
     let ids: Vec<_> = members.iter().map(u64::to_string).collect();
     let noun = if ids.len() == 1 { "member" } else { "members" };

@@ -10,20 +10,20 @@ use tokio::time::timeout;
 use crate::cluster::status::Cluster;
 use crate::output::text::one_line;
 
-/// What one member has reported. Its `level` also describes its access rules and TLS files.
+/// What one member reported. Its `level` also describes its access rules and TLS files.
 struct Setup {
     id: u64,
     version: Option<String>,
     level: Option<Level>,
-    /// Its setting `preferred-primaries`.
+    /// Its `preferred-primaries` setting.
     preferred: Option<Vec<u64>>,
-    /// Whether it has the setting `forward-listen`.
+    /// Whether it has `forward-listen` set.
     forwards: Option<bool>,
     /// The member has files to compare, but did not report them.
     is_silent: bool,
 }
 
-/// Compares the members that have answered.
+/// Compares the members that responded.
 pub(super) async fn warnings(cluster: &Cluster, tls: Option<&Tls>) -> Vec<String> {
     let members = setups(cluster, tls).await;
     let can_lead = |id: &u64| cluster.status.members.iter().any(|it| it.id == Some(*id) && it.role != Role::Witness);
@@ -35,7 +35,7 @@ pub(super) async fn warnings(cluster: &Cluster, tls: Option<&Tls>) -> Vec<String
     compare(&members).into_iter().chain(unfit).collect()
 }
 
-/// Compares only the access rules of the members that have answered.
+/// Compares only the access rules of the members that responded.
 pub(crate) async fn rules_warnings(cluster: &Cluster, tls: &Tls) -> Vec<String> {
     let members = setups(cluster, Some(tls)).await;
     rules_differ(&members).into_iter().chain(not_compared(&members)).collect()
@@ -67,7 +67,7 @@ async fn setups(cluster: &Cluster, tls: Option<&Tls>) -> Vec<Setup> {
     join_all(cluster.answered().into_iter().map(ask)).await
 }
 
-/// Returns a warning if `value` is not the same for all members. A member without a value is left out.
+/// Returns a warning if `value` is not the same for all members, ignoring members that have none.
 fn differ(members: &[Setup], what: &str, remedy: &str, value: fn(&Setup) -> Option<String>) -> Option<String> {
     let mut groups: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (value, id) in members.iter().filter_map(|member| Some((value(member)?, member.id))) {
@@ -99,8 +99,8 @@ fn compare(members: &[Setup]) -> Vec<String> {
         differ(members, "preferred primaries", "give all members the same list", |it| {
             Some(format!("{:?}", it.preferred.as_ref()?))
         }),
-        // Clients can use "one address" for the cluster, such as a load balancer. It leads only to the members with
-        // `forward-listen`, so it fails when those members are down.
+        // Clients can reach the cluster through a single address, such as a load balancer. That address only routes to
+        // members with `forward-listen`, so it stops working when those members are down.
         differ(
             members,
             "forward-listen settings",
@@ -112,7 +112,7 @@ fn compare(members: &[Setup]) -> Vec<String> {
     let mut warnings: Vec<String> = differences.into_iter().flatten().collect();
 
     for Setup { id, level, .. } in members {
-        // `level` is the member's report on its access rules and TLS files, if it has sent one.
+        // `level` is the member's report on its access rules and TLS files, if it sent one.
         let Some(level) = level else { continue };
         for (what, is_rejected) in [("access rules", level.has_rejected_rules), ("TLS files", level.has_rejected_tls)] {
             if is_rejected {

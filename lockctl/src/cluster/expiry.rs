@@ -9,12 +9,12 @@ use wire::{Expected, Hello, Role, Tls, dial};
 use crate::cluster::status::Cluster;
 use crate::options::arguments::Common;
 
-/// Time before its end from which a certificate causes a warning. For a certificate with a short
-/// life, it is a quarter of that life. Members log their warnings by the same rule.
+/// How long before a certificate expires we start to warn. For a short-lived certificate, it is a quarter of its
+/// lifetime. Members use the same rule for the warnings they log.
 const WARNING_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// A warning for each certificate that expires soon: that of this client or its CA, and those of the members
-/// that have answered.
+/// Returns a warning for each certificate that expires soon, among those of this client, its CA, and the members that
+/// responded.
 pub(crate) async fn warnings(cluster: &Cluster, common: &Common) -> Vec<String> {
     let Some(tls) = &common.tls else { return Vec::new() };
     let now = SystemTime::now();
@@ -28,12 +28,13 @@ pub(crate) async fn warnings(cluster: &Cluster, common: &Common) -> Vec<String> 
     members.into_iter().chain([own_warning(tls)]).flatten().collect()
 }
 
-/// A warning if the certificate of this client or of its CA expires soon.
+/// Returns a warning if this client's certificate or that of its CA expires soon.
 pub(crate) fn own_warning(tls: &Tls) -> Option<String> {
     warning(if tls.ends_with_authority() { "the CA" } else { "this client" }, &tls.validity(), SystemTime::now())
 }
 
-/// The cause and its remedy, if the certificate of this client has expired. Members then refuse its new connections.
+/// Returns the cause and the remedy if this client's certificate has expired, in which case members reject its new
+/// connections.
 pub(crate) fn own_expiry(tls: &Tls) -> Option<String> {
     let end = tls.end_without_authority();
     warning("this client", &(end..=end), SystemTime::now())

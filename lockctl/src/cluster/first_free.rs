@@ -1,7 +1,7 @@
-//! Takes one of several locks without a wait for their holders.
+//! Acquires any one of several locks, without waiting for their holders.
 //!
-//! A try of a held lock can take [`lock_client::TRY_WAIT`], so these tries run together. Tries of free locks run one
-//! after the other, because each would keep its lock from other clients for a moment.
+//! Trying a held lock can take up to [`lock_client::TRY_WAIT`], so those locks are tried concurrently. Free locks are
+//! tried one at a time, because each attempt would briefly keep its lock from other clients.
 
 use std::time::Duration;
 
@@ -11,14 +11,15 @@ use lock_client::{AcquireError, CacheMode, LockClient, LockGuard, LockName, Mode
 
 use crate::cluster::listings::lock_with_values;
 
-/// Longest wait for the holders of the locks. Without an answer, a lock is tried as if it were free.
+/// Timeout for listing a lock's holders. If there is no response, the lock is tried as if it were free.
 const LISTING_MAX: Duration = Duration::from_secs(1);
 
-/// Tries the locks without a holder in the given order, until it gets one or the request `is_overdue`. Returns `None`
-/// if it gets no lock.
+/// Tries the locks that have no holder in the given order, until it acquires one or the request `is_overdue`. Returns
+/// `None` if it acquires none.
 ///
-/// With `tries_held`, it then tries the other locks, because they may only be *cached*: a client holds them without
-/// using them, and releases them on request. Only `--try` sets `tries_held`, and such a request is never overdue.
+/// With `tries_held`, it then tries the other locks, because they may just be *cached*, meaning that a client holds
+/// them without using them and releases them on request. Only `--try` sets `tries_held`, and such a request is never
+/// overdue.
 pub(super) async fn try_any(
     client: &LockClient,
     names: &[LockName],
@@ -26,7 +27,7 @@ pub(super) async fn try_any(
     tries_held: bool,
     is_overdue: impl Fn() -> bool,
 ) -> Result<Option<LockGuard>, AcquireError> {
-    // A single lock leaves no choice, so it is tried without a listing.
+    // With a single lock there is no choice to make, so skip the listing.
     let are_held = join_all(names.iter().map(async |name| names.len() > 1 && is_held(client, name, mode).await)).await;
     let (held, free): (Vec<_>, Vec<_>) = names.iter().zip(are_held).partition(|(_, is_held)| *is_held);
 
@@ -42,8 +43,8 @@ pub(super) async fn try_any(
         return Ok(None);
     }
 
-    // Several of these tries can succeed. Only the first grant is used, and the others must not stay cached, or fail
-    // the try of another client.
+    // Several of these attempts can succeed. Only the first grant is used, and the others must not stay cached, or make
+    // another client's try-acquire fail.
     let client = client.with_cache_mode(CacheMode::Never);
     let _unused: Vec<_> = held.iter().map(|(name, _)| client.mark_unused(name.as_str())).collect();
     let mut tries: FuturesUnordered<_> = held.iter().map(|(name, _)| client.try_acquire(name.as_str(), mode)).collect();
@@ -55,7 +56,7 @@ pub(super) async fn try_any(
     Ok(None)
 }
 
-/// False if that is unknown, for example because the access rules hide it.
+/// Returns false if we cannot tell, for example because the access rules hide the lock.
 async fn is_held(client: &LockClient, name: &LockName, mode: Mode) -> bool {
     let Ok(Ok(lock)) = tokio::time::timeout(LISTING_MAX, lock_with_values(&client.operator(), name)).await else {
         return false;

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use crate::cluster::status::Cluster;
 use crate::output::text::one_line;
 
-/// What `status` and `upgrade` print about the level. The keys are promised to programs.
+/// What `status` and `upgrade` print about the level. Scripts rely on these keys being stable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Level {
     oldest_version: String,
@@ -20,7 +20,7 @@ pub(crate) struct Level {
 }
 
 impl Level {
-    /// `None` if the primary does not answer.
+    /// Returns `None` if the primary does not respond.
     pub(crate) async fn of(cluster: &Cluster, tls: Option<&Tls>) -> Option<Level> {
         let primary = cluster.primary().filter(|_| cluster.verdict().serves)?.parse().ok()?;
         timeout(cluster.timeout, Operator::level_at(&primary, tls)).await.ok()?.ok().map(Level::from)

@@ -1,10 +1,10 @@
-//! Questions about locks and semaphores that take one page.
+//! Single-page queries about locks and semaphores.
 
 use lock_client::{Listed, Listing, LockName, Operator, PermitEntry, QueryError, WatchedLock};
 
-/// One lock with the values of its holders.
+/// Returns one lock, along with its holders' values.
 pub(crate) async fn lock_with_values(client: &Operator, name: &LockName) -> Result<WatchedLock, QueryError> {
-    // A name comes before all longer names that start with it.
+    // A name sorts before all longer names that start with it.
     let (page, _) = client.values_page(name.as_str(), None, 1).await?;
     Ok(page.into_iter().find(|lock| lock.name == *name).unwrap_or_else(|| WatchedLock::free(name.clone())))
 }

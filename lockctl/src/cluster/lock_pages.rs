@@ -1,17 +1,17 @@
-//! The list of locks, page by page, so that its length has no limit.
+//! Lists locks page by page, so that there is no limit on their number.
 
 use lock_client::{LockName, Operator, WatchedLock};
 
 use crate::output::failure::{Failure, exit};
 
-/// Waiters that the cluster lists for one lock at most.
+/// Maximum number of waiters that the cluster lists for one lock.
 pub(crate) const WAITERS_MAX: usize = 1000;
 
-/// The remaining pages, in the order of the lock names.
+/// The remaining pages, ordered by lock name.
 pub(crate) struct LockPages<'a> {
     client: &'a Operator,
     prefix: &'a str,
-    /// Last name of the previous page.
+    /// The last name on the previous page.
     after: Option<LockName>,
     is_complete: bool,
 }
@@ -41,7 +41,7 @@ impl<'a> LockPages<'a> {
     }
 }
 
-/// Locks for tests.
+/// Example locks for tests.
 #[cfg(test)]
 pub(crate) mod examples {
     use lock_client::{
@@ -71,7 +71,7 @@ pub(crate) mod examples {
         }
     }
 
-    /// A permit with the weight 2 and the limit 3.
+    /// A permit with weight 2 and limit 3.
     pub(crate) fn permit(name: &str, session: u64, slot: Option<u32>) -> PermitEntry {
         PermitEntry {
             name: LockName::new(name).expect("a name"),
@@ -87,7 +87,7 @@ pub(crate) mod examples {
         }
     }
 
-    /// The mark of the second hour of 1970.
+    /// A mark for the second hour of 1970.
     pub(crate) fn mark(name: &str) -> Mark {
         Mark {
             name: LockName::new(name).expect("a name"),

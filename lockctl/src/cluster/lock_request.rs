@@ -1,14 +1,13 @@
 //! Acquires the locks or the permit that a command line asks for, and holds them together.
 //!
-//! Several locks are acquired in one step (`acquire_all`). If a client held the first while it
-//! waits for the second, two clients could wait for each other for ever.
+//! Multiple locks are acquired in one step (`acquire_all`). If a client held the first while waiting for the second,
+//! two clients could deadlock.
 //!
-//! A request fails with "in use" only if the cluster says so. After the time limit, a request waits
-//! until the cluster answers or is known to be down. Otherwise a free lock would be reported as
-//! busy on a slow link.
+//! A request only fails with "in use" if the cluster says so. Past its time limit, it keeps waiting until the cluster
+//! responds or is known to be down. Otherwise, a free lock would be reported as busy on a slow link.
 //!
-//! A request waits through an outage for as long as [`LockRequest::outage_limit`] allows. It returns its grants
-//! only under a fresh lease, so that a command never starts with a lease that is nearly over.
+//! A request waits through an outage for as long as [`LockRequest::outage_limit`] allows. It only returns its grants
+//! under a fresh lease, so that a command never starts with a lease that is about to expire.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -32,27 +31,27 @@ use crate::output::failure::{Failure, exit};
 /// The locks that a command line asks for.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LockRequest<'a> {
-    /// In the order typed. Never empty.
+    /// In command-line order. Never empty.
     pub(crate) names: &'a [LockName],
-    /// Whether one of the locks is enough.
+    /// Whether any one of the locks is enough.
     pub(crate) takes_any: bool,
     pub(crate) mode: Mode,
-    /// If set, the only name is that of a semaphore.
+    /// If set, there is a single name, which refers to a semaphore.
     pub(crate) permit: Option<PermitSize>,
     pub(crate) lease: Duration,
     pub(crate) outage_grace: Duration,
     pub(crate) limit: Wait,
-    /// End of the job's period. A call that waited longer for a primary could keep the next period from its run.
+    /// The end of the job's period. Waiting for a primary beyond this could prevent the next period's run.
     pub(crate) period_end: Option<SystemTime>,
     /// Published with each lock.
     pub(crate) value: Option<&'a LockValue>,
-    /// The holder from whose reservation the only lock is borrowed.
+    /// If set, the single lock is borrowed from this holder's reservation.
     pub(crate) holder: Option<&'a str>,
-    /// If set, the only lock is claimed with this ticket.
+    /// If set, the single lock is claimed with this ticket.
     pub(crate) ticket: Option<&'a Ticket>,
-    /// Whether a spent ticket is a failure. Otherwise the request then waits for the lock.
+    /// Whether a spent ticket is an error. If not, the request falls back to waiting for the lock.
     pub(crate) must_claim: bool,
-    /// A lock in use causes no message. Only a terminal shows the wait.
+    /// If set, no message is printed for a lock that is in use. The wait is only shown on a terminal.
     pub(crate) is_quiet: bool,
 }
 
@@ -100,8 +99,7 @@ impl<'a> LockRequest<'a> {
     }
 }
 
-/// Acquires all locks, or none. If `interrupted` returns first, stops waiting and returns its
-/// failure.
+/// Acquires all locks or none. If `interrupted` resolves first, stops waiting and returns its failure.
 pub(crate) async fn acquire(
     request: &LockRequest<'_>,
     common: &Common,
@@ -117,7 +115,7 @@ pub(crate) async fn acquire(
     Ok(held)
 }
 
-/// One attempt of [`acquire`]. Also returns whether a ticket has obtained the lock.
+/// One attempt of [`acquire`]. Also returns whether the lock was claimed with a ticket.
 pub(super) async fn acquire_holds(
     client: &LockClient,
     request: &LockRequest<'_>,
@@ -142,8 +140,8 @@ pub(super) async fn acquire_holds(
     }
 }
 
-/// Makes the attempt in a new session, and again after each loss of the session. Returns the
-/// session, the result and the time taken.
+/// Makes the attempt in a new session, and retries whenever the session is lost. Returns the session, the result and
+/// the time taken.
 pub(super) async fn in_session<T>(
     request: &LockRequest<'_>,
     common: &Common,
@@ -191,8 +189,8 @@ async fn acquire_permit(
     }
 }
 
-/// Acquires the locks of the request, publishes its value, and waits for a fresh lease. Also returns whether a ticket
-/// has obtained them. A ticket claims a lock that its previous holder has transferred.
+/// Acquires the request's locks, publishes its value, and waits for a fresh lease. Also returns whether they were
+/// claimed with a ticket, which is how a lock is obtained after its previous holder has transferred it.
 async fn acquire_locks(
     client: &LockClient,
     request: &LockRequest<'_>,
@@ -201,13 +199,13 @@ async fn acquire_locks(
     borrow(client, request).await?;
     let (mut guards, is_claimed) = match request.ticket {
         Some(ticket) if request.must_claim => {
-            // A claim waits only for the cluster, never for a holder. Its timeout is at least the length of a lease,
-            // even if the request has used up its time to wait for a primary.
+            // A claim only waits for the cluster, never for a holder. Its timeout is at least one lease, even if the
+            // request has used up its time for waiting for a primary.
             let limit = request.outage_limit(waiting.since).left().max(client.lease());
             (vec![claimed(ticket, client.claim_timeout(ticket, limit).await)?], true)
         }
-        // The transfer may not have reached the cluster yet, so the claim is repeated. The ticket may also be spent, so
-        // an ordinary acquire runs at the same time (C13 in docs/clients/contract.md).
+        // The transfer may not have reached the cluster yet, so the claim is retried. The ticket may also be spent, so
+        // an ordinary acquire runs concurrently (C13 in docs/clients/contract.md).
         Some(ticket) => tokio::select! {
             biased;
             guard = client.keep_claiming(ticket) => (vec![claimed(ticket, guard)?], true),
@@ -216,7 +214,8 @@ async fn acquire_locks(
         None => (acquire_in(client, request, waiting).await?, false),
     };
 
-    // If the lease ends during an outage, a guard waits for a renewal for `outage_grace` before it counts as lost.
+    // If the lease runs out during an outage, a guard waits up to `outage_grace` for a renewal before it counts as
+    // lost.
     for guard in &mut guards {
         guard.set_outage_grace(request.outage_grace);
     }
@@ -247,7 +246,7 @@ pub(super) async fn borrow(client: &LockClient, request: &LockRequest<'_>) -> Re
     Ok(())
 }
 
-/// Waits until most of the lease is left. Returns false if the grant is `lost` first.
+/// Waits until most of the lease remains. Returns false if the grant is `lost` first.
 pub(super) async fn is_fresh(client: &LockClient, lost: impl Future<Output = ()>) -> bool {
     tokio::select! {
         biased;
@@ -267,25 +266,26 @@ async fn publish(guard: &LockGuard, value: &LockValue) -> Result<(), NotAcquired
     }
 }
 
-/// Acquires the locks without a ticket, within the request's time limit. `waiting` measures the wait and shows it to
-/// the user. After the limit, its `report_until` returns the failure: the locks are in use, or no primary answers.
+/// Acquires the locks without a ticket, within the request's time limit. `waiting` times the wait and shows it to the
+/// user. Once the limit has passed, its `report_until` returns the failure: either the locks are in use, or no primary
+/// responds.
 async fn acquire_in(
     client: &LockClient,
     request: &LockRequest<'_>,
     waiting: &Waiting<'_>,
 ) -> Result<Vec<LockGuard>, NotAcquired> {
-    // Two kinds of requests begin with tries: `--try` of one lock, and a request for any of several locks. If the
-    // latter entered all queues at once, it would be granted each free lock, and keep it from others for a moment.
-    // `--try` for all of several locks enters the queues below, with a time limit of zero.
+    // Two kinds of request start with try-acquires: `--try` for one lock, and a request for any of several locks. If
+    // the latter joined all queues at once, it would be granted every free lock, and briefly keep it from others.
+    // `--try` for all of several locks joins the queues below, with a time limit of zero.
     let is_try = request.limit == Wait::Try;
     let tries_first = if request.names.len() == 1 { is_try } else { request.takes_any };
     if tries_first {
-        // The tries run one by one, and stop at the time limit. That misses no free lock, because the request then
-        // enters all queues below, even after its limit.
+        // The locks are tried one by one, stopping at the time limit. This cannot miss a free lock, because the request
+        // then joins all queues below, even if it is past its limit.
         let is_overdue = || matches!(request.limit, Wait::AtMost(limit) if waiting.elapsed() >= limit);
-        // Only `--try` also tries the locks that have a holder. Such a try can enter the lock's queue and leave it.
-        // A request that waits afterwards would be in no queue for a moment, so `lockctl unreserve` could miss it when
-        // it looks for waiting requests.
+        // Only `--try` also tries the locks that have a holder. Such an attempt can join the lock's queue and leave it
+        // again. A request that went on to wait would briefly be in no queue, so `lockctl unreserve` could miss it when
+        // looking for waiting requests.
         let tries_held = is_try;
         match try_any(client, request.names, request.mode, tries_held, is_overdue).await {
             Ok(Some(guard)) => return Ok(vec![guard]),
@@ -308,7 +308,7 @@ async fn acquire_in(
     }
 }
 
-/// A claim never waits for another holder, so its timeout means an outage.
+/// A claim never waits for another holder, so a timeout means an outage.
 fn claimed(ticket: &Ticket, result: Result<LockGuard, ClaimError>) -> Result<LockGuard, NotAcquired> {
     result.map_err(|error| {
         let status = match error {
@@ -325,8 +325,8 @@ fn claimed(ticket: &Ticket, result: Result<LockGuard, ClaimError>) -> Result<Loc
 
 async fn acquire_all(client: &LockClient, request: &LockRequest<'_>) -> Result<Vec<LockGuard>, AcquireError> {
     if request.takes_any && request.names.len() > 1 {
-        // The drop of the other acquires leaves their queues. A grant that has already arrived must not stay cached,
-        // or fail the try of another client.
+        // Dropping the other acquires removes them from their queues. A grant that has already arrived must not stay
+        // cached, or make another client's try-acquire fail.
         let client = client.with_cache_mode(CacheMode::Never);
         let _unused: Vec<_> = request.names.iter().map(|name| client.mark_unused(name.as_str())).collect();
         let each = request.names.iter().map(|name| client.acquire(name.as_str(), request.mode).boxed_local());

@@ -1,4 +1,4 @@
-//! Sessions with the cluster, requests for locks, and the state of the members.
+//! Cluster sessions, lock requests, and the state of the members.
 
 pub(crate) mod bootstrap;
 pub(crate) mod change;

@@ -1,8 +1,9 @@
-//! The runs around this process. A *run* is a `lockctl run`, which holds locks or a permit while its command executes.
+//! The runs that enclose this process. A *run* is a `lockctl run`, which holds locks or a permit while its command
+//! executes.
 //!
-//! A run tells its command in [`VARIABLE`] what it and the runs around it hold. It releases that only
-//! after all processes of the command have ended. So none of them can get what conflicts with it.
-//! A daemon inherits the variable, too, but outlives the run and may wait.
+//! A run uses [`VARIABLE`] to tell its command what it and the enclosing runs hold. It only releases those locks after
+//! all of the command's processes have exited, so none of them can ever acquire anything that conflicts with them. A
+//! daemon inherits the variable too, but it outlives the run and is allowed to wait.
 
 use lock_client::{LockClient, LockName, Mode, SessionId};
 use nix::unistd::{Pid, getpid, getsid};
@@ -12,9 +13,9 @@ use crate::cluster::lock_request::LockRequest;
 use crate::options::arguments::Common;
 use crate::output::text::quoted;
 
-/// A JSON list of [`OuterRun`], the outermost first.
+/// A JSON list of [`OuterRun`], outermost first.
 const VARIABLE: &str = "LOCKCTL_HELD";
-/// Longest value of the variable. Linux starts no program with one of 128 KiB.
+/// Maximum size of the variable. Linux refuses to start a process with a 128 KiB variable.
 const VARIABLE_MAX_BYTES: usize = 64 * 1024;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -29,7 +30,7 @@ pub(crate) struct OuterRun {
     weight: Option<u32>,
 }
 
-/// The variable for the command of a run that holds what `request` asks for.
+/// Returns the variable to pass to the command of a run that holds what `request` asks for.
 pub(crate) fn variable(client: &LockClient, request: &LockRequest<'_>, common: &Common) -> (&'static str, String) {
     let mut runs = inherited();
     runs.push(OuterRun {
@@ -44,17 +45,17 @@ pub(crate) fn variable(client: &LockClient, request: &LockRequest<'_>, common: &
     (VARIABLE, values.find(|value| value.len() <= VARIABLE_MAX_BYTES).unwrap_or_default())
 }
 
-/// Lets the waits of this session count as those of the next outer run in the same cluster. Returns the
-/// reason instead if the request could never be granted.
+/// Attributes this session's waits to the nearest enclosing run in the same cluster. If the request could never be
+/// granted, returns the reason instead.
 pub(super) async fn enter(client: &LockClient, request: &LockRequest<'_>, common: &Common) -> Result<(), String> {
     let mut runs = inherited();
     runs.retain(|run| run.cluster == common.cluster.fingerprint());
-    // The parent is chosen before the next filter, which only a refusal needs. A wrong parent affects no lock, and the
-    // cluster ignores a parent whose session has ended.
+    // Choose the parent before the next filter, which is only needed for rejecting a request. A wrong parent affects no
+    // lock, and the cluster ignores a parent whose session has ended.
     let Some(parent) = runs.last().map(|run| run.session) else { return Ok(()) };
 
-    // Only a run in the same Unix session is certain to wait for this process. This drops the runs that have ended, and
-    // those for which this process may be a daemon.
+    // Only a run in the same Unix session is certain to wait for this process. This filters out runs that have exited,
+    // and those for which this process may be a daemon.
     runs.retain(|run| getsid(Some(Pid::from_raw(run.pid))) == getsid(None));
     let conflicts: Vec<String> = request.names.iter().filter_map(|name| conflict(name, request, &runs)).collect();
 
@@ -63,20 +64,20 @@ pub(super) async fn enter(client: &LockClient, request: &LockRequest<'_>, common
         if conflicts.len() == request.names.len() {
             return Err(conflicts.join("; "));
         }
-        // With a parent, the outer run would seem to wait for all these locks, which can look like a deadlock.
+        // With a parent, the outer run would appear to be waiting for all these locks, which can look like a deadlock.
         return Ok(());
     }
     if let Some(reason) = conflicts.into_iter().next() {
         return Err(reason);
     }
 
-    // The cluster uses the parent only to show operators who waits for whom, so an error is just logged.
+    // The cluster only uses the parent to show operators who is waiting for whom, so an error is just logged.
     let stored = client.set_parent(parent).await;
     tracing::debug!(?stored, "reported the session of the enclosing 'lockctl run'");
     Ok(())
 }
 
-/// The runs around this process, the outermost first. Some may have ended.
+/// The runs that enclose this process, outermost first. Some may have exited.
 pub(crate) fn inherited() -> Vec<OuterRun> {
     std::env::var(VARIABLE).ok().and_then(|value| serde_json::from_str(&value).ok()).unwrap_or_default()
 }

@@ -1,8 +1,7 @@
 //! Asks the members for their state.
 //!
-//! The first round asks every endpoint. The second round asks the members of the newest view that
-//! were not asked yet. The requests of a round run at the same time, so any number of dead members
-//! costs at most one timeout per round.
+//! The first round queries every endpoint, and the second queries any remaining members of the latest view. The
+//! requests in a round run concurrently, so any number of dead members costs at most one timeout per round.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -21,18 +20,18 @@ use crate::cluster::unreachable::is_outdated;
 use crate::cluster::{differences, expiry};
 use crate::options::arguments::Common;
 
-/// A member counts as unreachable if it takes this many times as long as the slowest answer so far.
+/// A member counts as unreachable if it takes this many times as long as the slowest response so far.
 const SLOWER_MAX: u32 = 3;
-/// Lower limit of that timeout.
+/// Lower bound on that timeout.
 const MEMBER_TIMEOUT_MIN: Duration = Duration::from_secs(1);
-/// Upper limit of that timeout. An answer needs four round trips, which may take a second each.
+/// Upper bound on that timeout. A response takes four round trips, of up to a second each.
 const MEMBER_TIMEOUT_MAX: Duration = Duration::from_millis(4500);
-/// Time between two calls of [`setup_warnings`], which opens connections to every member.
+/// Interval between calls to [`setup_warnings`], which opens connections to every member.
 const SETUP_INTERVAL: Duration = Duration::from_secs(15);
-/// Most members of a view that are asked. The view comes from a member, which may list anything.
+/// Maximum number of a view's members to query. The view comes from a member, which could list anything.
 const MEMBERS_MAX: usize = 64;
 
-/// Asks every endpoint, then the other members of the view.
+/// Queries every endpoint, and then the other members of the view.
 pub(crate) async fn gather(common: &Common) -> Cluster {
     let endpoints: BTreeSet<String> = common.endpoints.iter().map(ToString::to_string).collect();
     let mut round = Rounds { tls: common.tls.as_ref(), reports: Vec::new(), timeout: MEMBER_TIMEOUT_MIN };
@@ -44,9 +43,8 @@ pub(crate) async fn gather(common: &Common) -> Cluster {
     let mut cluster = Cluster::new(round.reports);
     cluster.timeout = round.timeout;
 
-    // The primary may reach members that this program does not, for example in a network of
-    // containers. It answers a query only after a commit, so an answer proves that it reaches a
-    // majority.
+    // The primary may be able to reach members that we cannot, for example in a container network. It only answers a
+    // query after a commit, so a response proves that it can reach a majority.
     if !cluster.has_majority()
         && let Some(primary) = cluster.primary()
     {
@@ -63,11 +61,11 @@ pub(crate) async fn gather(common: &Common) -> Cluster {
     cluster
 }
 
-/// Returns the addresses for the second round: those of the members that the `endpoints` have not covered.
+/// Returns the addresses for the second round: those of the members not covered by `endpoints`.
 fn remaining_addresses(view: &ViewSummary, reports: &[Report], endpoints: &BTreeSet<String>) -> BTreeSet<String> {
     let mut addresses = Vec::new();
     for member in &view.members {
-        // A member can have answered at another address than the view lists.
+        // A member may have responded at a different address from the one that the view lists.
         let was_asked = report_of(reports, view, member).is_some() || endpoints.contains(&member.address);
         let has_address = !is_hidden(member);
         if !was_asked && has_address {
@@ -84,11 +82,11 @@ pub(crate) async fn setup_warnings(cluster: &Cluster, common: &Common) -> Vec<St
     [ends, others].concat()
 }
 
-/// The answers of the rounds so far.
+/// The responses from the rounds so far.
 struct Rounds<'a> {
     tls: Option<&'a Tls>,
     reports: Vec<Report>,
-    /// Timeout that fits the slowest answer.
+    /// A timeout based on the slowest response.
     timeout: Duration,
 }
 
@@ -97,8 +95,8 @@ impl Rounds<'_> {
         self.reports.iter().filter_map(|(_, report)| report.as_ref().ok())
     }
 
-    /// A slow link is likely if no member has answered, or if a backup hears from a primary that has
-    /// not answered.
+    /// A slow link is likely if no member has responded, or if a backup hears from a primary that has not responded to
+    /// us.
     fn current_timeout(&self) -> Duration {
         let is_primary = |status: &MemberStatus| status.role == Role::Primary;
         let misses_primary = self.answers().any(|status| status.serving) && !self.answers().any(is_primary);
@@ -126,14 +124,13 @@ impl Rounds<'_> {
     }
 }
 
-/// The text of an error without the address at its start.
+/// The error's message without the leading address.
 pub(crate) fn reason(address: &str, error: &QueryError) -> String {
     let error = error.to_string();
     error.strip_prefix(&format!("{address}: ")).unwrap_or(&error).to_owned()
 }
 
-/// Dead sessions with retained locks, and whether there are more. Empty if the primary does not
-/// answer.
+/// Dead sessions with retained locks, and whether there are more. Empty if the primary does not respond.
 pub(crate) async fn retained_locks(cluster: &Cluster, tls: Option<&Tls>) -> (Vec<RetainedLocks>, bool) {
     let Some(primary) = cluster.primary().filter(|_| cluster.verdict().serves) else { return Default::default() };
     match timeout(cluster.timeout, member_kept(primary, tls)).await {
@@ -142,20 +139,20 @@ pub(crate) async fn retained_locks(cluster: &Cluster, tls: Option<&Tls>) -> (Vec
     }
 }
 
-/// Counters at one moment.
+/// A snapshot of the counters.
 #[derive(Clone, Copy, Debug)]
 struct Counters {
     at: Instant,
     op: u64,
-    /// Counters of the primary's process, if it answered.
+    /// The primary's process counters, if it responded.
     activity: Option<Activity>,
 }
 
-/// Asks for the state of the cluster again and again.
+/// Polls the state of the cluster.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Observer {
     counters: Option<Counters>,
-    /// Result of the last call of [`setup_warnings`].
+    /// Result of the last call to [`setup_warnings`].
     setup_warnings: Vec<String>,
     setup_checked_at: Option<Instant>,
 }
@@ -164,7 +161,7 @@ pub(crate) struct Observer {
 pub(crate) struct Look {
     pub(crate) cluster: Cluster,
     pub(crate) activity: Option<Activity>,
-    /// Ops and grants per second since the look before.
+    /// Ops and grants per second since the previous poll.
     pub(crate) rates: (Option<u64>, Option<u64>),
 }
 
@@ -189,7 +186,7 @@ impl Observer {
     }
 }
 
-/// Increase per second of a counter. None if it fell, as the counters of a new primary do.
+/// A counter's increase per second, or None if it decreased, as happens when the primary changes.
 fn rate(before: u64, now: u64, elapsed: Duration) -> Option<u64> {
     let increase = now.checked_sub(before)?;
     (!elapsed.is_zero()).then(|| (increase as f64 / elapsed.as_secs_f64()).round() as u64)

@@ -1,10 +1,10 @@
-//! Decides whether this call of a scheduled job starts its command, and reports the outcome.
+//! Decides whether this invocation of a scheduled job starts its command, and reports the outcome.
 //!
-//! A job's *mark* in the cluster records the latest *period* that is done, in which the job does not start again. A run
-//! sets the mark before it starts. With `--retry-failed`, it does so only after its success.
+//! A job's *mark* in the cluster records the latest *period* that is done, in which the job will not start again. A run
+//! sets the mark before it starts or, with `--retry-failed`, only after it succeeds.
 //!
-//! A run holds the exclusive lock of the job's name, so two runs never overlap. Only the holder
-//! checks and sets the mark, so two runs never both find a period free.
+//! A run holds the exclusive lock named after the job, so two runs never overlap. Only the holder checks and sets the
+//! mark, so two runs never both find the same period free.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -22,25 +22,25 @@ use crate::options::arguments::Common;
 use crate::output::failure::{Failure, exit};
 use crate::output::say;
 
-/// Why a run is skipped. A holder is unknown if it has just left or may not be listed.
+/// Why a run is skipped. The holder is unknown if it has just left, or if we are not allowed to list it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Skip {
-    /// A mark ends after the start of this period.
+    /// There is a mark that ends after this period starts.
     Done { mark: Mark, is_active: bool },
     /// A run without such a mark holds the lock.
     Active { run: Mark, holder: Option<Holder> },
-    /// The holder of the lock has begun no run that the cluster knows.
+    /// The lock's holder has not started any run that the cluster knows about.
     Held {
         holder: Option<Holder>,
-        /// Whether the period has no run, and the cluster will not report that as a missed start.
+        /// Whether the period has had no run, and the cluster will not report that as a missed start.
         is_unreported: bool,
     },
-    /// A run around this call holds the lock, as this text says.
+    /// An enclosing run holds the lock, as described by this message.
     Nested(String),
 }
 
 impl Skip {
-    /// The skip of a call that has found the job's lock in use.
+    /// The reason for skipping when the job's lock turns out to be in use.
     fn behind(latest: Option<Job>, holder: Option<Holder>, period: Period) -> Self {
         let Some(job) = latest else { return Skip::Held { holder, is_unreported: true } };
         let is_active = job.outcome == RunOutcome::Running;
@@ -54,7 +54,7 @@ impl Skip {
         Skip::Held { holder, is_unreported: job.schedule.is_none() }
     }
 
-    /// Whether exactly this period has its run. Every other skip needs the attention of a user.
+    /// Whether the job has had its run for exactly this period. Any other skip needs the user's attention.
     pub(crate) fn has_run_of(&self, period: Period) -> bool {
         matches!(self, Skip::Done { mark: run, .. } | Skip::Active { run, .. } if run.period == period)
     }
@@ -71,36 +71,36 @@ impl Skip {
     }
 }
 
-/// Two periods of one schedule are equal or do not overlap.
+/// Two periods of the same schedule are either equal or disjoint.
 fn has_other_schedule(run: &Mark, period: Period) -> bool {
     run.period != period && period.from_ms() < run.period.until_ms() && run.period.from_ms() < period.until_ms()
 }
 
-/// A run that has begun.
+/// A run that has started.
 pub(crate) struct Start {
     pub(crate) held: HeldLocks,
-    /// The previous run, if that had another schedule.
+    /// The previous run, if it used a different schedule.
     pub(crate) previous: Option<Mark>,
-    /// Until this is dropped, other callers wait for the lock instead of taking this for an active run.
+    /// Until this is dropped, other callers wait for the lock instead of mistaking this for an active run.
     unused: Unused,
 }
 
 impl Start {
-    /// Call this if the command really starts.
+    /// Call this if the command actually starts.
     pub(crate) fn into_use(self) -> HeldLocks {
         drop(self.unused);
         self.held
     }
 }
 
-/// Acquires the lock of the job and the period, or says why the run is skipped.
+/// Acquires the job's lock and claims the period, or returns why the run is skipped.
 pub(crate) async fn begin(
     once: &RunRequest,
     request: &LockRequest<'_>,
     common: &Common,
     mut interrupted: impl AsyncFnMut() -> Failure,
 ) -> Result<Result<Start, Skip>, Failure> {
-    // This comes before the request, so that it uses up none of the time of `--wait`.
+    // Do this before the request, so that it does not count against `--wait`.
     while let Some(wait) = wait_before_run(once.period, SystemTime::now()) {
         tokio::select! {
             () = tokio::time::sleep(wait) => {}
@@ -114,7 +114,7 @@ pub(crate) async fn begin(
     {
         Ok(()) => begin_in(client, once, request, waiting).await,
         Err(reason) if once.schedule.is_some() => Err(NotAcquired::Failed(Failure::new(exit::NOT_HAD, reason))),
-        // A job's command can call its own line again, which is a normal skip.
+        // A job's command can invoke its own command line again, which is a normal skip.
         Err(reason) => {
             let latest = client.latest_run(request.names[0].as_str()).await?;
             if Skip::behind(latest, None, once.period).exit(once.period) == exit::OK {
@@ -138,8 +138,8 @@ pub(crate) async fn begin(
     }
 }
 
-/// One attempt of [`begin`] in this session: acquires the job's lock, which is the request's only name, and begins the
-/// run. `once` has the run's period and its rule for retries. The inner error says why the run is skipped.
+/// One attempt of [`begin`] in this session. Acquires the job's lock, which is the request's only name, and starts the
+/// run. `once` contains the run's period and its retry policy. The inner error says why the run is skipped.
 async fn begin_in(
     client: &LockClient,
     once: &RunRequest,
@@ -154,7 +154,7 @@ async fn begin_in(
     };
     let previous = latest.map(|job| job.run).filter(|run| has_other_schedule(run, once.period));
 
-    // A lease that is nearly over must not use up the period.
+    // Don't use up the period on a lease that is about to expire.
     guard.set_outage_grace(request.outage_grace);
     if !is_fresh(client, guard.lost()).await {
         return Err(NotAcquired::GrantLost);
@@ -162,7 +162,8 @@ async fn begin_in(
     match guard.begin_run(once).await.map_err(|error| not_begun(once, error))? {
         // An earlier run's mark ends after the start of this period, so the period counts as done.
         Err(mark) => Ok(Err(Skip::Done { mark, is_active: false })),
-        // An outage can have delayed this answer, and the command must not start with a lease that is nearly over.
+        // An outage may have delayed this response, and the command must not start with a lease that is about to
+        // expire.
         Ok(run) if is_fresh(client, run.guard().lost()).await => Ok(Ok((run, previous, unused))),
         Ok(_) => Err(not_begun(once, OnceError::NotHeld)),
     }
@@ -199,21 +200,21 @@ fn not_begun(once: &RunRequest, error: OnceError) -> NotAcquired {
     };
     let Failure { exit, line, .. } = error.into();
     let failure = Failure::new(exit, format!("the command was not started{doubt}: {line}"));
-    // In doubt, another attempt could find the mark of this one, and report a normal skip.
+    // If this attempt is in doubt, a retry could find its mark, and report a normal skip.
     if is_unanswered && !is_in_doubt { NotAcquired::Unanswered(failure) } else { NotAcquired::Failed(failure) }
 }
 
-/// Reports the outcome, while the lock is held. It waits through an outage until the lock is lost.
+/// Reports the outcome while the lock is held. Waits through an outage until the lock is lost.
 pub(crate) async fn end(held: &HeldLocks, outcome: RunOutcome) -> Result<(), Failure> {
     let [Hold::Run(run)] = &held.holds[..] else { return Ok(()) };
     if outcome == RunOutcome::Lost {
-        // A run without an outcome counts as lost, too, so this report needs no outage grace.
+        // A run without an outcome counts as lost anyway, so this report needs no outage grace period.
         return Ok(tokio::time::timeout(held.valid_for(), run.end(outcome)).await.unwrap_or(Ok(()))?);
     }
     Ok(run.end(outcome).await?)
 }
 
-/// Handles the failure of [`end`]. Fails only if the mark of a successful run depends on the report.
+/// Handles a failure of [`end`]. Fails only if a successful run's mark depends on the report.
 pub(crate) fn unreported(once: &RunRequest, outcome: RunOutcome, failure: Failure) -> Result<(), Failure> {
     let Failure { exit, line, .. } = failure;
     if once.retry == Retry::AfterFailure && outcome == RunOutcome::Succeeded {
@@ -235,7 +236,7 @@ pub(crate) async fn record_failure(
     common: &Common,
     mut interrupted: impl AsyncFnMut() -> Failure,
 ) -> Result<(), Failure> {
-    // Hosts that have the command go first, because some clients skip their run if the lock is in use.
+    // Let hosts that have the command go first, because some clients skip their run if the lock is in use.
     tokio::select! {
         () = tokio::time::sleep(JOB_WAIT) => {}
         failure = interrupted() => return Err(failure),
@@ -243,7 +244,7 @@ pub(crate) async fn record_failure(
     let mut once = once.clone();
     once.retry = Retry::AfterFailure;
     let request = LockRequest { limit: Wait::Try, ..*request };
-    // No job runs, so the lock stays marked as unused.
+    // No job is running, so the lock stays marked as unused.
     let Start { held, unused: _unused, .. } = match begin(&once, &request, common, &mut interrupted).await? {
         Ok(start) => start,
         Err(skip) if skip.has_run_of(once.period) => return Ok(()),

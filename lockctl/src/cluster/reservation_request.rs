@@ -11,14 +11,14 @@ use crate::options::arguments::Common;
 use crate::output::failure::{Failure, exit};
 use crate::output::say;
 
-/// `request` must ask for the locks or the permit of `take`.
+/// `request` must ask for the same locks or permit as `take`.
 pub(crate) async fn reserve(
     take: &Take,
     request: &LockRequest<'_>,
     common: &Common,
     interrupted: impl AsyncFnMut() -> Failure,
 ) -> Result<Box<Reserved>, Failure> {
-    // `unreserve` finds the take by this name.
+    // `unreserve` finds the waiting request by this name.
     let session_name = waiting_takes::name_prefix(&take.holder) + &client_name(common);
     let common = &Common { client_name: Some(session_name), ..common.clone() };
     let attempt = async |client: &LockClient, waiting: &Waiting<'_>| {
@@ -31,7 +31,7 @@ pub(crate) async fn reserve(
                  since been released; try again if you still need it",
             ),
             _ => {
-                // An operator has taken the grant. The client may still have it cached.
+                // An operator has taken the grant away, but the client may still have it cached.
                 close(client).await;
                 return Err(NotAcquired::SessionEnded);
             }

@@ -1,4 +1,4 @@
-//! Warnings about a reservation that may not block the clients that it is meant to block.
+//! Warnings about a reservation that may fail to block the clients it is meant to block.
 
 use lock_client::Operator;
 use lock_client::reservation::Reservation;
@@ -7,7 +7,8 @@ use crate::cluster::users;
 use crate::output::reservation::sentence;
 use crate::output::text::{process, quoted};
 
-/// A warning if the name may be meant as a pattern. Names that come from URLs contain `?` too, so it is no error.
+/// Returns a warning if the name may be meant as a pattern. This is not an error, because names derived from URLs
+/// contain `?` too.
 pub(super) fn of_wildcard(reservation: &Reservation) -> Option<String> {
     let name = reservation.name.as_str();
     if !name.contains('?') {
@@ -20,8 +21,8 @@ pub(super) fn of_wildcard(reservation: &Reservation) -> Option<String> {
     ))
 }
 
-/// A warning if the reservation has a lock, and a client uses the semaphore with the same name, or the other way round.
-/// The reservation exists already, so a listing that fails only omits the warning.
+/// Returns a warning if the reservation is for a lock but a client uses the semaphore of the same name, or vice versa.
+/// The reservation already exists, so a failed listing just omits the warning.
 pub(super) async fn of_other_kind(operator: &Operator, reservation: &Reservation) -> Option<String> {
     let name = &reservation.name;
     let users = match reservation.permit {

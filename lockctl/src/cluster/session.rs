@@ -1,4 +1,4 @@
-//! Connections of `lockctl` to the cluster, with and without a session.
+//! Connects `lockctl` to the cluster, with or without a session.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -11,19 +11,19 @@ use crate::options::arguments::Common;
 use crate::options::values::NAME_MAX_BYTES;
 use crate::output::failure::Failure;
 
-/// Longest wait for the end of a session that holds no valid lock. After that it ends with its lease.
+/// Timeout for closing a session that holds no valid lock. After that, it is left to expire.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Shortest search that follows an earlier one. It is long enough to get an answer from each member.
+/// Minimum duration of a repeated search for the primary. It is long enough to get a response from each member.
 const SEARCH_MIN: Duration = Duration::from_millis(500);
-/// Begins the message of a search that has found no primary.
+/// The start of the error message when no primary is found.
 const NO_SESSION: &str = "could not connect to the cluster";
 
-/// Opens a session. `limit` is the longest search for a primary.
+/// Opens a session. `limit` is the timeout for finding a primary.
 pub(crate) async fn connect(common: &Common, lease: Duration, limit: Duration) -> Result<LockClient, Failure> {
     connect_with(common, lease, limit, |builder| builder).await
 }
 
-/// Opens a session with further settings.
+/// Opens a session with additional settings.
 pub(crate) async fn connect_with(
     common: &Common,
     lease: Duration,
@@ -34,14 +34,14 @@ pub(crate) async fn connect_with(
     explained(connected, NO_SESSION, common).await
 }
 
-/// Why one attempt of a request has failed. A lock that is in use is `Failed`, with the exit status `NOT_HAD`.
+/// Why one attempt at a request failed. A lock that is in use is `Failed`, with the exit status `NOT_HAD`.
 pub(super) type NotAcquired = AttemptError<Failure>;
 
-/// The sessions of one request, one after the other.
+/// The successive sessions of one request.
 pub(super) struct Sessions<'a, F> {
     common: &'a Common,
     lease: Duration,
-    /// Gets the members' answers, if there are any.
+    /// Called with the members' responses, if there are any.
     on_outage: F,
     current: RefCell<Option<LockClient>>,
 }
@@ -77,7 +77,8 @@ impl<F: Fn(&str)> SessionSource for Sessions<'_, F> {
         self.search(self.common.connect_timeout()).await
     }
 
-    /// A search that knows its limit asks all members once more before the end, and reports their latest answers.
+    /// A search with a known time limit queries all members once more before giving up, and reports their latest
+    /// responses.
     async fn open_within(&self, limit: Duration) -> Option<Result<LockClient, ConnectError>> {
         Some(self.search(limit.max(SEARCH_MIN).min(self.common.connect_timeout())).await)
     }
@@ -110,12 +111,12 @@ impl<F: Fn(&str)> SessionSource for Sessions<'_, F> {
     }
 }
 
-/// Finds the primary without opening a session, so that operators also reach a full cluster.
+/// Finds the primary without opening a session, so that operators can still reach a cluster that is full.
 pub(crate) async fn operator(common: &Common) -> Result<Operator, Failure> {
     explained(builder(common, common.connect_timeout()).connect_operator().await, "no primary answered", common).await
 }
 
-/// Asks the primary without opening a session.
+/// Queries the primary without opening a session.
 pub(crate) async fn ask<T, E>(
     common: &Common,
     question: impl AsyncFnOnce(&Operator) -> Result<T, E>,
@@ -135,7 +136,7 @@ fn builder(common: &Common, limit: Duration) -> Builder {
     }
 }
 
-/// `what` begins the message if the search has found no primary.
+/// If no primary was found, the error message starts with `what`.
 async fn explained<T>(connected: Result<T, ConnectError>, what: &str, common: &Common) -> Result<T, Failure> {
     match connected {
         Err(ConnectError::NoPrimary { waited, tried }) => Err(no_cluster(what, waited, &answers(&tried), common).await),
@@ -143,7 +144,7 @@ async fn explained<T>(connected: Result<T, ConnectError>, what: &str, common: &C
     }
 }
 
-/// Pairs each member's address with its answer.
+/// Pairs each member's address with its response.
 fn answers(tried: &[Tried]) -> Vec<(String, String)> {
     tried.iter().map(|tried| (tried.endpoint.to_string(), tried.answer.clone())).collect()
 }
@@ -153,7 +154,7 @@ pub(crate) async fn close(client: &LockClient) -> bool {
     close_within(client, CLOSE_TIMEOUT).await
 }
 
-/// Like [`close`], with another timeout.
+/// Like [`close`], with a different timeout.
 pub(crate) async fn close_within(client: &LockClient, limit: Duration) -> bool {
     let closed = tokio::time::timeout(limit, client.close()).await;
     if closed.is_err() {
@@ -162,7 +163,7 @@ pub(crate) async fn close_within(client: &LockClient, limit: Duration) -> bool {
     matches!(closed, Ok(Ok(())))
 }
 
-/// The name from the command line, or "USER@HOST/lockctl". A name that `lockctl` has composed is cut to fit.
+/// The name from the command line, or "USER@HOST/lockctl". A generated name is truncated to fit.
 pub(crate) fn client_name(common: &Common) -> String {
     let name = common.client_name.clone().unwrap_or_else(|| {
         let user = user(|name| std::env::var(name).ok());
@@ -174,7 +175,7 @@ pub(crate) fn client_name(common: &Common) -> String {
     name[..name.floor_char_boundary(NAME_MAX_BYTES)].to_owned()
 }
 
-/// The user's name in the environment. cron sets only the second variable.
+/// The user name from the environment. cron sets only the second variable.
 fn user(variable: impl Fn(&str) -> Option<String>) -> Option<String> {
     ["USER", "LOGNAME"].into_iter().find_map(|name| variable(name).filter(|user| !user.is_empty()))
 }

@@ -1,4 +1,4 @@
-//! The message for a cluster that does not answer. It states each reason once, with its remedy.
+//! Builds the error message for an unreachable cluster. It states each reason once, with its remedy.
 
 use std::time::Duration;
 
@@ -11,12 +11,13 @@ use wire::readable;
 use crate::options::arguments::Common;
 use crate::output::failure::{Failure, exit};
 
-/// Timeout of the connections that look for a lasting fault. They delay the message.
+/// Timeout for the connections that check for a permanent fault, which delay the message.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
-/// A shorter search has ended with immediate errors, so its length would only suggest a timeout.
+/// A shorter search must have failed with immediate errors, so showing its duration would wrongly suggest a timeout.
 const SHOWN_WAIT_MIN: Duration = Duration::from_millis(100);
 
-/// The failure after `what` was the result of a search. `tried` has each address with its answer.
+/// Builds the error, starting with `what`, for a search that found no primary. `tried` lists each address with its
+/// response.
 pub(crate) async fn no_cluster(what: &str, waited: Duration, tried: &[(String, String)], common: &Common) -> Failure {
     let fault = tokio::time::timeout(CHECK_TIMEOUT, lasting_fault(tried, common)).await.ok().flatten();
     let within = if waited < SHOWN_WAIT_MIN { String::new() } else { format!(" within {}", readable(waited)) };
@@ -25,7 +26,7 @@ pub(crate) async fn no_cluster(what: &str, waited: Duration, tried: &[(String, S
     };
     let reasons = by_reason(tried).join("; ");
 
-    // A cause with a remedy of its own needs no general advice.
+    // A cause that has its own remedy needs no general advice.
     if let Some(ConnectionFault::Tls(problem)) = &fault
         && let Some((_, remedy)) = problem.split_once("; ")
     {
@@ -38,7 +39,7 @@ pub(crate) async fn no_cluster(what: &str, waited: Duration, tried: &[(String, S
                  LOCK_CREDENTIALS";
             return Failure::new(exit::UNAVAILABLE, line);
         }
-        // These answers already say what to do.
+        // These responses already say what to do.
         Some(ConnectionFault::Outdated(_)) => return Failure::new(exit::UNAVAILABLE, reasons),
         Some(ConnectionFault::Tls(problem)) if problem.starts_with(wire::HANDSHAKE_ENDED) => {
             "check the load balancer, if you use one, and the members' TLS settings"
@@ -50,7 +51,7 @@ pub(crate) async fn no_cluster(what: &str, waited: Duration, tried: &[(String, S
             "check that a Plumeria member is listening at that address"
         }
         Some(_) => "check LOCK_TLS_CERT, LOCK_TLS_CA and LOCK_TLS_CLUSTER, or LOCK_CREDENTIALS",
-        // The primary has added the remedy for a limit.
+        // The primary has already added the remedy for a limit.
         None if tried.iter().any(|(_, answer)| RefusalClass::of(answer) == RefusalClass::Limit) => {
             return Failure::new(exit::UNAVAILABLE, format!("{what}{within} ({reasons})"));
         }
@@ -66,24 +67,24 @@ pub(crate) async fn no_cluster(what: &str, waited: Duration, tried: &[(String, S
     failure(&reasons, remedy)
 }
 
-/// Whether a member accepts only TLS, while this client has no certificate.
+/// Whether a member only accepts TLS, but this client has no certificate.
 pub(crate) async fn lacks_certificate(common: &Common) -> bool {
     common.tls.is_none() && fault_of_endpoints(common).await == Some(ConnectionFault::CertificateMissing)
 }
 
-/// Whether a member runs at this address that is too old for this client.
+/// Whether the member at this address is too old for this client.
 pub(crate) async fn is_outdated(address: &str, common: &Common) -> bool {
     let checked = tokio::time::timeout(CHECK_TIMEOUT, check_connection(address, common.tls.as_ref())).await;
     matches!(checked, Ok(Err(ConnectionFault::Outdated(_))))
 }
 
-/// The first fault at the configured addresses that waiting would not cure.
+/// The first fault at the configured addresses that waiting would not fix.
 pub(crate) async fn fault_of_endpoints(common: &Common) -> Option<ConnectionFault> {
     let addresses: Vec<_> = common.endpoints.iter().map(|endpoint| (endpoint.to_string(), String::new())).collect();
     tokio::time::timeout(CHECK_TIMEOUT, lasting_fault(&addresses, common)).await.ok().flatten()
 }
 
-/// The first fault at these addresses that waiting would not cure.
+/// The first fault at these addresses that waiting would not fix.
 async fn lasting_fault(tried: &[(String, String)], common: &Common) -> Option<ConnectionFault> {
     let check = |(address, _): &(String, String)| {
         let address = address.clone();

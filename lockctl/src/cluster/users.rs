@@ -4,7 +4,7 @@ use lock_client::{LockName, Operator, PermitSize, QueryError, Resource, SessionI
 
 use crate::cluster::lock_pages::WAITERS_MAX;
 
-/// A session that holds or waits.
+/// A session that is a holder or a waiter.
 #[derive(Debug)]
 pub(crate) struct User {
     pub(crate) session: SessionId,
@@ -15,7 +15,7 @@ pub(crate) struct User {
     pub(crate) permit: Option<PermitSize>,
 }
 
-/// The holders of a lock, and then its waiters.
+/// A lock's holders, followed by its waiters.
 pub(crate) async fn of_lock(operator: &Operator, name: &LockName) -> Result<Vec<User>, QueryError> {
     let user = |session, client, host, pid| User { session, client, host, pid, permit: None };
     let lock = operator.inspect(name.as_str()).await?;
@@ -24,7 +24,7 @@ pub(crate) async fn of_lock(operator: &Operator, name: &LockName) -> Result<Vec<
     let waiters = lock.waiters.into_iter().map(|it| user(it.session, it.client, it.host, it.pid));
     let mut users: Vec<User> = holders.chain(waiters).collect();
 
-    // Only the graph has the rest of a long queue.
+    // The rest of a long queue is only available from the wait graph.
     if may_have_more && let Some(queue) = operator.wait_graph(name.as_str()).await?.queue(&Resource::Lock(name.clone()))
     {
         for waiter in queue.waiters.iter().cloned() {
@@ -36,7 +36,7 @@ pub(crate) async fn of_lock(operator: &Operator, name: &LockName) -> Result<Vec<
     Ok(users)
 }
 
-/// The holders of a semaphore, and then its waiters.
+/// A semaphore's holders, followed by its waiters.
 pub(crate) async fn of_semaphore(operator: &Operator, name: &LockName) -> Result<Vec<User>, QueryError> {
     let semaphore = operator.inspect_semaphore(name.as_str()).await?;
     let permits = semaphore.holders.into_iter().chain(semaphore.waiters);

@@ -1,4 +1,4 @@
-//! Reports who holds the locks that a request waits for, and ends the wait at its time limit.
+//! Reports who holds the locks that a request is waiting for, and enforces the wait's time limit.
 //!
 //! A *reservation* holds a lock or permit for a named holder, without a process.
 
@@ -23,15 +23,15 @@ use crate::output::reservation::describe;
 use crate::output::text::{cut, one_line, process, quoted, readable_ms, with_value};
 use crate::output::{columns, say};
 
-/// Time until the first report of a wait, and between two reports at a terminal.
+/// Delay before a wait is first reported, and the interval between updates on a terminal.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// Time that the cluster has after the limit to put a request into the queue.
+/// How long after the time limit the cluster may take to put a request in the queue.
 const QUEUE_MAX: Duration = Duration::from_secs(5);
-/// Most locks of one request whose holders are named, which keeps the report on one line.
+/// Maximum number of a request's locks whose holders are shown, so that the report fits on one line.
 const NAMED_MAX: usize = 3;
 
-/// The report about one wait. At a terminal, it is one line that is rewritten. Elsewhere, it is
-/// written once.
+/// The progress report for one wait. On a terminal, it is a single line that is updated in place. Otherwise, it is
+/// printed once.
 #[derive(Debug)]
 pub(crate) struct Waiting<'a> {
     names: &'a [LockName],
@@ -48,7 +48,7 @@ pub(crate) struct Waiting<'a> {
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Queued {
     is_queued: bool,
-    /// Who holds the lock, and how many wait before this client.
+    /// Who holds the lock, and how many waiters are ahead of this client.
     blocked_by: Option<String>,
 }
 
@@ -68,11 +68,11 @@ impl<'a> Waiting<'a> {
         self.since.elapsed()
     }
 
-    /// Shows repeatedly who holds the locks. When the `wait` is over, it returns why the locks were not acquired:
+    /// Keeps showing who holds the locks. When `wait` has run out, returns why the locks were not acquired:
     ///
-    /// - They are in use: two checks in a row have found the request in the queue. Between them, a
-    ///   client that only caches a lock has time to release it.
-    /// - The cluster does not answer: a check failed, or no two checks agreed in time.
+    /// - They are in use: two consecutive checks found the request in the queue. A client that has merely cached a lock
+    ///   has time to release it between them.
+    /// - The cluster is not responding: a check failed, or no two checks agreed in time.
     pub(crate) async fn report_until(&self, client: &LockClient, wait: Wait) -> NotAcquired {
         let limit = match wait {
             Wait::Unlimited => None,
@@ -83,10 +83,10 @@ impl<'a> Waiting<'a> {
         let mut was_queued = false;
         loop {
             if limit.is_none() && self.is_shown.get() && !self.at_terminal {
-                // Nothing more is written, so further checks would only put load on the cluster.
+                // Nothing more will be printed, so further checks would only put load on the cluster.
                 return std::future::pending().await;
             }
-            // Even after the limit, checks are `TRY_WAIT` apart, which is the time to release a cached lock.
+            // Even after the limit, checks are `TRY_WAIT` apart, to leave time for a cached lock to be released.
             let left = limit.map_or(REPORT_INTERVAL, |limit| limit.saturating_sub(self.elapsed()));
             tokio::time::sleep(left.clamp(TRY_WAIT, REPORT_INTERVAL)).await;
 
@@ -94,7 +94,7 @@ impl<'a> Waiting<'a> {
             let time_past_limit = limit.and_then(|limit| self.elapsed().checked_sub(limit));
             let queued = match answer {
                 Ok(queued) => queued,
-                // The session has ended. The request ends as well, and reports the reason.
+                // The session has ended, so the request will fail as well and report the reason.
                 Err(QueryError::Closed) => continue,
                 Err(error) if time_past_limit.is_some() => return self.unanswered(&error.to_string()),
                 Err(_) => {
@@ -110,8 +110,8 @@ impl<'a> Waiting<'a> {
                 {
                     return self.not_acquired(blockers);
                 }
-                // The limit counts from the first request, and `began` from this call. A request that is repeated after
-                // the limit, for example after an outage, still gets `QUEUE_MAX`.
+                // The limit counts from the first request, whereas `began` counts from this call. A request that is
+                // retried after the limit, for example after an outage, still gets `QUEUE_MAX`.
                 if time_past_limit > QUEUE_MAX && began.elapsed() > QUEUE_MAX {
                     return self.unanswered("the cluster has not accepted the request");
                 }
@@ -123,7 +123,7 @@ impl<'a> Waiting<'a> {
         }
     }
 
-    /// The failure for a lock that the cluster reports as in use.
+    /// The error for a lock that the cluster reports as in use.
     pub(crate) async fn in_use(&self, client: &LockClient) -> NotAcquired {
         let who = self.inspect(client).await.ok().and_then(|queued| queued.blocked_by);
         self.not_acquired(who.as_deref().unwrap_or("another client held it"))
@@ -142,7 +142,7 @@ impl<'a> Waiting<'a> {
         NotAcquired::Failed(Failure::new(exit::NOT_HAD, format!("{what} within {waited}: {who}")))
     }
 
-    /// The failure if the cluster has not said whether the locks are in use.
+    /// The error for when the cluster has not said whether the locks are in use.
     pub(crate) fn unanswered(&self, why: &str) -> NotAcquired {
         let subject = self.subject("is", "are");
         let waited = readable(self.elapsed());
@@ -164,15 +164,15 @@ impl<'a> Waiting<'a> {
         format!("{kind} {}", list(self.names))
     }
 
-    /// Asks the primary about one name after the other. It does not stop at the first that another client blocks,
-    /// because that client may only cache the lock, and be about to release it.
+    /// Asks the primary about each name in turn. It does not stop at the first one that another client blocks, because
+    /// that client may have merely cached the lock, and be about to release it.
     async fn inspect(&self, client: &LockClient) -> Result<Queued, QueryError> {
         let mut is_queued = false;
         let mut blockers = Vec::new();
         for name in self.names {
             let own = client.session();
             let operator = client.operator();
-            // Reservations only improve the description of a holder, so an error is ignored.
+            // Reservations only improve the description of a holder, so ignore errors.
             let reservations = async || Ok(operator.reservations_of(name).await.unwrap_or_default());
             let answer = match self.permit {
                 Some(size) => tokio::try_join!(first_permits(&operator, name.as_str()), reservations())
@@ -182,7 +182,8 @@ impl<'a> Waiting<'a> {
             };
             let queued = match answer {
                 Ok(queued) => queued,
-                // The primary answers, and the request has no grant. So this counts as "in use", not as an outage.
+                // The primary is responding and the request has not been granted, so this counts as "in use" rather
+                // than an outage.
                 Err(QueryError::Denied(_)) => Queued {
                     is_queued: true,
                     blocked_by: Some("the access rules do not let this client see the holder".into()),
@@ -201,7 +202,7 @@ impl<'a> Waiting<'a> {
         Ok(Queued { is_queued, blocked_by: (!blockers.is_empty()).then(|| blockers.join("; ")) })
     }
 
-    /// Reports that the request waits for a primary. `cause` can be empty.
+    /// Reports that the request is waiting for a primary. `cause` may be empty.
     pub(crate) fn show_outage(&self, cause: &str) {
         self.show(&format!("the cluster is not responding{}{cause}", if cause.is_empty() { "" } else { ": " }));
     }
@@ -236,7 +237,7 @@ fn list(names: &[LockName]) -> String {
     }
 }
 
-/// How `entry` describes the request of session `own`.
+/// The state of session `own`'s request, according to `entry`.
 fn queued(entry: &WatchedLock, own: SessionId, reserved: &[Reservation]) -> Queued {
     let place = entry.waiters.iter().position(|waiter| waiter.session == own);
     let before = place.unwrap_or(entry.waiters.len());
@@ -247,10 +248,10 @@ fn queued(entry: &WatchedLock, own: SessionId, reserved: &[Reservation]) -> Queu
     Queued { is_queued: place.is_some() || entry.waiters.len() >= WAITERS_MAX, blocked_by: blocked_by(holders, before) }
 }
 
-/// Returns whether session `own` waits for a permit of the semaphore `name`, and who blocks it.
+/// Returns whether session `own` is waiting for a permit of the semaphore `name`, and who is blocking it.
 ///
-/// `page` has the first permits of all semaphores whose names start with `name`, and whether there are more.
-/// The request's `size` and the semaphore's reservations in `reserved` are needed only to describe the holders.
+/// `page` contains the first permits of all semaphores whose names start with `name`, and whether there are more. The
+/// request's `size` and the semaphore's reservations in `reserved` are only needed to describe the holders.
 fn queued_permit(
     name: &LockName,
     size: PermitSize,
@@ -277,7 +278,7 @@ fn queued_permit(
     Queued { is_queued: own_position.is_some() || may_be_on_later_page, blocked_by: blocked_by(usage, waiters_before) }
 }
 
-/// Returns a text such as "3 of 4 in use, held by ...", or `None` without holders.
+/// Returns a string such as "3 of 4 in use, held by ...", or `None` if there are no holders.
 fn permit_usage(holders: &[&PermitEntry], limit: u32, may_have_more: bool, reserved: &[Reservation]) -> Option<String> {
     let descriptions = holders.iter().map(|holder| {
         holding(holder.session, &process(&holder.client, &holder.host, holder.pid), holder.since_ms, reserved)
@@ -302,7 +303,7 @@ fn holding(session: SessionId, process: &str, since_ms: u64, reserved: &[Reserva
     }
 }
 
-/// Names the first of the holders, and counts the others.
+/// Names the first holder, and counts the rest.
 fn held_by(mut holders: impl Iterator<Item = String>) -> Option<String> {
     let first = holders.next()?;
     Some(match holders.count() {

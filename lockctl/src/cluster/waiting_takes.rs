@@ -1,13 +1,13 @@
-//! Finds the takes of one holder that wait for a lock or permit.
+//! Finds one holder's reservation requests that are waiting for a lock or permit.
 //!
-//! No listing shows the holder for which a session waits, so the session's name must show it:
+//! No listing shows which holder a session is waiting on behalf of, so we have to tell from the session's name:
 //!
 //! | caller | name of the session |
 //! |---|---|
 //! | `lockctl reserve` | `reserving for "pr-7": ci@runner/lockctl` |
 //! | the HTTP service | `pr-7` |
 //!
-//! An ordinary client can have the second name, too. Its longer lease distinguishes it from a take.
+//! An ordinary client can have the second name too, but its longer lease distinguishes it from a reservation request.
 
 use std::time::Duration;
 
@@ -16,13 +16,14 @@ use lock_http::TAKE_LEASE_MAX;
 
 use crate::cluster::users::{self, User};
 
-/// Begins the name of the session in which `lockctl reserve` waits. The quotes keep it from matching a longer holder.
+/// The name prefix of the session in which `lockctl reserve` waits. The quotes keep it from matching a longer holder
+/// name.
 pub(crate) fn name_prefix(holder: &str) -> String {
     format!("reserving for \"{holder}\": ")
 }
 
-/// The holder's takes of the lock and of the semaphore with this name. A take that has its grant, but not yet its
-/// reservation, is among them.
+/// The holder's reservation requests for the lock and the semaphore with this name, including those that have been
+/// granted but not yet turned into a reservation.
 pub(crate) async fn find(operator: &Operator, name: &LockName, holder: &str) -> Result<Vec<User>, QueryError> {
     let (of_lock, of_semaphore) =
         tokio::try_join!(users::of_lock(operator, name), users::of_semaphore(operator, name))?;

@@ -1,7 +1,7 @@
 //! `lockctl completions`, and the hidden command that its scripts call for each completion.
 //!
-//! The scripts for bash, zsh and fish leave the command of `run` to the shell's own completion. All
-//! else is completed here, from the definition of the command line and the names of the locks.
+//! The bash, zsh and fish scripts leave the command after `run` to the shell's own completion. Everything else is
+//! completed here, from the command-line definition and the lock names.
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
@@ -20,9 +20,9 @@ use crate::output::failure::{Failure, exit};
 use crate::output::print;
 use crate::process::on_main_thread;
 
-/// Longest wait for the names of locks: a person waits for the completion.
+/// Timeout for fetching lock names, kept short because a person is waiting for the completion.
 const NAMES_TIMEOUT: Duration = Duration::from_secs(1);
-/// Commands that take names, each with the argument for the names and the kinds that it offers.
+/// Commands that take names, each with the argument that holds the names and the kinds of name to offer.
 const NAMES: &[(&str, &str, &[Kind])] = &[
     ("run", "names", &[Kind::Lock, Kind::Semaphore, Kind::Mark]),
     ("acquire", "name", &[Kind::Lock, Kind::Semaphore]),
@@ -43,7 +43,7 @@ const NAMES: &[(&str, &str, &[Kind])] = &[
     ("deadlocks", "prefix", &[Kind::WaitedFor]),
 ];
 
-/// What a name stands for.
+/// What a name refers to.
 #[derive(Clone, Copy, Debug)]
 enum Kind {
     Lock,
@@ -56,11 +56,12 @@ enum Kind {
 }
 
 impl Kind {
-    /// Returns the names of this kind from the first page of its listing. The cluster cannot select sessions and
+    /// Returns the names of this kind from the first page of its listing. The cluster cannot filter sessions and
     /// identities by `prefix`, so the caller filters the result.
     async fn names(self, client: &Operator, prefix: &str) -> Result<Vec<String>, QueryError> {
-        // `None` selects the first page, and `usize::MAX` the largest page size. `.0` drops the flag for further pages.
-        // `list` answers with the variant that matches its request, so the `_` arms only complete the matches.
+        // `None` selects the first page, and `usize::MAX` the largest page size. `.0` drops the flag that says whether
+        // there are more pages. `list` always returns the variant that matches its request, so the `_` arms are only
+        // there to make the matches exhaustive.
         Ok(match self {
             Kind::Lock => {
                 client.locks_page(prefix, None, usize::MAX).await?.0.into_iter().map(|it| it.name.to_string()).collect()
@@ -69,7 +70,7 @@ impl Kind {
                 first_permits(client, prefix).await?.0.into_iter().map(|it| it.name.to_string()).collect()
             }
             Kind::Mark => {
-                // A mark has the name of its scheduled job. This listing also has the jobs without a mark.
+                // A mark is named after its scheduled job. This listing also includes jobs without a mark.
                 client.jobs_page(prefix, None).await?.entries.into_iter().map(|it| it.run.name.to_string()).collect()
             }
             Kind::Session => match client.list(Listing::Sessions { after: None }).await? {
@@ -101,7 +102,7 @@ pub(crate) fn script(shell: Shell) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
-/// The command line without its internal commands.
+/// The command-line definition without its internal commands.
 fn visible_command() -> Command {
     let all = Arguments::command();
     Command::new("lockctl")
@@ -109,8 +110,7 @@ fn visible_command() -> Command {
         .subcommands(all.get_subcommands().filter(|command| !command.is_hide_set()))
 }
 
-/// Prints a line for each completion of the last word: the completion, and its description after a
-/// tab.
+/// Prints a line for each completion of the last word, with its description after a tab.
 pub(crate) fn complete(words: &[OsString]) -> Result<u8, Failure> {
     let mut command = command_with_name_completers(words);
     let Some(last) = words.len().checked_sub(1) else { return Ok(exit::OK) };
@@ -125,21 +125,21 @@ pub(crate) fn complete(words: &[OsString]) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
-/// Returns the definition of the command line, in which each argument of [`NAMES`] asks the cluster for its
-/// completions. The typed `words` have the options for that connection.
+/// Returns the command-line definition, with each argument in [`NAMES`] set up to ask the cluster for its completions.
+/// The connection options are taken from the typed `words`.
 fn command_with_name_completers(words: &[OsString]) -> Command {
     let mut command = visible_command();
     for (name, argument, kinds) in NAMES {
         let words = words.to_vec();
         let completer = ArgValueCompleter::new(move |prefix: &OsStr| names(&words, prefix, kinds));
-        // `mut_arg` would move the argument behind the others.
+        // `mut_arg` would move the argument to the end.
         let add = |found: Arg| if found.get_id() == *argument { found.add(completer.clone()) } else { found };
         command = command.mut_subcommand(name, |subcommand| subcommand.mut_args(add));
     }
     command
 }
 
-/// The first names that start with `prefix`. Empty if the cluster does not answer in time.
+/// The first names that start with `prefix`. Empty if the cluster does not respond in time.
 fn names(words: &[OsString], prefix: &OsStr, kinds: &[Kind]) -> Vec<CompletionCandidate> {
     let Some(prefix) = prefix.to_str() else { return Vec::new() };
     let Some(common) = common(words) else { return Vec::new() };
@@ -150,7 +150,7 @@ fn names(words: &[OsString], prefix: &OsStr, kinds: &[Kind]) -> Vec<CompletionCa
         }
         Ok::<_, QueryError>(())
     });
-    // The names that have arrived before an error are offered.
+    // On error, still offer the names that have already arrived.
     on_main_thread(async { tokio::time::timeout(NAMES_TIMEOUT, asked).await.unwrap_or(Ok(())) }).ok();
     names.retain(|name| !name.is_empty() && name.starts_with(prefix) && !name.contains(char::is_control));
     names.iter().map(|name| CompletionCandidate::new(name.as_str())).collect()

@@ -1,4 +1,4 @@
-//! `lockctl credentials`: packs the settings of a client into one line.
+//! `lockctl credentials`: packs a client's settings into a single line.
 
 use serde_json::json;
 use wire::TlsSource;
@@ -9,7 +9,7 @@ use crate::options::variables::complete_with;
 use crate::output::failure::{Failure, exit};
 use crate::output::{print, print_json};
 
-/// Prints the line.
+/// Prints the packed settings.
 pub(crate) fn pack(mut common: Common) -> Result<u8, Failure> {
     let list = |endpoints: Endpoints| endpoints.0.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     let pack = |tls: TlsSource, endpoints: Option<Endpoints>| endpoints.map(|it| tls.pack(list(it))).transpose();

@@ -1,14 +1,14 @@
-//! Dead sessions that retain exclusive locks, and the reason.
+//! Lists dead sessions that retain exclusive locks, and why.
 
 use lock_client::{Operator, QueryError, RetainedLocks, SessionId};
 
 use crate::output::table::Layout;
 use crate::output::text::{count, one_line, readable_ms};
 
-/// Most lines that are shown. If there are more dead sessions, they usually have one common cause.
+/// Maximum number of lines to show. If there are more dead sessions than this, they usually share a cause.
 const LINES_MAX: usize = 20;
 
-/// All dead sessions with retained locks, by session. Empty if this client may not list them.
+/// All dead sessions with retained locks, by session. Empty if this client is not allowed to list them.
 pub(crate) async fn all(client: &Operator) -> Result<Vec<RetainedLocks>, QueryError> {
     let mut all: Vec<RetainedLocks> = Vec::new();
     loop {
@@ -25,7 +25,7 @@ pub(crate) async fn all(client: &Operator) -> Result<Vec<RetainedLocks>, QueryEr
     }
 }
 
-/// Those of `all` whose session is among `sessions`.
+/// The entries of `all` whose session is in `sessions`.
 pub(crate) fn among(mut all: Vec<RetainedLocks>, mut sessions: impl FnMut(SessionId) -> bool) -> Vec<RetainedLocks> {
     all.retain(|dead| sessions(dead.session));
     all

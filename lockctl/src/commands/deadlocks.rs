@@ -1,4 +1,4 @@
-//! `lockctl deadlocks`: cycles of sessions that wait for each other.
+//! `lockctl deadlocks`: finds cycles of sessions that are waiting for each other.
 //!
 //! A cycle through a semaphore is listed only if the other holders cannot make enough room. If a daemon calls `lockctl`
 //! before the run that started it has finished, the call counts as nested. A cycle through that call resolves itself,
@@ -18,7 +18,7 @@ use crate::output::{layout, print, print_json};
 const ADVICE: &str = "A cycle is a deadlock only if none of its clients releases a lock while waiting. To break a \
     deadlock, stop one of its processes.";
 
-/// A cycle in JSON output. The keys are promised to programs.
+/// A cycle in JSON output. Scripts rely on these keys being stable.
 #[derive(Serialize)]
 struct DeadlockJson<'a> {
     links: Vec<LinkJson<'a>>,
@@ -32,7 +32,7 @@ struct LinkJson<'a> {
     blocker: PartyJson<'a>,
     /// False if the blocker is an earlier waiter.
     blocker_holds: bool,
-    /// The next waiter, if it is a run inside the blocker's run.
+    /// The next waiter, if it is a run nested inside the blocker's run.
     #[serde(skip_serializing_if = "Option::is_none")]
     inner_session: Option<SessionId>,
 }
@@ -57,7 +57,7 @@ pub(crate) async fn list(prefix: &str, common: &Common) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
-/// Each link, with the next waiter if that is not the blocker itself but its inner run.
+/// Each link, paired with the next waiter if that is a run nested inside the blocker rather than the blocker itself.
 fn links(cycle: &Deadlock) -> impl Iterator<Item = (&WaitLink, Option<SessionId>)> {
     let next = cycle.links.iter().cycle().skip(1).map(|next| next.waiter.session);
     cycle.links.iter().zip(next).map(|(link, next)| (link, Some(next).filter(|next| *next != link.blocker.session)))

@@ -1,7 +1,7 @@
-//! `lockctl delete-mark`: deletes the mark of one job, or all marks with a prefix.
+//! `lockctl delete-mark`: deletes one job's mark, or all marks with a prefix.
 //!
-//! The *mark* of a scheduled job records the latest period that counts as done, in which the job does not start again.
-//! After the deletion, the job can run again in that period.
+//! A scheduled job's *mark* records the latest period that counts as done, in which the job will not start again. Once
+//! the mark is deleted, the job can run again in that period.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,7 @@ use crate::output::failure::{Failure, exit};
 use crate::output::text::{count, quoted, shell_argument};
 use crate::output::{layout, print, print_json, say};
 
-/// Time between two reports of a long deletion.
+/// Interval between progress reports during a long deletion.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// `lockctl delete-mark`.
@@ -48,7 +48,7 @@ async fn delete_one(name: &LockName, common: &Common) -> Result<(), Failure> {
     }
 }
 
-/// Deletes the marks with this prefix, one batch per request, and prints their number. Fails if there is none.
+/// Deletes the marks with this prefix, one batch per request, and prints how many there were. Fails if there are none.
 async fn delete_all(prefix: &str, common: &Common) -> Result<(), Failure> {
     let client = operator(common).await?;
     let change = deletion(&format!("marks with the prefix {}", quoted(prefix)), prefix);
@@ -57,7 +57,7 @@ async fn delete_all(prefix: &str, common: &Common) -> Result<(), Failure> {
     let mut reported = Instant::now();
     loop {
         let step = change.make(client.delete_marks(prefix, after)).await;
-        // An error does not undo the earlier batches, so the operator gets their count first.
+        // An error does not undo the earlier batches, so report their count first.
         if deleted > 0 && (step.is_err() || reported.elapsed() >= PROGRESS_INTERVAL) {
             say(&format!("deleted {} so far", count(deleted, "mark")));
             reported = Instant::now();
@@ -71,7 +71,7 @@ async fn delete_all(prefix: &str, common: &Common) -> Result<(), Failure> {
     }
 
     if deleted == 0 {
-        // For a leading wildcard, the hint would suggest the empty prefix, which this command refuses.
+        // For a leading wildcard, the hint would suggest the empty prefix, which this command rejects.
         let hint = if prefix.starts_with(['*', '?']) { None } else { wildcard_hint_for("mark", prefix) };
         let line = hint.unwrap_or_else(|| {
             format!("no marks found with the prefix {}; run 'lockctl marks' to list all marks", quoted(prefix))

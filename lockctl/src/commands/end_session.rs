@@ -1,7 +1,7 @@
-//! `lockctl end-session`: ends sessions of other clients.
+//! `lockctl end-session`: ends other clients' sessions.
 //!
-//! Two kinds of sessions have no process. A *reservation* holds a lock or permit for a named holder, and its id is
-//! that of its session. A *parked* lock has a session of its own between its transfer and its claim.
+//! Two kinds of session have no process behind them. A *reservation* holds a lock or permit for a named holder, and
+//! shares its id with its session. A *parked* lock has its own session between being transferred and being claimed.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -22,12 +22,12 @@ use crate::output::table::Layout;
 use crate::output::text::{count, quoted, readable_ms};
 use crate::output::{layout, print, print_json, say};
 
-/// Most requests under way. They can share one flush of the log.
+/// Maximum number of requests in flight. They can share one log flush.
 const REQUESTS_MAX: usize = 64;
-/// Most sessions that have a line of their own. JSON has all.
+/// Maximum number of sessions that get their own line. JSON output includes all of them.
 const LINES_MAX: usize = 20;
 
-/// What `end-session --json` prints. The keys are promised to programs.
+/// What `end-session --json` prints. Scripts rely on these keys being stable.
 #[derive(Default, Serialize)]
 struct Report {
     ended: Vec<Ended>,
@@ -35,7 +35,7 @@ struct Report {
     /// Sessions of parked locks, which were skipped.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     parked: Vec<SessionId>,
-    /// Sessions whose request got no answer, and may still take effect.
+    /// Sessions whose request got no response, and may still take effect.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unknown: Vec<SessionId>,
 }
@@ -43,19 +43,19 @@ struct Report {
 #[derive(Serialize)]
 struct Ended {
     session: SessionId,
-    /// Time for which its locks and permits stay taken, as for `force-release`.
+    /// How long its locks and permits stay blocked, as for `force-release`.
     withheld_ms: Option<u64>,
 }
 
-/// Ends the selected sessions, and prints which ones have ended. After a failed request, it still reports the
-/// earlier ones.
+/// Ends the selected sessions, and prints which ones have ended. If a request fails, the earlier ones are still
+/// reported.
 pub(crate) async fn end(options: &EndSession, common: &Common) -> Result<u8, Failure> {
     let client = operator(common).await?;
     let mut sessions = selected_sessions(&client, options).await?;
     let mut report = Report::default();
 
-    // A parked lock was transferred, and waits in a session until its receiver claims it. Ending that session would
-    // free the lock before the claim, so it needs `--parked`.
+    // A parked lock has been transferred, and waits in a session until its recipient claims it. Ending that session
+    // would free the lock before the claim, so it requires `--parked`.
     if !options.parked {
         for session in parking_sessions(&client).await? {
             let was_selected = sessions.remove(&session);
@@ -65,8 +65,9 @@ pub(crate) async fn end(options: &EndSession, common: &Common) -> Result<u8, Fai
         }
     }
 
-    // A typed session number can be the id of a reservation, while `--identity` selects none. All reservations (the
-    // empty prefix) are read before any ends. They only serve a note to the operator, so an error is ignored.
+    // A session id on the command line can be that of a reservation, whereas `--identity` never selects one. We read
+    // all reservations (the empty prefix) before ending any. They are only needed for a note to the operator, so ignore
+    // errors.
     let reservations =
         if options.identity.is_none() { client.reservations("").await.unwrap_or_default() } else { vec![] };
 
@@ -76,7 +77,7 @@ pub(crate) async fn end(options: &EndSession, common: &Common) -> Result<u8, Fai
     };
     let change = Change::new(what, "lockctl sessions --all");
     let requests = report.end_all(&client, &change, sessions, options.now).await;
-    // A failure before any session has ended prints only the error, and no empty report.
+    // If we fail before any session has ended, print only the error and not an empty report.
     let printed = if requests.is_err() && report.ended.is_empty() && report.unknown.is_empty() {
         Ok(())
     } else if common.json {
@@ -86,7 +87,7 @@ pub(crate) async fn end(options: &EndSession, common: &Common) -> Result<u8, Fai
     };
     report.say_consequences(options, reservations);
 
-    // An error of the output comes last, because a closed pipe has the exit status 0 and would hide the others.
+    // Check for an output error last, because a closed pipe has exit status 0 and would hide the other errors.
     requests?;
     report.check_skipped()?;
     report.check_found(options, &change)?;
@@ -94,7 +95,7 @@ pub(crate) async fn end(options: &EndSession, common: &Common) -> Result<u8, Fai
     Ok(exit::OK)
 }
 
-/// Returns the live sessions of `--identity`, or else the sessions whose numbers the operator has typed.
+/// Returns the live sessions of `--identity`, or else the sessions whose ids the operator gave.
 async fn selected_sessions(client: &Operator, options: &EndSession) -> Result<BTreeSet<SessionId>, QueryError> {
     let Some(identity) = &options.identity else {
         return Ok(options.sessions.iter().copied().map(SessionId).collect());
@@ -113,7 +114,7 @@ async fn selected_sessions(client: &Operator, options: &EndSession) -> Result<BT
 async fn parking_sessions(client: &Operator) -> Result<Vec<SessionId>, Failure> {
     match client.parked_locks("").await {
         Ok(parked) => Ok(parked.into_iter().map(|lock| lock.session).collect()),
-        // The right to end sessions does not include the right to list them.
+        // Permission to end sessions does not include permission to list them.
         Err(QueryError::Denied(_)) => Err(Failure::new(
             exit::DENIED,
             "no session was ended, because checking for pending lock transfers requires the 'list' permission on all \
@@ -125,8 +126,8 @@ async fn parking_sessions(client: &Operator) -> Result<Vec<SessionId>, Failure> 
 }
 
 impl Report {
-    /// Ends the sessions, and records the answers. After an error it sends no further request, but waits for those
-    /// under way. With `now`, their locks and permits are freed without waiting for the end of the lease.
+    /// Ends the sessions, and records the responses. After an error, it sends no more requests but waits for those in
+    /// flight. With `now`, their locks and permits are freed without waiting for the lease to expire.
     async fn end_all(
         &mut self,
         client: &Operator,
@@ -158,7 +159,7 @@ impl Report {
         result
     }
 
-    /// Tells the operator on standard error what follows from the ended sessions. `reservations` were read before.
+    /// Explains the consequences of ending the sessions on standard error. `reservations` were read beforehand.
     fn say_consequences(&self, options: &EndSession, mut reservations: Vec<Reservation>) {
         if options.now && !self.ended.is_empty() {
             say("a previous holder may keep using its locks until its lease expires; until then, only fencing \
@@ -182,7 +183,7 @@ impl Report {
         }
     }
 
-    /// Reports the skipped sessions of parked locks. That is a failure if no other session was selected.
+    /// Reports the parked locks' sessions that were skipped. Fails if no other session was selected.
     fn check_skipped(&self) -> Result<(), Failure> {
         if self.parked.is_empty() {
             return Ok(());
@@ -199,10 +200,10 @@ impl Report {
         Ok(())
     }
 
-    /// Fails if the identity had no live session, or if a typed session was not live.
+    /// Fails if the identity had no live session, or if a session given on the command line was not live.
     fn check_found(&self, options: &EndSession, change: &Change) -> Result<(), Failure> {
         let line = if let Some(identity) = &options.identity {
-            // A session in `not_found` was live in the listing, and has ended since.
+            // A session in `not_found` was live in the listing, but has ended since.
             if !self.ended.is_empty() || !self.not_found.is_empty() {
                 return Ok(());
             }

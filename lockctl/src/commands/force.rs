@@ -24,24 +24,25 @@ struct Report<'a> {
     ended: &'a [ForcedGrant],
 }
 
-/// `lockctl force-release`: ends the grants with the given name and token, and prints them. Fails if there is none.
+/// `lockctl force-release`: ends the grants with the given name and token, and prints them. Fails if there are none.
 pub(crate) async fn release(options: &arguments::ForceRelease, common: &Common) -> Result<u8, Failure> {
     let arguments::ForceRelease { name, token, now, without_recovery } = options;
     let token = FencingToken(*token);
     let now = *now;
     let client = operator(common).await?;
-    // The release can end a reservation, so they are read first. They only serve notes, so an error is ignored.
+    // The release can end a reservation, so read the reservations first. They are only needed for notes, so ignore
+    // errors.
     let reservations = client.reservations_of(name).await.unwrap_or_default();
 
     let change = Change::of_lock("forced release", name);
     let ended = if *without_recovery {
-        // This frees a lock that a dead session retains until its recovery or lock delay has ended.
+        // This frees a lock that a dead session is retaining until its recovery or lock delay is over.
         change.make(client.force_kept(name.as_str(), token)).await?
     } else {
         change.make(force(&client, ForceRelease { name: name.clone(), token, now }).map_err(failure)).await?
     };
 
-    // An error of the output is returned last, so that it hides neither a failure nor a warning.
+    // Return an output error last, so that it cannot hide a failure or a warning.
     let printed = if common.json {
         print_json(&Report { name, token, ended: &ended })
     } else {
@@ -60,12 +61,12 @@ pub(crate) async fn release(options: &arguments::ForceRelease, common: &Common) 
     printed.map(|()| exit::OK)
 }
 
-/// Tells the operator on standard error what follows from the `ended` grants, of which there is at least one.
+/// Explains the consequences of the `ended` grants on standard error. There must be at least one.
 ///
-/// A reservation holds a lock without a process, in a session with the reservation's id. It can lend the lock to
+/// A reservation holds a lock without a process, in a session that has the reservation's id. It can lend the lock to
 /// another session, its borrower.
 fn say_consequences(options: &arguments::ForceRelease, ended: &[ForcedGrant], reservations: &[Reservation]) {
-    // Several grants end together only for a shared lock. A reservation never holds its lock shared.
+    // Several grants only end together for a shared lock, and a reservation never holds its lock in shared mode.
     let first = ended[0];
     if let Some(lender) = reservations.iter().find(|reservation| reservation.borrower == Some(first.session)) {
         say(&format!(
@@ -77,8 +78,8 @@ fn say_consequences(options: &arguments::ForceRelease, ended: &[ForcedGrant], re
 
     let was_reservation = reservations.iter().any(|reservation| reservation.id == first.session);
     if was_reservation {
-        // The HTTP service promises the holder of a reservation that it may work for a time, `valid_ms`. `withheld_ms`
-        // is set if the lock stays blocked until that promise ends.
+        // The HTTP service guarantees a reservation's holder that it may keep working for `valid_ms`. `withheld_ms` is
+        // set if the lock stays blocked until that guarantee expires.
         let wait = if first.withheld_ms.is_some() {
             ", so the lock stays blocked until the time guaranteed to that holder runs out; --now frees it \
              immediately, but the holder may still be using it"
@@ -94,17 +95,17 @@ fn say_consequences(options: &arguments::ForceRelease, ended: &[ForcedGrant], re
     }
 }
 
-/// Whether the lock is free at once, although a process may still use the ended grant.
+/// Whether the lock is freed immediately, even though a process may still be using the ended grant.
 fn may_overlap_next_holder(grant: &ForcedGrant, token: u64) -> bool {
-    // No process uses a parked lock, whose session has the number of its token.
+    // No process uses a parked lock, whose session id is the same as its token.
     let was_parked = grant.session.0 == token;
     grant.withheld_ms.is_none() && !was_parked
 }
 
-/// Ends the grants of the lock with this token, or else the permit.
+/// Ends the lock grants with this token or, failing that, the permit.
 ///
-/// A token is the number of an op, and no op both grants a lock and asks for a permit. So at most
-/// one of the two has this token.
+/// A token is an op number, and no op both grants a lock and requests a permit, so at most one of the two has this
+/// token.
 async fn force(client: &Operator, force: ForceRelease) -> Result<Vec<ForcedGrant>, QueryError> {
     let ended = client.force_release(force.clone()).await?;
     if !ended.is_empty() {
@@ -113,7 +114,8 @@ async fn force(client: &Operator, force: ForceRelease) -> Result<Vec<ForcedGrant
     client.force_permit(force).await
 }
 
-/// Omits the usual advice to run `lockctl status` from a refusal, which is about the holder and names its own remedy.
+/// Leaves the usual advice to run `lockctl status` out of a rejection, which is about the holder and includes its own
+/// remedy.
 fn failure(error: QueryError) -> Failure {
     match error {
         QueryError::Refused(_) => Failure::new(exit::UNAVAILABLE, error),

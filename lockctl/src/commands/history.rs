@@ -23,10 +23,10 @@ use crate::output::table::{Align, BAD, Layout, Table, WARNING};
 use crate::output::text::{age, client_on_host, lock_name, one_line, process, quoted, readable_ms};
 use crate::output::{layout, print, print_json, say};
 
-/// Number of columns of the table if all are shown.
+/// Number of table columns when all are shown.
 const COLUMN_COUNT: usize = 10;
 
-/// `lockctl history`: asks the members for the records of a time span, and prints them.
+/// `lockctl history`: asks the members for the records in a time span, and prints them.
 pub(crate) async fn show(options: &Options, common: &Common) -> Result<u8, Failure> {
     if options.exact {
         lock_client::LockName::new(&options.prefix).map_err(Failure::usage)?;
@@ -62,14 +62,14 @@ pub(crate) async fn show(options: &Options, common: &Common) -> Result<u8, Failu
         let layout = layout(options.wide);
         print(&Report { history: &history, options, zone }.render(layout))?;
         // A reservation holds a lock for a named holder, without a process. Each one that still exists gets a line with
-        // details that the table lacks, such as its remaining time.
+        // details that are not in the table, such as its remaining time.
         let reserved = present_reservations(&history, common).await;
         print(&reserved.iter().map(|reservation| layout.wrap(&sentence(reservation))).collect::<String>())?;
     }
     Ok(exit::OK)
 }
 
-/// The reservations among the records that still exist. The history needs no primary, so a failure is ignored.
+/// The reservations in the records that still exist. The history does not need a primary, so failures are ignored.
 async fn present_reservations(history: &History, common: &Common) -> Vec<Reservation> {
     let names = |is_wanted: fn(&&Record) -> bool| -> BTreeSet<_> {
         history.records.iter().filter(is_wanted).map(|record| record.resource.name()).collect()
@@ -84,7 +84,7 @@ async fn present_reservations(history: &History, common: &Common) -> Vec<Reserva
     found.await.unwrap_or_default().concat()
 }
 
-/// If no member answers at all, the message has the same remedy as that of other commands.
+/// If no member responds at all, the message suggests the same remedy as other commands do.
 async fn unavailable(line: &str, common: &Common) -> Failure {
     let began = Instant::now();
     let cluster = gather(common).await;
@@ -151,7 +151,7 @@ impl Report<'_> {
 
     /// Returns a table with a row for each record.
     fn table(&self) -> Table {
-        // The day is left out if it is obvious, so that the clients fit on a terminal.
+        // Leave out the date if it is obvious, so that the client names fit on a terminal.
         let last_day = self.time(self.history.until_ms, "%F");
         let has_other_days = self.history.records.iter().any(|record| self.time(record.start_ms, "%F") != last_day);
         let time_format = if self.options.wide || has_other_days { "%F %T" } else { "%T" };
@@ -165,8 +165,8 @@ impl Report<'_> {
         }
         let mut table = Table::new(&header);
 
-        // The history has the latest record first, but the table shows it last, as a log does. The longest waits are a
-        // ranking, and keep their order.
+        // The history has the latest record first, but the table shows it last, like a log. The longest waits are a
+        // ranking, so they keep their order.
         let mut records: Vec<&Record> = self.history.records.iter().collect();
         if !self.options.longest_waits {
             records.reverse();
@@ -184,7 +184,7 @@ impl Report<'_> {
         use Align::{Left, Right};
         let records = &self.history.records;
         let is_wide = self.options.wide;
-        // The name is left out if all records have the one that the user has typed.
+        // Leave out the name if every record has the one that the user typed.
         let has_names = is_wide || records.iter().any(|record| record.resource.name().as_str() != self.options.prefix);
         [
             ("START", Right, true),
@@ -200,7 +200,7 @@ impl Report<'_> {
         ]
     }
 
-    /// Returns the text of a record for each of the [`Report::columns`].
+    /// Returns a record's text for each of the [`Report::columns`].
     fn cells(&self, record: &Record, time_format: &str) -> [String; COLUMN_COUNT] {
         let start = self.time(record.start_ms, time_format);
         let blockers_max = if self.options.wide { usize::MAX } else { 1 };
@@ -214,7 +214,7 @@ impl Report<'_> {
             self.history.identities.get(&record.session).cloned().unwrap_or_default(),
             blockers.map(|blocker| self.client(&blocker.identity)).collect::<Vec<_>>().join(", "),
             record.session.to_string(),
-            // The number of a hold is its fencing token.
+            // A hold's number is its fencing token.
             if record.kind == Kind::Hold { record.number.to_string() } else { String::new() },
             record.value.as_ref().map(|value| quoted(value.as_str())).unwrap_or_default(),
         ]

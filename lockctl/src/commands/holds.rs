@@ -1,4 +1,4 @@
-//! `lockctl holds`: tells a script whether it already runs under its lock.
+//! `lockctl holds`: tells a script whether it is already running under its lock.
 
 use lock_client::{LockName, Mode};
 use rustix::process::Pid;
@@ -18,9 +18,9 @@ pub(crate) async fn check(name: &LockName, common: &Common) -> Result<u8, Failur
     Ok(if is_held { exit::OK } else { exit::NOT_HELD })
 }
 
-/// Only the cluster can tell, because a daemon such as tmux passes on the variables of a run that has long ended.
+/// Only the cluster can tell, because a daemon such as tmux passes on the variables of a run that exited long ago.
 async fn is_held_by_enclosing_run(name: &LockName, common: &Common) -> Result<bool, Failure> {
-    // The variables for the command, such as its token, come from the innermost run.
+    // The command's variables, such as its token, come from the innermost run.
     let Some(run) = nesting::inherited().pop() else { return Ok(false) };
     if !run.names.contains(name) {
         return Ok(false);

@@ -16,21 +16,21 @@ use crate::output::failure::{Failure, exit};
 use crate::output::text::one_line;
 use crate::output::{print, print_json, say};
 
-/// Pause between two looks at the members.
+/// Interval for polling the members.
 pub(super) const PAUSE: Duration = Duration::from_millis(200);
 
-/// Time after which a command says what it waits for.
+/// How long a command waits before saying what it is waiting for.
 const QUIET: Duration = Duration::from_secs(3);
 
-/// Waits until the member, or each member, is in sync. Then prints the cluster's summary.
+/// Waits until the given member, or every member, is in sync, and then prints the cluster's summary.
 pub(crate) async fn wait(options: &Wait, common: &Common) -> Result<u8, Failure> {
     wait_for(options, false, common).await
 }
 
-/// Like [`wait`]. Fails after the timeout, with what is still missing.
+/// Like [`wait`]. On timeout, fails with a list of what is still missing.
 ///
-/// Each member must answer for itself, unless the cluster `is_new`. The primary of a new cluster can speak for the
-/// other members, because none of them has been restarted.
+/// Each member must respond for itself, unless the cluster `is_new`. A new cluster's primary can speak for the other
+/// members, because none of them has been restarted.
 pub(super) async fn wait_for(options: &Wait, is_new: bool, common: &Common) -> Result<u8, Failure> {
     let begun = Instant::now();
     let mut needed_op = None;
@@ -42,7 +42,7 @@ pub(super) async fn wait_for(options: &Wait, is_new: bool, common: &Common) -> R
 
         let verdict = cluster.verdict_on_all();
         let missing = if verdict.serves {
-            // The target is set only once, because a backup of a busy cluster is always a little behind.
+            // Set the target only once, because a backup in a busy cluster is always slightly behind.
             let needed_op = *needed_op.get_or_insert(cluster.commit_op());
             members_not_in_sync(&cluster, options.id, needed_op)?
         } else {
@@ -81,8 +81,8 @@ fn members_not_in_sync(cluster: &Cluster, only: Option<u64>, needed_op: u64) -> 
 
 /// Warns if the members' access rules differ, and prints the summary or the view.
 async fn report_success(cluster: &Cluster, summary: &str, common: &Common) -> Result<(), Failure> {
-    // The directory of a new member has no access rules. Without this warning, an operator who replaces one member
-    // after the other could end up with no rules at all.
+    // A new member's directory has no access rules. Without this warning, an operator who replaces the members one by
+    // one could end up with no rules at all.
     if let Some(tls) = &common.tls {
         for warning in rules_warnings(cluster, tls).await {
             say(&format!("warning: {warning}"));
@@ -91,8 +91,8 @@ async fn report_success(cluster: &Cluster, summary: &str, common: &Common) -> Re
     if common.json { print_json(&cluster.status.view) } else { print(&format!("{summary}\n")) }
 }
 
-/// Fails with the lines of `missing` if the time is over, and at once if no member can ever answer.
-/// Prints these lines once during a long wait.
+/// Fails with the lines in `missing` if the timeout has passed, or immediately if no member can ever respond. During a
+/// long wait, prints those lines once.
 pub(super) async fn check_time(
     cluster: &Cluster,
     missing: &[String],
@@ -123,15 +123,15 @@ async fn is_hopeless(common: &Common) -> bool {
     matches!(fault_of_endpoints(common).await, Some(ConnectionFault::CertificateMissing | ConnectionFault::Outdated(_)))
 }
 
-/// Returns what member `id` of a serving cluster still lacks, as the words that follow "member 2". Returns `None` if
-/// the member serves, counts for commits, and knows `needed_op` as committed.
+/// Returns why member `id` of an active cluster is not in sync yet, as a phrase that can follow "member 2". Returns
+/// `None` if the member is active, counts towards commits, and knows that `needed_op` is committed.
 fn why_not_in_sync(cluster: &Cluster, id: u64, needed_op: u64) -> Option<String> {
-    // A serving cluster always has a view, so this `?` never returns.
+    // An active cluster always has a view, so this `?` never returns.
     let view = cluster.status.view.as_ref()?;
     let is_in_sync_by_cluster = view.in_sync.contains(&id);
     let Some(status) = cluster.report_of(id) else {
-        // Through a forwarding port, only one member answers, which `reported_by` names. Its report stands for the
-        // other members.
+        // Through a forwarding port, only the `reported_by` member responds, and its report stands in for the other
+        // members.
         if cluster.status.reported_by.is_some() && is_in_sync_by_cluster {
             return None;
         }
@@ -142,8 +142,8 @@ fn why_not_in_sync(cluster: &Cluster, id: u64, needed_op: u64) -> Option<String>
         return Some(one_line(&format!("is not ready{why}")));
     }
 
-    // The member must have entered the view, and agree that it is in sync. `in_sync` has only ids, so it can mean the
-    // old data directory of a member that has restarted with a new one. The role shows that case, as `Unlisted`.
+    // The member must have entered the view, and agree that it is in sync. `in_sync` only contains ids, so it can refer
+    // to the old data directory of a member that has restarted with a new one. In that case, the role is `Unlisted`.
     let is_in_sync_by_own_view = status.view.as_ref().is_some_and(|own| own.id == view.id && own.in_sync.contains(&id));
     let has_counting_role = matches!(status.role, Role::Primary | Role::Backup | Role::Witness);
     if !is_in_sync_by_cluster || !is_in_sync_by_own_view || !has_counting_role {

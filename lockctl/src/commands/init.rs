@@ -1,8 +1,8 @@
-//! `lockctl init`: lets empty members create their cluster.
+//! `lockctl init`: tells empty members to create their cluster.
 //!
-//! Members cannot tell their first start from a start after the loss of all disks, so they wait for this command. A
-//! file with a bootstrap code also keeps a script from repeating it after such a loss, because **this command deletes
-//! the file as soon as it sees the cluster of that code.**
+//! Members cannot tell their first start from a start after all disks were lost, so they wait for this command. A file
+//! with a bootstrap code also keeps a script from repeating the command after such a loss, because **this command
+//! deletes the file as soon as it sees the cluster with that code.**
 
 use std::fs;
 use std::io::ErrorKind;
@@ -23,13 +23,13 @@ use crate::options::deployment::{Init, Wait};
 use crate::output::failure::{Failure, exit};
 use crate::output::say;
 
-/// Largest file that is read. A code has 16 bytes.
+/// Maximum size of the file. A code is 16 bytes long.
 const FILE_MAX_BYTES: u64 = 1024;
 
-/// Creates the cluster unless it exists, and waits until all members are in sync.
+/// Creates the cluster unless it already exists, and waits until all members are in sync.
 pub(crate) async fn run(options: &Init, common: &Common) -> Result<u8, Failure> {
     let begun = Instant::now();
-    // The wait for the members is long and silent, so a forgotten setting would otherwise look like a hang.
+    // Waiting for the members is slow and silent, so a forgotten setting would otherwise look like a hang.
     if common.has_default_endpoints {
         say("no endpoints are configured, so using ports 7101 to 7103 on this host; to change that, pass --endpoints");
     }
@@ -43,10 +43,10 @@ pub(crate) async fn run(options: &Init, common: &Common) -> Result<u8, Failure> 
     in_sync::wait_for(&Wait { id: None, timeout: options.timeout }, true, common).await
 }
 
-/// The code in a file from `lock-server setup`.
+/// The code from a file written by `lock-server setup`.
 struct Code<'a> {
     text: &'a str,
-    /// Tells the operator why an attempt that has not finished must be repeated.
+    /// Tells the operator why an unfinished attempt must be repeated.
     repeat: String,
 }
 
@@ -68,15 +68,15 @@ async fn create_cluster_and_delete(
     })
 }
 
-/// Asks the members to create their cluster until it exists. A request is valid only for some seconds, so each round
-/// repeats it.
+/// Keeps asking the members to create their cluster until it exists. A request is only valid for a few seconds, so it
+/// is repeated in each round.
 async fn create_cluster(
     code: Option<&Code<'_>>,
     options: &Init,
     begun: Instant,
     common: &Common,
 ) -> Result<(), Failure> {
-    // The cluster counts as older than this call, unless members answer without one.
+    // Assume that the cluster predates this call, unless members respond without one.
     let mut existed_before = true;
     let mut has_requested_creation = false;
     let mut has_announced_creation = false;
@@ -90,12 +90,12 @@ async fn create_cluster(
             existed_before = false;
         }
 
-        // A creation waits until all members answer, because all of them must agree to it. For an existing cluster, the
-        // code is only compared, and one member is enough for that.
+        // Creating a cluster needs every member's agreement, so wait until all of them respond. For an existing
+        // cluster, we only compare the code, and one member is enough for that.
         if exists || cluster.silent_addresses().is_empty() {
             let is_accepted = show_code(code.map_or("", |code| code.text), &cluster, common).await?;
             has_requested_creation |= !exists;
-            // Only a member with the same code proves that this is the cluster of the file.
+            // Only a member with the same code proves that this is the cluster that the file belongs to.
             if is_accepted && exists {
                 break;
             }
@@ -132,7 +132,7 @@ async fn create_cluster(
 }
 
 /// Handles a missing file, which an earlier call may have deleted. Succeeds when a member reports a cluster, and fails
-/// when all members have answered without one.
+/// when all members have responded without one.
 async fn find_existing_cluster(file: &Path, options: &Init, begun: Instant, common: &Common) -> Result<(), Failure> {
     let file = file.display();
     loop {
@@ -154,7 +154,7 @@ async fn find_existing_cluster(file: &Path, options: &Init, begun: Instant, comm
     }
 }
 
-/// Sleeps until the next round. After the timeout, it fails with what the cluster still lacks.
+/// Sleeps until the next round. On timeout, fails with what the cluster is still missing.
 async fn pause_unless_timed_out(
     cluster: &Cluster,
     options: &Init,
@@ -167,13 +167,13 @@ async fn pause_unless_timed_out(
     Ok(())
 }
 
-/// `None` if the file does not exist.
+/// Returns `None` if the file does not exist.
 fn read_code(file: &Path) -> Result<Option<String>, Failure> {
     if fs::metadata(file).is_err_and(|error| error.kind() == ErrorKind::NotFound) {
         return Ok(None);
     }
     match input::read_text(file, FILE_MAX_BYTES) {
-        // Members would take it for a request without a code.
+        // Members would mistake an empty code for a request without one.
         Ok(text) if text.is_empty() => {
             Err(Failure::usage(format!("{} is empty; pass the file that contains the bootstrap code", file.display())))
         }
@@ -184,13 +184,13 @@ fn read_code(file: &Path) -> Result<Option<String>, Failure> {
     }
 }
 
-/// Sends the bootstrap code, which can be empty, to the members that have a cluster, or else to all. Returns whether
-/// one has accepted it.
+/// Sends the bootstrap code, which may be empty, to the members that have a cluster, or to all members if none has.
+/// Returns whether any accepted it.
 async fn show_code(code: &str, cluster: &Cluster, common: &Common) -> Result<bool, Failure> {
     let exists = cluster.status.view.is_some();
     let mut members = cluster.answered();
     if exists {
-        // The answer of a member without a view would prove nothing about the existing cluster.
+        // A response from a member without a view would prove nothing about the existing cluster.
         members.retain(|id, _| cluster.report_of(*id).is_some_and(|status| status.view.is_some()));
     }
 
@@ -211,7 +211,7 @@ async fn show_code(code: &str, cluster: &Cluster, common: &Common) -> Result<boo
         return Ok(true);
     }
 
-    // A wrong code or a missing right needs the operator. After other errors, the caller tries again.
+    // A wrong code or a missing permission needs the operator's attention. The caller retries after other errors.
     for (id, answer) in answers {
         match answer {
             Err(Refusal::Invalid(why)) => return Err(Failure::usage(format!("member {id}: {why}"))),

@@ -1,4 +1,4 @@
-//! Locks in JSON output. The keys are promised to programs.
+//! Locks in JSON output. Scripts rely on these keys being stable.
 
 use lock_client::{Holder, LockName, LockValue, Waiter, WatchedHolder, WatchedLock};
 use serde::Serialize;

@@ -1,7 +1,7 @@
-//! `lockctl locks` and `lockctl inspect`: which sessions hold and want which locks.
+//! `lockctl locks` and `lockctl inspect`: which sessions hold or are waiting for which locks.
 //!
-//! A *value* is a text that the holder of a lock publishes, such as its address. A dead session can *retain* its locks,
-//! which then stay taken until its recovery or lock delay has ended.
+//! A *value* is a string that a lock's holder publishes, such as its address. A dead session can *retain* its locks,
+//! which then stay held until its recovery or lock delay is over.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +29,7 @@ use crate::output::table::{Align, Layout, Table};
 use crate::output::text::{age, client_on_host, lock_name, process, quoted, readable_ms};
 use crate::output::{json, layout, print, print_json, say};
 
-/// `lockctl locks`. It prints each page as it comes, so a list of any length takes little memory.
+/// `lockctl locks`. Prints each page as it arrives, so a list of any length takes little memory.
 pub(crate) async fn list(options: &Locks, common: &Common) -> Result<u8, Failure> {
     if options.watch.watch {
         return watch(options, common).await;
@@ -66,7 +66,7 @@ async fn print_as_json(options: &Locks, client: &Operator) -> Result<(), Failure
     print("[]\n")
 }
 
-/// Prints the locks as a table, page by page, and then notes about what the table does not show.
+/// Prints the locks as a table, page by page, followed by notes about what the table does not show.
 async fn print_as_table(options: &Locks, client: &Operator) -> Result<(), Failure> {
     let layout = layout(options.wide);
     let mut pages = LockPages::new(client, &options.prefix);
@@ -80,7 +80,7 @@ async fn print_as_table(options: &Locks, client: &Operator) -> Result<(), Failur
             holders.extend(entry.holders.iter().map(|held| held.holder.session));
             has_locks = true;
         }
-        // The header is rendered after the first rows were added, because they set the widths of the columns.
+        // Render the header after adding the first rows, because they determine the column widths.
         let header = if is_first_page { locks.table.header(layout) } else { String::new() };
         print(&(header + &locks.table.take_rows(layout)))?;
         is_first_page = false;
@@ -94,7 +94,7 @@ async fn print_as_table(options: &Locks, client: &Operator) -> Result<(), Failur
     let dead = dead_sessions::among(dead?, |session| holders.contains(&session));
     print(&dead_sessions::text(&dead, layout))?;
 
-    // The permits are read only for the hint below, so an error is ignored.
+    // The permits are only needed for the hint below, so ignore errors.
     let (permits, _) = permits.unwrap_or_default();
     if !permits.is_empty() {
         say("semaphores are also in use; run 'lockctl semaphores' to list them");
@@ -102,12 +102,12 @@ async fn print_as_table(options: &Locks, client: &Operator) -> Result<(), Failur
     Ok(())
 }
 
-/// `lockctl locks --watch`: the first page, again and again.
+/// `lockctl locks --watch`: repeatedly shows the first page.
 async fn watch(options: &Locks, common: &Common) -> Result<u8, Failure> {
     let mut client: Option<Operator> = None;
     let look = async || {
-        // The connection is opened inside `look`. If the cluster is down at the start, the watch then shows the outage
-        // and tries again, instead of failing.
+        // Connect inside `look`, so that if the cluster is down at startup, the watch shows the outage and retries
+        // instead of failing.
         let connected = match client.clone() {
             Some(connected) => connected,
             None => operator(common).await?,
@@ -131,7 +131,7 @@ async fn watch(options: &Locks, common: &Common) -> Result<u8, Failure> {
     screen::watch(options.watch.interval, common, look).await
 }
 
-/// A line for each lock, with its first holder and the number of others that share it.
+/// One row per lock, with its first holder and the number of others that share it.
 struct LockTable {
     table: Table,
     is_wide: bool,
@@ -192,7 +192,7 @@ pub(crate) async fn inspect(name: &LockName, common: &Common) -> Result<u8, Fail
     Ok(exit::OK)
 }
 
-/// All that the cluster has under one name.
+/// Everything that the cluster has under one name.
 pub(super) struct Named {
     lock: WatchedLock,
     parked: Option<ParkedLock>,
@@ -275,7 +275,7 @@ impl Named {
     }
 }
 
-/// What `inspect --json` prints: the entry, and further keys only if they have content.
+/// What `inspect --json` prints: the entry, plus any other keys that are not empty.
 #[derive(Serialize)]
 struct Inspected<'a> {
     #[serde(flatten)]
@@ -296,8 +296,8 @@ struct Inspected<'a> {
     job: Option<JobJson<'a>>,
 }
 
-/// A line for each former holder that lost the lock by force and has not confirmed it. The lock is
-/// blocked until then.
+/// A line for each former holder that was forced to release the lock and has not confirmed it yet. The lock is blocked
+/// until it does.
 fn blocked(forced: &[ForcedGrant], layout: Layout) -> String {
     let line = |forced: &ForcedGrant| {
         let left = readable_ms(forced.withheld_ms.unwrap_or(0));
@@ -310,7 +310,7 @@ fn blocked(forced: &[ForcedGrant], layout: Layout) -> String {
     forced.iter().map(line).collect()
 }
 
-/// Returns a line for each holder, then for each waiter in the order of the queue, and then for each holder's value.
+/// Returns a line for each holder, then for each waiter in queue order, and then for each holder's value.
 fn details(entry: &WatchedLock, layout: Layout) -> String {
     if entry.holders.is_empty() && entry.waiters.is_empty() {
         return format!("{} is free\n", lock_name(entry.name.as_str()));
@@ -339,7 +339,7 @@ fn details(entry: &WatchedLock, layout: Layout) -> String {
     }
 
     let mut text = table.render(layout);
-    // The cluster lists at most this number of waiters.
+    // The cluster lists at most this many waiters.
     if entry.waiters.len() >= WAITERS_MAX {
         text += "and possibly more waiters\n";
     }

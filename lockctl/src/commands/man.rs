@@ -1,4 +1,4 @@
-//! `lockctl man`: man pages, made from the definition of the command line.
+//! `lockctl man`: generates man pages from the command-line definition.
 
 use std::io;
 use std::path::Path;
@@ -18,7 +18,7 @@ pub(crate) fn pages(dir: &Path) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
-/// Writes the pages of a command and its subcommands. A failure leaves no incomplete page.
+/// Writes the pages for a command and its subcommands. A failure never leaves an incomplete page behind.
 fn write(command: &Command, dir: &Path) -> io::Result<()> {
     let page = Man::new(command.clone());
     let mut text = Vec::new();

@@ -1,7 +1,7 @@
-//! `lockctl marks`: the scheduled jobs with their latest runs.
+//! `lockctl marks`: lists scheduled jobs and their latest runs.
 //!
-//! The *mark* of a scheduled job records the latest period that counts as done, in which the job does not start again.
-//! The table also lists jobs without a mark. JSON lists them only with `--jobs`.
+//! A scheduled job's *mark* records the latest period that counts as done, in which the job will not start again. The
+//! table also lists jobs without a mark, but JSON output only does so with `--jobs`.
 //!
 //! Scripts treat each entry in the default JSON as a completed period, which a failed run with `--retry-failed` is not.
 
@@ -32,10 +32,10 @@ const COLUMNS: [(&str, Align); 10] = [
     ("OUTCOME", Align::Left),
     ("SCHEDULE", Align::Left),
 ];
-/// The columns that need `--wide`.
+/// The columns that are only shown with `--wide`.
 const WIDE: std::ops::Range<usize> = 4..8;
 
-/// A mark in JSON output. The keys are promised to programs.
+/// A mark in JSON output. Scripts rely on these keys being stable.
 #[derive(Debug, Serialize)]
 pub(crate) struct MarkJson<'a> {
     name: &'a LockName,
@@ -58,7 +58,7 @@ impl<'a> From<&'a Mark> for MarkJson<'a> {
     }
 }
 
-/// The latest run of a job in JSON output. The keys are promised to programs.
+/// A job's latest run in JSON output. Scripts rely on these keys being stable.
 #[derive(Debug, Serialize)]
 pub(super) struct JobJson<'a> {
     #[serde(flatten)]
@@ -74,17 +74,18 @@ pub(super) struct JobJson<'a> {
     overdue: bool,
 }
 
-/// A job at one time.
+/// A snapshot of a job's state.
 pub(super) struct JobState {
     pub(super) job: Job,
-    /// With `--retry-failed`, it is missing or belongs to an earlier run until the latest one succeeds.
+    /// With `--retry-failed`, this is missing or belongs to an earlier run until the latest one succeeds.
     pub(super) mark: Option<Mark>,
     now_ms: u64,
 }
 
-/// `lockctl marks`. It prints each page as it comes, so a list of any length takes little memory.
+/// `lockctl marks`. Prints each page as it arrives, so a list of any length takes little memory.
 pub(crate) async fn list(options: &Marks, common: &Common) -> Result<u8, Failure> {
-    // `layout(true)` cuts no column, even without `--wide`, because a part of an outcome or schedule would mislead.
+    // `layout(true)` truncates no column, even without `--wide`, because a partial outcome or schedule would be
+    // misleading.
     let client = operator(common).await?;
     let layout = layout(true);
     let mut table = Table::new(&shown(COLUMNS, options.wide));
@@ -99,7 +100,7 @@ pub(crate) async fn list(options: &Marks, common: &Common) -> Result<u8, Failure
             for state in &entries {
                 table.styled_row(state.style(), shown(state.cells(), options.wide));
             }
-            // The header is rendered after the first rows were added, because they set the widths of the columns.
+            // Render the header after adding the first rows, because they determine the column widths.
             let header = if is_first_page { table.header(layout) } else { String::new() };
             print(&(header + &table.take_rows(layout)))?;
         }
@@ -121,7 +122,7 @@ pub(crate) async fn list(options: &Marks, common: &Common) -> Result<u8, Failure
     Ok(exit::OK)
 }
 
-/// Returns the part of the JSON array for one page: all jobs with `--jobs`, or else their marks. The first element of
+/// Returns one page's part of the JSON array: all jobs with `--jobs`, and otherwise their marks. The first element of
 /// the whole list opens the array, and sets `is_array_open`.
 fn array_elements(page: &[JobState], options: &Marks, is_array_open: &mut bool) -> Result<String, Failure> {
     let mut text = String::new();
@@ -151,7 +152,7 @@ impl JobState {
         after: Option<LockName>,
     ) -> Result<Page<Self>, QueryError> {
         let Page { entries, more } = client.jobs_page(prefix, after.clone()).await?;
-        // Each mark has a job, so one page of marks covers the page of jobs.
+        // Every mark has a job, so one page of marks covers the page of jobs.
         let marks = if entries.iter().all(|job| job.is_marked) {
             Vec::new()
         } else {
@@ -180,7 +181,7 @@ impl JobState {
         }
     }
 
-    /// The lines of `lockctl inspect`.
+    /// The lines that `lockctl inspect` prints.
     pub(super) fn text(&self, layout: Layout) -> String {
         let Mark { started_ms, client, host, pid, .. } = &self.job.run;
         let start = format!("started at {} by {}", utc(*started_ms), process(client, host, *pid));

@@ -1,7 +1,7 @@
 //! `lockctl members add`, `remove`, `replace` and `promote`.
 //!
-//! The request is repeated until the primary has answered. It is not repeated if the primary may have
-//! made the change, except for a promotion, whose repetition is harmless.
+//! The request is retried until the primary responds. It is not retried if the primary may have made the change, except
+//! for a promotion, which is safe to repeat.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -18,16 +18,16 @@ use crate::options::values::is_local;
 use crate::output::failure::{Failure, exit};
 use crate::output::{ignore_closed_pipe, print, print_json};
 
-/// Pause between two rounds over all endpoints.
+/// Delay between rounds over all endpoints.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Longest wait for the result of a promotion that has begun. It needs several flushes on each member.
+/// Timeout for a promotion that has already started. It needs several flushes on each member.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(30);
 const NOT_TAKEN: &str = "no primary accepted the change";
 
 /// Checks the action, and asks the primary to make its changes, one at a time. Prints the resulting view, and what the
 /// operator must do next.
 pub(crate) async fn change(action: &MembersAction, common: &Common) -> Result<u8, Failure> {
-    // The view before a replacement. The primary answers with the same one if there is nothing to change.
+    // The view before a replacement. The primary returns the same view if there is nothing to change.
     let mut view_before = None;
     match action {
         MembersAction::Add { id, address, .. } => check_address(*id, address, &all_members(common).await?)?,
@@ -60,8 +60,8 @@ pub(crate) async fn change(action: &MembersAction, common: &Common) -> Result<u8
     Ok(exit::OK)
 }
 
-/// The checks need the members' addresses, and the answers of old members after a restore. So no change is made
-/// before a member has reported its view.
+/// The checks need the members' addresses and, after a restore, responses from the old members, so no change is made
+/// until a member has reported its view.
 async fn all_members(common: &Common) -> Result<Cluster, Failure> {
     let begun = Instant::now();
     loop {
@@ -75,12 +75,12 @@ async fn all_members(common: &Common) -> Result<Cluster, Failure> {
     }
 }
 
-/// Sends the change to one endpoint after the other, until the primary makes or refuses it or the timeout ends.
-/// Returns the view with the change.
+/// Sends the change to each endpoint in turn, until the primary makes or rejects it or the timeout expires. Returns the
+/// view that includes the change.
 async fn make(change: &MemberChange, action: &MembersAction, common: &Common) -> Result<u64, Failure> {
     let begun = Instant::now();
     let endpoints: Vec<String> = common.endpoints.iter().map(ToString::to_string).collect();
-    // Set when a promotion may have begun, which then gets a longer timeout.
+    // Set once a promotion may have started, which then gets a longer timeout.
     let mut is_promoting = false;
     loop {
         let mut tried = Vec::new();
@@ -89,7 +89,7 @@ async fn make(change: &MemberChange, action: &MembersAction, common: &Common) ->
             let refusal = match send(&endpoint, change.clone(), action, common).await {
                 Ok(Ok(view)) => return Ok(view),
                 Ok(Err(refusal)) => refusal,
-                // The connection has failed before the change was sent, so it is safe to ask another member.
+                // The connection failed before the change was sent, so it is safe to ask another member.
                 Err(error) => {
                     tried.push((endpoint.clone(), reason(&endpoint, &error)));
                     continue;
@@ -109,15 +109,16 @@ async fn make(change: &MemberChange, action: &MembersAction, common: &Common) ->
                     return Err(described(change).unanswered("the primary changed or timed out"));
                 }
                 Refusal::NotPrimary { hint: Some(primary) } => {
-                    // A member that has just stopped being the primary may name itself. It is not asked again at once.
+                    // A member that has just stopped being the primary may redirect us to itself. Don't ask it again
+                    // right away.
                     let names_itself = *primary == endpoint;
-                    // Two members may each name the other. The limit ensures that the other endpoints are asked, too.
+                    // Two members may redirect to each other. The limit ensures that the other endpoints are asked too.
                     let may_follow_hint = tried.len() < endpoints.len();
                     if !names_itself && may_follow_hint {
                         to_ask.push_front(primary.clone());
                     }
                 }
-                // For example, the member is busy or knows no primary. It has changed nothing.
+                // For example, the member is busy or does not know the primary. It has changed nothing.
                 _ => {}
             }
             tried.push((endpoint, refusal.to_string()));
@@ -158,7 +159,7 @@ async fn send(
     }
 }
 
-/// Refuses an address at which the other members cannot reach member `id`.
+/// Rejects an address at which the other members cannot reach member `id`.
 fn check_address(id: u64, address: &Endpoint, cluster: &Cluster) -> Result<(), Failure> {
     let address = address.to_string();
     let members = cluster.status.members.iter();
@@ -169,7 +170,7 @@ fn check_address(id: u64, address: &Endpoint, cluster: &Cluster) -> Result<(), F
         return Err(Failure::usage(format!("{address} is already used by {other}; choose a different address")));
     }
 
-    // Loopback and local sockets are fine only if the whole cluster runs on one host.
+    // Loopback addresses and Unix sockets are only fine if the whole cluster runs on one host.
     if is_local(&address)
         && let Some(remote) = others.iter().find(|other| !is_local(&other.address))
     {
@@ -183,15 +184,15 @@ fn check_address(id: u64, address: &Endpoint, cluster: &Cluster) -> Result<(), F
     Ok(())
 }
 
-/// Refuses a list that would fail halfway, and a removal that would let a restored cluster serve beside another one.
+/// Rejects a list that would fail halfway, and a removal that would let a restored cluster run alongside another one.
 fn check_removal(ids: &[u64], cluster: &Cluster) -> Result<(), Failure> {
-    // A restored cluster waits for its old members. Their removal would end that wait while they still serve.
+    // A restored cluster waits for its old members. Removing them would end that wait while they are still active.
     if cluster.is_restored()
         && let Some(line) = cluster.two_clusters()
     {
         return Err(Failure::usage(line));
     }
-    // The primary knows more than this program, and a single change cannot fail halfway.
+    // The primary knows more than we do, and a single change cannot fail halfway.
     if ids.len() == 1 {
         return Ok(());
     }
@@ -217,12 +218,12 @@ fn check_removal(ids: &[u64], cluster: &Cluster) -> Result<(), Failure> {
 
 /// Returns why the primary would refuse to remove member `id` after the `earlier` ones, if the status shows a reason.
 fn why_not_removable(id: u64, earlier: &[u64], cluster: &Cluster) -> Option<String> {
-    // Only the remaining voters matter. A learner still copies the state, and has no vote.
+    // Only the remaining voters matter. A learner is still copying the state, and has no vote.
     let mut voters = 0;
     let mut witnesses = 0;
     let mut in_sync = 0;
     for member in &cluster.status.members {
-        // An id is missing only in a status without a view, and `all_members` has waited for a view.
+        // An id is only missing in a status without a view, and `all_members` has waited for a view.
         let Some(member_id) = member.id else { continue };
         let is_removed = member_id == id || earlier.contains(&member_id);
         if is_removed || member.role == Role::Learner {
@@ -236,18 +237,18 @@ fn why_not_removable(id: u64, earlier: &[u64], cluster: &Cluster) -> Option<Stri
     if voters == 0 {
         return Some("no member would be left".into());
     }
-    // A witness votes, but has no state. The members with the state must remain a majority.
+    // A witness votes but has no state, and the members with state must remain a majority.
     if 2 * witnesses >= voters {
         return Some("witnesses would no longer be a minority; remove a witness first".into());
     }
 
-    // An outage is no reason to refuse, because `make` waits for a primary. Other members can be in sync by then, so
-    // the last check is left to that primary.
+    // An outage is no reason to reject the removal, because `make` waits for a primary. Other members may be in sync by
+    // then, so the last check is left to that primary.
     if !cluster.verdict().serves {
         return None;
     }
-    // Only the removal of an in-sync member can cost the majority. Other removals skip this check, because `voters`
-    // can be too high: a learner that is down, as after a restore, has the role `Unreachable` and was counted above.
+    // Only removing an in-sync member can cost us the majority. Other removals skip this check, because `voters` can be
+    // too high: a learner that is down, as after a restore, has the role `Unreachable` and was counted above.
     let removes_in_sync_member = cluster.status.view.as_ref().is_some_and(|view| view.in_sync.contains(&id));
     let keeps_majority = 2 * in_sync > voters;
     if removes_in_sync_member && !keeps_majority {

@@ -7,7 +7,7 @@ use serde::Serialize;
 use crate::output::reservation::ReservationJson;
 use crate::output::text::{lock_name, one_line, readable_ms};
 
-/// A lock or semaphore in JSON output. The keys are promised to programs.
+/// A lock or semaphore in JSON output. Scripts rely on these keys being stable.
 #[derive(Debug, Serialize)]
 pub(super) struct ResourceJson<'a> {
     kind: &'static str,
@@ -20,7 +20,7 @@ impl<'a> From<&'a Resource> for ResourceJson<'a> {
     }
 }
 
-/// A holder or waiter in JSON output. The keys are promised to programs.
+/// A holder or waiter in JSON output. Scripts rely on these keys being stable.
 #[derive(Debug, Serialize)]
 pub(super) struct PartyJson<'a> {
     session: SessionId,
@@ -42,7 +42,7 @@ pub(super) struct PartyJson<'a> {
     parked: Option<&'a ParkedLock>,
     #[serde(skip_serializing_if = "Option::is_none")]
     reservation: Option<ReservationJson<'a>>,
-    /// Sessions of the runs that enclose a waiter, the nearest first.
+    /// The sessions of the runs that enclose a waiter, innermost first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     inside: Vec<SessionId>,
 }
@@ -134,14 +134,14 @@ pub(super) fn deadline(parked: &ParkedLock) -> String {
     format!("will be released in {} unless its transfer ticket is claimed", readable_ms(parked.left_ms))
 }
 
-/// Waits for tests.
+/// Example waits for tests.
 #[cfg(test)]
 pub(super) mod examples {
     use lock_client::WaitQueue;
 
     use super::*;
 
-    /// The client of session 3 is "job-3", and has held or waited for 3 s.
+    /// For example, session 3 has the client name "job-3", and has held or waited for 3 s.
     pub(crate) fn party(session: u32) -> Party {
         Party {
             session: SessionId(session.into()),

@@ -1,11 +1,11 @@
 //! `lockctl reserve`, `unreserve` and `reservations`.
 //!
-//! A reservation holds a lock or permit for a named *holder*, without a process. A *take* is a request for a
-//! reservation. It can wait in the queue of the lock.
+//! A reservation holds a lock or permit for a named *holder*, without a process. A *take* is a reservation request,
+//! which can wait in the lock's queue.
 //!
 //! `unreserve` finds a holder's waiting requests by their sessions in the queue. It therefore counts a killed process's
-//! request until its lease expires, and may count another identity's request with the same holder name. It takes any
-//! client with the holder's name and a short lease for an HTTP request. Ending such a session does not cancel the
+//! request until its lease expires, and may count another identity's request with the same holder name. It treats any
+//! client with the holder's name and a short lease as an HTTP request. Ending such a session does not cancel the
 //! request, because its caller opens a new one.
 
 use std::time::Duration;
@@ -80,16 +80,16 @@ pub(crate) fn reserve(options: &Reserve, common: &Common) -> Result<u8, Failure>
     })
 }
 
-/// `lockctl unreserve`: frees the holder's reservations of one name. It then fails if a take of that holder still
-/// waits, because that take would reserve the name again.
+/// `lockctl unreserve`: frees the holder's reservations on one name. It then fails if that holder still has a
+/// reservation request waiting, because that request would reserve the name again.
 pub(crate) async fn unreserve(options: &Unreserve, common: &Common) -> Result<u8, Failure> {
     let Unreserve { name, holder } = options;
     let client = operator(common).await?;
-    // The takes are read first, so that one that becomes a reservation meanwhile is in at least one answer.
-    // An error must not prevent the freeing, which needs no right.
+    // Read the waiting requests first, so that one that turns into a reservation in the meantime appears in at least
+    // one of the results. An error must not prevent the release, which needs no permission.
     let takes = waiting_takes::find(&client, name, holder).await;
 
-    // It frees by id, so that a delayed call cannot end a later reservation (L41).
+    // Free by id, so that a delayed call cannot end a later reservation (L41).
     let own = found(&client, ReservationCall::Find { name: name.clone(), holder: holder.clone() }).await?;
     let change = Change::of_lock("release of the reservation", name);
     let mut freed = Vec::new();
@@ -136,7 +136,7 @@ fn print_ended(ended: &[Reservation], common: &Common) -> Result<(), Failure> {
     print(&text)
 }
 
-/// Makes a call whose answer is a list of reservations.
+/// Makes a call that returns a list of reservations.
 async fn found(client: &Operator, call: ReservationCall) -> Result<Vec<Reservation>, Failure> {
     match client.reservation_call(call).await? {
         ReservationAnswer::Found(reservations) => Ok(reservations),
@@ -147,7 +147,7 @@ async fn found(client: &Operator, call: ReservationCall) -> Result<Vec<Reservati
     }
 }
 
-/// Says that the holder has no reservation. Fails if another identity has one with this holder.
+/// Reports that the holder has no reservation. Fails if another identity has one under the same holder name.
 async fn report_no_reservation(client: &Operator, options: &Unreserve, common: &Common) -> Result<(), Failure> {
     let Unreserve { name, holder } = options;
     let others = client.reservations_of(name).await.unwrap_or_default();
@@ -169,18 +169,18 @@ async fn report_no_reservation(client: &Operator, options: &Unreserve, common: &
     Ok(())
 }
 
-/// Whether the cluster has ended the take together with the freed reservation. It treats the holder's takes of the
-/// same lock or semaphore as repetitions, unless an operator had ended that reservation (L41).
+/// Whether the cluster ended the waiting request along with the freed reservation. It treats the holder's requests for
+/// the same lock or semaphore as retries, unless an operator had ended that reservation (L41).
 fn ends_with(take: &User, freed: &Reservation) -> bool {
     !freed.is_forced && take.permit.is_some() == freed.permit.is_some()
 }
 
-/// No call ends such a take. Even after `end-session`, its caller would open a new session and wait again.
+/// No call can cancel such a request. Even after `end-session`, its caller would open a new session and wait again.
 fn still_waiting(Unreserve { name, holder }: &Unreserve, takes: &[User]) -> Failure {
     let mut callers = Vec::new();
     for take in takes {
         if take.client == *holder {
-            // The session's process is the service, which other callers still need.
+            // The session's process is the HTTP service, which other callers still need.
             callers.push(format!("the HTTP service on {}", one_line(&take.host)));
         } else {
             callers.push(process(&take.client, &take.host, take.pid));

@@ -1,4 +1,4 @@
-//! `lockctl usage`: how full the cluster is, and which clients use it.
+//! `lockctl usage`: how full the cluster is, and which clients are using it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -15,12 +15,12 @@ use crate::output::table::{BAD, Layout, Table, WARNING};
 use crate::output::text::client_on_host;
 use crate::output::{layout, print, print_json, say};
 
-/// Processes that are listed for their lock entries. As many are listed for their sessions.
+/// Number of top processes to list by lock entries, and again by sessions.
 const LARGEST: usize = 5;
-/// Use from which a row has the colour of a warning, in percent of the limit.
+/// Usage at which a row is shown in the warning colour, as a percentage of the limit.
 const NEARLY_FULL: u64 = 80;
 
-/// What `usage --json` prints. The keys are promised to programs.
+/// What `usage --json` prints. Scripts rely on these keys being stable.
 #[derive(Serialize)]
 struct Report<'a> {
     resources: &'a [ResourceUse],
@@ -57,13 +57,13 @@ pub(crate) async fn show(common: &Common) -> Result<u8, Failure> {
         Report { resources: &usage.resources, identities: &usage.identities.entries, processes: largest(&sessions) };
     match common.json {
         true => print_json(&report)?,
-        // The identities are not cut, because the reader needs them for the next command.
+        // Don't truncate the identities, because the reader needs them for the next command.
         false => print(&report.text(layout(true)))?,
     }
     Ok(exit::OK)
 }
 
-/// The processes with the most lock entries, and then those with the most sessions.
+/// The processes with the most lock entries, followed by those with the most sessions.
 fn largest(sessions: &[OwnedSession]) -> Vec<Process<'_>> {
     let mut by_process: BTreeMap<_, Vec<&OwnedSession>> = BTreeMap::new();
     for session in sessions {

@@ -1,8 +1,8 @@
-//! Output that is renewed until the user ends it.
+//! Output that is refreshed until the user quits.
 //!
-//! At a terminal, each update replaces the previous one on the alternate screen, and `q` ends it. The
-//! terminal gets its modes and its old content back at the end and while the program is suspended.
-//! In a file or pipe, updates follow each other.
+//! On a terminal, each update replaces the previous one on the alternate screen, and `q` quits. The terminal's modes
+//! and previous content are restored on exit and while the process is suspended. In a file or pipe, each update is
+//! appended.
 
 use std::io::{IsTerminal, Read, stdin, stdout};
 use std::time::Duration;
@@ -21,12 +21,12 @@ use crate::platform::command_processes::group_of;
 /// Switches to the alternate screen and hides the cursor. [`LEAVE`] undoes both.
 const ENTER: &str = "\x1b[?1049h\x1b[?25l";
 const LEAVE: &str = "\x1b[?25h\x1b[?1049l";
-/// Rows of a terminal that does not report its height.
+/// Number of rows to assume if the terminal does not report its height.
 const ROWS: usize = 24;
 
 /// The terminal, while it shows the alternate screen.
 struct Screen {
-    /// Modes of standard input before the start. None if keys are not read.
+    /// The original modes of standard input, or None if we are not reading keys.
     modes: Option<Termios>,
 }
 
@@ -39,11 +39,11 @@ impl Screen {
         Ok(screen)
     }
 
-    /// Keys are read one by one and not shown.
+    /// Keys are read one at a time, without echo.
     fn show(&self) -> Result<(), Failure> {
         if let Some(mut modes) = self.modes.clone() {
             modes.local_modes -= LocalModes::ICANON | LocalModes::ECHO;
-            // If this fails, `q` works only with the return key.
+            // If this fails, `q` only works when followed by Enter.
             tcsetattr(stdin(), OptionalActions::Now, &modes).ok();
         }
         print(ENTER)
@@ -56,7 +56,7 @@ impl Screen {
         }
     }
 
-    /// Ctrl-Z: the shell gets the terminal as it was, until the program goes on.
+    /// Handles Ctrl-Z by restoring the terminal for the shell until we are resumed.
     fn suspend(&self) -> Result<(), Failure> {
         self.hide();
         kill_process(getpid(), Signal::STOP).ok();
@@ -70,7 +70,7 @@ impl Drop for Screen {
     }
 }
 
-/// What can end a watch or interrupt it.
+/// The events that can end or interrupt a watch.
 struct Events {
     interrupt: SignalStream,
     terminate: SignalStream,
@@ -87,7 +87,7 @@ impl Events {
     fn listen(reads_keys: bool) -> std::io::Result<Self> {
         let (sender, keys) = channel(1);
         if reads_keys {
-            // The thread ends with the process.
+            // The thread runs until the process exits.
             std::thread::Builder::new().name("keys".to_owned()).spawn(move || {
                 for key in stdin().lock().bytes().map_while(Result::ok) {
                     if sender.blocking_send(key).is_err() {
@@ -116,8 +116,8 @@ impl Events {
     }
 }
 
-/// Shows the result of `next_text` at each interval. Ends on `q`, Ctrl-C and SIGTERM, or if the reader
-/// of the output has gone. If the cluster does not answer, shows that and asks again.
+/// Shows the result of `next_text` at each interval. Returns on `q`, Ctrl-C or SIGTERM, or when the output's reader has
+/// gone away. If the cluster does not respond, shows that and retries.
 pub(crate) async fn watch(
     every: Duration,
     common: &Common,
@@ -131,7 +131,7 @@ pub(crate) async fn watch(
     let mut ticks = interval(every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
-    // The latest text is kept, so that the screen can be drawn again after Ctrl-Z.
+    // Keep the latest text, so that the screen can be redrawn after Ctrl-Z.
     let mut text = String::new();
     loop {
         tokio::select! {
@@ -139,7 +139,7 @@ pub(crate) async fn watch(
                 (Event::End, _) => return Ok(exit::OK),
                 (Event::Suspend, Some(screen)) => screen.suspend()?,
                 (Event::Suspend, None) => {
-                    // This program handles SIGTSTP, so it must stop itself. A file or pipe already has the text.
+                    // We handle SIGTSTP, so we have to stop ourselves. A file or pipe has already received the text.
                     kill_process(getpid(), Signal::STOP).ok();
                     continue;
                 }
@@ -149,7 +149,7 @@ pub(crate) async fn watch(
                 Err(failure) if failure.exit != exit::UNAVAILABLE => return Err(failure),
                 Err(outage) if is_terminal => text = layout(false).wrap(&outage.line),
                 Err(outage) => {
-                    // Nothing goes to standard output in this case, so only this check notices a closed pipe.
+                    // Nothing is written to standard output in this case, so only this check can notice a closed pipe.
                     if is_reader_gone() {
                         return Ok(exit::OK);
                     }
@@ -170,7 +170,7 @@ pub(crate) async fn watch(
     }
 }
 
-/// Returns the output that draws `text` over the previous one. If lines do not fit, a last line has their number.
+/// Returns the output that draws `text` over the previous frame. If some lines do not fit, the last line says how many.
 fn frame(text: &str, rows: usize) -> String {
     let rows = if rows == 0 { ROWS } else { rows };
     let lines: Vec<&str> = text.lines().collect();

@@ -1,7 +1,7 @@
 //! `lockctl semaphores`, and the permits in the output of other commands.
 //!
-//! The *weight* of a permit is the part of the semaphore's limit that it uses. Its *slot* is the lowest number that no
-//! other permit of the semaphore had at the grant.
+//! A permit's *weight* is how much of the semaphore's limit it uses. Its *slot* is the lowest number that no other
+//! permit of the semaphore had when it was granted.
 
 use lock_client::{FencingToken, LockName, PermitEntry, SemaphoreEntry, SessionId};
 use serde::Serialize;
@@ -14,7 +14,7 @@ use crate::output::table::{Align, Layout, Table};
 use crate::output::text::{age, client_on_host, lock_name, readable_ms};
 use crate::output::{layout, print, print_json, say};
 
-/// A semaphore in JSON output. The keys are promised to programs.
+/// A semaphore in JSON output. Scripts rely on these keys being stable.
 #[derive(Debug, Serialize)]
 pub(super) struct SemaphoreJson<'a> {
     name: &'a LockName,
@@ -32,7 +32,7 @@ pub(super) struct PermitJson<'a> {
     pid: u32,
     limit: u32,
     weight: u32,
-    /// A waiter has the token that it will get.
+    /// For a waiter, this is the token that it will get.
     token: FencingToken,
     #[serde(skip_serializing_if = "Option::is_none")]
     slot: Option<u32>,
@@ -90,7 +90,7 @@ fn table(entries: &[SemaphoreEntry]) -> Table {
     table
 }
 
-/// "3", or "3-5" if the limits of the requests differ.
+/// "3", or "3-5" if the requests have different limits.
 fn limits(entry: &SemaphoreEntry) -> String {
     let limits = entry.holders.iter().chain(&entry.waiters).map(|permit| permit.size.limit());
     match (limits.clone().min(), limits.max()) {
@@ -99,7 +99,7 @@ fn limits(entry: &SemaphoreEntry) -> String {
     }
 }
 
-/// A line for each holder, then for each waiter in the order of the queue.
+/// A line for each holder, then for each waiter in queue order.
 pub(super) fn details(entry: &SemaphoreEntry, layout: Layout) -> String {
     use Align::{Left, Right};
     let mut table = Table::new(&[
@@ -112,7 +112,7 @@ pub(super) fn details(entry: &SemaphoreEntry, layout: Layout) -> String {
         ("TOKEN", Right),
         ("FOR", Right),
     ]);
-    // `blocked_ms` is set for a permit that an operator has taken by force, but that still counts as in use.
+    // `blocked_ms` is set for a permit that an operator has force-released, but that still counts as in use.
     let holders =
         entry.holders.iter().map(|it| (if it.blocked_ms.is_some() { "forced" } else { "holds" }.to_owned(), it));
     let waiters = entry.waiters.iter().zip(1..).map(|(it, place)| (format!("waits, {place}"), it));
@@ -124,7 +124,7 @@ pub(super) fn details(entry: &SemaphoreEntry, layout: Layout) -> String {
             client_on_host(&it.client, &it.host),
             it.pid.to_string(),
             it.session.to_string(),
-            // A waiter has no slot, and its token is not in force yet.
+            // A waiter has no slot, and its token is not valid yet.
             if it.slot.is_some() { it.token.to_string() } else { String::new() },
             age(it.since_ms),
         ]);

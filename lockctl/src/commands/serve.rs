@@ -1,4 +1,4 @@
-//! `lockctl serve`: starts the HTTP service of the crate `lock-http`.
+//! `lockctl serve`: starts the HTTP service from the `lock-http` crate.
 
 use std::ffi::OsStr;
 use std::time::Duration;
@@ -21,11 +21,11 @@ use crate::output::failure::{Failure, exit};
 use crate::output::say;
 use crate::platform::signal_at_end_of_parent;
 
-/// Longest search for a primary, after which the reason is reported.
+/// How long to search for a primary before reporting why none was found.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Serves until SIGTERM or SIGINT, and then lets the callers finish. A second signal does not wait for them.
-/// SIGHUP reads the token and the certificates again.
+/// Serves until SIGTERM or SIGINT, and then lets the callers finish. A second signal exits without waiting for them.
+/// SIGHUP reloads the token and the certificates.
 pub(crate) async fn run(options: Serve, mut common: Common) -> Result<u8, Failure> {
     if let Some(parent) = options.parent {
         end_with_parent(parent)?;
@@ -39,7 +39,7 @@ pub(crate) async fn run(options: Serve, mut common: Common) -> Result<u8, Failur
     let mut interrupt = signal(SignalKind::interrupt()).map_err(no_signals)?;
 
     let url = server.url();
-    // Standard output of a service is its log, which may be a full pipe. This kind of output never blocks.
+    // A service's standard output is its log, which may be a full pipe, so switch to output that never blocks.
     daemon::output::start();
     if common.json {
         daemon::output::stdout(format!("{}\n", json!({ "address": url })));
@@ -47,7 +47,8 @@ pub(crate) async fn run(options: Serve, mut common: Common) -> Result<u8, Failur
         daemon::output::stdout(format!("serving at {url}\n"));
     }
 
-    // The first SIGTERM or SIGINT notifies `stop`. The second one ends this future, which drops the running server.
+    // The first SIGTERM or SIGINT notifies `stop`. The second one completes this future, which drops the running
+    // server.
     let stop = Notify::new();
     let reload_secrets = server.reloader();
     let cluster_tls = common.tls.clone();
@@ -82,10 +83,10 @@ pub(crate) async fn run(options: Serve, mut common: Common) -> Result<u8, Failur
     Ok(exit::OK)
 }
 
-/// Arranges that this process gets SIGTERM when `parent` ends. `lock-server dev` starts the service in this way.
+/// Arranges for this process to receive SIGTERM when `parent` exits. This is how `lock-server dev` starts the service.
 fn end_with_parent(parent: Pid) -> Result<(), Failure> {
     let requested = signal_at_end_of_parent(Signal::TERM);
-    // A parent that has ended before the request causes no signal.
+    // There is no signal if the parent had already exited before we asked for one.
     if requested.is_err() || getppid() != Some(parent) {
         return Err(Failure::system("not starting the HTTP service, because its parent process has already exited"));
     }
@@ -101,7 +102,7 @@ async fn bind(options: Serve, common: &Common) -> Result<Server, Failure> {
         require_token: options.require_token,
         trust_local: options.trust_local || trusts_local_by_variable()?,
         metrics_listen: options.metrics_listen,
-        // The parent takes its cluster with it, so no caller could finish.
+        // The cluster goes down with the parent, so no caller could finish anyway.
         stop_timeout: if options.parent.is_some() { Duration::ZERO } else { options.stop_timeout },
         cluster_tls: common.tls.clone(),
     };
@@ -120,7 +121,7 @@ fn trusts_local_by_variable() -> Result<bool, Failure> {
     Ok(or_variable(None, "LOCK_TRUST_LOCAL", parse).map_err(Failure::usage)?.unwrap_or(false))
 }
 
-/// The cluster as the options of `lockctl` name it.
+/// Access to the cluster that `lockctl`'s options specify.
 #[derive(Clone)]
 struct Access {
     common: Common,
@@ -187,7 +188,7 @@ impl Backend for Access {
     }
 
     async fn listable_prefixes(&self) -> Option<Vec<String>> {
-        // Access rules need TLS.
+        // Access rules require TLS.
         let tls = self.common.tls.as_ref()?;
         let primary = gather(&self.common).await.primary()?.parse().ok()?;
         Operator::level_at(&primary, Some(tls)).await.ok().map(|level| level.listable_prefixes)

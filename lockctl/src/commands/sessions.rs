@@ -1,4 +1,4 @@
-//! `lockctl sessions`: the sessions that hold or wait for locks or permits.
+//! `lockctl sessions`: lists the sessions that hold or are waiting for locks or permits.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::output::table::{Align, Table};
 use crate::output::text::age;
 use crate::output::{layout, print, print_json};
 
-/// A session and its number of locks.
+/// A session and its lock counts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 struct Session {
     session: SessionId,
@@ -22,7 +22,7 @@ struct Session {
     pid: u32,
     /// Locks that it holds, including cached ones.
     held: u64,
-    /// Locks and permits that it waits for.
+    /// Locks and permits that it is waiting for.
     waiting: u64,
     permits: u64,
     lease_ms: u64,
@@ -31,12 +31,12 @@ struct Session {
     /// Empty without TLS.
     identity: String,
     lock_entries: u64,
-    /// An operator has ended the session, which waits for the end of its lease.
+    /// Whether an operator has ended the session, which is now waiting for its lease to expire.
     ending: bool,
 }
 
 impl Session {
-    /// Returns the cells of its row in the table. The identity is the last one.
+    /// Returns the cells of the session's table row. The identity comes last.
     fn cells(&self) -> [String; 10] {
         [
             self.session.to_string(),
@@ -57,7 +57,7 @@ impl Session {
         if self.ending { format!("ends {}", age(left_ms)) } else { age(left_ms) }
     }
 
-    /// Whether it holds or waits for a lock or permit.
+    /// Whether it holds or is waiting for a lock or permit.
     fn is_busy(&self) -> bool {
         self.held + self.waiting + self.permits > 0
     }
@@ -101,7 +101,7 @@ impl Sessions {
             ("LEASE-LEFT", Right),
             ("ENTRIES", Right),
         ];
-        // Sessions have identities only with TLS.
+        // Sessions only have identities with TLS.
         let has_identities = self.0.values().any(|session| !session.identity.is_empty());
         if has_identities {
             columns.push(("IDENTITY", Left));

@@ -1,8 +1,8 @@
 //! `lockctl snapshot save` and `lockctl snapshot show`.
 //!
-//! A backup gets its name only after all of it is on the disk and its checksum is right. The
-//! destination is opened before the member is asked, because a member keeps its state for only one
-//! backup at a time. It never replaces a backup of another cluster or of a later state.
+//! A backup only gets its final name once all of it is on disk and its checksum is correct. The destination is opened
+//! before the member is contacted, because a member keeps its state for only one backup at a time. A backup of another
+//! cluster or of a later state is never replaced.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, IsTerminal, Write, stdin, stdout};
@@ -24,21 +24,20 @@ use crate::output::messages;
 use crate::output::text::{readable_ms, utc};
 use crate::output::{json, print, say};
 
-/// Pause between two searches for the primary.
+/// Delay between searches for the primary.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Age in ms above which a new backup gets a warning. Good clocks differ by less.
+/// Age in ms above which a new backup triggers a warning. Well-synchronized clocks differ by less.
 const AGE_MAX_MS: u64 = 10_000;
-/// Symbolic links that are followed at most, as in the kernel.
+/// Maximum number of symbolic links to follow, as in the kernel.
 const LINKS_MAX: usize = 40;
 
 /// Where a backup is written.
 enum Destination {
-    /// Standard output. The description of the backup goes to standard error.
+    /// Standard output. The backup's description goes to standard error.
     StandardOutput,
-    /// A pipe or device, which is written to as it is.
+    /// A pipe or device, which is written to directly.
     Stream(File),
-    /// A file beside the final path. It takes that path when it is complete, and is removed
-    /// otherwise.
+    /// A temporary file next to the final path. It is renamed to that path when complete, and removed otherwise.
     File { partial: NewFile, path: PathBuf },
 }
 
@@ -54,8 +53,8 @@ pub(crate) async fn save(save: &Save, common: &Common) -> Result<u8, Failure> {
         };
         write(&from, destination, save, common).await
     };
-    // Signals are handled only if there is an incomplete file to remove. Otherwise a signal must
-    // end the program even while a slow reader blocks the output.
+    // Only handle signals if there is an incomplete file to remove. Otherwise, a signal must terminate the process even
+    // while a slow reader is blocking the output.
     let header = if is_file { unless_interrupted(Box::pin(work)).await? } else { work.await? };
     if save.member.is_some()
         && let Some(age) = age_if_outdated(&header)
@@ -101,7 +100,7 @@ fn is_dash(file: &Path) -> bool {
     file.as_os_str() == "-"
 }
 
-/// Opens the destination of a backup. Refuses a terminal, a directory, and without `--overwrite` any existing data.
+/// Opens a backup's destination. Rejects a terminal, a directory and, without `--overwrite`, any existing data.
 fn open(save: &Save) -> Result<Destination, Failure> {
     let file = &save.file;
     if is_dash(file) || file == Path::new("/dev/stdout") {
@@ -112,7 +111,7 @@ fn open(save: &Save) -> Result<Destination, Failure> {
         }
         return Ok(Destination::StandardOutput);
     }
-    // This refuses typing mistakes, such as surrounding quotes or a `~` that no shell has expanded.
+    // This catches typos, such as surrounding quotes or a `~` that the shell did not expand.
     input::path(file.as_os_str()).map_err(Failure::usage)?;
 
     let existing = match fs::metadata(file) {
@@ -144,7 +143,7 @@ fn open_partial_file(file: &Path) -> Result<Destination, Failure> {
     Ok(Destination::File { partial, path })
 }
 
-/// The path behind symbolic links, even if no file is there.
+/// Resolves symbolic links, even if the target does not exist.
 fn follow(file: &Path) -> io::Result<PathBuf> {
     let mut path = file.to_owned();
     for _ in 0..LINKS_MAX {
@@ -179,12 +178,12 @@ async fn write(from: &str, to: Destination, save: &Save, common: &Common) -> Res
     }
 }
 
-/// Renames the backup at this path if the new one does not include its state.
+/// Moves the existing backup at this path aside if the new one does not include its state.
 fn keep_if_irreplaceable(path: &Path, new: &BackupHeader) -> Result<(), Failure> {
     let old = match File::open(path).and_then(read_backup) {
         Ok(bytes) => match BackupHeader::read(&bytes) {
             Ok((header, _)) => Some(header),
-            // The file is no backup, so `--overwrite` may replace it.
+            // The file is not a backup, so `--overwrite` may replace it.
             Err(BackupError::Foreign) => return Ok(()),
             Err(_) => None,
         },
@@ -195,7 +194,7 @@ fn keep_if_irreplaceable(path: &Path, new: &BackupHeader) -> Result<(), Failure>
         Some(old) if old.cluster != new.cluster => ("a backup of another cluster", suffix_of(&old)),
         Some(old) if (old.view, old.op) > (new.view, new.op) => ("newer than this backup", suffix_of(&old)),
         Some(_) => return Ok(()),
-        // A backup that cannot be read may be either of these.
+        // An unreadable backup could be either of these.
         None => ("unreadable", format!("before-{}", suffix_of(new))),
     };
 
@@ -225,7 +224,7 @@ async fn fetch<W: Write>(from: &str, to: W, file: &Path, common: &Common) -> Res
     Ok((header, to))
 }
 
-/// Drops `work`, and with it the incomplete file, if a signal asks this program to end.
+/// Drops `work`, and with it the incomplete file, if a termination signal arrives.
 async fn unless_interrupted<R>(work: impl Future<Output = Result<R, Failure>>) -> Result<R, Failure> {
     let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
     let no_signal = |error| Failure::system(format!("cannot listen for signals: {error}"));
@@ -244,7 +243,7 @@ async fn unless_interrupted<R>(work: impl Future<Output = Result<R, Failure>>) -
     Err(Failure::new(exit::SIGNAL + number, format!("interrupted by signal {number}; no backup was saved")))
 }
 
-/// The address at which the primary answers.
+/// The address at which the primary responds.
 async fn primary(common: &Common) -> Result<String, Failure> {
     let begun = Instant::now();
     loop {
@@ -271,7 +270,7 @@ async fn primary(common: &Common) -> Result<String, Failure> {
     }
 }
 
-/// What a backup holds, for programs.
+/// A machine-readable description of a backup.
 #[derive(Serialize)]
 struct Description<'a> {
     file: &'a Path,
@@ -281,7 +280,7 @@ struct Description<'a> {
     view: u64,
     op: u64,
     state_bytes: u64,
-    /// Last time at which the state was up to date, in ms since 1970. Null if that is unknown.
+    /// The last time at which the state was up to date, in ms since 1970, or null if unknown.
     state_ms: Option<u64>,
 }
 

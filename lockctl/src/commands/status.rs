@@ -19,7 +19,7 @@ use crate::output::table::Layout;
 use crate::output::text::one_line;
 use crate::output::{ignore_closed_pipe, json, layout, print, print_json, say};
 
-/// `lockctl status`: prints the state of the cluster. Fails if the cluster does not serve clients.
+/// `lockctl status`: prints the state of the cluster. Fails if the cluster is not serving clients.
 pub(crate) async fn show(options: &Status, common: &Common) -> Result<u8, Failure> {
     if options.watch.watch {
         return watch(options, common).await;
@@ -30,9 +30,9 @@ pub(crate) async fn show(options: &Status, common: &Common) -> Result<u8, Failur
     // Each entry is a dead session with the locks that it retains. The JSON key for the list is `kept`.
     let (retained, has_more_dead_sessions) = retained_locks(&cluster, common.tls.as_ref()).await;
     cluster.status.level = Level::of(&cluster, common.tls.as_ref()).await;
-    // The status names the members that could create an empty cluster after a loss of data.
+    // The status lists the members that could create an empty cluster after data loss.
     cluster.status.may_bootstrap = bootstrap::members(&cluster, common.tls.as_ref()).await;
-    // A closed pipe normally ends `lockctl` with the status 0. Here, that would hide a cluster that does not serve.
+    // A closed pipe normally makes `lockctl` exit with status 0, but here that would hide an unavailable cluster.
     if common.json {
         cluster.status.kept = retained;
         cluster.status.warnings = cluster.restrictions_and_warnings();
@@ -64,7 +64,7 @@ pub(crate) async fn show(options: &Status, common: &Common) -> Result<u8, Failur
     } else if common.json {
         Err(Failure::new(exit::UNAVAILABLE, &verdict.lines[0]))
     } else {
-        // The printed text already has the reason.
+        // The printed text already gives the reason.
         Err(Failure::quiet(exit::UNAVAILABLE))
     }
 }

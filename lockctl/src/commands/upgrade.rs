@@ -15,10 +15,10 @@ use crate::output::{layout, print, print_json};
 const STILL_COUNTER: &str = "the cluster still issues counter tokens, because its members are configured with \
     'tokens = counter'; to switch, restart them with 'tokens = clock' and run this command again";
 
-/// Asks the primary for the switch, and prints which tokens the cluster issues now.
+/// Asks the primary to switch, and prints which kind of token the cluster now issues.
 pub(crate) async fn run(is_confirmed: bool, common: &Common) -> Result<u8, Failure> {
-    // `gather` asks each member only once. Connecting first waits for an election to end, and gives the usual
-    // error message if the cluster has no primary.
+    // `gather` only queries each member once. Connecting first waits out any election, and gives the usual error
+    // message if the cluster has no primary.
     operator(common).await?;
     let cluster = gather(common).await;
     cluster.check_direct()?;
@@ -50,17 +50,17 @@ fn failure(refusal: Refusal) -> Failure {
     }
 }
 
-/// Asks the primary for the upgrade, unless the members differ in their setting `tokens`. Returns the new level.
+/// Asks the primary to upgrade, unless the members' `tokens` settings differ. Returns the new level.
 ///
-/// That setting chooses between fencing tokens from the clock and from a counter. The primary's value decides, and
-/// clock tokens cannot be undone. So the members must agree on it first.
+/// That setting chooses between clock-based and counter-based fencing tokens. The primary's value wins, and the switch
+/// to clock tokens cannot be undone, so the members must agree on it first.
 async fn upgrade(cluster: &Cluster, tls: Option<&Tls>) -> Result<lock_client::Level, Refusal> {
     let primary = cluster.primary().and_then(|primary| primary.parse().ok()).ok_or(Refusal::ViewChanging)?;
     let mut clock = Vec::new();
     let mut counter = Vec::new();
     for (id, address) in cluster.answered_in_view() {
         let level = Operator::level_at(&address.parse().map_err(|_| Refusal::Unknown)?, tls).await?;
-        // The cluster has clock tokens already, so the setting has nothing left to decide.
+        // The cluster already uses clock tokens, so the setting no longer matters.
         if level.has_clock_tokens {
             return Operator::upgrade_at(&primary, tls).await;
         }

@@ -1,4 +1,4 @@
-//! `lockctl watch`: prints each change of locks and semaphores.
+//! `lockctl watch`: prints every change to locks and semaphores.
 
 use std::io::{IsTerminal, stdout};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -15,10 +15,10 @@ use crate::options::values::lock_name;
 use crate::output::failure::{Failure, exit};
 use crate::output::{is_reader_gone, print, say};
 
-/// Time between two checks whether the reader of the output has gone.
+/// How often to check whether the output's reader has gone away.
 const READER_CHECK: Duration = Duration::from_secs(1);
 
-/// Prints events until Ctrl-C or SIGTERM, or until the reader of the output has gone.
+/// Prints events until Ctrl-C or SIGTERM, or until the output's reader has gone away.
 pub(crate) async fn watch(options: &WatchLocks, common: &Common) -> Result<u8, Failure> {
     if options.exact {
         lock_name(&options.prefix).map_err(Failure::usage)?;
@@ -40,18 +40,18 @@ async fn reader_gone() {
     }
 }
 
-/// Watches the locks and the semaphores, and prints their events. Returns only after an error.
+/// Watches the locks and the semaphores, and prints their events. Only returns on error.
 async fn print_events(options: &WatchLocks, common: &Common) -> Result<u8, Failure> {
     let client = operator(common).await?;
     let mut printer = Printer { options, is_json: common.json, has_semaphores: false };
-    // If the prefix contains `*` or `?` and matches no lock, this hint says that a prefix has no wildcards.
+    // If the prefix contains `*` or `?` and matches no lock, this hint explains that prefixes do not support wildcards.
     let mut hint = wildcard_hint(&options.prefix);
     let WatchLocks { prefix, exact, .. } = options;
     let mut locks = if *exact { client.watch_exact(prefix)? } else { client.watch(prefix) };
-    // This watch selects only by prefix, so the printer applies `--exact` to its events.
+    // This watch can only filter by prefix, so the printer applies `--exact` to its events.
     let mut semaphores = client.watch_semaphores(prefix);
 
-    // The output begins with the state of the locks, so the semaphores wait for it.
+    // The output starts with the state of the locks, so the semaphores wait for it.
     let mut has_state = false;
     loop {
         tokio::select! {
@@ -77,7 +77,7 @@ async fn print_events(options: &WatchLocks, common: &Common) -> Result<u8, Failu
 struct Printer<'a> {
     options: &'a WatchLocks,
     is_json: bool,
-    /// A semaphore was printed, so an empty state of the semaphores is news.
+    /// Whether a semaphore has been printed, in which case an empty semaphore state is worth printing.
     has_semaphores: bool,
 }
 
@@ -86,12 +86,12 @@ impl Printer<'_> {
         self.write(|time| event_json(event, time), || event_text(event))
     }
 
-    /// Prints the state of the watched semaphores, or the change of one permit.
+    /// Prints the state of the watched semaphores, or a change to one permit.
     fn print_semaphores(&mut self, event: SemaphoreEvent) -> Result<(), Failure> {
         match event {
             SemaphoreEvent::State { op, mut semaphores } => {
                 semaphores.retain(|entry| self.is_watched(&entry.name));
-                // An empty state matters only if it replaces semaphores that were printed before.
+                // An empty state only matters if it replaces semaphores that were printed earlier.
                 if semaphores.is_empty() && !self.has_semaphores {
                     return Ok(());
                 }
@@ -103,32 +103,32 @@ impl Printer<'_> {
                 }
                 self.write(|time| change_json(&event, time), || change_text(&event))?;
             }
-            // The watch of the locks already reports an outage and its end.
+            // The lock watch already reports when an outage starts and ends.
             _ => return Ok(()),
         }
         self.has_semaphores = true;
         Ok(())
     }
 
-    /// Applies `--exact` to a semaphore, because the library watches semaphores only by prefix.
+    /// Applies `--exact` to a semaphore, because the library can only watch semaphores by prefix.
     fn is_watched(&self, name: &LockName) -> bool {
         !self.options.exact || name.as_str() == self.options.prefix
     }
 
-    /// Prints one of the two forms of an event, with the time if that is wanted.
+    /// Prints an event in one of its two forms, with a timestamp if appropriate.
     fn write(
         &self,
         json: impl FnOnce(Option<&str>) -> serde_json::Result<String>,
         text: impl FnOnce() -> String,
     ) -> Result<(), Failure> {
-        // `humantime` panics for a time before 1970, which a wrong clock can report.
+        // `humantime` panics on a time before 1970, which a badly set clock can report.
         let now = humantime::format_rfc3339_seconds(SystemTime::now().max(UNIX_EPOCH)).to_string();
         let time = if self.options.time {
             Some(now.as_str())
         } else if !self.is_json && stdout().is_terminal() {
             now.split_once('T').map(|(_date, time_of_day)| time_of_day)
         } else {
-            // Programs read pipes and files, so these get the time only on request.
+            // Pipes and files are read by scripts, so they only get timestamps on request.
             None
         };
 

@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::commands::lock_json::LockJson;
 use crate::output::text::{lock_name, one_line, quoted};
 
-/// The event as one JSON object on a line. The keys are promised to programs.
+/// Formats the event as a single-line JSON object. Scripts rely on these keys being stable.
 pub(crate) fn event_json(event: &WatchEvent, time: Option<&str>) -> Result<String, serde_json::Error> {
     match event {
         WatchEvent::State(state) => {
@@ -105,7 +105,7 @@ impl<'a> Details<'a> {
     }
 }
 
-/// The event as lines for people.
+/// Formats the event as human-readable lines.
 pub(crate) fn event_text(event: &WatchEvent) -> String {
     match event {
         WatchEvent::State(state) => state_text(state),

@@ -1,7 +1,7 @@
 //! What `lockctl watch` prints about semaphores.
 //!
-//! The events have names of their own. So a program that follows a lock is not misled by a
-//! semaphore of the same name.
+//! These events have their own names, so that a script that follows a lock is not misled by a semaphore of the same
+//! name.
 
 use lock_client::{LockName, PermitChange, PermitEntry, PermitEvent, SemaphoreEntry};
 use serde::Serialize;

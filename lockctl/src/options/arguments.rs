@@ -1,4 +1,4 @@
-//! The command line: commands, options and what they accept.
+//! The command-line definition: commands, options and the values they accept.
 
 use std::ffi::OsString;
 use std::path::PathBuf;

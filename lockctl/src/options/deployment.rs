@@ -1,4 +1,4 @@
-//! Options and help of the commands that create a cluster and wait for its members.
+//! Options and help text for the commands that create a cluster and wait for its members.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The configuration files of the user and of the host: TOML with the names of the flags as keys.
+//! The per-user and system-wide configuration files, which are TOML with flag names as keys.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,16 +9,16 @@ use wire::secret::can_be_secret;
 
 use crate::options::values::outage_grace;
 
-/// The file of the host.
+/// The system-wide file.
 const HOST_FILE: &str = "/etc/plumeria/lockctl.toml";
-/// The file of the user, below the user's directory for configuration.
+/// The per-user file, relative to the user's configuration directory.
 const USER_FILE: &str = "plumeria/lockctl.toml";
-/// Largest file that is read.
+/// Maximum size of a configuration file.
 const FILE_MAX_BYTES: u64 = 1 << 20;
-/// Characters that word processors put in place of straight quotes, dashes and spaces.
+/// Characters that word processors substitute for straight quotes, dashes and spaces.
 const TYPOGRAPHIC: &str = "\u{201c}\u{201d}\u{201e}\u{2018}\u{2019}\u{2013}\u{a0}\u{200b}\u{feff}";
 
-/// The settings of one source. `None` leaves a setting to the next source.
+/// The settings from one source. `None` leaves a setting to the next source.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Settings {
     pub(super) endpoints: Option<Endpoints>,
@@ -29,7 +29,7 @@ pub(super) struct Settings {
     pub(super) outage_grace: Option<Duration>,
 }
 
-/// The files of the user and of the host that exist, in this order.
+/// The per-user and system-wide files, in that order, if they exist.
 pub(super) fn default_files() -> Vec<PathBuf> {
     // The XDG Base Directory Specification says to ignore a relative path.
     let directory = |name| variable(name).map(PathBuf::from).filter(|path| path.is_absolute());
@@ -38,7 +38,7 @@ pub(super) fn default_files() -> Vec<PathBuf> {
 }
 
 impl Settings {
-    /// Adds the settings of these files. An earlier source wins.
+    /// Adds the settings from these files. Earlier sources take precedence.
     pub(super) fn or_files(self, files: &[PathBuf]) -> Result<Self, String> {
         files.iter().try_fold(self, |first, file| {
             let text =
@@ -56,15 +56,15 @@ impl Settings {
         })
     }
 
-    /// Stores the value of one key. A path can be relative to `directory`. Fails if the key is unknown or already set,
-    /// or if the value is wrong.
+    /// Stores the value of one key. Paths may be relative to `directory`. Fails if the key is unknown or already set,
+    /// or if the value is invalid.
     fn set(&mut self, key: &str, value: &DeValue<'_>, directory: &Path) -> Result<(), String> {
         let text = |value: &DeValue<'_>| {
             value.as_str().map(str::to_owned).ok_or_else(|| format!("the value of {key} must be a string in quotes"))
         };
         let path = || path(&text(value)?, directory);
 
-        // TOML refuses a repeated key, but `tls_key` and `tls-key` are the same setting. `replace` returns the earlier
+        // TOML rejects duplicate keys, but `tls_key` and `tls-key` are the same setting. `replace` returns the earlier
         // value in that case.
         let is_repeated = match key.replace('_', "-").as_str() {
             "endpoints" => {
@@ -89,9 +89,9 @@ impl Settings {
     }
 }
 
-/// Parses a file that lies in `directory`. An error has the number of its line.
+/// Parses a file located in `directory`. Errors include the line number.
 fn parse(text: &str, directory: &Path) -> Result<Settings, (usize, String)> {
-    // TOML knows the line ends of Unix and Windows, but not a carriage return alone.
+    // TOML accepts Unix and Windows line endings, but not a lone carriage return.
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let table = DeTable::parse(&text).map_err(|error| {
         let number = line_of(text.as_bytes(), error.span().map_or(0, |span| span.start));
@@ -111,11 +111,11 @@ fn parse(text: &str, directory: &Path) -> Result<Settings, (usize, String)> {
     Ok(settings)
 }
 
-/// A path of the file. It can begin with `~/`, or be relative to the file's directory.
+/// Resolves a path given in the file. It can start with `~/`, or be relative to the file's directory.
 fn path(text: &str, directory: &Path) -> Result<PathBuf, String> {
     match (text.strip_prefix("~/"), variable("HOME")) {
         (Some(rest), Some(home)) => Ok(Path::new(&home).join(rest)),
-        // Behind the directory, a token would look like a part of the path.
+        // With the directory prepended, a token would look like part of the path.
         _ if can_be_secret(text) && !directory.join(text).exists() => {
             Err("there is no such file; specify the path of a file, not its contents".into())
         }

@@ -1,4 +1,4 @@
-//! Text below the options in the help of each command. Lines have at most 80 columns.
+//! The text that follows the options in each command's help. Lines are at most 80 columns wide.
 
 pub(crate) const LOCKCTL: &str = "\
 Examples:

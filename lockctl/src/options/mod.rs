@@ -1,4 +1,4 @@
-//! The command line with its help, and the other sources of settings.
+//! The command-line definition and its help text, and the other sources of settings.
 
 pub(crate) mod arguments;
 pub(crate) mod deployment;

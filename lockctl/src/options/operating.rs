@@ -1,4 +1,4 @@
-//! Options and help of the commands for marks, and for a cluster that many teams share.
+//! Options and help text for the commands that manage marks, and those for a cluster shared by many teams.
 
 use clap::Args;
 use lock_client::LockName;

@@ -1,4 +1,4 @@
-//! The options and the help of `lockctl reserve`, `unreserve` and `reservations`.
+//! Options and help text for `lockctl reserve`, `unreserve` and `reservations`.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Text below the options in the help of `lockctl run`. Lines have at most 80 columns.
+//! The text that follows the options in the help for `lockctl run`. Lines are at most 80 columns wide.
 
 pub(crate) const USAGE: &str = "lockctl run [OPTIONS] NAME -- COMMAND [ARGUMENT]...
        lockctl run [OPTIONS] --all NAME... -- COMMAND [ARGUMENT]...";

@@ -1,4 +1,4 @@
-//! The options and the help of `lockctl serve`.
+//! Options and help text for `lockctl serve`.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,8 +1,8 @@
-//! Command lines of `run` with several lock names.
+//! Checks `run` command lines that have several lock names.
 //!
-//! `flock` needs no `--`, so in a line such as `lockctl run a kubectl exec db -- rm -r cache`, the dashes can belong to
-//! the command. Only `--all` confirms that every word before them is a lock. It must precede the second name,
-//! because it can belong to the command, too, as in `lockctl run a git add --all -- file`.
+//! `flock` needs no `--`, so in a line such as `lockctl run a kubectl exec db -- rm -r cache`, the dashes may belong to
+//! the command. Only `--all` confirms that every word before them is a lock. It must come before the second name,
+//! because it too could belong to the command, as in `lockctl run a git add --all -- file`.
 
 use std::ffi::OsString;
 
@@ -12,11 +12,11 @@ use wire::secret;
 use crate::options::arguments::{Action, Arguments};
 use crate::output::text::shell_word;
 
-/// Rejects the `arguments` of a run with several names unless `--all` precedes the second one. `has_all` says whether
-/// the parser has found that flag anywhere.
+/// Rejects the `arguments` of a run with several names unless `--all` comes before the second one. `has_all` says
+/// whether the parser found that flag anywhere.
 ///
-/// The error shows both ways to correct the line. It omits all words after the second name, because they can be the
-/// arguments of a command, such as a password.
+/// The error shows both ways to fix the line. It omits everything after the second name, because those words may be a
+/// command's arguments, such as a password.
 pub(crate) fn check(arguments: &[OsString], has_all: bool) -> Result<(), String> {
     let Some(second) = second_name(arguments) else { return Ok(()) };
     if has_all && arguments[..second].contains(&"--all".into()) {
@@ -37,12 +37,12 @@ pub(crate) fn check(arguments: &[OsString], has_all: bool) -> Result<(), String>
     ))
 }
 
-/// The position of the second lock name, if the `arguments` begin like a call of `run` that has one.
+/// The position of the second lock name, if the `arguments` start like a `run` invocation that has one.
 pub(crate) fn second_name(arguments: &[OsString]) -> Option<usize> {
     (1..arguments.len()).find(|last| count_names(&arguments[..=*last]).is_some_and(|count| count > 1))
 }
 
-/// Counts the lock names in the beginning of a command line. `None` if no command of `run` could follow it.
+/// Counts the lock names at the start of a command line. Returns `None` if a command for `run` could not follow it.
 fn count_names(beginning: &[OsString]) -> Option<usize> {
     let completed = beginning.iter().cloned().chain(["--".into(), "true".into()]);
     let Action::Run(mut run) = Arguments::try_parse_from(completed).ok()?.action else { return None };
@@ -52,7 +52,7 @@ fn count_names(beginning: &[OsString]) -> Option<usize> {
     Some(run.complete().map_or(0, |()| run.names.len()))
 }
 
-/// The `arguments` as they are typed in a shell.
+/// Formats the `arguments` as they would be typed in a shell.
 fn command_line(arguments: &[OsString]) -> String {
     let words = arguments.iter().skip(1).map(|word| shell_word(secret::shown(&word.to_string_lossy())));
     format!("lockctl {}", words.collect::<Vec<_>>().join(" "))

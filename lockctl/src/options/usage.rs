@@ -1,4 +1,4 @@
-//! Errors in the command line, as one line with the cause and the remedy.
+//! Turns command-line errors into one line that gives the cause and the remedy.
 
 use std::ffi::OsString;
 
@@ -8,12 +8,12 @@ use clap::error::{ContextKind, ErrorKind};
 use crate::options::arguments::Arguments;
 use crate::output::text::{quoted, shell_argument};
 
-/// Longest invalid value that a message repeats.
+/// Maximum length of an invalid value that a message repeats.
 const SHOWN_VALUE_MAX_BYTES: usize = 200;
 /// Commands whose positional argument is a lock name.
 const TAKE_A_NAME: [&str; 8] =
     ["acquire", "release", "holds", "inspect", "force-release", "locks", "why", "delete-mark"];
-/// Commands of other tools, with what to write instead. The parser would suggest similar spellings.
+/// Commands from other tools, and what to write instead. The parser would only suggest similar spellings.
 const OTHER_NAMES: [(&str, &str); 8] = [
     ("transfer", "'lockctl run --transfer FILE --within TIME NAME -- COMMAND'"),
     ("claim", "'lockctl run --claim FILE NAME -- COMMAND'"),
@@ -24,7 +24,7 @@ const OTHER_NAMES: [(&str, &str); 8] = [
     ("ls", "'lockctl locks'"),
     ("exec", "'lockctl run NAME -- COMMAND'"),
 ];
-/// Options of `flock`, with what to write instead.
+/// Options of `flock`, and what to write instead.
 const FLOCK_OPTIONS: [(&[&str], &str); 7] = [
     (&["-n", "--nb", "--nonblock"], "use --try"),
     (&["-w"], "use --wait with a unit, such as --wait 30s"),
@@ -35,13 +35,13 @@ const FLOCK_OPTIONS: [(&[&str], &str); 7] = [
     (&["-E", "--conflict-exit-code"], "test for exit code 75"),
 ];
 
-/// Returns one line for an error that the parser found in `arguments`. It has the cause, and advice for common
-/// mistakes.
+/// Returns a one-line message for an error that the parser found in `arguments`, with the cause and, for common
+/// mistakes, some advice.
 pub(crate) fn explain(arguments: &[OsString], error: &clap::Error) -> String {
     let root = Arguments::command();
     let line = CommandLine::new(arguments, &root, error);
 
-    // For these mistakes, a special message replaces that of the parser.
+    // For these mistakes, we replace the parser's message with our own.
     if let Some(message) = line.explain_unknown_command() {
         return message;
     }
@@ -59,28 +59,28 @@ pub(crate) fn explain(arguments: &[OsString], error: &clap::Error) -> String {
     parts.join("; ")
 }
 
-/// A command line that the parser has refused.
+/// A command line that the parser rejected.
 struct CommandLine<'a> {
-    /// All words, beginning with the name of the binary.
+    /// All words, starting with the name of the binary.
     arguments: &'a [OsString],
     error: &'a clap::Error,
     /// Definition of `lockctl`, with the global options.
     root: &'a clap::Command,
     /// Definition of the last command in `path`.
     innermost: &'a clap::Command,
-    /// All commands that the line names, such as "lockctl members add".
+    /// The full command path, such as "lockctl members add".
     path: String,
-    /// First command after `lockctl`, such as "members". Empty if the line names none.
+    /// The first command after `lockctl`, such as "members". Empty if there is none.
     command: &'a str,
-    /// Whether the line has the word `--`, after which `run` expects the user's command.
+    /// Whether the line contains `--`, after which `run` expects the user's command.
     has_separator: bool,
-    /// Option or other word that the parser has not expected. `None` for other kinds of errors.
+    /// The option or other word that the parser did not expect. `None` for other kinds of error.
     unknown: Option<String>,
 }
 
 impl<'a> CommandLine<'a> {
-    /// Collects the facts on which the advice depends. The parser's error does not name the command, so this
-    /// searches the arguments for it.
+    /// Collects the facts that the advice depends on. The parser's error does not say which command was used, so we
+    /// search the arguments for it.
     fn new(arguments: &'a [OsString], root: &'a clap::Command, error: &'a clap::Error) -> Self {
         let mut command = "";
         let mut path = "lockctl".to_owned();
@@ -102,7 +102,7 @@ impl<'a> CommandLine<'a> {
         CommandLine { arguments, error, root, innermost, path, command, has_separator, unknown }
     }
 
-    /// Returns a message if the first command does not exist, but the user's intention is clear.
+    /// Returns a message if the first command does not exist, but the user's intent is clear.
     fn explain_unknown_command(&self) -> Option<String> {
         if !self.command.is_empty() {
             return None;
@@ -112,19 +112,19 @@ impl<'a> CommandLine<'a> {
             return Some(format!("there is no command '{name}'; use {instead}"));
         }
 
-        // A line such as `lockctl NAME -- COMMAND` lacks only the word `run`.
+        // A line such as `lockctl NAME -- COMMAND` is only missing the word `run`.
         if self.has_separator {
             return Some(format!("there is no command {}; use 'lockctl run NAME -- COMMAND'", quoted(&typed)));
         }
         None
     }
 
-    /// Returns a message if the parser has read the value of an option as a short option, as in `--value -x`.
+    /// Returns a message if the parser mistook an option's value for a short option, as in `--value -x`.
     fn explain_dashed_value(&self) -> Option<String> {
         let unknown = self.unknown.as_deref()?;
         let (option, value) = dashed_value(self.arguments, unknown, [self.root, self.innermost])?;
 
-        // The advice to write '=' is useless if the value is also wrong in that form, such as a negative time.
+        // Advising '=' is useless if the value is invalid in that form too, such as a negative duration.
         let joined = format!("{option}={value}");
         let corrected_line = self.path.split(' ').chain([joined.as_str()]);
         let cause = match Arguments::command().try_get_matches_from(corrected_line) {
@@ -134,7 +134,7 @@ impl<'a> CommandLine<'a> {
         Some(format!("{cause}; see '{} --help'", self.path))
     }
 
-    /// Returns a message if `acquire` was given an option that only `run` has.
+    /// Returns a message if `acquire` was given an option that only `run` supports.
     fn explain_option_of_run(&self) -> Option<String> {
         if self.command != "acquire" {
             return None;
@@ -168,7 +168,7 @@ impl<'a> CommandLine<'a> {
             );
         }
 
-        // Without `--`, the option probably belongs to the user's command, so a suggestion would mislead.
+        // Without `--`, the option probably belongs to the user's command, so a suggestion would be misleading.
         if !self.is_run_without_separator()
             && let Some(similar) = self.error.get(ContextKind::SuggestedArg)
         {
@@ -181,14 +181,14 @@ impl<'a> CommandLine<'a> {
         self.command == "run" && !self.has_separator
     }
 
-    /// Returns what to write instead, if `run` or `acquire` was given an option of the tool `flock`.
+    /// Returns what to write instead, if `run` or `acquire` was given a `flock` option.
     fn advice_for_flock_option(&self) -> Option<String> {
         if !matches!(self.command, "run" | "acquire") {
             return None;
         }
         let option = self.unknown.as_deref()?;
 
-        // In `run NAME ./job -s`, the option belongs to the job, because more words than `run NAME` precede it.
+        // In `run NAME ./job -s`, the option belongs to the job, because it is preceded by more than just `run NAME`.
         if self.is_run_without_separator() && self.words_before(option) > 2 {
             return None;
         }
@@ -196,14 +196,14 @@ impl<'a> CommandLine<'a> {
         Some(format!("if you meant the flock option, {instead}"))
     }
 
-    /// Counts the command and the words between it and `option`, without long options.
+    /// Counts the command and the words between it and `option`, excluding long options.
     fn words_before(&self, option: &str) -> usize {
         let from_command = self.arguments.iter().skip_while(|word| *word != self.command);
         let before_option = from_command.take_while(|word| *word != option);
         before_option.filter(|word| !word.to_string_lossy().starts_with("--")).count()
     }
 
-    /// Returns advice for a missing or unexpected word, if the command has any.
+    /// Returns advice for a missing or unexpected word, if we have any for this command.
     fn remedy(&self) -> Option<String> {
         let lacks_argument = self.error.kind() == ErrorKind::MissingRequiredArgument;
         if self.is_run_without_separator() && (self.unknown.is_some() || lacks_argument) {
@@ -230,7 +230,7 @@ impl<'a> CommandLine<'a> {
     }
 }
 
-/// Returns advice for a word that `command` does not expect. Its leading dashes suggest what the user has meant.
+/// Returns advice for a word that `command` does not expect. Its leading dashes suggest what the user meant.
 fn remedy_for_unknown_word(command: &str, word: &str) -> Option<String> {
     // A word with two dashes is probably a mistyped option.
     if word.starts_with("--") {
@@ -258,7 +258,7 @@ fn remedy_for_unknown_word(command: &str, word: &str) -> Option<String> {
         return Some(format!("if that is a lock name, use: lockctl run {name} -- COMMAND"));
     }
     if TAKE_A_NAME.contains(&command) {
-        // No option can follow `--`, so the required one comes first.
+        // No options can follow `--`, so put the required one first.
         let options = match command {
             "force-release" => " --token TOKEN",
             "acquire" | "release" => " --pid $$",
@@ -269,7 +269,7 @@ fn remedy_for_unknown_word(command: &str, word: &str) -> Option<String> {
     None
 }
 
-/// The option and its value, if the parser has read that value as the `unknown` short option.
+/// The option and its value, if the parser mistook that value for the `unknown` short option.
 fn dashed_value<'a>(
     arguments: &'a [OsString],
     unknown: &str,
@@ -280,7 +280,7 @@ fn dashed_value<'a>(
         return None;
     }
 
-    // The parser reports only the beginning of the word, such as `-a` for `-abc`.
+    // The parser only reports the start of the word, such as `-a` for `-abc`.
     let pair = arguments.windows(2).find(|pair| pair[1].to_string_lossy().starts_with(unknown))?;
     let option = pair[0].to_str()?;
     let value = pair[1].to_str()?;
@@ -292,22 +292,23 @@ fn dashed_value<'a>(
     if found.get_action().takes_values() { Some((option, value)) } else { None }
 }
 
-/// A hint for a prefix that selects no lock, if it looks like a pattern.
+/// A hint for a prefix that matches no lock, if it looks like a pattern.
 pub(crate) fn wildcard_hint(prefix: &str) -> Option<String> {
     wildcard_hint_for("lock", prefix)
 }
 
-/// The same hint for another kind of thing, such as "mark".
+/// The same hint for another kind of object, such as "mark".
 pub(crate) fn wildcard_hint_for(kind: &str, prefix: &str) -> Option<String> {
     let (start, _) = prefix.split_once(['*', '?'])?;
     let remedy = if start.is_empty() { "omit the prefix".to_owned() } else { format!("use {}", shell_argument(start)) };
     Some(format!("no {kind} starts with {}: prefixes do not support wildcards; {remedy}", quoted(prefix)))
 }
 
-/// The parser's message without usage and help, on one line.
+/// The parser's message on one line, without the usage and help text.
 fn parser_message(error: &clap::Error) -> String {
     let mut rendered = error.render().to_string();
-    // A long value would bury the cause. It is not cut, because the beginning of a secret may not be recognised as one.
+    // A long value would bury the cause. We don't truncate it, because the start of a secret might not be recognised as
+    // one.
     if let Some(value) = error.get(ContextKind::InvalidValue).map(ToString::to_string) {
         let as_printed = format!(" '{value}'");
         if value.len() > SHOWN_VALUE_MAX_BYTES {

@@ -1,4 +1,4 @@
-//! Values of options: what is accepted, and what a refusal says.
+//! Parsers for option values, and their error messages.
 
 use core::net::IpAddr;
 use std::fmt::Display;
@@ -15,20 +15,20 @@ use rustix::process::Pid;
 
 use crate::platform::processes;
 
-/// More frequent updates of `--watch` would put load on the cluster.
+/// Updating `--watch` more often than this would put load on the cluster.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// Shortest period of `--once-per`. Times are shown in seconds.
+/// Minimum period for `--once-per`, because times are shown in seconds.
 const PERIOD_MIN: Duration = Duration::from_secs(1);
-/// Longest duration. A longer one is reduced to it, because it could overflow the clock.
+/// Maximum duration. Longer ones are clamped to this, because they could overflow the clock.
 const DURATION_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
-/// Longest name of a lock, a client or an identity, and so the longest prefix.
+/// Maximum length of a lock name, client name or identity, and therefore of a prefix.
 pub(crate) const NAME_MAX_BYTES: usize = 255;
 
 pub(crate) fn endpoint(text: &str) -> Result<Endpoint, String> {
     text.trim().parse().map_err(|error: lock_client::EndpointError| error.to_string())
 }
 
-/// An address at which other members can reach a member.
+/// Parses an address at which other members can reach a member.
 pub(crate) fn member_address(text: &str) -> Result<Endpoint, String> {
     if let Some((id, address)) = text.split_once('=') {
         return Err(format!("omit '{id}=' and pass only the address, {address}"));
@@ -54,7 +54,7 @@ fn host(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
-/// Whether an address is reachable only on its own host: loopback, or a local socket.
+/// Whether an address is only reachable from its own host, as a loopback address or a Unix socket is.
 pub(crate) fn is_local(address: &str) -> bool {
     if address.starts_with("unix:") {
         return true;
@@ -67,7 +67,7 @@ pub(crate) fn lock_name(text: &str) -> Result<LockName, String> {
     LockName::new(text).map_err(|error| error.to_string())
 }
 
-/// A prefix, or the name of a client or an identity. Unlike the name of a lock, it can be any short text.
+/// Parses a prefix, client name or identity. Unlike a lock name, it can be any short string.
 pub(crate) fn short_text(text: &str) -> Result<String, String> {
     if text.len() > NAME_MAX_BYTES {
         return Err(format!("the value must be at most {NAME_MAX_BYTES} bytes long, not {}", text.len()));
@@ -95,7 +95,7 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     Ok(input::duration(text)?.min(DURATION_MAX))
 }
 
-/// The limit of a wait, for which the user may try a word such as "forever".
+/// Parses a wait's time limit, for which the user may try a word such as "forever".
 pub(crate) fn wait(text: &str) -> Result<Duration, String> {
     if text.contains(|character: char| character.is_ascii_digit()) {
         return duration(text);
@@ -164,7 +164,7 @@ pub(crate) fn period(text: &str) -> Result<Duration, String> {
     check_range(input::period(text, "use --schedule for them")?, PERIOD_MIN..=PERIOD_MAX)
 }
 
-/// A whole number in this range.
+/// Parses an integer in this range.
 pub(crate) fn number<N>(range: RangeInclusive<N>) -> impl Fn(&str) -> Result<N, String> + Clone
 where
     N: FromStr + PartialOrd + Display + Clone,
@@ -175,7 +175,7 @@ where
     }
 }
 
-/// A limit or a weight.
+/// Parses a limit or a weight.
 pub(crate) fn units(text: &str) -> Result<u32, String> {
     number(1..=u32::MAX)(text)
 }

@@ -1,4 +1,4 @@
-//! How to connect: from options, then from variables, then from files, then from defaults.
+//! Connection settings, taken from options, environment variables, files and defaults, in that order of precedence.
 
 use std::path::PathBuf;
 
@@ -11,17 +11,17 @@ use wire::{ClientSettings, Pem, TlsSource};
 use crate::options::arguments::Common;
 use crate::options::file::{Settings, default_files};
 
-/// Largest file with credentials that is read. They have about 2 KiB.
+/// Maximum size of a credentials file. Credentials are about 2 KiB.
 const CREDENTIALS_MAX_BYTES: u64 = 1 << 20;
 
-/// Sets `endpoints`, `tls` and `default_outage_grace`. Returns a message that names the
-/// variable or the file if a value is wrong.
+/// Sets `endpoints`, `tls` and `default_outage_grace`. If a value is invalid, returns a message that names the variable
+/// or file.
 pub(crate) fn complete(common: &mut Common) -> Result<(), String> {
     common.tls = complete_with(common, |tls, _| tls.read())?;
     Ok(())
 }
 
-/// Like [`complete`], but passes the TLS files to `read`, with the endpoints unless they are the default ones.
+/// Like [`complete`], but passes the TLS files to `read`, along with the endpoints unless they are the defaults.
 /// Returns `None` without TLS.
 pub(crate) fn complete_with<T>(
     common: &mut Common,
@@ -58,7 +58,7 @@ pub(crate) fn complete_with<T>(
     }
 }
 
-/// Returns the settings of the command line, completed from `--credentials` or else from the environment.
+/// Returns the command-line settings, filled in from `--credentials` or else from the environment.
 fn options_and_variables(common: &Common, from_files: &Settings) -> Result<ClientSettings, String> {
     let endpoints: Vec<_> = common.given_endpoints.iter().flat_map(|list| list.0.clone()).collect();
     let options = common.tls_options.clone();
@@ -73,14 +73,14 @@ fn options_and_variables(common: &Common, from_files: &Settings) -> Result<Clien
         return given.complete(Some(&read_credentials(&credentials)?));
     }
 
-    // If `--config` names a cluster, `LOCK_CREDENTIALS` is ignored, because it could lead to another one.
+    // If `--config` specifies a cluster, ignore `LOCK_CREDENTIALS`, because it could point to a different one.
     if common.config.is_some() && from_files.endpoints.is_some() {
         return given.or_single_variables();
     }
     given.complete(None)
 }
 
-/// Explains a denial to a user who may expect the certificate from a configuration file to apply.
+/// Explains a permission error to a user who may expect the certificate from a configuration file to apply.
 pub(crate) fn credentials_hint(common: &Common) -> Option<&'static str> {
     let has_own_certificate = common.tls_options.tls_cert.is_some() || input::variable("LOCK_TLS_CERT").is_some();
     let has_other_source = has_own_certificate || common.tls_options.credentials.is_some() || common.config.is_some();
@@ -90,8 +90,8 @@ pub(crate) fn credentials_hint(common: &Common) -> Option<&'static str> {
     Some("the certificate is from LOCK_CREDENTIALS, which takes precedence over any lockctl.toml")
 }
 
-/// Returns the end of an error about a TLS file, which says where its path may be set. It is empty if the user has
-/// typed all three paths.
+/// Returns a suffix for an error about a TLS file, which says where its path may have been set. It is empty if the user
+/// gave all three paths on the command line.
 fn hint_at_sources(common: &Common, config_files: &[PathBuf]) -> String {
     let options = &common.tls_options;
     let are_all_typed = options.tls_cert.is_some() && options.tls_key.is_some() && options.tls_ca.is_some();
@@ -102,8 +102,8 @@ fn hint_at_sources(common: &Common, config_files: &[PathBuf]) -> String {
     format!(" (check the variables LOCK_TLS_CERT, LOCK_TLS_KEY and LOCK_TLS_CA{in_files})")
 }
 
-/// Rejects a `--credentials` that is not a path, even for commands that would not read it. The error never repeats the
-/// value.
+/// Rejects a `--credentials` value that is not a path, even for commands that would not read it. The error never
+/// repeats the value.
 pub(crate) fn check_credentials_flag(common: &Common) -> Result<(), &'static str> {
     let Some(value) = &common.tls_options.credentials else { return Ok(()) };
     if Credentials::is_line(value) {

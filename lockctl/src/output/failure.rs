@@ -9,8 +9,8 @@ use wire::secret;
 
 use crate::output::text::one_line;
 
-/// Exit statuses of `lockctl`. `run` ends with the status of its command, or with 128 and the
-/// number of the signal that ended it.
+/// Exit statuses of `lockctl`. `run` exits with its command's status, or with 128 plus the number of the signal that
+/// terminated it.
 pub mod exit {
     /// Success.
     pub const OK: u8 = 0;
@@ -19,37 +19,37 @@ pub mod exit {
     pub const NOT_HELD: u8 = 1;
     /// Error in the command line, a variable or a configuration file.
     pub const USAGE: u8 = 2;
-    /// The cluster does not answer or does not serve, or a limit or quota is reached (EX_UNAVAILABLE of sysexits).
+    /// The cluster is unreachable or unavailable, or a limit or quota has been reached (EX_UNAVAILABLE in sysexits).
     pub const UNAVAILABLE: u8 = 69;
-    /// The first process of a command succeeded, but `run` had to terminate others (EX_SOFTWARE).
+    /// The command's first process succeeded, but `run` had to terminate others (EX_SOFTWARE).
     pub const UNFINISHED: u8 = 70;
-    /// An operation of this host failed (EX_OSERR).
+    /// An operation on this host failed (EX_OSERR).
     pub const SYSTEM: u8 = 71;
-    /// Another client had the lock for too long (EX_TEMPFAIL).
+    /// Another client held the lock for too long (EX_TEMPFAIL).
     pub const NOT_HAD: u8 = 75;
     /// The lock was lost while it was held.
     pub const LOST: u8 = 76;
-    /// The access rules of the cluster do not allow it (EX_NOPERM).
+    /// The cluster's access rules do not allow the operation (EX_NOPERM).
     pub const DENIED: u8 = 77;
-    /// A job was not started because of a run with another schedule (EX_CONFIG).
+    /// A job was not started because of a run with a different schedule (EX_CONFIG).
     pub const OTHER_SCHEDULE: u8 = 78;
     /// The command exists but cannot be executed, as in shells.
     pub const NOT_EXECUTABLE: u8 = 126;
     /// The command does not exist, as in shells.
     pub const NOT_FOUND: u8 = 127;
-    /// Added to the number of the signal that ended a command, as in shells.
+    /// Added to the number of the signal that terminated a command, as in shells.
     pub const SIGNAL: u8 = 128;
 }
 
-/// Ends the message of a request that the cluster has not served.
+/// Suffix for the error message when the cluster could not serve a request.
 pub(crate) const SEE_STATUS: &str = "; check the cluster with 'lockctl status'";
 
-/// An exit status and the reason.
+/// An exit status and the reason for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Failure {
     pub(crate) exit: u8,
     pub(crate) line: String,
-    /// Set if the outcome of a change is unknown: the command that shows it.
+    /// If the outcome of a change is unknown, the command that shows it.
     pub(crate) check: Option<String>,
     /// Position in `line` of the "; " that precedes the hint.
     hint_at: Option<usize>,
@@ -58,7 +58,8 @@ pub(crate) struct Failure {
 impl Failure {
     pub(crate) fn new(exit: u8, line: impl fmt::Display) -> Self {
         let line = one_line(&line.to_string());
-        // These lines repeat settings. The others name locks, whose names are public and can look random.
+        // Hide secrets only in the messages that repeat settings. The others contain lock names, which are public and
+        // can look random.
         Failure {
             exit,
             line: if matches!(exit, exit::USAGE | exit::SYSTEM | exit::NOT_FOUND) {
@@ -79,7 +80,7 @@ impl Failure {
         Failure::new(exit::SYSTEM, line)
     }
 
-    /// An end without a message.
+    /// Exits without a message.
     pub(crate) fn quiet(exit: u8) -> Self {
         Failure { exit, line: String::new(), check: None, hint_at: None }
     }
@@ -99,12 +100,12 @@ impl Failure {
         }
     }
 
-    /// The JSON key `outcome`, which only an unknown outcome has.
+    /// The value of the JSON key `outcome`, which is only present if the outcome is unknown.
     pub(crate) fn outcome(&self) -> Option<&'static str> {
         self.check.as_ref().map(|_| "unknown")
     }
 
-    /// A signal ended the wait for a lock.
+    /// A signal interrupted the wait for a lock.
     pub(crate) fn signal(number: i32) -> Self {
         let exit = u8::try_from(number).ok().and_then(|number| number.checked_add(exit::SIGNAL)).unwrap_or(u8::MAX);
         Failure::new(exit, format!("interrupted by signal {number} before the lock was acquired"))
@@ -119,7 +120,7 @@ impl From<ConnectError> for Failure {
                 "no member address is configured; set --endpoints or LOCK_ENDPOINTS to HOST:PORT,HOST:PORT",
             ),
             ConnectError::NoPrimary { .. } => Failure::new(exit::UNAVAILABLE, error),
-            // Programs match this enum exhaustively, so a denial has no variant of its own.
+            // Applications match on this enum exhaustively, so a denial has no variant of its own.
             ConnectError::Refused(tried) if RefusalClass::of(&tried.answer) == RefusalClass::Denied => {
                 Failure::new(exit::DENIED, tried)
             }
@@ -135,7 +136,7 @@ impl From<QueryError> for Failure {
         match error {
             QueryError::Name(error) => Failure::usage(error),
             QueryError::Refused(why) if RefusalClass::of(&why) == RefusalClass::OtherWeight => Failure::usage(why),
-            // The message has its own remedy.
+            // The message includes its own remedy.
             QueryError::Refused(ref why) if RefusalClass::of(why) == RefusalClass::Limit => {
                 Failure::new(exit::UNAVAILABLE, error)
             }
@@ -187,7 +188,7 @@ impl From<OnceError> for Failure {
         match error {
             OnceError::Acquire(error) => error.into(),
             OnceError::NotHeld => Failure::new(exit::LOST, error),
-            // The reason is a clock or a release, which `lockctl status` does not show.
+            // The cause is a clock or a software version, which `lockctl status` does not show.
             OnceError::Query(QueryError::Refused(reason)) => Failure::new(exit::UNAVAILABLE, reason),
             OnceError::Query(error) => error.into(),
             _ => Failure::new(exit::UNAVAILABLE, error),

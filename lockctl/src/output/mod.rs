@@ -1,4 +1,4 @@
-//! What `lockctl` prints for people and programs.
+//! The human-readable and machine-readable output of `lockctl`.
 
 pub(crate) mod failure;
 pub(crate) mod messages;
@@ -15,12 +15,12 @@ use rustix::termios::tcgetwinsize;
 use crate::output::failure::{Failure, exit};
 use crate::output::table::Layout;
 
-/// Columns of a terminal that does not report its width.
+/// Width to assume if the terminal does not report its own.
 const COLUMNS: usize = 80;
 /// A terminal that reports fewer columns is treated as this wide.
 const COLUMNS_MIN: usize = 40;
 
-/// Layout for standard output. Lines have any length in files and pipes, and if `is_wide`.
+/// The layout for standard output. Line length is unlimited in files and pipes, and if `is_wide` is set.
 pub(crate) fn layout(is_wide: bool) -> Layout {
     if !stdout().is_terminal() {
         return Layout::default();
@@ -36,13 +36,13 @@ pub(crate) fn columns(terminal: impl AsFd) -> usize {
     }
 }
 
-/// Whether the environment allows colour at a terminal: <https://no-color.org>.
+/// Whether the environment allows colour on a terminal: <https://no-color.org>.
 pub(crate) fn allows_colour() -> bool {
     std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
         && std::env::var_os("TERM").is_none_or(|terminal| terminal != "dumb")
 }
 
-/// One line on standard error. It never blocks.
+/// Prints one line to standard error. Never blocks.
 pub(crate) fn say(line: &str) {
     messages::write(format!("lockctl: {line}\n"));
 }
@@ -63,9 +63,9 @@ pub(crate) fn say_failure(failure: Failure) -> u8 {
     failure.exit
 }
 
-/// Reports an unknown outcome in words and as JSON, and returns its exit status. Passes other failures on.
+/// Reports an unknown outcome as text and as JSON, and returns its exit status. Other failures are passed through.
 ///
-/// The JSON goes to stderr, because a script such as `reserve --json | jq -r .name` would take it for a result.
+/// The JSON goes to stderr, because a script such as `reserve --json | jq -r .name` would mistake it for a result.
 pub(crate) fn say_unknown_outcome_as_json(failure: Failure) -> Result<u8, Failure> {
     let Some(check) = &failure.check else { return Err(failure) };
     say(&failure.line);
@@ -73,7 +73,7 @@ pub(crate) fn say_unknown_outcome_as_json(failure: Failure) -> Result<u8, Failur
     Ok(failure.exit)
 }
 
-/// Text on standard output.
+/// Prints text to standard output.
 ///
 /// # Errors
 /// See [`output_result`].
@@ -82,8 +82,8 @@ pub(crate) fn print(text: &str) -> Result<(), Failure> {
     output_result(stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()))
 }
 
-/// The failure for an error of standard output. If the reader has closed the pipe, as `head` does,
-/// the failure has no message and the exit status 0.
+/// Converts an error on standard output into a failure. If the reader has closed the pipe, as `head` does, the failure
+/// has no message and exit status 0.
 pub(crate) fn output_result(written: std::io::Result<()>) -> Result<(), Failure> {
     written.map_err(|error| match error.kind() {
         ErrorKind::BrokenPipe => Failure::quiet(exit::OK),
@@ -91,8 +91,8 @@ pub(crate) fn output_result(written: std::io::Result<()>) -> Result<(), Failure>
     })
 }
 
-/// Treats output to a closed pipe as printed. A command needs this if it can still fail after its output, because
-/// the status 0 of [`output_result`] would hide that failure.
+/// Treats output to a closed pipe as printed. A command needs this if it can still fail after printing, because the
+/// status 0 from [`output_result`] would hide that failure.
 pub(crate) fn ignore_closed_pipe(printed: Result<(), Failure>) -> Result<(), Failure> {
     match printed {
         Err(failure) if failure.exit == exit::OK => Ok(()),
@@ -109,12 +109,12 @@ pub(crate) fn is_reader_gone() -> bool {
         && output[0].revents().intersects(PollFlags::ERR | PollFlags::HUP)
 }
 
-/// One JSON value on a line of standard output.
+/// Prints one JSON value as a line on standard output.
 pub(crate) fn print_json(value: &impl serde::Serialize) -> Result<(), Failure> {
     print(&format!("{}\n", json(value)?))
 }
 
-/// One JSON value without a line end.
+/// Serializes one JSON value, without a trailing newline.
 pub(crate) fn json(value: &impl serde::Serialize) -> Result<String, Failure> {
     serde_json::to_string(value).map_err(|error| Failure::system(format!("cannot write JSON: {error}")))
 }

@@ -1,4 +1,4 @@
-//! A reservation in text and in JSON.
+//! Formats a reservation as text and as JSON.
 
 use lock_client::reservation::Reservation;
 use lock_client::{FencingToken, LockName, SessionId};
@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::output::text::{lock_name, quoted, readable_ms};
 
-/// The keys are promised to programs.
+/// A reservation in JSON output. Scripts rely on these keys being stable.
 #[derive(Debug, Serialize)]
 pub(crate) struct ReservationJson<'a> {
     id: SessionId,

@@ -1,29 +1,29 @@
-//! Aligned columns for people.
+//! Human-readable tables with aligned columns.
 //!
-//! Widths are terminal columns, so wide characters keep the alignment. The last column is not
+//! Widths are measured in terminal columns, so wide characters do not break the alignment. The last column is not
 //! padded.
 
 use clap::builder::styling::{AnsiColor, Style};
 
 use crate::output::text::{cut, one_line, width, wrap};
 
-/// Blanks between two columns.
+/// Number of spaces between columns.
 const GAP: usize = 2;
-/// A column is not cut to fewer terminal columns than this.
+/// A column is never truncated to fewer terminal columns than this.
 const CUT_MIN: usize = 8;
-/// A column of at most this width is never cut. The word "exclusive" fits.
+/// A column up to this width is never truncated. The word "exclusive" fits.
 const WHOLE_MAX: usize = 9;
 
 /// How text is laid out for its reader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Layout {
-    /// Terminal columns per line; none if lines may have any length.
+    /// Terminal columns per line, or `None` if line length is unlimited.
     pub(crate) columns: Option<usize>,
     pub(crate) has_colour: bool,
 }
 
 impl Layout {
-    /// `text` in this style, if there is colour.
+    /// Applies this style to `text`, if colour is enabled.
     pub(crate) fn paint(self, style: Style, text: &str) -> String {
         if self.has_colour { format!("{style}{text}{style:#}") } else { text.to_owned() }
     }
@@ -33,7 +33,7 @@ impl Layout {
         wrap(text, self.columns.unwrap_or(usize::MAX))
     }
 
-    /// Like [`Layout::wrap`], with `indent` blanks before each line.
+    /// Like [`Layout::wrap`], but indents each line by `indent` spaces.
     pub(crate) fn wrap_indented(self, indent: usize, text: &str) -> String {
         let columns = self.columns.map_or(usize::MAX, |columns| columns.saturating_sub(indent));
         wrap(text, columns).lines().map(|line| format!("{:indent$}{line}\n", "")).collect()
@@ -45,7 +45,7 @@ pub(crate) const WARNING: Style = AnsiColor::Yellow.on_default();
 pub(crate) const BAD: Style = AnsiColor::Red.on_default();
 const TITLE: Style = Style::new().bold();
 
-/// Side of a column to which its text is aligned. Only text that is aligned to the left is cut.
+/// The alignment of a column's text. Only left-aligned text is truncated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Align {
     Left,
@@ -57,7 +57,7 @@ pub(crate) enum Align {
 pub(crate) struct Table {
     columns: Vec<(&'static str, Align)>,
     rows: Vec<(Style, Vec<String>)>,
-    /// Width of the widest text of each column.
+    /// The width of the widest text in each column.
     widths: Vec<usize>,
 }
 
@@ -67,7 +67,7 @@ impl Table {
         Table { columns: columns.to_vec(), rows: Vec::new(), widths }
     }
 
-    /// Adds a row. Unprintable characters become blanks, an empty cell becomes a dash.
+    /// Adds a row. Unprintable characters become spaces, and an empty cell becomes a dash.
     pub(crate) fn row(&mut self, cells: impl IntoIterator<Item = String>) {
         self.styled_row(Style::new(), cells);
     }
@@ -94,8 +94,7 @@ impl Table {
         self.lines(layout, &[(TITLE, titles)])
     }
 
-    /// Renders the rows without the header, and removes them. The widths stay, so later rows are
-    /// aligned with these.
+    /// Renders the rows without the header, and removes them. The widths are kept, so later rows line up with these.
     pub(crate) fn take_rows(&mut self, layout: Layout) -> String {
         let text = self.lines(layout, &self.rows);
         self.rows.clear();
@@ -122,7 +121,8 @@ impl Table {
         text
     }
 
-    /// Returns the widths of the columns, with text columns cut until a line fits into `limit` or none can be cut.
+    /// Returns the column widths, truncating text columns until a line fits in `limit` or none can be truncated
+    /// further.
     fn widths_within(&self, limit: Option<usize>) -> Vec<usize> {
         let mut widths = self.widths.clone();
         let Some(limit) = limit else { return widths };
@@ -133,8 +133,8 @@ impl Table {
         widths
     }
 
-    /// Returns the widest text column that can be cut further. The first text column, which names the row, keeps a
-    /// third of the line as long as others can be cut.
+    /// Returns the widest text column that can be truncated further. The first text column, which identifies the row,
+    /// keeps a third of the line for as long as others can be truncated.
     fn column_to_cut(&self, widths: &[usize], limit: usize) -> Option<usize> {
         let name_column = self.columns.iter().position(|(_, align)| *align == Align::Left);
         let mut widest: Option<usize> = None;

@@ -7,15 +7,15 @@ use lock_client::LockValue;
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 use wire::readable;
 
-/// Stands for the end of a text that does not fit.
+/// Replaces the end of a string that does not fit.
 const ELLIPSIS: char = '…';
 
-/// Number of terminal columns that `text` takes.
+/// Number of terminal columns that `text` takes up.
 pub(crate) fn width(text: &str) -> usize {
     text.width()
 }
 
-/// Whether a character would act on the terminal, reorder other text, or be invisible.
+/// Whether a character would control the terminal, reorder other text, or be invisible.
 fn is_unprintable(character: char) -> bool {
     character.is_control()
         || matches!(character,
@@ -23,15 +23,14 @@ fn is_unprintable(character: char) -> bool {
             | '\u{2060}'..='\u{206f}' | '\u{feff}' | '\u{fff9}'..='\u{fffb}' | '\u{e0000}'..='\u{e007f}')
 }
 
-/// One line without unprintable characters.
+/// Converts text to a single line without unprintable characters.
 pub(crate) fn one_line(text: &str) -> String {
     let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     let plain = |character| if is_unprintable(character) { ' ' } else { character };
     lines.join(" ").chars().map(plain).collect::<String>().trim().to_owned()
 }
 
-/// A lock name for people: as it is, or quoted if blanks, quotes or invisible characters would
-/// mislead.
+/// Formats a lock name for display, quoting it if spaces, quotes or invisible characters would be misleading.
 pub(crate) fn lock_name(name: &str) -> String {
     let misleads = |character: char| {
         character.is_whitespace() || is_unprintable(character) || matches!(character, '\'' | '"' | '`')
@@ -39,14 +38,13 @@ pub(crate) fn lock_name(name: &str) -> String {
     if name.is_empty() || name.contains(misleads) { quoted(name) } else { name.to_owned() }
 }
 
-/// A lock name as one word of a command line to paste into a shell, with `--` before it if it looks
-/// like an option.
+/// Formats a lock name as one word to paste into a shell, with `--` before it if it looks like an option.
 pub(crate) fn shell_argument(name: &str) -> String {
     let word = shell_word(name);
     if name.starts_with('-') { format!("-- {word}") } else { word }
 }
 
-/// Returns `text` as one word of a command line, in quotes if a shell needs them.
+/// Returns `text` as one shell word, quoted if necessary.
 pub(crate) fn shell_word(text: &str) -> String {
     let is_plain = |character: char| character.is_alphanumeric() || "/_.:@%+=,-".contains(character);
     if !text.is_empty() && text.chars().all(is_plain) { text.to_owned() } else { quoted(text) }
@@ -57,7 +55,7 @@ fn is_invisible(character: char) -> bool {
     is_unprintable(character) || (character.is_whitespace() && character != ' ')
 }
 
-/// Returns `text` in the simplest quotes of a shell that show all of it: 'a b', "it's", or $'...' with escapes.
+/// Returns `text` in the simplest shell quoting that shows all of it: 'a b', "it's", or $'...' with escapes.
 pub(crate) fn quoted(text: &str) -> String {
     if text.contains(is_invisible) {
         return quoted_with_escapes(text);
@@ -94,7 +92,7 @@ fn quoted_with_escapes(text: &str) -> String {
     quoted
 }
 
-/// `text`, cut to at most `columns` columns with an ellipsis at the end.
+/// Truncates `text` to at most `columns` columns, ending with an ellipsis.
 pub(crate) fn cut(text: &str, columns: usize) -> String {
     if width(text) <= columns {
         return text.to_owned();
@@ -109,8 +107,7 @@ pub(crate) fn cut(text: &str, columns: usize) -> String {
     text.chars().take_while(fits).chain([ELLIPSIS]).collect()
 }
 
-/// Each line of `text`, broken between words to at most `columns` columns; continued lines are
-/// indented.
+/// Word-wraps each line of `text` to at most `columns` columns, indenting the continuation lines.
 pub(crate) fn wrap(text: &str, columns: usize) -> String {
     const INDENT: &str = "  ";
     let mut wrapped = String::new();
@@ -138,7 +135,7 @@ pub(crate) fn process(client: &str, host: &str, pid: u32) -> String {
     one_line(&format!("{client} (host {host}, pid {pid})"))
 }
 
-/// ", value 'migration'" after the description of a holder, or nothing. A long value is cut.
+/// A suffix such as ", value 'migration'" for a holder's description, or nothing. A long value is truncated.
 pub(crate) fn with_value(value: Option<&LockValue>) -> String {
     const COLUMNS_MAX: usize = 200;
     value.map(|value| format!(", value {}", quoted(&cut(value.as_str(), COLUMNS_MAX)))).unwrap_or_default()

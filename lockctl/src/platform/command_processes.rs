@@ -1,9 +1,9 @@
 //! The processes that belong to a command.
 //!
 //! `run/core/mod.rs` defines which processes those are, and lists the proofs of descent that a search accepts.
-//! [`CommandProcesses`] has the data for these proofs.
+//! [`CommandProcesses`] holds the data for these proofs.
 //!
-//! `platform` finds the processes. Only on Linux does it find those outside the group.
+//! `platform` finds the processes, but only on Linux can it find those outside the process group.
 
 use std::collections::HashSet;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
@@ -12,16 +12,17 @@ use nix::unistd::getpgid;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process_group, test_kill_process};
 
-/// The variable that holds the run id. A run inside a run adds its own.
+/// The environment variable that holds the run id. A nested run appends its own.
 pub(crate) const RUN_ID: &str = "LOCKCTL_RUN";
 
-/// The variable that makes this program the background process of `lockctl acquire`. Its value is the owner.
+/// The environment variable that makes `lockctl` act as the background process of `lockctl acquire`. Its value is the
+/// owner.
 pub(crate) const HOLDS_FOR: &str = "LOCKCTL_HOLDS_FOR";
 
 /// The name under which each [`Kind::Helper`] runs.
 pub(crate) const WATCHDOG_NAME: &str = "plumeria-watchdog";
 
-/// The run ids of the runs around this one, followed by a run id that no other run has.
+/// The ids of the enclosing runs, followed by a new, unique run id.
 pub(crate) fn new_run_id() -> String {
     let started = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
     let outer = std::env::var(RUN_ID).map(|outer| format!("{outer},")).unwrap_or_default();
@@ -31,37 +32,36 @@ pub(crate) fn new_run_id() -> String {
 /// The processes of one command.
 #[derive(Clone, Debug)]
 pub(crate) struct CommandProcesses {
-    /// The process group of the first process, which has the same number.
+    /// The first process's process group, which has the same id as the process.
     pub(crate) group: Pid,
-    /// The value of [`RUN_ID`] with which the first process has started.
+    /// The value of [`RUN_ID`] that the first process was started with.
     pub(crate) run_id: String,
-    /// The groups and sessions that earlier searches have found. They lead to the orphans that `adoption` does not
-    /// cover.
+    /// The groups and sessions found by earlier searches. They let us find the orphans that `adoption` does not cover.
     pub(crate) known_groups: Vec<GroupId>,
     /// `None` in the watchdog.
     pub(crate) adoption: Option<Adoption>,
 }
 
-/// Which children of `lockctl` are orphans of the command. An orphan that takes no signals is left out, because a
-/// daemon of another user would keep the lock for ever.
+/// Determines which children of `lockctl` are orphans of the command. An orphan that we cannot signal is excluded,
+/// because another user's daemon would keep the lock forever.
 #[derive(Clone, Debug)]
 #[cfg_attr(any(plumeria_portable, not(target_os = "linux")), expect(dead_code))]
 pub(crate) struct Adoption {
     pub(crate) watchdog: Pid,
-    /// The children that `lockctl` has from its caller, as after `> >(tee log)` in a shell.
+    /// The children that `lockctl` inherited from its caller, as after `> >(tee log)` in a shell.
     pub(crate) inherited: Vec<Pid>,
 }
 
-/// A process group or session, identified by the process that has created it. That process may have ended.
+/// A process group or session, identified by the process that created it, which may have exited since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct GroupId {
     pub(crate) id: Pid,
-    /// Start time in ticks. It distinguishes this process from a later one with the same number. It is 0 if the
-    /// process had ended before the search.
+    /// Start time in ticks, which distinguishes this process from a later one with the same pid. It is 0 if the process
+    /// exited before the search.
     pub(crate) started: u64,
 }
 
-/// The result of a search for the running processes of a command.
+/// The result of a search for a command's running processes.
 #[derive(Debug)]
 pub(crate) struct Found {
     /// Parents come first.
@@ -70,17 +70,17 @@ pub(crate) struct Found {
     pub(crate) is_complete: bool,
 }
 
-/// A running process of a command.
+/// A running process that belongs to a command.
 #[derive(Debug)]
 pub(crate) struct Descendant {
     pub(crate) process: Process,
     pub(crate) kind: Kind,
-    /// The session that has lost its parent, if this process is in it or below it. For a shell in tmux, that is the
-    /// session of the tmux server.
+    /// The session that has lost its parent, if this process is in or below it. For a shell in tmux, this is the tmux
+    /// server's session.
     pub(crate) detached_with: Option<Pid>,
 }
 
-/// The relation of a process to this run and to the runs inside its command.
+/// How a process relates to this run and to the runs nested in its command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(any(plumeria_portable, not(target_os = "linux")), allow(dead_code))]
 pub(crate) enum Kind {
@@ -88,7 +88,7 @@ pub(crate) enum Kind {
     Own,
     /// It is in the process group to which a nested run forwards signals.
     NestedGroup,
-    /// It is another process of the command of a nested run.
+    /// It is any other process of a nested run's command.
     NestedOther,
     /// A watchdog, an anchor or a listener for terminal signals.
     Helper,
@@ -105,30 +105,30 @@ impl Kind {
 #[cfg_attr(any(plumeria_portable, not(target_os = "linux")), allow(dead_code))]
 pub(crate) struct Process {
     pub(crate) id: Pid,
-    /// File name of its program, which Linux cuts to 15 bytes.
+    /// The file name of its executable, which Linux truncates to 15 bytes.
     pub(crate) name: String,
     pub(crate) parent: Option<Pid>,
     pub(crate) group: Option<Pid>,
     pub(crate) session: Option<Pid>,
-    /// Start time in ticks, or 0 if unknown. It distinguishes this process from a later one with the same number.
+    /// Start time in ticks, or 0 if unknown. It distinguishes this process from a later one with the same pid.
     pub(crate) started: u64,
-    /// State of the first thread, as a letter of proc_pid_stat(5). `None` if the system hides it.
+    /// State of the main thread, as a letter from proc_pid_stat(5), or `None` if the system hides it.
     pub(super) state: Option<char>,
     pub(super) threads: u64,
 }
 
 impl Process {
-    /// A process of which only the number and the name are known.
+    /// A process for which only the pid and the name are known.
     pub(super) fn named(id: Pid, name: &str) -> Self {
         Process { id, name: name.into(), parent: None, group: None, session: None, started: 0, state: None, threads: 1 }
     }
 
-    /// False if it belongs to another user.
+    /// Whether we can signal it. False if it belongs to another user.
     pub(crate) fn takes_signals(&self) -> bool {
         test_kill_process(self.id) != Err(Errno::PERM)
     }
 
-    /// The group that it has created, if any.
+    /// The process group that it created, if any.
     pub(super) fn own_group(&self) -> Option<GroupId> {
         (self.group == Some(self.id)).then_some(GroupId { id: self.id, started: self.started })
     }
@@ -140,8 +140,8 @@ pub(crate) fn is_lockctl(name: &str) -> bool {
 }
 
 impl CommandProcesses {
-    /// Sends SIGKILL to the process group and to the included processes outside it, and returns them. The same limit
-    /// applies as for [`CommandProcesses::signal_group`].
+    /// Sends SIGKILL to the process group and to the included processes outside it, and returns them. The same
+    /// restriction applies as for [`CommandProcesses::signal_group`].
     pub(crate) fn kill(&mut self, is_included: impl Fn(&Descendant) -> bool) -> Vec<Descendant> {
         // A running parent could replace its killed worker with one in a new session.
         super::pause(self, Instant::now(), &is_included);
@@ -150,26 +150,26 @@ impl CommandProcesses {
         found.descendants
     }
 
-    /// Sends SIGKILL to the included processes outside the group. Returns all included ones but the helpers.
+    /// Sends SIGKILL to the included processes outside the group. Returns all included processes except the helpers.
     pub(crate) fn kill_outside_group(&mut self, is_included: impl Fn(&Descendant) -> bool) -> Found {
         let Found { descendants, is_complete } = super::find(self);
         let (helpers, descendants): (Vec<_>, Vec<_>) =
             descendants.into_iter().filter(is_included).partition(|it| it.kind == Kind::Helper);
-        // The end of a parent or a helper can make the kernel continue a paused process, so they come last.
+        // When a parent or a helper exits, the kernel may resume a paused process, so kill them last.
         for it in helpers.iter().chain(&descendants).rev().filter(|it| it.process.group != Some(self.group)) {
             it.process.signal(Signal::KILL);
         }
         Found { descendants, is_complete }
     }
 
-    /// Sends a signal to the process group. Call this only while the group has a process, which can be one that waits
-    /// to be reaped.
+    /// Sends a signal to the process group. Only call this while the group still has a process, even if that is just a
+    /// zombie.
     pub(crate) fn signal_group(&self, signal: Signal) {
-        // It fails if the whole group belongs to another user. The next search shows that.
+        // This fails if the whole group belongs to another user, which the next search will reveal.
         kill_process_group(self.group, signal).ok();
     }
 
-    /// The further groups and sessions of these processes, as far as they are known.
+    /// The other groups and sessions of these processes, as far as they are known.
     pub(crate) fn groups_of(&self, processes: &[Descendant]) -> Vec<GroupId> {
         let mut used: HashSet<Pid> =
             processes.iter().flat_map(|it| [it.process.group, it.process.session]).flatten().collect();
@@ -178,10 +178,10 @@ impl CommandProcesses {
     }
 }
 
-/// The process group of a process. `None` if the process is gone, or if its group belongs to the
-/// kernel or to another PID namespace.
+/// A process's process group, or `None` if the process is gone or its group belongs to the kernel or to another PID
+/// namespace.
 pub(crate) fn group_of(process: Pid) -> Option<Pid> {
-    // `getpgid` of rustix panics if the group belongs to the kernel or to another PID namespace.
+    // rustix's `getpgid` panics if the group belongs to the kernel or to another PID namespace.
     let group = getpgid(Some(nix::unistd::Pid::from_raw(process.as_raw_pid()))).ok()?;
     Pid::from_raw(group.as_raw())
 }

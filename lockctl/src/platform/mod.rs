@@ -1,7 +1,6 @@
-//! The code that depends on the operating system.
+//! Platform-specific code.
 //!
-//! `lockctl` is made for Linux. The fallback for other Unix systems, such as macOS, differs in these
-//! points:
+//! `lockctl` is designed for Linux. The fallback for other Unix systems, such as macOS, differs as follows:
 //!
 //! | function | Linux | fallback |
 //! |---|---|---|
@@ -12,7 +11,7 @@
 //! | `holds`: in a daemon of a run that still has the lock | fails | succeeds |
 //! | `acquire`: end of the process that `--pid` names | reported by the kernel | polled |
 //!
-//! `--cfg plumeria_portable` selects the fallback on Linux, too.
+//! `--cfg plumeria_portable` selects the fallback even on Linux.
 
 pub(crate) mod command_processes;
 #[cfg(all(target_os = "linux", not(plumeria_portable)))]

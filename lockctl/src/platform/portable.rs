@@ -1,4 +1,4 @@
-//! The fallback, which needs only what macOS and the BSDs have in common.
+//! The fallback implementation, which only relies on what macOS and the BSDs have in common.
 
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::net::{UnixDatagram, UnixListener, UnixStream};
@@ -16,22 +16,22 @@ use crate::output::failure::Failure;
 use crate::platform::command_processes::{self, CommandProcesses, Descendant, Found, Kind};
 use crate::platform::processes::{Sender, pid};
 
-/// The program that lists processes.
+/// The command that lists processes.
 const PS: &str = "/bin/ps";
-/// The directory of the sockets. `TMPDIR` can differ between two calls of `lockctl`.
+/// The directory for the sockets. We don't use `TMPDIR`, because it can differ between `lockctl` invocations.
 const SOCKETS: &str = "/tmp";
-/// The directory that lists the open files of this process.
+/// The directory that lists this process's open files.
 pub(crate) const OPEN_FILES: &str = "/dev/fd";
-/// Time between two checks of a process whose end is waited for.
+/// Polling interval while waiting for a process to exit.
 const END_POLL: Duration = Duration::from_millis(100);
 
-/// This program. If its file was replaced, it is the new one.
+/// The path of the running binary. If its file has been replaced, this refers to the new one.
 pub(crate) fn this_program() -> PathBuf {
     std::env::current_exe().unwrap_or_else(|_| "lockctl".into())
 }
 
-/// Does nothing, because the system has no such signal. The watchdog ends a command whose `lockctl`
-/// was killed.
+/// Does nothing, because these systems have no parent-death signal. If `lockctl` is killed, the watchdog kills the
+/// command.
 pub(crate) fn kill_command_with_parent() -> io::Result<()> {
     Ok(())
 }
@@ -41,24 +41,24 @@ pub(crate) fn check_visible() -> Result<(), Failure> {
     list_group(getpgrp()).map(drop).map_err(|error| Failure::system(format!("{PS}: {error}")))
 }
 
-/// Finds none, because only the processes outside the command's group would be of use.
+/// Finds nothing, because only processes outside the command's group would be useful.
 pub(crate) fn find_quickly(_: &CommandProcesses) -> Vec<Descendant> {
     Vec::new()
 }
 
-/// Only a search can tell, because this process adopts no orphans.
+/// Only a search can tell, because this process does not adopt orphans.
 pub(crate) fn has_left_nothing(_: &CommandProcesses, _: &[Pid]) -> bool {
     false
 }
 
 impl command_processes::Process {
-    /// Returns false if the process exists and has not got the signal.
+    /// Returns false if the process exists but could not be signalled.
     pub(crate) fn signal(&self, signal: Signal) -> bool {
         kill_process(self.id, signal) != Err(Errno::PERM)
     }
 }
 
-/// Continues the command's group.
+/// Resumes the command's process group.
 pub(crate) fn continue_all(command: &mut CommandProcesses, _: Instant, may_run: impl Fn() -> bool) -> Signalled {
     if may_run() {
         command.signal_group(Signal::CONT);
@@ -66,7 +66,7 @@ pub(crate) fn continue_all(command: &mut CommandProcesses, _: Instant, may_run: 
     Signalled::default()
 }
 
-/// No processes. See [`HAS_PAUSE`].
+/// Always empty. See [`HAS_PAUSE`].
 #[derive(Debug, Default)]
 pub(crate) struct Signalled(());
 
@@ -82,7 +82,7 @@ impl Signalled {
     pub(crate) fn continue_stopped(&self, _: impl Fn() -> bool) {}
 }
 
-/// A pause would stop the `lockctl` of a nested run, but would not find its command.
+/// A pause would stop a nested run's `lockctl`, but would not find its command.
 pub(crate) const HAS_PAUSE: bool = false;
 
 /// See [`HAS_PAUSE`].
@@ -90,7 +90,7 @@ pub(crate) fn can_pause(_: &CommandProcesses) -> bool {
     false
 }
 
-/// Fails. See [`HAS_PAUSE`].
+/// Always fails. See [`HAS_PAUSE`].
 pub(crate) fn pause(_: &mut CommandProcesses, _: Instant, _: impl Fn(&Descendant) -> bool) -> Option<Signalled> {
     None
 }
@@ -100,12 +100,12 @@ pub(crate) fn adopt_orphans() -> io::Result<Vec<Pid>> {
     Ok(Vec::new())
 }
 
-/// Does nothing: the system gives orphans to its own first process.
+/// Does nothing, because the system reparents orphans to its init process.
 pub(crate) fn reap_orphans(_: &[Pid]) -> Vec<Option<Pid>> {
     Vec::new()
 }
 
-/// Finds the running processes of the command's group. That is the only proof of descent here (see `run/core/mod.rs`).
+/// Finds the running processes in the command's group, which is the only proof of descent here (see `run/core/mod.rs`).
 pub(crate) fn find(command: &mut CommandProcesses) -> Found {
     let listed = list_group(command.group);
     Found { is_complete: listed.is_ok(), descendants: listed.unwrap_or_default() }
@@ -118,11 +118,10 @@ fn list_group(group: Pid) -> io::Result<Vec<Descendant>> {
     let mut ps = ps.spawn()?;
     let mut listing = Vec::new();
     let read = ps.stdout.take().map(|mut output| output.read_to_end(&mut listing)).transpose();
-    // If the caller of `lockctl` ignores SIGCHLD, the status of `ps` is lost. So only its output is
-    // used.
+    // If `lockctl`'s caller ignores SIGCHLD, the exit status of `ps` is lost, so we only use its output.
     ps.wait().ok();
     read?;
-    // The name of a process can contain any bytes.
+    // A process name can contain arbitrary bytes.
     let processes = String::from_utf8_lossy(&listing);
     match in_group(&processes, getpgrp()).is_empty() {
         false => Ok(in_group(&processes, group)),
@@ -130,8 +129,8 @@ fn list_group(group: Pid) -> io::Result<Vec<Descendant>> {
     }
 }
 
-/// The running processes of the group. Each line has the group, the state, the number and the name of a process. "Z" is
-/// a process that only waits to be reaped.
+/// The running processes in the group. Each line contains a process's group, state, pid and name. State "Z" is a
+/// zombie.
 fn in_group(processes: &str, group: Pid) -> Vec<Descendant> {
     let parse = |line: &str| {
         let mut fields = line.split_whitespace();
@@ -143,47 +142,46 @@ fn in_group(processes: &str, group: Pid) -> Vec<Descendant> {
     processes.lines().filter_map(parse).collect()
 }
 
-/// False, because only an unsafe call shows that.
+/// Always false, because finding out would need an unsafe call.
 pub(crate) fn is_ignored(_: Signal) -> bool {
     false
 }
 
-/// `sigwait` does not name the sender of a signal.
+/// `sigwait` does not report the sender of a signal.
 pub(crate) const HAS_SENDERS: bool = false;
 
-/// Signals that are blocked, read one by one.
+/// Reads blocked signals one at a time.
 #[derive(Debug)]
 pub(crate) struct SignalSource(SigSet);
 
 impl SignalSource {
     pub(crate) fn open(blocked: &SigSet) -> io::Result<Self> {
-        // Without a handler, the system discards this signal although it is blocked.
+        // Without a handler, the system discards this signal even though it is blocked.
         drop(signal(SignalKind::window_change())?);
         let mut awaited: SigSet = NamedSignal::iterator().filter(|signal| blocked.contains(*signal)).collect();
-        // This process can cause SIGXFSZ itself when it writes output, and the sender of a signal
-        // is unknown here.
+        // We can trigger SIGXFSZ ourselves by writing output, and here we cannot tell who sent a signal.
         awaited.remove(NamedSignal::SIGXFSZ);
         Ok(SignalSource(awaited))
     }
 
-    /// Waits for a signal. The system discards those that the caller of `lockctl` ignores.
+    /// Waits for a signal. The system discards those that `lockctl`'s caller ignores.
     pub(crate) fn next(&self) -> io::Result<Option<(Signal, Sender)>> {
         Ok(Signal::from_named_raw(self.0.wait()? as i32).map(|signal| (signal, Sender::Unknown)))
     }
 }
 
-/// A run cannot adopt its orphans on these systems, so nothing shows that this process is one of its daemons.
+/// A run cannot adopt its orphans on these systems, so there is no way to tell that this process is one of its daemons.
 pub(crate) fn is_daemon_of(_run: Pid) -> bool {
     false
 }
 
-/// The file name of a process's program. `ps` prints a path on macOS.
+/// The file name of a process's executable. On macOS, `ps` prints a full path.
 pub(crate) fn program_name(pid: Pid) -> Option<String> {
     let output = Command::new(PS).args(["-o", "comm=", "-p", &pid.to_string()]).output().ok()?;
     Some(Path::new(String::from_utf8_lossy(&output.stdout).trim()).file_name()?.to_str()?.to_owned())
 }
 
-/// A process whose end can be waited for.
+/// A process whose exit can be waited for.
 #[derive(Debug)]
 pub(crate) struct WatchedProcess(Pid);
 
@@ -193,7 +191,7 @@ impl WatchedProcess {
         Ok(exists(pid).then_some(WatchedProcess(pid)))
     }
 
-    /// Waits until the process has ended and its parent has reaped it.
+    /// Waits until the process has exited and its parent has reaped it.
     pub(crate) fn wait(&self) {
         while exists(self.0) {
             thread::sleep(END_POLL);
@@ -209,15 +207,14 @@ fn socket_file(name: &str) -> PathBuf {
     Path::new(SOCKETS).join(name.replace('/', "-"))
 }
 
-/// Whether the socket's process was killed, so that no process listens on it. A datagram socket
-/// cannot connect to a stream socket, so a process that listens does not notice this check.
+/// Whether the socket's process was killed, so that nothing is listening on it. A datagram socket cannot connect to a
+/// stream socket, so a listener does not notice this check.
 fn is_abandoned(file: &Path) -> bool {
     let connected = UnixDatagram::unbound().and_then(|socket| socket.connect(file));
     connected.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
 }
 
-/// Listens on the socket with this name. Fails with [`ErrorKind::AddrInUse`] if another process
-/// does.
+/// Listens on the socket with this name. Fails with [`ErrorKind::AddrInUse`] if another process already does.
 pub(crate) fn bind(name: &str) -> io::Result<UnixListener> {
     let file = socket_file(name);
     if is_abandoned(&file) {
@@ -226,8 +223,7 @@ pub(crate) fn bind(name: &str) -> io::Result<UnixListener> {
     UnixListener::bind(file)
 }
 
-/// Connects to the socket with this name. Fails with [`ErrorKind::ConnectionRefused`] if no process
-/// listens.
+/// Connects to the socket with this name. Fails with [`ErrorKind::ConnectionRefused`] if nothing is listening.
 pub(crate) fn connect(name: &str) -> io::Result<UnixStream> {
     UnixStream::connect(socket_file(name)).map_err(|error| match error.kind() {
         ErrorKind::NotFound => ErrorKind::ConnectionRefused.into(),
@@ -235,7 +231,7 @@ pub(crate) fn connect(name: &str) -> io::Result<UnixStream> {
     })
 }
 
-/// `None`, because only Linux has PID namespaces.
+/// Always `None`, because only Linux has PID namespaces.
 pub(crate) fn pid_namespace() -> Option<u64> {
     None
 }

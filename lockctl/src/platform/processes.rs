@@ -1,8 +1,8 @@
-//! What the operating system shows of other processes.
+//! What the operating system reveals about other processes.
 
 use rustix::process::Pid;
 
-/// Reads the number of a process.
+/// Parses a process id.
 pub(crate) fn pid(text: &str) -> Option<Pid> {
     text.parse().ok().filter(|pid| *pid > 0).and_then(Pid::from_raw)
 }
@@ -14,6 +14,6 @@ pub(crate) enum Sender {
     /// The kernel, for example for Ctrl-C at the terminal.
     Kernel,
     Process(Pid),
-    /// A process in another PID namespace, or any sender on another system than Linux.
+    /// A process in another PID namespace, or any sender on a system other than Linux.
     Unknown,
 }

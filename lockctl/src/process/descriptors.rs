@@ -1,4 +1,4 @@
-//! File descriptors: enough for `lockctl run`, and none of the caller's in a background process.
+//! Ensures that `lockctl run` has enough file descriptors, and that a background process keeps none of its caller's.
 
 use std::fs::{self, File};
 use std::io;
@@ -6,12 +6,11 @@ use std::io;
 use crate::output::failure::Failure;
 use crate::platform::OPEN_FILES;
 
-/// Descriptors that `lockctl` opens at most, beside those that it has at its start. A run uses
-/// about 25, and a failover of the cluster some more.
+/// Maximum number of descriptors that `lockctl` opens, on top of those it starts with. A run uses about 25, and a few
+/// more during a failover.
 const NEEDED: usize = 32;
 
-/// Fails unless this process can open as many files as it will need. Otherwise it would run out of
-/// them while it holds a lock.
+/// Fails unless this process can open as many files as it will need. Otherwise it would run out while holding a lock.
 pub(crate) fn check() -> Result<(), Failure> {
     let opened: io::Result<Vec<File>> = (0..NEEDED).map(|_| File::open("/dev/null")).collect();
     opened.map(drop).map_err(|error| {
@@ -21,9 +20,8 @@ pub(crate) fn check() -> Result<(), Failure> {
     })
 }
 
-/// Closes the files that the caller has open and leaves its directory. Otherwise a background
-/// process would keep a file system busy and an inherited `flock` held. Call this before the
-/// process opens files of its own.
+/// Closes the files inherited from the caller, and leaves its working directory. Otherwise a background process would
+/// keep a file system busy and an inherited `flock` held. Call this before the process opens any files of its own.
 pub(crate) fn leave_caller() -> io::Result<()> {
     std::env::set_current_dir("/")?;
     let open: Vec<i32> = fs::read_dir(OPEN_FILES)?
@@ -31,7 +29,7 @@ pub(crate) fn leave_caller() -> io::Result<()> {
         .filter(|descriptor| *descriptor > 2)
         .collect();
     for descriptor in open {
-        // The list's own descriptor is closed already.
+        // The descriptor that was used for the listing is already closed.
         nix::unistd::close(descriptor).ok();
     }
     Ok(())

@@ -1,9 +1,9 @@
-//! Signals to this process, read one by one instead of handled.
+//! Signals to this process, which are read one at a time instead of through handlers.
 //!
-//! Every signal that could end or stop `lockctl` is blocked before the first thread starts. So no
-//! signal ends `lockctl` without its command, and neither background output nor a change of the
-//! terminal's foreground group stops it. Only SIGKILL, SIGSTOP and faults of the process itself
-//! still act. The watchdog ends the command if they end `lockctl`.
+//! Every signal that could terminate or stop `lockctl` is blocked before the first thread starts. This way, no signal
+//! terminates `lockctl` without its command, and neither background output nor a change of the terminal's foreground
+//! group stops it. Only SIGKILL, SIGSTOP and the process's own faults still take effect. If they terminate `lockctl`,
+//! the watchdog kills the command.
 
 use std::future::pending;
 use std::io;
@@ -23,42 +23,41 @@ use crate::platform::processes::Sender;
 use crate::platform::{SignalSource, program_name};
 use crate::process::on_main_thread;
 
-/// Requests that can wait. Further signals wait in the kernel.
+/// Maximum number of queued requests. Any further signals stay pending in the kernel.
 const REQUESTS_MAX: usize = 16;
-/// Time in which one sender's repetition of SIGTERM or SIGINT is dropped. `timeout` signals its child and then its
-/// group.
+/// A repeated SIGTERM or SIGINT from the same sender is dropped within this time, because `timeout` signals its child
+/// and then its group.
 const REPETITION: Duration = Duration::from_millis(100);
 
 /// What a signal asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Request {
-    /// A signal whose default action ends a process.
+    /// A signal whose default action is to terminate the process.
     End(Signal),
     /// Such a signal from the terminal, as for Ctrl-C.
     TerminalSignal(Signal),
     /// Ctrl-Z.
     Suspend,
-    /// The terminal has another size.
+    /// The terminal was resized.
     Resize,
-    /// SIGCONT. A run around this one may have paused this process and its command.
+    /// SIGCONT. An enclosing run may have paused this process and its command.
     Continue,
 }
 
-/// The signals that are blocked: all except SIGCHLD, which [`Children`] receives. A fault of this
-/// process still ends it.
+/// The blocked signals, which are all except SIGCHLD, received by [`Children`]. A fault still terminates this process.
 pub(crate) fn blocked() -> SigSet {
     let mut set = SigSet::all();
     set.remove(SIGCHLD);
     set
 }
 
-/// Blocks the signals. Call this before any thread starts: a signal acts if one thread does not
+/// Blocks the signals. Call this before starting any thread, because a signal takes effect if even one thread does not
 /// block it.
 pub(crate) fn block() -> Result<(), Failure> {
     blocked().thread_set_mask().map_err(|error| mask_failure("block", &io::Error::from(error)))
 }
 
-/// Unblocks all signals for the program that this process executes next.
+/// Unblocks all signals for the binary that this process executes next.
 pub(crate) fn unblock() -> Result<(), Failure> {
     let unblocked = SigSet::empty().thread_set_mask();
     unblocked.map_err(|error| mask_failure("unblock", &io::Error::from(error)))
@@ -68,12 +67,12 @@ fn mask_failure(verb: &str, error: &io::Error) -> Failure {
     Failure::system(format!("cannot {verb} signals: {error}; if lockctl runs in a sandbox, allow rt_sigprocmask"))
 }
 
-/// Ensures that SIGTTIN and SIGTTOU stop the programs that this process starts, if they use the
-/// terminal while another group has it. `lockctl` then lends them the terminal.
+/// Ensures that SIGTTIN and SIGTTOU stop our child processes if they use the terminal while another group has it.
+/// `lockctl` then lends them the terminal.
 ///
-/// In `$(...)`, an interactive shell starts `lockctl` with both signals ignored. An executed
-/// program inherits ignored signals, so its read would fail at once. It does not inherit handlers,
-/// so this function handles the signals.
+/// In `$(...)`, an interactive shell starts `lockctl` with both signals ignored. Ignored signals are inherited across
+/// exec, so the command's read would fail immediately. Handlers are not inherited, so this function installs handlers
+/// instead.
 pub(crate) fn stop_without_terminal() -> io::Result<()> {
     for number in [SIGTTIN, SIGTTOU] {
         drop(signal(SignalKind::from_raw(number as i32))?);
@@ -81,12 +80,12 @@ pub(crate) fn stop_without_terminal() -> io::Result<()> {
     Ok(())
 }
 
-/// Requests by signals that are blocked.
+/// The requests that arrive as blocked signals.
 #[derive(Debug)]
 pub(crate) struct Signals {
     requests: Receiver<Request>,
     has_sigterm: bool,
-    /// Whether Ctrl-C was pressed, and no command has handled it.
+    /// Whether Ctrl-C was pressed and not handled by a command.
     pub(crate) ends_by_ctrl_c: bool,
 }
 
@@ -99,7 +98,7 @@ impl Signals {
         Ok(Signals { requests: receiver, has_sigterm: false, ends_by_ctrl_c: false })
     }
 
-    /// The next request. No request is lost if the future is dropped.
+    /// Waits for the next request. No request is lost if the future is dropped.
     pub(crate) async fn next(&mut self) -> Request {
         let Some(request) = self.requests.recv().await else { return pending().await };
         self.has_sigterm |= request == Request::End(Signal::TERM);
@@ -107,20 +106,20 @@ impl Signals {
         request
     }
 
-    /// Whether one of the requests so far was SIGTERM. A service manager sends it only once.
+    /// Whether any request so far was SIGTERM. A service manager only sends it once.
     pub(crate) fn has_sigterm(&self) -> bool {
         self.has_sigterm
     }
 
-    /// Waits for SIGTERM, unless it has arrived earlier. Ignores all other signals.
+    /// Waits for SIGTERM, unless it has already arrived. Ignores all other signals.
     pub(crate) async fn termination(&mut self) {
         while !self.has_sigterm {
             self.next().await;
         }
     }
 
-    /// Waits for a signal that must end `lockctl` before it holds the locks. Meanwhile, Ctrl-Z
-    /// stops `lockctl` until a shell continues it.
+    /// Waits for a signal that should terminate `lockctl` before it holds the locks. In the meantime, Ctrl-Z stops
+    /// `lockctl` until a shell resumes it.
     pub(crate) async fn interruption(&mut self) -> Failure {
         loop {
             match self.next().await {
@@ -132,14 +131,14 @@ impl Signals {
     }
 }
 
-/// Reads signals and sends what they ask for, until the source fails or the receiver is dropped.
+/// Reads signals and forwards them as requests, until the source fails or the receiver is dropped.
 fn forward_requests(source: &SignalSource, requests: &mpsc::Sender<Request>) {
     let mut last: Option<(Signal, Sender, Instant)> = None;
     while let Ok(received) = source.next() {
         // `None` stands for a signal that has no effect.
         let Some((signal, sender)) = received else { continue };
 
-        // A process can send one request as two signals, see `REPETITION`. Each Ctrl-C is a request of its own.
+        // A process can send one request as two signals (see `REPETITION`), but each Ctrl-C is a separate request.
         if matches!(signal, Signal::TERM | Signal::INT) && sender != Sender::Kernel {
             if let Some((last_signal, last_sender, received_at)) = last
                 && (last_signal, last_sender) == (signal, sender)
@@ -158,7 +157,7 @@ fn forward_requests(source: &SignalSource, requests: &mpsc::Sender<Request>) {
     }
 }
 
-/// Does what Ctrl-Z does by default: stops this process, unless no shell could continue it.
+/// Performs Ctrl-Z's default action, which is to stop this process unless no shell could resume it.
 fn suspend() {
     let suspension = SigSet::from(SIGTSTP);
     // An error leaves the process running.
@@ -168,13 +167,13 @@ fn suspend() {
     }
 }
 
-/// Does the work. If Ctrl-C has ended it, this process then dies by SIGINT (P6).
+/// Runs `work`. If it was interrupted by Ctrl-C, this process then dies by SIGINT (P6).
 pub(crate) fn with_signals(work: impl AsyncFnOnce(&mut Signals) -> Result<u8, Failure>) -> Result<u8, Failure> {
     on_main_thread(async {
         let mut signals =
             Signals::listen().map_err(|error| Failure::system(format!("cannot listen for signals: {error}")))?;
         let done = work(&mut signals).await;
-        // A Ctrl-C that still waits in the channel counts, too.
+        // A Ctrl-C that is still queued in the channel counts too.
         while signals.next().now_or_never().is_some() {}
         if !signals.ends_by_ctrl_c {
             return done;
@@ -186,12 +185,13 @@ pub(crate) fn with_signals(work: impl AsyncFnOnce(&mut Signals) -> Result<u8, Fa
     })
 }
 
-/// Ends this process as Ctrl-C does by default. Returns if the kernel refuses that, as for process 1 of a container.
+/// Terminates this process as Ctrl-C does by default. Returns if the kernel refuses, as it does for PID 1 in a
+/// container.
 fn die_by_sigint() {
     SigSet::from(SIGINT).thread_unblock().and_then(|()| raise(SIGINT)).ok();
 }
 
-/// Whether this is SIGINT, SIGQUIT or SIGHUP from the terminal, or from another `lockctl` that passes it on.
+/// Whether this is SIGINT, SIGQUIT or SIGHUP from the terminal, or forwarded by another `lockctl`.
 pub(crate) fn is_terminal_signal(signal: Signal, sender: Sender) -> bool {
     matches!(signal, Signal::INT | Signal::QUIT | Signal::HUP)
         && match sender {
@@ -212,18 +212,18 @@ fn request(signal: Signal, sender: Sender) -> Option<Request> {
     }
 }
 
-/// Changes of child processes.
+/// State changes of child processes.
 #[derive(Debug)]
 pub(crate) struct Children(tokio::signal::unix::Signal);
 
 impl Children {
-    /// Call this before the first child starts. If the caller of `lockctl` ignores SIGCHLD, the
-    /// kernel would otherwise discard the exit status of the child.
+    /// Call this before the first child starts. Otherwise, the kernel would discard the child's exit status if
+    /// `lockctl`'s caller ignores SIGCHLD.
     pub(crate) fn listen() -> io::Result<Self> {
         signal(SignalKind::child()).map(Children)
     }
 
-    /// The next change. Several changes can be reported as one.
+    /// Waits for the next change. Several changes may be coalesced into one.
     pub(crate) async fn next(&mut self) {
         self.0.recv().await;
     }

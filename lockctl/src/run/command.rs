@@ -1,9 +1,8 @@
 //! A running command: its first process, its other processes, and the helpers that watch it.
 //! [The core](super::core) defines which processes belong to it.
 //!
-//! The first process leads a process group. It is reaped only after all others have ended. Until
-//! then, the kernel does not reuse the group's number, so a signal never reaches an unrelated
-//! process.
+//! The first process leads a process group, and is only reaped after all the others have exited. Until then, the kernel
+//! cannot reuse the group id, so a signal never reaches an unrelated process.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -26,22 +25,22 @@ use crate::run::launch;
 use crate::run::terminal_listener::TerminalListener;
 use crate::run::watchdog::Watchdog;
 
-/// A command that was started.
+/// A command that has been started.
 #[derive(Debug)]
 pub(super) struct RunningCommand {
     first: Child,
     processes: CommandProcesses,
     watchdog: Watchdog,
     pub(super) listener: Option<TerminalListener>,
-    /// The groups and sessions that the watchdog knows.
+    /// The groups and sessions that the watchdog knows about.
     watched: Vec<GroupId>,
-    /// The processes of the last pause or continuation.
+    /// The processes signalled by the last pause or resume.
     signalled: Signalled,
 }
 
 impl RunningCommand {
-    /// Starts the command, which is stopped until its group gets SIGCONT. Call this on the main
-    /// thread: the kernel kills the command when the thread that started it ends.
+    /// Starts the command, which stays stopped until its group gets SIGCONT. Call this on the main thread, because the
+    /// kernel kills the command when the thread that started it exits.
     pub(super) fn start(
         command: &[OsString],
         environment: Vec<(&'static str, String)>,
@@ -51,7 +50,7 @@ impl RunningCommand {
         let run_id = new_run_id();
         let inherited = platform::adopt_orphans().map_err(failed)?;
         let mut first = launch::command(command);
-        // A run around this one can have set these lists. They would contradict the name and token of a single lock.
+        // An enclosing run may have set these lists, which would contradict a single lock's name and token.
         first.env_remove("LOCK_NAMES").env_remove("LOCK_TOKENS");
         let mut first = first.envs(environment).env(RUN_ID, &run_id).process_group(0).spawn().map_err(failed)?;
         let group = Pid::from_child(&first);
@@ -83,7 +82,7 @@ impl RunningCommand {
         }
     }
 
-    /// The number of its process group, and of its first process.
+    /// The id of its process group, which is also the pid of its first process.
     pub(super) fn group(&self) -> Pid {
         self.processes.group
     }
@@ -100,7 +99,7 @@ impl RunningCommand {
         }
     }
 
-    /// Finds its running processes, without the helpers of this run and of nested ones.
+    /// Finds its running processes, excluding the helpers of this run and of nested ones.
     pub(super) fn search(&mut self) -> Found {
         let mut found = platform::find(&mut self.processes);
         found.descendants.retain(|it| it.kind != Kind::Helper);
@@ -109,12 +108,12 @@ impl RunningCommand {
 
     /// Like [`RunningCommand::search`], but usually much cheaper. It can miss processes, and does not know their kinds.
     pub(super) fn search_quickly(&mut self) -> Vec<Descendant> {
-        // Only a full search forgets an empty group or session, whose number the kernel can reuse.
+        // Only a full search forgets an empty group or session, whose id the kernel can reuse.
         if self.knows_other_groups() { self.search().descendants } else { platform::find_quickly(&self.processes) }
     }
 
-    /// Whether the first process, which must have ended, was certainly the last one. This is much cheaper than a search
-    /// on a host with many processes.
+    /// Whether the first process, which must have exited, is certain to have been the last one. This is much cheaper
+    /// than a search on a host with many processes.
     pub(super) fn has_left_nothing(&self) -> bool {
         !self.knows_other_groups() && platform::has_left_nothing(&self.processes, &self.own_children())
     }
@@ -123,7 +122,7 @@ impl RunningCommand {
         self.processes.known_groups.iter().any(|it| it.id != self.group())
     }
 
-    /// Lets the watchdog end these processes if `lockctl` dies.
+    /// Tells the watchdog to kill these processes if `lockctl` dies.
     pub(super) fn watch(&mut self, processes: &[Descendant]) {
         let groups = self.processes.groups_of(processes);
         if groups != self.watched {
@@ -132,8 +131,8 @@ impl RunningCommand {
         }
     }
 
-    /// Lets all of its stopped processes continue while they `may_run`, except for the commands of nested runs. It
-    /// waits at most `timeout` to keep their order.
+    /// Resumes all of its stopped processes while they `may_run`, except for the commands of nested runs. Spends at
+    /// most `timeout` on resuming them in order.
     pub(super) fn resume_all(&mut self, timeout: Duration, may_run: impl Fn() -> bool) {
         self.signalled = platform::continue_all(&mut self.processes.clone(), Instant::now() + timeout, &may_run);
         if may_run() {
@@ -141,7 +140,7 @@ impl RunningCommand {
         }
     }
 
-    /// Continues the processes that have stopped themselves after [`RunningCommand::resume_all`].
+    /// Resumes the processes that stopped themselves after [`RunningCommand::resume_all`].
     pub(super) fn keep_running(&self, may_run: impl Fn() -> bool) {
         self.signalled.continue_stopped(may_run);
     }
@@ -151,7 +150,8 @@ impl RunningCommand {
         platform::can_pause(&self.processes)
     }
 
-    /// Stops all of its processes. It waits at most `timeout` to keep their order. Returns false if one may still run.
+    /// Stops all of its processes, spending at most `timeout` on doing so in order. Returns false if any may still be
+    /// running.
     pub(super) fn pause(&mut self, timeout: Duration) -> bool {
         let is_paused = self.stop_all(timeout);
         if is_paused {
@@ -160,12 +160,12 @@ impl RunningCommand {
         is_paused
     }
 
-    /// Stops the processes that another program has continued during a pause. Returns false if one may still run.
+    /// Stops any processes that something else has resumed during a pause. Returns false if any may still be running.
     pub(super) fn keep_paused(&mut self, timeout: Duration) -> bool {
         self.signalled.are_stopped() || self.stop_all(timeout)
     }
 
-    /// Stops all of its processes, and tells the watchdog their groups. Returns false if one may still run.
+    /// Stops all of its processes, and tells the watchdog their groups. Returns false if any may still be running.
     fn stop_all(&mut self, timeout: Duration) -> bool {
         let mut processes = self.processes.clone();
         let stopped = platform::pause(&mut processes, Instant::now() + timeout, |_| true);
@@ -180,7 +180,7 @@ impl RunningCommand {
         true
     }
 
-    /// Sends SIGTERM to the `selected` ones among `all` processes.
+    /// Sends SIGTERM to the `selected` subset of `all` processes.
     pub(super) fn terminate(&self, all: &[Descendant], selected: &[&Descendant]) {
         let is_in_group = |it: &Descendant| it.process.group == Some(self.group());
         let (inside, mut outside): (Vec<&Descendant>, Vec<_>) = selected.iter().partition(|it| is_in_group(it));
@@ -210,7 +210,7 @@ impl RunningCommand {
         self.processes.kill(is_included)
     }
 
-    /// The end of the first process, or `None` while it runs.
+    /// How the first process exited, or `None` while it is running.
     pub(super) fn exit(&self) -> io::Result<Option<Exit>> {
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
         let Some(end) = waitid(WaitId::Pid(self.group()), options)? else { return Ok(None) };
@@ -223,7 +223,7 @@ impl RunningCommand {
         stopped(self.group())
     }
 
-    /// Reaps orphans that became children of this process. Returns the session of each.
+    /// Reaps the orphans that this process has adopted, and returns the session of each.
     pub(super) fn reap_orphans(&self) -> Vec<Option<Pid>> {
         platform::reap_orphans(&self.own_children())
     }
@@ -233,15 +233,15 @@ impl RunningCommand {
         [self.group(), self.watchdog.id()].into_iter().chain(self.listener.as_ref().map(TerminalListener::id)).collect()
     }
 
-    /// Ends the helpers and reaps the first process, after which the kernel may reuse the group's number.
+    /// Terminates the helpers and reaps the first process, after which the kernel may reuse the group id.
     pub(super) fn release(mut self) {
         self.watchdog.stop();
-        // A first process that cannot be killed is reaped by the system after this process has ended.
+        // A first process that cannot be killed is reaped by the system after we exit.
         self.first.try_wait().ok();
     }
 }
 
-/// Waits until the process has stopped itself or has ended.
+/// Waits until the process has stopped itself or exited.
 fn wait_until_stopped(process: Pid) -> io::Result<()> {
     let options = WaitIdOptions::EXITED | WaitIdOptions::STOPPED | WaitIdOptions::NOWAIT;
     rustix::io::retry_on_intr(|| waitid(WaitId::Pid(process), options))?;

@@ -1,4 +1,4 @@
-//! The waits for the cluster after the command has ended.
+//! Waiting for the cluster after the command has exited.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -7,11 +7,11 @@ use crate::output::failure::{Failure, exit};
 use crate::output::say;
 use crate::process::signals::{Request, Signals};
 
-/// Time after which a wait is reported, and a signal can end it. So a signal that was meant for the command does not
-/// cancel a request that the cluster is about to answer.
+/// Time after which a wait is reported, and can be interrupted by a signal. The delay keeps a signal that was meant for
+/// the command from cancelling a request that the cluster is about to answer.
 pub(super) const SILENT_WAIT: Duration = Duration::from_millis(2500);
 
-/// The state of these waits.
+/// The state shared by these waits.
 #[derive(Debug, Default)]
 pub(super) struct Ending {
     is_reported: bool,
@@ -19,8 +19,8 @@ pub(super) struct Ending {
 }
 
 impl Ending {
-    /// Waits for a step that ends by itself when the locks are lost. Fails if a signal has ended this wait or an
-    /// earlier one. A SIGTERM that the command has got counts, too.
+    /// Waits for a step that finishes by itself when the locks are lost. Fails if a signal has interrupted this wait or
+    /// an earlier one. A SIGTERM that the command received counts too.
     pub(super) async fn wait<T>(&mut self, step: impl Future<Output = T>, signals: &mut Signals) -> Result<T, Failure> {
         let mut step = pin!(step);
         if let Ok(done) = tokio::time::timeout(SILENT_WAIT, &mut step).await {

@@ -1,4 +1,4 @@
-//! `lockctl run`: a command under its locks. [`core`] states the rules for its processes.
+//! `lockctl run`: runs a command under its locks. The rules for its processes are in [`core`].
 
 mod calendar;
 mod command;
@@ -42,24 +42,24 @@ use crate::run::ending::{Ending, SILENT_WAIT};
 use crate::run::reports::{Reports, SentSignal};
 use crate::run::supervisor::{Outcome, supervise};
 
-/// Runs the command. Returns the exit status.
+/// Runs the command, and returns the exit status.
 pub(crate) fn run(options: &Run, common: &Common) -> u8 {
     let called = Instant::now();
     check_and_run(options, common).unwrap_or_else(|failure| report_failure(options, failure, called.elapsed(), common))
 }
 
-/// Checks all that can fail without the cluster, so that a mistake takes no lock. Then runs the command under its
-/// locks, and returns the exit status.
+/// Checks everything that can fail without the cluster, so that a mistake never acquires a lock. Then runs the command
+/// under its locks, and returns the exit status.
 fn check_and_run(options: &Run, common: &Common) -> Result<u8, Failure> {
-    // Before signals are blocked, because reading a pipe or terminal can wait.
+    // Do this before signals are blocked, because reading a pipe or terminal can block.
     let ticket = tickets::prepare(&options.tickets, &options.names)?;
     signals::block()?;
-    // A slow connection or a wait must not move the call into the next period.
+    // A slow connection or a wait must not push this invocation into the next period.
     let once = once::request(options, SystemTime::now())?;
     check_options(options)?;
 
     let mut request = LockRequest::new(&options.names, &options.how)?;
-    // This comes after the checks of the options that allow only one name, for which `--all` is no remedy.
+    // Do this after checking the options that allow only one name, because `--all` would not help with those.
     if options.names.len() > 1 && options.any.is_empty() {
         several_names::check(&std::env::args_os().collect::<Vec<_>>(), options.all).map_err(Failure::usage)?;
     }
@@ -86,7 +86,7 @@ fn check_and_run(options: &Run, common: &Common) -> Result<u8, Failure> {
     with_signals(async |signals| run_locked(options, &request, once.as_ref(), common, signals).await)
 }
 
-/// Refuses wrong names and a lease that is too short. Warns about likely mistakes.
+/// Rejects invalid names and a lease that is too short, and warns about likely mistakes.
 fn check_options(options: &Run) -> Result<(), Failure> {
     if let Some(name) = duplicate(&options.names) {
         return Err(Failure::usage(format!("the name '{name}' is given twice; list each lock only once")));
@@ -113,8 +113,8 @@ fn record_failed_start(once: &RunRequest, request: &LockRequest<'_>, status: u8,
     }
 }
 
-/// Acquires the locks, runs the command, and releases or transfers them. Returns the exit status. It fails only before
-/// it has the locks, and reports later failures itself.
+/// Acquires the locks, runs the command, and releases or transfers them. Returns the exit status. It only fails before
+/// it holds the locks, and reports later failures itself.
 ///
 /// `once` is set for a scheduled job, which is skipped if its period counts as done or its lock stays in use.
 async fn run_locked(
@@ -150,23 +150,23 @@ async fn run_locked(
     let mut environment = environment(names, &tokens);
     environment.extend(further_variables(request, &held, period, common));
 
-    // After the command, several steps wait for the cluster. They share `ending`, so that an outage is reported once,
-    // and one signal also cuts the later waits short. `reports.sent` collects the signals with which `lockctl` ends the
-    // command's processes.
+    // After the command, several steps wait for the cluster. They share `ending`, so that an outage is only reported
+    // once, and one signal also cuts the later waits short. `reports.sent` collects the signals that `lockctl` uses to
+    // terminate the command's processes.
     let mut ending = Ending::default();
     let mut reports = Reports::new(common);
     let mut ended = match schedule(options, request, &held) {
         Ok(schedule) => supervise(options, environment, schedule, &held, signals, &mut ending, &mut reports).await,
         Err(failure) => Err(failure),
     };
-    // The first process has succeeded, but has left processes that `lockctl` had to end.
+    // The first process succeeded, but left behind processes that `lockctl` had to terminate.
     let left_running = reports.is_unfinished || (ended == Ok(Outcome::Exited(exit::OK)) && !reports.sent.is_empty());
-    // Both `--max-hold` and an expired lease give `Outcome::Lost`. That outcome is recorded only while the lease is
-    // valid, because the request would otherwise wait for a cluster that does not answer.
+    // Both `--max-hold` and an expired lease give `Outcome::Lost`. That outcome is only recorded while the lease is
+    // valid, because the request would otherwise wait for a cluster that is not responding.
     let is_max_hold_over = options.max_hold.is_some_and(|max_hold| begun.elapsed() >= max_hold);
     let is_held_too_long = is_max_hold_over && !held.valid_for().is_zero();
 
-    // The record of a scheduled job and the transfer need the lock. So they come before the release.
+    // Recording a scheduled job and transferring both need the lock, so they come before the release.
     if let Some(once) = once
         && let Some(outcome) = outcome_to_record(&ended, is_held_too_long)
     {
@@ -187,14 +187,16 @@ async fn run_locked(
     }
 
     let held_ms = ms(begun.elapsed());
-    // After a loss, the release waits for the cluster only until the lease ends, and not for the outage grace.
+    // After a loss, the release only waits for the cluster until the lease expires, and not for the outage grace
+    // period.
     if ended == Ok(Outcome::Lost) {
         held.forgo_grace();
     }
     let client = held.client.clone();
     let released = ending.wait(held.release(), signals).await;
     if released.is_err() {
-        // A signal has ended the wait, so the session ends only on this side. The locks are free when the lease ends.
+        // A signal interrupted the wait, so the session only ends on our side. The locks are freed when the lease
+        // expires.
         client.abandon();
     }
 
@@ -211,8 +213,8 @@ async fn run_locked(
     Ok(exit)
 }
 
-/// Records the outcome of a scheduled job in the cluster. Fails only if a successful job could run again without that
-/// record. Otherwise a missing record causes a warning.
+/// Records a scheduled job's outcome in the cluster. Only fails if, without that record, a successful job could run
+/// again. Otherwise, a missing record just causes a warning.
 async fn record_outcome(
     once: &RunRequest,
     outcome: RunOutcome,
@@ -226,13 +228,13 @@ async fn record_outcome(
     }
 }
 
-/// The outcome of a run in which a step after the command has failed.
+/// The outcome of a run in which a step after the command failed.
 fn outcome_after(failure: &Failure) -> Outcome {
     if failure.exit == exit::LOST { Outcome::Lost } else { Outcome::Exited(failure.exit) }
 }
 
-/// With `--transfer`, parks the lock for a later run and writes its ticket. Otherwise does nothing. SIGTERM limits the
-/// wait for the cluster.
+/// With `--transfer`, parks the lock for a later run and writes its ticket. Otherwise it does nothing. SIGTERM cuts the
+/// wait for the cluster short.
 async fn transfer(
     options: &Run,
     held: &mut HeldLocks,
@@ -248,12 +250,13 @@ async fn transfer(
         done = &mut transfer => return done,
         () = signals.termination().then(|()| tokio::time::sleep(SILENT_WAIT)) => client.abandon(),
     }
-    // It ends at once without a session. If it were dropped, the lock could stay parked without a ticket.
+    // Without a session, this finishes immediately. Dropping it could leave the lock parked without a ticket.
     transfer.await
 }
 
-/// The outcome that the cluster records for a scheduled job. A lost lease needs no report, which could only wait for a
-/// cluster that is away. `is_held_too_long` says that `--max-hold` is over while the lease is still valid.
+/// The outcome that the cluster records for a scheduled job. A lost lease is not reported, because the report could
+/// only wait for an unavailable cluster. `is_held_too_long` means that `--max-hold` ran out while the lease was still
+/// valid.
 fn outcome_to_record(ended: &Result<Outcome, Failure>, is_held_too_long: bool) -> Option<RunOutcome> {
     match ended {
         Ok(Outcome::Lost) if is_held_too_long => Some(RunOutcome::Lost),
@@ -265,7 +268,7 @@ fn outcome_to_record(ended: &Result<Outcome, Failure>, is_held_too_long: bool) -
     }
 }
 
-/// Reports a failure that came before the run had its locks. Returns the exit status.
+/// Reports a failure that occurred before the run held its locks. Returns the exit status.
 fn report_failure(options: &Run, failure: Failure, waited: Duration, common: &Common) -> u8 {
     let outcome = failure.outcome();
     let exit = say_failure(failure);
@@ -275,7 +278,7 @@ fn report_failure(options: &Run, failure: Failure, waited: Duration, common: &Co
     exit
 }
 
-/// Reports that a scheduled job is skipped. Returns the exit status.
+/// Reports that a scheduled job was skipped. Returns the exit status.
 fn report_skip(options: &Run, period: Period, skip: &Skip, waited: Duration, common: &Common) -> u8 {
     let names = &options.names;
     let exit = skip.exit(period);
@@ -291,7 +294,7 @@ fn report_skip(options: &Run, period: Period, skip: &Skip, waited: Duration, com
 }
 
 fn schedule(options: &Run, request: &LockRequest<'_>, held: &HeldLocks) -> Result<Schedule, Failure> {
-    // The server may have granted another lease than the one that was asked for.
+    // The server may have granted a different lease from the one we asked for.
     let schedule = Schedule::new(held.client.lease(), options.grace).map_err(Failure::usage)?;
     let pauses = platform::HAS_PAUSE && !request.outage_grace.is_zero();
     let schedule = schedule.with_max_hold(options.max_hold).with_linger(options.linger).with_pause(pauses);
@@ -316,7 +319,7 @@ struct Report<'a> {
     /// "unknown" if the transfer or claim was not confirmed, but may still take effect.
     #[serde(skip_serializing_if = "Option::is_none")]
     outcome: Option<&'static str>,
-    /// The first process has succeeded, but `lockctl` had to end others.
+    /// Whether the first process succeeded, but `lockctl` had to terminate others.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     left_running: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -347,7 +350,7 @@ impl<'a> Report<'a> {
     }
 }
 
-/// The further keys of a report about a scheduled job.
+/// The additional keys in the report for a scheduled job.
 #[derive(Debug, Serialize)]
 struct OnceReport<'a> {
     from_ms: u64,
@@ -385,7 +388,7 @@ fn ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The variables that describe the locks to the command.
+/// The environment variables that describe the locks to the command.
 fn environment(names: &[LockName], tokens: &[u64]) -> Vec<(&'static str, String)> {
     let names: Vec<String> = names.iter().map(ToString::to_string).collect();
     let tokens: Vec<String> = tokens.iter().map(ToString::to_string).collect();
@@ -401,7 +404,7 @@ fn environment(names: &[LockName], tokens: &[u64]) -> Vec<(&'static str, String)
     environment
 }
 
-/// The variables for a permit, a scheduled job, a ticket, and for calls of `lockctl` inside the command.
+/// The environment variables for a permit, a scheduled job, a ticket, and for `lockctl` invocations inside the command.
 fn further_variables(
     request: &LockRequest<'_>,
     held: &HeldLocks,

@@ -1,4 +1,4 @@
-//! `lockctl run --schedule` and `--once-per`: the period of a call, and what a skipped call says.
+//! `lockctl run --schedule` and `--once-per`: determines an invocation's period, and the message if it is skipped.
 
 use std::time::SystemTime;
 
@@ -12,7 +12,7 @@ use crate::run::calendar::Calendar;
 
 const ONE_SCHEDULE: &str = "check that all hosts use the same schedule, and that no other job uses this name";
 
-/// The run that a call at the time `now` asks for, or `None` if it is no scheduled job.
+/// The run that an invocation at `now` asks for, or `None` if it is not a scheduled job.
 pub(super) fn request(options: &Run, now: SystemTime) -> Result<Option<RunRequest>, Failure> {
     let once = &options.once;
     let retry = if once.retry_failed { Retry::AfterFailure } else { Retry::Never };
@@ -36,7 +36,7 @@ pub(super) fn request(options: &Run, now: SystemTime) -> Result<Option<RunReques
     Ok(Some(request.reporting_end()))
 }
 
-/// Says who ran the job and when, or what keeps this period from its run.
+/// Says who ran the job and when, or what is preventing this period's run.
 pub(super) fn skipped(name: &LockName, period: Period, skip: &Skip) -> String {
     let reason = match skip {
         Skip::Done { mark, is_active: true } => format!("{} and is still running it", started(mark)),
@@ -71,7 +71,7 @@ pub(super) fn skipped(name: &LockName, period: Period, skip: &Skip) -> String {
     format!("skipped {}: {reason}{consequence}", lock_name(name.as_str()))
 }
 
-/// The warning of a run whose period overlaps that of the previous run.
+/// The warning for a run whose period overlaps that of the previous run.
 pub(super) fn schedule_changed(previous: &Mark, period: Period) -> String {
     format!(
         "the schedule of {} has changed: {} for the period {}, but this run is for {}; if that is unexpected, \

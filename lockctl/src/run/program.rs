@@ -1,7 +1,7 @@
 //! Checks that the command exists and is executable, before a lock is acquired for it.
 //!
-//! A host that lacks a job's command waits before it records the failure, because that needs the job's lock, and
-//! another host could skip its run if the lock is busy.
+//! A host that is missing a job's command waits before recording the failure, because doing so needs the job's lock,
+//! and another host could skip its run if the lock is busy.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -13,7 +13,7 @@ use rustix::fs::{Access, access};
 
 use crate::output::failure::{Failure, exit};
 
-/// The kernel reads this much of the first line of a script.
+/// The kernel reads this much of a script's first line.
 const FIRST_LINE_MAX_BYTES: u64 = 256;
 const WINDOWS_LINE_ENDS: &str = "the script has Windows line endings (CR LF); convert them to LF";
 /// Words that only a shell can execute.
@@ -26,10 +26,10 @@ pub(crate) fn check(command: &OsStr) -> Result<(), Failure> {
     check_in(command, path.as_deref())
 }
 
-/// Searches the command as `execvp` does, with `path` as the value of PATH. Fails with the status that a shell reports
-/// for a command that is missing or not executable.
+/// Searches for the command as `execvp` does, with `path` as the value of PATH. Fails with the status that a shell
+/// reports for a command that is missing or not executable.
 fn check_in(command: &OsStr, path: Option<&OsStr>) -> Result<(), Failure> {
-    // A command with a slash names its file, so PATH does not apply.
+    // A command with a slash is a path, so PATH does not apply.
     if command.as_bytes().contains(&b'/') {
         return match state(Path::new(command)) {
             FileState::Executable => check_line_end(command, Path::new(command)),
@@ -37,13 +37,13 @@ fn check_in(command: &OsStr, path: Option<&OsStr>) -> Result<(), Failure> {
             FileState::Absent => Err(not_found(command, "there is no such file")),
         };
     }
-    // Without PATH, `execvp` uses a default of the system.
+    // Without PATH, `execvp` uses a system default.
     let Some(path) = path else { return Ok(()) };
     if command.is_empty() {
         return Err(not_found(command, "the name is empty"));
     }
 
-    // A file that is not executable does not end the search, because a later directory can have one that is.
+    // A file that is not executable does not end the search, because a later directory may have one that is.
     let mut has_unusable_file = false;
     for file in candidates(command, path) {
         match state(&file) {
@@ -58,8 +58,8 @@ fn check_in(command: &OsStr, path: Option<&OsStr>) -> Result<(), Failure> {
     Err(not_found(command, NOT_IN_PATH))
 }
 
-/// Refuses a script that begins with `#!/usr/bin/env NAME` and CR LF. `env` would report only that
-/// it cannot find NAME.
+/// Rejects a script whose first line is `#!/usr/bin/env NAME` followed by CR LF. `env` would only report that it cannot
+/// find NAME.
 fn check_line_end(command: &OsStr, file: &Path) -> Result<(), Failure> {
     let line = interpreter_line(file).unwrap_or_default();
     match line.split(' ').filter(|word| !word.is_empty()).collect::<Vec<_>>()[..] {
@@ -93,8 +93,8 @@ fn state(file: &Path) -> FileState {
 
 const NOT_IN_PATH: &str = "not in PATH";
 
-/// The failure for a missing command. It has a remedy if the command looks like an option, a file in the working
-/// directory, or a line for a shell.
+/// The error for a missing command. It suggests a remedy if the command looks like an option, a file in the working
+/// directory, or a shell command line.
 fn not_found(command: &OsStr, why: &str) -> Failure {
     let command = command.to_string_lossy();
     let remedy = if command.starts_with('-') {
@@ -118,7 +118,7 @@ fn not_executable(command: &OsStr) -> Failure {
     )
 }
 
-/// The failure of an attempt to execute the command.
+/// The error for a failed attempt to execute the command.
 pub(crate) fn exec_failed(command: &OsStr, error: &std::io::Error) -> Failure {
     if error.kind() != ErrorKind::NotFound {
         return Failure::new(exit::NOT_EXECUTABLE, format!("{}: {error}", command.display()));
@@ -134,7 +134,7 @@ pub(crate) fn exec_failed(command: &OsStr, error: &std::io::Error) -> Failure {
     Failure::new(exit::NOT_FOUND, format!("{}: {cause}", command.display()))
 }
 
-/// Says why the interpreter of a script cannot be found. `None` if the file is not a script.
+/// Explains why a script's interpreter cannot be found. Returns `None` if the file is not a script.
 fn missing_interpreter(file: &Path) -> Option<String> {
     let line = interpreter_line(file)?;
     if line.ends_with('\r') {
@@ -146,7 +146,7 @@ fn missing_interpreter(file: &Path) -> Option<String> {
     ))
 }
 
-/// The first line of a script after `#!`. `None` if the file is not a script.
+/// The rest of a script's first line after `#!`, or `None` if the file is not a script.
 fn interpreter_line(file: &Path) -> Option<String> {
     let mut start = Vec::new();
     File::open(file).ok()?.take(FIRST_LINE_MAX_BYTES).read_to_end(&mut start).ok()?;

@@ -1,4 +1,4 @@
-//! What `lockctl` says about the processes of its command.
+//! The messages that `lockctl` prints about its command's processes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +35,7 @@ pub(super) const SIGNAL_WAITS: &str =
     "the command is paused, and will receive the signal when it resumes; SIGTERM ends the pause within 5 s";
 const PAUSED: &str = "the lease could not be renewed, so the command is paused until the cluster confirms its lock";
 
-/// A signal with which `lockctl` has ended a process, as `--json` lists it.
+/// A signal that `lockctl` sent to terminate a process, as listed by `--json`.
 #[derive(Debug, Serialize)]
 pub(super) struct SentSignal {
     pid: i32,
@@ -51,7 +51,7 @@ pub(super) struct Reports {
     tls: Option<Tls>,
     said: BTreeSet<&'static str>,
     pub(super) sent: Vec<SentSignal>,
-    /// Whether the run has failed by P7.
+    /// Whether the run has failed under P7.
     pub(super) is_unfinished: bool,
 }
 
@@ -128,19 +128,19 @@ impl Reports {
         self.signal("SIGKILL", cause, processes, reason, remedy);
     }
 
-    /// Records for `--json` that these processes get a signal, and tells the user.
+    /// Records for `--json` that these processes are being signalled, and tells the user.
     fn signal(&mut self, signal: &'static str, cause: Cause, processes: &[&Descendant], reason: &str, remedy: &str) {
         if processes.is_empty() {
             return;
         }
-        // The signal does not reach a process of another user.
+        // The signal does not reach another user's process.
         let reached: Vec<_> = processes.iter().copied().filter(|it| it.process.takes_signals()).collect();
         for it in &reached {
             self.sent.push(SentSignal { pid: it.process.id.as_raw_pid(), name: it.process.name.clone(), signal });
         }
 
         if reached.is_empty() {
-            // This warning is about the loss of the lock, which is not why leftovers are ended.
+            // This warning is about losing the lock, which is not why leftovers are terminated.
             if cause != Cause::Leftovers {
                 self.once(OTHER_USER);
             }
@@ -152,22 +152,22 @@ impl Reports {
         }
     }
 
-    /// A worker whose wrapper has failed looks like a daemon, so the user must learn of it.
+    /// A worker whose wrapper has failed looks like a daemon, so the user needs to be told about it.
     pub(super) fn daemons_after_failure(&self, daemons: &[Descendant]) {
         say(&format!("the run failed, and its daemons keep running without the lock: {}", names(daemons)));
     }
 
-    /// Tells the user why the run counts as lost (status 76), with a remedy if an outage is the reason.
+    /// Tells the user why the run counts as lost (status 76), with a remedy if the reason is an outage.
     ///
-    /// `cause` is why `lockctl` has ended the command, or `None` if that has ended by itself. `pauses` says whether an
-    /// outage pauses the command. `missed_renewal` says whether a missing renewal has paused or ended it.
+    /// `cause` is why `lockctl` terminated the command, or `None` if it exited by itself. `pauses` says whether an
+    /// outage pauses the command, and `missed_renewal` whether a missed renewal paused or terminated it.
     pub(super) fn loss(&self, cause: Option<Cause>, held: &HeldLocks, pauses: bool, missed_renewal: bool) {
         let reason = self.reason_of_loss(cause, held);
         if !is_outage(cause, held.loss(), pauses, missed_renewal) {
             return say(reason);
         }
 
-        // An expired certificate looks like an outage, but a longer grace would not help.
+        // An expired certificate looks like an outage, but a longer grace period would not help.
         if let Some(expiry) = self.tls.as_ref().and_then(own_expiry) {
             return say(&format!("{reason}; {expiry}"));
         }
@@ -177,7 +177,7 @@ impl Reports {
         }
     }
 
-    /// The first part of the line of [`Reports::loss`].
+    /// The first part of the message from [`Reports::loss`].
     fn reason_of_loss(&self, cause: Option<Cause>, held: &HeldLocks) -> &'static str {
         if cause == Some(Cause::MaxHold) && !held.is_lost() {
             return "the command ran longer than --max-hold";
@@ -185,12 +185,13 @@ impl Reports {
         if cause == Some(Cause::Sigterm) {
             return "lockctl received SIGTERM while the cluster was not responding, so it terminated the command";
         }
-        // `lockctl` has sent no signal for the loss, or its signals have not reached the command.
+        // `lockctl` sent no signal because of the loss, or its signals did not reach the command.
         if cause.is_none() || self.said.contains(OTHER_USER) {
             return "the lease expired before the command exited, so another client may have held the lock while it was \
                 still running";
         }
-        // The lock is still valid: the command has ended within its grace period, or a renewal has come after SIGTERM.
+        // The lock is still valid, either because the command exited within its grace period, or because a renewal
+        // arrived after SIGTERM.
         if held.valid_for() > KILL_MARGIN {
             return "the lease was not renewed in time, so lockctl terminated the command";
         }
@@ -198,14 +199,14 @@ impl Reports {
     }
 }
 
-/// Whether a longer outage grace or lease could have saved the run. [`Reports::loss`] explains the arguments.
+/// Whether a longer outage grace period or lease could have saved the run. See [`Reports::loss`] for the arguments.
 fn is_outage(cause: Option<Cause>, loss: Option<Loss>, pauses: bool, missed_renewal: bool) -> bool {
     if cause.is_some_and(|cause| cause != Cause::Lease) {
         return false;
     }
     match loss {
         Some(Loss::Forced) => false,
-        // The cluster has served without this client, so no grace period would have helped.
+        // The cluster kept running without this client, so no grace period would have helped.
         Some(Loss::SessionLost) if pauses => false,
         Some(Loss::LeaseEnded) => true,
         _ => missed_renewal,

@@ -1,9 +1,9 @@
-//! The loop around [the core](super::core). It observes the command and its locks, and sends the signals.
+//! The event loop around [the core](super::core). It monitors the command and its locks, and sends the signals.
 //!
 //! The core also defines which processes belong to the command, and states the rules P1 to P7. The *first process* is
 //! the one that `lockctl` starts. A *daemon* is a descendant that has detached itself, and may outlive the locks.
 //!
-//! The loop returns only when all processes but the daemons have ended. The caller releases the locks after that.
+//! The loop only returns once all processes except the daemons have exited. The caller then releases the locks.
 
 use std::time::{Duration, Instant};
 
@@ -30,33 +30,33 @@ use crate::run::reports::{self, Reports};
 use crate::run::terminal::{self, Terminal};
 use crate::run::terminal_listener::TerminalListener;
 
-/// Time after which a signal has reached all processes of a group.
+/// Time within which a signal reaches all processes in a group.
 const SIGNAL_DELAY: Duration = Duration::from_millis(50);
-/// Time between two tries to give the terminal to a command that waits for it.
+/// Interval between attempts to give the terminal to a command that is waiting for it.
 const TERMINAL_POLL: Duration = Duration::from_millis(100);
-/// Time after a continuation in which a stopped process is continued again. On a loaded host, a wrapper can learn late
-/// that its child was paused, and then stops itself.
+/// For this long after a resume, a process that stops is resumed again. On a loaded host, a wrapper can find out late
+/// that its child was paused, and then stop itself.
 const RESUMING: Duration = Duration::from_secs(5);
-/// Time between two such checks.
+/// Interval between checks for such processes.
 const RESUMING_POLL: Duration = Duration::from_millis(200);
-/// Shortest time between two searches for processes. They change most after the start and end of the first one.
+/// Minimum interval between process searches. The processes change most just after the first one starts or exits.
 const SEARCH_INTERVAL_MIN: Duration = Duration::from_millis(10);
-/// Longest time between two such searches. A signal spares only the daemons that a search has found (P3).
+/// Maximum interval between process searches. A signal only spares the daemons that a search has found (P3).
 const SEARCH_INTERVAL_MAX: Duration = Duration::from_millis(250);
-/// Shortest time that the parents get to stop before their children, if the pause is overdue.
+/// Minimum time that parents are given to stop before their children, even if the pause is overdue.
 const PAUSING_MIN: Duration = Duration::from_millis(20);
 
-/// How a command has ended.
+/// How a command ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// It has ended under its locks, with this status.
+    /// It exited with this status while its locks were held.
     Exited(u8),
-    /// Its locks were lost, or `lockctl` has ended it by P1.
+    /// Its locks were lost, or `lockctl` terminated it under P1.
     Lost,
 }
 
-/// Starts the command, and supervises it until all of its processes but the daemons have ended. Returns its exit status
-/// if the locks were held until then. Otherwise reports the loss, and returns [`Outcome::Lost`].
+/// Starts the command, and supervises it until all of its processes except the daemons have exited. Returns its exit
+/// status if the locks were held until then. Otherwise, reports the loss and returns [`Outcome::Lost`].
 pub(super) async fn supervise(
     options: &Run,
     environment: Vec<(&'static str, String)>,
@@ -66,7 +66,7 @@ pub(super) async fn supervise(
     ending: &mut Ending,
     reports: &mut Reports,
 ) -> Result<Outcome, Failure> {
-    // This comes before the first child starts, or the kernel could discard its exit status.
+    // Do this before the first child starts, or the kernel could discard its exit status.
     let children =
         Children::listen().map_err(|error| Failure::system(format!("cannot listen for SIGCHLD: {error}")))?;
     let (command, terminal) = start_command(options, environment)?;
@@ -83,7 +83,7 @@ pub(super) async fn supervise(
         sigterms: Sigterms::default(),
         has_lingered: false,
         wants_terminal: false,
-        // The command starts stopped. The loop continues it if the lease allows that.
+        // The command starts out stopped. The loop resumes it if the lease allows.
         due_resume: Some(Resume::Group),
         unrenewed_at: None,
         resumed_at: None,
@@ -92,8 +92,8 @@ pub(super) async fn supervise(
     };
     let watched = supervisor.run(signals, children).await;
 
-    // The terminal and the helpers are cleaned up even if the loop has failed. The caller of `lockctl` must learn of a
-    // Ctrl-C that has reached only the command (P6).
+    // Clean up the terminal and the helpers even if the loop failed. `lockctl`'s caller must be told about a Ctrl-C
+    // that only reached the command (P6).
     let Supervisor { command, countdown, interruptions, terminal, unrenewed_at, .. } = supervisor;
     if let Some(terminal) = terminal {
         terminal.take_back(command.group(), interruptions.signal_for_caller());
@@ -107,7 +107,7 @@ pub(super) async fn supervise(
     );
 
     if countdown.loss().is_none() {
-        // If an outage has suspended the locks, only the cluster knows whether they were held until the command ended.
+        // If an outage has suspended the locks, only the cluster knows whether they were held until the command exited.
         let confirmed = ending.wait(held.confirm(), signals).await;
         if confirmed == Ok(true) {
             if countdown.has_cut_work_short() {
@@ -130,13 +130,14 @@ fn forwarding(options: &Run) -> Forwarding {
     }
 }
 
-/// Starts the command, which stays stopped. Lends it the terminal at once if no other program can need that.
+/// Starts the command, which stays stopped. Lends it the terminal right away if no other process could need it.
 fn start_command(
     options: &Run,
     environment: Vec<(&'static str, String)>,
 ) -> Result<(RunningCommand, Option<Terminal>), Failure> {
     let mut terminal = Terminal::of_this_process();
-    // A command that uses the terminal without having it must stop instead of failing, so that it can get it then.
+    // A command that uses the terminal without owning it must stop instead of failing, so that we can then give it the
+    // terminal.
     if terminal.as_ref().is_some_and(Terminal::is_in_foreground) {
         stop_without_terminal()
             .map_err(|error| Failure::system(format!("cannot listen for the terminal's signals: {error}")))?;
@@ -146,7 +147,8 @@ fn start_command(
     if let Some(terminal) = &mut terminal
         && terminal.is_unshared()
     {
-        // A script starts its background jobs with both ignored. With the terminal, such a job would swallow Ctrl-C.
+        // A script starts its background jobs with both signals ignored. If such a job had the terminal, it would
+        // swallow Ctrl-C.
         let is_background_job = is_ignored(Signal::INT) && is_ignored(Signal::QUIT);
         if !is_background_job {
             terminal.lend(command.group());
@@ -155,7 +157,7 @@ fn start_command(
     Ok((command, terminal))
 }
 
-/// Which stopped processes to continue.
+/// Which stopped processes to resume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Resume {
     Group,
@@ -173,23 +175,23 @@ struct Supervisor<'a> {
     daemons: Daemons,
     interruptions: Interruptions,
     sigterms: Sigterms,
-    /// A process has outlived the first one.
+    /// Whether a process has outlived the first one.
     has_lingered: bool,
-    /// The command is stopped until it has the terminal.
+    /// Whether the command is stopped, waiting for the terminal.
     wants_terminal: bool,
-    /// A continuation that waits until the command may run.
+    /// A resume that is deferred until the command may run.
     due_resume: Option<Resume>,
-    /// Time at which a missing renewal has paused the command or has begun its end.
+    /// When a missed renewal paused the command or started its termination.
     unrenewed_at: Option<Instant>,
-    /// Time at which all processes were last continued.
+    /// When all processes were last resumed.
     resumed_at: Option<Instant>,
     started: Instant,
-    /// Time at which the first process has started or ended, or `lockctl` has signalled the command to end.
+    /// When the first process started or exited, or `lockctl` signalled the command to terminate.
     changed_at: Instant,
 }
 
 impl Supervisor<'_> {
-    /// Runs until the locks may be released, or until they are lost and processes have survived SIGKILL. Each round
+    /// Runs until the locks may be released, or until they are lost and processes have survived SIGKILL. Each iteration
     /// takes the steps that are due, and then waits for an event.
     async fn run(&mut self, signals: &mut Signals, mut children: Children) -> Result<(), Failure> {
         while !self.has_ended().await? {
@@ -203,8 +205,8 @@ impl Supervisor<'_> {
             }
             self.resume_if_due();
 
-            // The watchdog needs the current groups, and P3 the current daemons. After the end of the first process,
-            // `has_ended` does the search. A paused command starts no process.
+            // The watchdog needs the current groups, and P3 needs the current daemons. Once the first process has
+            // exited, `has_ended` does the search. A paused command starts no processes.
             if self.interruptions.status().is_none() && !self.countdown.is_paused() {
                 let all = self.command.search_quickly();
                 self.on_search(all);
@@ -221,13 +223,13 @@ impl Supervisor<'_> {
                 }
                 request = signals.next() => self.on_request(request),
                 Some(signal) = next_from_terminal(&mut self.command.listener, None) => self.on_terminal_signal(signal),
-                // The next round handles the loss. After that, this branch would always be ready.
+                // The next iteration handles the loss. After that, this branch would always be ready.
                 () = self.held.lost(), if !self.countdown.has_killed_all() => {}
                 () = tokio::time::sleep(wait) => {}
             }
         }
 
-        // A signal that has killed the last worker can still be on its way to this loop (P7).
+        // A signal that killed the last worker may still be on its way to this loop (P7).
         if self.has_lingered && self.interruptions.status() == Some(exit::OK) {
             let deadline = Instant::now() + SIGNAL_DELAY;
             while let Ok(request) = tokio::time::timeout_at(deadline.into(), signals.next()).await {
@@ -241,12 +243,12 @@ impl Supervisor<'_> {
         self.started.elapsed()
     }
 
-    /// Whether a process that stops itself must be continued again, see [`RESUMING`].
+    /// Whether a process that stops itself must be resumed again; see [`RESUMING`].
     fn is_resuming(&self) -> bool {
         !self.wants_terminal && self.resumed_at.is_some_and(|at| at.elapsed() < RESUMING)
     }
 
-    /// Longest wait for an event. Searches become rarer with the time since the last change.
+    /// How long to wait for an event. Searches become less frequent as time passes since the last change.
     fn until_next_round(&self) -> Duration {
         let mut wait = (SEARCH_INTERVAL_MIN + self.changed_at.elapsed() / 2).min(SEARCH_INTERVAL_MAX);
         if self.is_resuming() {
@@ -258,10 +260,10 @@ impl Supervisor<'_> {
         wait.min(self.countdown.until_next_check(self.now(), self.held.valid_for()))
     }
 
-    /// Whether the locks may be released: the first process has ended, and only spared daemons still run (P2). On the
-    /// way, it records that end and passes SIGTERM on to the lingering processes (P5).
+    /// Whether the locks may be released, which is when the first process has exited and only spared daemons are still
+    /// running (P2). Along the way, it records that exit and passes SIGTERM on to the lingering processes (P5).
     async fn has_ended(&mut self) -> Result<bool, Failure> {
-        // `status` is the exit status of the first process, once that is recorded.
+        // `status` is the first process's exit status, once that has been recorded.
         if self.interruptions.status().is_none() {
             let is_recorded = self.record_exit().await?;
             if !is_recorded {
@@ -281,9 +283,9 @@ impl Supervisor<'_> {
             return Ok(false);
         }
 
-        // An orphan that has ended during the search can have left a child that the search has missed. That needs
-        // another search, unless the child would be in the Unix session of a spared daemon. `reap_orphans` returns the
-        // Unix session of each orphan that has ended.
+        // An orphan that exited during the search may have left a child that the search missed. That calls for another
+        // search, unless the child would be in a spared daemon's Unix session. `reap_orphans` returns the Unix session
+        // of each orphan that has exited.
         for session in self.command.reap_orphans() {
             let is_spared = spared.iter().any(|daemon| daemon.process.session == session);
             if !is_spared {
@@ -291,15 +293,15 @@ impl Supervisor<'_> {
             }
         }
 
-        // If a script fails and leaves its worker behind, the worker can look like a daemon. The user must learn that
-        // it continues without the lock.
+        // If a script fails and leaves its worker behind, the worker can look like a daemon. The user needs to know
+        // that it keeps running without the lock.
         if !spared.is_empty() && self.interruptions.status() != Some(exit::OK) {
             self.reports.daemons_after_failure(&spared);
         }
         Ok(true)
     }
 
-    /// Passes the end of the first process to the core. Returns false if a later round must try again.
+    /// Passes the first process's exit to the core. Returns false if a later iteration must try again.
     async fn record_exit(&mut self) -> Result<bool, Failure> {
         let exit = match self.command.exit() {
             Ok(Some(exit)) => exit,
@@ -310,8 +312,8 @@ impl Supervisor<'_> {
             }
         };
 
-        // The report of the terminal signal that has ended the process can still be on its way. Without it, the end
-        // would count as an abort (P4).
+        // The report of the terminal signal that killed the process may still be on its way. Without it, the exit would
+        // count as an abort (P4).
         let has_caught_up = self.catch_up_with_terminal().await;
         if !has_caught_up {
             return Ok(false);
@@ -323,7 +325,7 @@ impl Supervisor<'_> {
         Ok(true)
     }
 
-    /// Passes a forwarded SIGTERM on to the lingering processes that it has missed (P5).
+    /// Passes a forwarded SIGTERM on to the lingering processes that it missed (P5).
     fn complete_sigterm(&mut self, rest: &[Descendant]) {
         // They get the linger time to finish their work (P7).
         if self.countdown.awaits_work() {
@@ -357,8 +359,8 @@ impl Supervisor<'_> {
     /// and the others.
     fn on_search(&mut self, all: Vec<Descendant>) -> (Vec<Descendant>, Vec<Descendant>) {
         self.daemons.on_search(self.now(), &all);
-        // A terminal signal spares only the daemons that were found before it (P3). The listener's answer proves that
-        // no such signal has come yet.
+        // A terminal signal only spares the daemons that were found before it (P3). The listener's response proves that
+        // no such signal has arrived yet.
         let has_daemons = all.iter().any(|it| self.daemons.contains(it));
         if has_daemons && let Some(listener) = &mut self.command.listener {
             listener.flush();
@@ -370,7 +372,7 @@ impl Supervisor<'_> {
         (spared, rest)
     }
 
-    /// Takes the step of the countdown that is due. Without one, it keeps a pause or a kill in force.
+    /// Takes the countdown step that is due. If there is none, it keeps enforcing a pause or a kill.
     fn on_time(&mut self) {
         let step = if self.held.is_lost() {
             self.countdown.on_lost(self.now())
@@ -381,13 +383,13 @@ impl Supervisor<'_> {
         if let Some(step) = step {
             self.take(step);
         } else if self.countdown.is_paused() {
-            // Another program can have continued a process.
+            // Something else may have resumed a process.
             let is_paused = self.command.keep_paused(PAUSING_MIN);
             if !is_paused {
                 self.on_pause_failed();
             }
         } else if self.countdown.has_killed() {
-            // A process outside the group can have started another one before its end.
+            // A process outside the group may have started another one before it died.
             self.kill();
         }
     }
@@ -397,7 +399,7 @@ impl Supervisor<'_> {
         self.take(step);
     }
 
-    /// Sends the signals for a step of the countdown, and reports it to the user.
+    /// Sends the signals for a countdown step, and reports it to the user.
     fn take(&mut self, step: Step) {
         if matches!(step, Step::Terminate(Cause::NoPause) | Step::Kill(Cause::NoPause)) {
             self.reports.once(reports::NO_PAUSE);
@@ -440,7 +442,7 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Sends SIGTERM to the processes that must end and have not got it yet (P5).
+    /// Sends SIGTERM to the processes that must exit and have not received it yet (P5).
     fn terminate(&mut self, cause: Cause) {
         let all = self.command.search().descendants;
         self.daemons.before_signal(&all);
@@ -449,17 +451,17 @@ impl Supervisor<'_> {
         self.reports.sigterm(cause, selected.iter().any(|it| self.daemons.contains(it)), &selected);
         self.command.terminate(&rest, &selected);
         self.sigterms.on_sent(&selected);
-        // A stopped process sees the signal only when it continues.
+        // A stopped process only sees the signal once it is resumed.
         self.command.resume_all(Duration::ZERO, || self.countdown.may_run(self.held.valid_for()));
         self.changed_at = Instant::now();
     }
 
-    /// Sends SIGKILL to all processes but the spared daemons, and returns them.
+    /// Sends SIGKILL to all processes except the spared daemons, and returns them.
     fn kill(&mut self) -> Vec<Descendant> {
         self.command.kill(|it| !(self.countdown.spares_daemons() && self.daemons.contains(it)))
     }
 
-    /// Apart from the steps of the countdown, only this function continues the command.
+    /// Apart from the countdown steps, this is the only function that resumes the command.
     fn resume_if_due(&mut self) {
         let Some(resume) = self.due_resume else { return };
         if !self.countdown.may_run(self.held.valid_for()) {
@@ -481,7 +483,7 @@ impl Supervisor<'_> {
         self.due_resume = self.due_resume.max(Some(which));
     }
 
-    /// The terminal has signalled the command's group.
+    /// Handles a signal that the terminal sent to the command's group.
     fn on_terminal_signal(&mut self, signal: Signal) {
         if signal == Signal::TSTP {
             self.resume_soon(Resume::Group);
@@ -493,8 +495,8 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Records a signal in the core. Then forwards it, unless the command has it from the terminal or P7 holds it
-    /// back.
+    /// Records a signal in the core, and then forwards it, unless the command already got it from the terminal or P7
+    /// holds it back.
     fn on_signal(&mut self, signal: Signal, origin: Origin) {
         let now = self.now();
         let all = self.command.search().descendants;
@@ -508,7 +510,8 @@ impl Supervisor<'_> {
         if is_ctrl_c(signal, origin) {
             self.countdown.on_ctrl_c(now);
         }
-        // The listener can report a signal late. But the signal has come after the listener's last confirmation.
+        // The listener can report a signal late, but the signal must have arrived after the listener's last
+        // confirmation.
         let not_before = match &self.command.listener {
             Some(listener) if origin == Origin::LentTerminal => {
                 Some(listener.complete_until.duration_since(self.started))
@@ -532,14 +535,14 @@ impl Supervisor<'_> {
             self.sigterms.on_forwarded(&all, recipients);
         }
         self.command.forward(signal, recipients);
-        // A stopped process sees the signal only when it continues.
+        // A stopped process only sees the signal once it is resumed.
         self.resume_soon(Resume::Group);
     }
 
-    /// The processes that get a forwarded signal (P5).
+    /// The processes that receive a forwarded signal (P5).
     fn recipients(&self, signal: Signal) -> Recipients {
         let first = self.command.group();
-        // After the end of the first process, no process could pass the signal on to those that linger.
+        // Once the first process has exited, nothing could pass the signal on to the lingering ones.
         let first_runs = self.interruptions.status().is_none();
         let has_lost_terminal = self.terminal.as_ref().is_some_and(Terminal::is_lost);
         let is_for_group = !first_runs || self.forwarding.reaches_group(signal, has_lost_terminal);
@@ -553,8 +556,7 @@ impl Supervisor<'_> {
             Request::Continue => self.resume_soon(Resume::All),
             Request::Resize => self.command.forward(Signal::WINCH, self.recipients(Signal::WINCH)),
             Request::Suspend => {
-                // Waits, because the same signal may still be on its way to the other programs of
-                // the pipeline.
+                // Wait, because the same signal may still be on its way to the other processes in the pipeline.
                 tokio::spawn(async {
                     tokio::time::sleep(SIGNAL_DELAY).await;
                     terminal::resume_pipeline();
@@ -564,8 +566,8 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Continues a command that Ctrl-Z has stopped, because it would hold its lock for ever. If the
-    /// command was stopped because it wants the terminal, notes that.
+    /// Resumes a command that was stopped by Ctrl-Z, because it would hold its lock forever. If the command stopped
+    /// because it wants the terminal, records that.
     fn on_stopped(&mut self) {
         match self.command.stopped() {
             Some(Signal::TSTP) if self.terminal.as_ref().is_some_and(|terminal| terminal.has(self.command.group())) => {
@@ -576,7 +578,7 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Lends the terminal to the command that waits for it, or tells the user why that is impossible.
+    /// Lends the terminal to the command that is waiting for it, or tells the user why that is impossible.
     fn offer_terminal(&mut self) {
         let Some(terminal) = &mut self.terminal else { return self.reports.once(reports::WITHOUT_TERMINAL) };
         if terminal.lend(self.command.group()) {

@@ -1,9 +1,8 @@
 //! Lends the terminal to the command and takes it back.
 //!
-//! The command has a process group of its own, which the terminal treats as a background job: it
-//! would be stopped when it reads. So its group becomes the terminal's foreground group. If
-//! `lockctl` is part of a pipeline, its other programs may need the terminal, too. Then the command
-//! gets the terminal only when it tries to use it.
+//! The command has its own process group, which the terminal treats as a background job and would stop when it reads.
+//! Its group is therefore made the terminal's foreground group. If `lockctl` is part of a pipeline, the other processes
+//! in it may need the terminal too, so the command only gets the terminal when it tries to use it.
 //!
 //! `lockctl` can take the terminal back from the background because it blocks SIGTTOU (see
 //! `signals`).
@@ -18,9 +17,8 @@ use rustix::termios::{isatty, tcgetpgrp, tcgetsid, tcsetpgrp};
 use crate::platform::command_processes::group_of;
 use crate::platform::program_name;
 
-/// Continues the other programs of this process's pipeline. If the calling shell is in the same
-/// group, as for a script, it was stopped together with them, and its user decides when they
-/// continue.
+/// Resumes the other processes in our pipeline. If the calling shell is in the same group, as it is for a script, it
+/// was stopped along with them, and its user decides when they resume.
 pub(crate) fn resume_pipeline() {
     let Some(job) = group_of(getpid()) else { return };
     if getppid().and_then(group_of) != Some(job) {
@@ -28,23 +26,23 @@ pub(crate) fn resume_pipeline() {
     }
 }
 
-/// The terminal that controls this process.
+/// This process's controlling terminal.
 #[derive(Debug)]
 pub(crate) struct Terminal {
     device: File,
     own_group: Pid,
-    /// Whether the command has ever had it.
+    /// Whether it has ever been lent to the command.
     pub(crate) was_lent: bool,
 }
 
 impl Terminal {
-    /// Returns `None` if no terminal controls this process. Also returns `None` if its process group
-    /// belongs to another PID namespace, because it could not take the terminal back.
+    /// Returns `None` if this process has no controlling terminal, or if its process group belongs to another PID
+    /// namespace, in which case it could not take the terminal back.
     pub(crate) fn of_this_process() -> Option<Self> {
         Some(Terminal { device: File::open("/dev/tty").ok()?, own_group: group_of(getpid())?, was_lent: false })
     }
 
-    /// Whether no other program of a pipeline can need the terminal.
+    /// Whether no other process in a pipeline could need the terminal.
     pub(crate) fn is_unshared(&self) -> bool {
         isatty(stdin()) && isatty(stdout())
     }
@@ -59,16 +57,16 @@ impl Terminal {
         tcgetpgrp(&self.device) == Ok(group)
     }
 
-    /// Whether the terminal has hung up, or the leader of its session has exited.
+    /// Whether the terminal has hung up, or its session leader has exited.
     pub(crate) fn is_lost(&self) -> bool {
         matches!(tcgetpgrp(&self.device), Err(Errno::IO | Errno::NOTTY))
     }
 
-    /// Whether this is a terminal of `sudo` that `sudo` has kept for itself, as in a pipeline or a background job. It
-    /// gives that up only when its child stops, which `lockctl` must not do while it holds a lock.
+    /// Whether this is a `sudo` terminal that `sudo` has kept for itself, as in a pipeline or a background job. `sudo`
+    /// only gives it up when its child stops, which `lockctl` must not do while it holds a lock.
     pub(crate) fn is_kept_by_sudo(&self) -> bool {
         let Ok(foreground) = tcgetpgrp(&self.device) else { return false };
-        // A `sudo` that a user has started in the foreground of a shell does not lead the session.
+        // A `sudo` that a user started in the foreground of a shell is not the session leader.
         tcgetsid(&self.device) == Ok(foreground) && program_name(foreground).as_deref() == Some("sudo")
     }
 
@@ -84,10 +82,11 @@ impl Terminal {
         true
     }
 
-    /// Takes the terminal back, if `group` has it. Then passes on a terminal signal that this process's job has missed.
+    /// Takes the terminal back if `group` has it, and then passes on any terminal signal that this process's job
+    /// missed.
     pub(crate) fn take_back(&self, group: Pid, missed_signal: Option<Signal>) {
         if self.has(group) && tcsetpgrp(&self.device, self.own_group).is_ok() {
-            // Other programs of the pipeline are stopped if they wanted the terminal meanwhile.
+            // Other processes in the pipeline will have been stopped if they wanted the terminal in the meantime.
             resume_pipeline();
         }
         if let Some(signal) = missed_signal {

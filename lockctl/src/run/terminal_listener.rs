@@ -1,8 +1,8 @@
-//! A process that reports the signals which the terminal sends to the command (P3, P6).
+//! A process that reports the signals that the terminal sends to the command (P3, P6).
 //!
-//! A terminal signals only its foreground group, so `lockctl` gets no Ctrl-C while the command has the terminal. The
-//! exit status does not show it either: ssh exits with 255 then. So this *listener* joins the command's group. It
-//! writes the number of each such signal to a pipe.
+//! A terminal only signals its foreground group, so `lockctl` does not see Ctrl-C while the command has the terminal.
+//! The exit status does not reveal it either: ssh, for example, exits with 255. This *listener* therefore joins the
+//! command's group, and writes the number of each such signal to a pipe.
 
 use std::io::{self, stdout};
 use std::process::Child;
@@ -23,14 +23,14 @@ use crate::run::launch;
 /// numbers are lower.
 const FLUSH: Signal = Signal::URG;
 
-/// The listener, seen from `lockctl`.
+/// `lockctl`'s handle to the listener.
 #[derive(Debug)]
 pub(super) struct TerminalListener {
     process: Child,
     reports: pipe::Receiver,
-    /// Time of the [`FLUSH`] that has no answer yet.
+    /// When we sent the [`FLUSH`] that has not been answered yet.
     flushed_at: Option<Instant>,
-    /// Time up to which all terminal signals are reported.
+    /// All terminal signals up to this time have been reported.
     pub(super) complete_until: Instant,
 }
 
@@ -46,12 +46,13 @@ impl TerminalListener {
         Pid::from_child(&self.process)
     }
 
-    /// The next terminal signal. Returns `None` if the listener was killed, or when all signals before `until` are
-    /// reported. No signal is lost if the future is dropped.
+    /// Waits for the next terminal signal. Returns `None` if the listener was killed, or once all signals before
+    /// `until` have been reported. No signal is lost if the future is dropped.
     pub(super) async fn next(&mut self, until: Option<Instant>) -> Option<Signal> {
         while until.is_none_or(|until| self.complete_until < until) {
             if until.is_some() {
-                // Only a stopped listener gets SIGCONT, because that discards a Ctrl-Z that it has not read yet.
+                // Only send SIGCONT to a stopped listener, because it discards any Ctrl-Z that the listener has not
+                // read yet.
                 if self.is_stopped() {
                     self.resume();
                 }
@@ -71,7 +72,7 @@ impl TerminalListener {
         !matches!(waitid(WaitId::Pid(self.id()), options), Ok(None))
     }
 
-    /// Continues the listener, which SIGSTOP to the command's group stops, too.
+    /// Resumes the listener, which is also stopped by a SIGSTOP to the command's group.
     pub(super) fn resume(&self) {
         kill_process(self.id(), Signal::CONT).ok();
     }
@@ -91,7 +92,7 @@ impl Drop for TerminalListener {
     }
 }
 
-/// The listener's own work. It inherits that signals are blocked, so it misses none during its start.
+/// The listener's main function. It inherits the blocked signal mask, so it misses no signals during startup.
 pub(super) fn listen() -> Result<u8, Failure> {
     kill_command_with_parent().map_err(Failure::system)?;
     let source = SignalSource::open(&signals::blocked()).map_err(Failure::system)?;
@@ -105,13 +106,13 @@ pub(super) fn listen() -> Result<u8, Failure> {
     }
 }
 
-/// Whether the listener reports this signal to `lockctl`: it is [`FLUSH`], or it concerns the terminal.
+/// Whether the listener reports this signal to `lockctl`, because it is [`FLUSH`] or concerns the terminal.
 fn is_reported(signal: Signal, sender: Sender) -> bool {
-    // Its sender does not matter, because the kernel merges equal signals and keeps only the first sender.
+    // The sender does not matter, because the kernel merges identical signals and keeps only the first sender.
     if signal == FLUSH {
         return true;
     }
-    // `lockctl` knows the signals that it has forwarded to the group.
+    // `lockctl` already knows about the signals that it forwarded to the group.
     if let Sender::Process(id) = sender
         && Some(id) == getppid()
     {
@@ -126,7 +127,7 @@ fn is_reported(signal: Signal, sender: Sender) -> bool {
         return true;
     }
     match sender {
-        // A sender that is gone counts as a nested run, which can end right after it has passed Ctrl-C on.
+        // A sender that is gone counts as a nested run, which can exit right after passing Ctrl-C on.
         Sender::Process(id) => signal == Signal::INT && test_kill_process(id) == Err(Errno::SRCH),
         // Ctrl-Z.
         Sender::Kernel => signal == Signal::TSTP,

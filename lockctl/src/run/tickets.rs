@@ -1,6 +1,7 @@
 //! The files and variables through which one run passes its lock to the next.
 //!
-//! A ticket is never an argument, because every user of a host can read those. No message contains one.
+//! A ticket is never passed as an argument, because every user on a host can read those, and it never appears in a
+//! message.
 //!
 //! `--claim` also requires the lock's name, so that the wrong ticket cannot run the command under a different lock.
 
@@ -24,15 +25,16 @@ use crate::output::text::quoted;
 use crate::output::{print, print_json};
 use crate::process::on_main_thread;
 
-/// Lease of the session that cancels a ticket, and the longest wait for its answer.
+/// The lease of the session that cancels a ticket, and the timeout for its response.
 const CANCEL_LEASE: Duration = Duration::from_secs(15);
-/// Largest file with a ticket. The ticket for the longest name has about 400 bytes.
+/// Maximum size of a ticket file. The ticket for the longest name is about 400 bytes.
 const FILE_MAX_BYTES: u64 = 4096;
 
-/// Checks the options before a lock is taken or a ticket is used. Returns the ticket to claim.
+/// Checks the options before a lock is acquired or a ticket is used. Returns the ticket to claim.
 pub(super) fn prepare(options: &TicketOptions, names: &[LockName]) -> Result<Option<Ticket>, Failure> {
     let TicketOptions { transfer, ticket, ticket_env, claim, claim_env, .. } = options;
-    // `--ticket` and `--claim` read a ticket in the same way. Only `--ticket` also lets the run acquire without it.
+    // `--ticket` and `--claim` read a ticket in the same way, but only `--ticket` lets the run acquire the lock without
+    // it.
     let file = ticket.as_ref().or(claim.as_ref());
     let variable = ticket_env.as_ref().or(claim_env.as_ref());
 
@@ -43,7 +45,7 @@ pub(super) fn prepare(options: &TicketOptions, names: &[LockName]) -> Result<Opt
     if uses_ticket && names.len() > 1 {
         return Err(Failure::usage("a ticket can transfer only one lock; pass a single lock name"));
     }
-    // This file is only a trial, so that a wrong path fails before the command has run.
+    // This file is just a trial run, so that a bad path fails before the command is run.
     if let Some(path) = transfer {
         drop(new_file(path, names).map_err(Failure::usage)?);
     }
@@ -58,7 +60,7 @@ pub(super) fn prepare(options: &TicketOptions, names: &[LockName]) -> Result<Opt
     Ok(Some(ticket))
 }
 
-/// Reads the ticket from the file or else the variable, if one is named. Also returns a description of its source.
+/// Reads the ticket from the file or else the variable, if either is given. Also returns a description of its source.
 fn read(file: Option<&PathBuf>, variable: Option<&String>) -> Result<Option<(String, Ticket)>, Failure> {
     let (source, text) = match (file, variable) {
         (Some(path), _) => {
@@ -84,7 +86,7 @@ fn read(file: Option<&PathBuf>, variable: Option<&String>) -> Result<Option<(Str
     }
 }
 
-/// `lockctl cancel-ticket`. A spent ticket is no failure, because its lock is not parked either.
+/// `lockctl cancel-ticket`. A spent ticket is not an error, because its lock is no longer parked either.
 pub(crate) fn cancel(options: &CancelTicket, common: &Common) -> Result<u8, Failure> {
     let (_, ticket) = read(options.file.as_ref(), options.env.as_ref())?.expect("the parser requires one of them");
     on_main_thread(async {
@@ -131,11 +133,12 @@ pub(super) async fn transfer(options: &TicketOptions, names: &[LockName], held: 
     result
 }
 
-/// Starts the file for a ticket, which gets its path only with [`NewFile::replace`]. A mistyped path must not destroy
-/// data. So it fails if the path exists, unless that is a regular file which is empty or has a ticket of the same lock.
+/// Creates the file for a ticket, which only gets its final path with [`NewFile::replace`]. A mistyped path must not
+/// destroy data, so this fails if the path exists, unless it is a regular file that is empty or contains a ticket for
+/// the same lock.
 fn new_file(path: &Path, names: &[LockName]) -> Result<NewFile, String> {
     let refused = |problem: &str| format!("cannot use {} for --transfer: {problem}", path.display());
-    // `input::path` refuses typing mistakes, such as a `~` that no shell has expanded. A symbolic link is not followed,
+    // `input::path` catches typos, such as a `~` that the shell did not expand. Symbolic links are not followed,
     // because `replace` would replace the link itself.
     let existing = input::path(path.as_os_str())?.symlink_metadata();
     let means_stdout_or_directory = path == "-" || path.to_string_lossy().ends_with('/');
@@ -155,11 +158,11 @@ fn new_file(path: &Path, names: &[LockName]) -> Result<NewFile, String> {
         }
     }
 
-    // Only the owner may read the file, because the ticket gives its reader the lock.
+    // Only the owner may read the file, because anyone who reads the ticket can claim the lock.
     NewFile::new(path, 0o600).map_err(|error| refused(&error.to_string()))
 }
 
-/// Fails if the user has written a ticket itself in place of the name of its file or variable.
+/// Fails if the user passed the ticket itself instead of the name of its file or variable.
 fn refuse_ticket(argument: impl AsRef<OsStr>) -> Result<(), Failure> {
     match argument.as_ref().to_string_lossy().parse::<Ticket>() {
         Ok(_) | Err(TicketError::Damaged) => Err(Failure::usage(

@@ -1,15 +1,14 @@
-//! A process that ends the command if `lockctl` dies before it has done so, for example by SIGKILL.
+//! A process that kills the command if `lockctl` dies before it can do so itself, for example from SIGKILL.
 //!
-//! Its standard input is a pipe that only `lockctl` has open for writing. When the pipe closes, the
-//! watchdog sends SIGKILL to the command's processes. `lockctl` ends the watchdog before it gives
-//! up the number of their process group.
+//! Its standard input is a pipe that only `lockctl` has open for writing. When the pipe closes, the watchdog sends
+//! SIGKILL to the command's processes. `lockctl` terminates the watchdog before their process group id can be reused.
 //!
-//! A paused command must not run again if `lockctl` dies (L22). But the kernel continues a stopped
-//! process group when it is *orphaned*: when none of its processes has a parent in another group of
-//! the session. So during a pause, the watchdog has a child in each group, an *anchor*.
+//! A paused command must not run again if `lockctl` dies (L22). However, the kernel resumes a stopped process group
+//! when it is *orphaned*, meaning that none of its processes has a parent in another group of the session. During a
+//! pause, the watchdog therefore keeps a child in each group, called an *anchor*.
 //!
-//! A line in the pipe lists either the groups that need an anchor, or the command's [`GroupId`]s. The watchdog cannot
-//! find those itself, because the kernel kills the command's first process together with `lockctl`.
+//! Each line in the pipe lists either the groups that need an anchor, or the command's [`GroupId`]s. The watchdog
+//! cannot find those itself, because the kernel kills the command's first process along with `lockctl`.
 
 use std::io::{self, Read, Write, stdin};
 use std::process::Child;
@@ -25,27 +24,27 @@ use crate::platform::processes::pid;
 use crate::process::{descriptors, signals};
 use crate::run::{launch, terminal_listener};
 
-/// Most attempts to kill the processes outside the group. One may not be enough, because they can
-/// start others meanwhile.
+/// Maximum number of attempts to kill the processes outside the group. One may not be enough, because they can start
+/// others in the meantime.
 const KILLS_MAX: usize = 500;
-/// Time between two attempts.
+/// Delay between attempts.
 const KILL_PAUSE: Duration = Duration::from_millis(10);
-/// Most anchors, each of which is a process.
+/// Maximum number of anchors, each of which is a process.
 const ANCHORS_MAX: usize = 256;
-/// Begins a line with the groups and sessions of the command.
+/// Prefix of a line that lists the command's groups and sessions.
 const GROUPS: &str = "groups ";
 
-/// The watchdog, seen from `lockctl`.
+/// `lockctl`'s handle to the watchdog.
 #[derive(Debug)]
 pub(crate) struct Watchdog(Child);
 
 impl Watchdog {
-    /// Watches over these processes from now on.
+    /// Starts a watchdog for these processes.
     pub(crate) fn start(processes: &CommandProcesses) -> io::Result<Self> {
         launch::watchdog(processes).spawn().map(Watchdog)
     }
 
-    /// The number of its process.
+    /// The watchdog's pid.
     pub(crate) fn id(&self) -> Pid {
         Pid::from_child(&self.0)
     }
@@ -56,7 +55,7 @@ impl Watchdog {
         self.send(groups.join(" "));
     }
 
-    /// Replaces the groups that the watchdog knows.
+    /// Replaces the groups that the watchdog knows about.
     pub(crate) fn track(&self, groups: &[GroupId]) {
         let groups: Vec<String> = groups.iter().map(|group| format!("{}:{}", group.id, group.started)).collect();
         self.send(GROUPS.to_owned() + &groups.join(" "));
@@ -64,21 +63,20 @@ impl Watchdog {
 
     fn send(&self, line: String) {
         if let Some(mut pipe) = self.0.stdin.as_ref() {
-            // It fails only if the watchdog was killed.
+            // This only fails if the watchdog was killed.
             pipe.write_all((line + "\n").as_bytes()).ok();
         }
     }
 
-    /// Ends the watchdog. Call this after the processes have ended and while the number of their
-    /// group is still in use.
+    /// Terminates the watchdog. Call this after the processes have exited, but while their group id is still in use.
     pub(crate) fn stop(mut self) {
-        // Both fail only if the watchdog has ended and its status is gone.
+        // Both only fail if the watchdog has exited and its status is gone.
         drop(self.0.kill().and_then(|()| self.0.wait()));
     }
 }
 
 /// The main function of a helper process: the listener for terminal signals, an anchor, or the watchdog. The watchdog
-/// inherits that signals are blocked, so that only SIGKILL ends it.
+/// inherits the blocked signal mask, so that only SIGKILL can terminate it.
 pub(crate) fn watch(options: &Watch) -> Result<u8, Failure> {
     let group = Pid::from_raw(options.group).ok_or_else(|| Failure::usage("0 is not a valid process group"))?;
     if options.keys {
@@ -104,7 +102,7 @@ pub(crate) fn watch(options: &Watch) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
-/// The work of an anchor: joins the group, and waits until the watchdog ends.
+/// An anchor's main function, which joins the group and waits until the watchdog exits.
 fn stay_in_group(group: Pid) -> Result<u8, Failure> {
     signals::block()?;
     setpgid(None, Some(group)).map_err(Failure::system)?;
@@ -112,7 +110,7 @@ fn stay_in_group(group: Pid) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
-/// Ends all anchors, and starts one in each group that the line lists.
+/// Terminates all anchors, and starts a new one in each group that the line lists.
 fn replace_anchors(anchors: &mut Vec<Child>, line: &str, run_id: &str) {
     for mut anchor in anchors.drain(..) {
         drop(anchor.kill().and_then(|()| anchor.wait()));
@@ -126,7 +124,7 @@ fn replace_anchors(anchors: &mut Vec<Child>, line: &str, run_id: &str) {
 
 /// Sends SIGKILL to the command's processes until a search finds none.
 fn kill_all(processes: &mut CommandProcesses) {
-    // The group gets the signal only once, because the kernel can reuse its number after the end of `lockctl`.
+    // Only signal the group once, because the kernel can reuse its id after `lockctl` has exited.
     processes.kill(|_| true);
     for _ in 0..KILLS_MAX {
         let found = processes.kill_outside_group(|_| true);

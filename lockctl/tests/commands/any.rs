@@ -1,4 +1,4 @@
-//! `lockctl run --any`.
+//! Tests for `lockctl run --any`.
 
 use lock_client::blocking::block_on;
 use lock_client::{LockClient, Mode};
@@ -10,7 +10,7 @@ use crate::nesting::words;
 use crate::program::{output, until};
 use crate::server::Server;
 
-/// The numbers of holders and waiters of the locks a and b.
+/// The number of holders and waiters for locks a and b.
 fn parties(client: &LockClient) -> [(usize, usize); 2] {
     ["a", "b"]
         .map(|name| block_on(client.inspect(name)).map(|it| (it.holders.len(), it.waiters.len())).expect("an answer"))
@@ -59,7 +59,7 @@ fn a_run_that_waits_for_all_keeps_only_one_lock_even_if_all_become_free_together
     both.started();
     let any = Job::spawn(&server, "--any a --any b");
     until("it waits in both queues", || parties(&client) == [(1, 1); 2] && parties(&client) == [(1, 1); 2]);
-    // Both grants are there when it continues.
+    // Both grants will be waiting when it resumes.
     signal(any.pid(), Signal::STOP);
     both.end(0);
     until("it is granted both", || parties(&client).iter().all(|(_, waiters)| *waiters == 0));

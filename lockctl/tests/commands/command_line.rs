@@ -1,4 +1,4 @@
-//! `lockctl` as people and scripts call it: without a cluster, and with a small one in memory.
+//! Tests for `lockctl` as people and scripts call it, both without a cluster and with a small in-memory one.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
@@ -181,7 +181,7 @@ fn without_a_cluster_each_endpoint_is_named_with_its_answer_and_exit_69() {
 #[test]
 fn a_lock_is_taken_from_its_holder_with_its_token_and_not_with_another() {
     let cluster = Cluster::start(1);
-    // The holder learns of the loss with its next keep-alive, which a short lease brings sooner.
+    // The holder learns of the loss from its next keep-alive, which comes sooner with a short lease.
     let builder = LockClient::builder(cluster.addresses()).lease(Duration::from_secs(5));
     let client = block_on(builder.connect()).expect("a session");
     let guard = block_on(client.acquire("orders", Mode::Exclusive)).expect("it is free");
@@ -271,7 +271,7 @@ fn members_behind_published_ports_are_asked_where_they_answer() {
     let published = members.addresses[..2].join(",");
     let (exit, stdout, _) = output(&published, &["status"]);
     assert!(exit == 0 && stdout.contains("serving: view 4, primary 1, 2 of 3 members in sync"), "{stdout}");
-    // Only the port of the primary is published.
+    // Only the primary's port is published.
     let (exit, stdout, _) = output(&members.addresses[0], &["status"]);
     assert!(exit == 0 && stdout.contains("serving: view 4, primary 1, 2 of 3 members in sync"), "{stdout}");
     let mut watch = lockctl(&published, &["status", "--watch", "--interval", "100ms", "--json"]);
@@ -342,7 +342,7 @@ fn a_full_disk_is_a_failure_and_a_closed_pipe_is_not() {
     let file = tempfile::NamedTempFile::new().expect("a file");
     for arguments in [&["locks"][..], &["--help"], &["run", "--help"], &["completions", "bash"]] {
         let mut full = Command::new("sh");
-        // A file that may not grow.
+        // A file that is not allowed to grow.
         full.args(["-c", "trap '' XFSZ; ulimit -f 0; exec \"$0\" \"$@\"", env!("CARGO_BIN_EXE_lockctl")]);
         full.args(arguments).env("LOCK_ENDPOINTS", endpoints(&cluster)).stdout(file.reopen().expect("a file"));
         let (reader, closed) = std::io::pipe().expect("a pipe");

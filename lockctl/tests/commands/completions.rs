@@ -1,4 +1,4 @@
-//! Completions, as the shells call them.
+//! Tests for completions, invoked as the shells invoke them.
 
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -59,7 +59,7 @@ fn names_of_locks_are_offered_where_a_command_takes_one() {
 
 #[test]
 fn without_a_server_no_name_is_offered_soon_and_silently() {
-    // It accepts connections and never answers.
+    // This listener accepts connections but never responds.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let silent = silent.local_addr().expect("it has one").to_string();
     for endpoint in [NO_SERVER, &silent, "nonsense"] {

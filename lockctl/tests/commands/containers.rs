@@ -1,4 +1,4 @@
-//! `lockctl` in PID namespaces that share a network namespace, like the containers of a pod.
+//! Tests for `lockctl` in PID namespaces that share a network namespace, like the containers in a pod.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::Write;
@@ -57,7 +57,7 @@ fn p2_a_run_waits_for_an_orphan_that_a_container_has_adopted() {
     if !has_containers() {
         return;
     }
-    // The first worker has only the group of the command, and the second one only its run id.
+    // The first worker only has the command's group, and the second only its run id.
     let script = format!(
         r#"
 cat > job <<'END'
@@ -77,10 +77,10 @@ touch end; wait"#
 
 #[test]
 fn a_release_calls_the_address_of_the_previous_version() {
-    // Version 0.2.0 listens here when it holds the lock "upgraded" for a process of the host.
+    // Version 0.2.0 listens here when it holds the lock "upgraded" for a process on the host.
     const HOST_NAMESPACE: &str = "pid:[4026531836]";
     let mut hash = 0x1fb2_46a8_6cdb_d9c7;
-    // In a container, the hash also covers the inode number of the namespace.
+    // In a container, the hash also covers the namespace's inode number.
     let namespace = std::fs::read_link("/proc/self/ns/pid").expect("a link").display().to_string();
     if namespace != HOST_NAMESPACE {
         let inode: u64 = namespace.trim_matches(|it: char| !it.is_ascii_digit()).parse().expect("a number");

@@ -1,4 +1,4 @@
-//! Members that wait for `lockctl init`: their creation, the wait for them, and the move of a prefix.
+//! Tests with members that wait for `lockctl init`: creating the cluster, waiting for it, and moving a prefix.
 
 use std::fs;
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use crate::http::caller::Process;
 use crate::program::{TIMEOUT, exit_of, lockctl, output, until};
 use crate::server::{Server, ThisProgram};
 
-/// Three members that do not run yet.
+/// Three members that are not running yet.
 struct Deployment(Launcher<ThisProgram>);
 
 impl Deployment {
@@ -64,14 +64,14 @@ impl Deployment {
         fs::remove_dir_all(self.0.data_dir(id)).expect("removed");
     }
 
-    /// `lockctl` as the operator.
+    /// A `lockctl` command that runs as the operator.
     fn command(&self, line: &str) -> Command {
         let mut command = lockctl("", &line.split(' ').collect::<Vec<_>>());
         command.current_dir(self.path("")).env("LOCK_CONFIG", "operator/lockctl.toml");
         command
     }
 
-    /// Returns the exit status and all that it has printed.
+    /// Returns the exit status and all of the output.
     fn lockctl(&self, line: &str) -> (i32, String) {
         let ended = self.command(line).output().expect("it runs");
         let text = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).replace('\n', " ");
@@ -349,7 +349,7 @@ fn a_preferred_member_becomes_the_primary_and_lists_that_differ_are_reported() {
     deployment.setup(3, &["--preferred-primaries", "3"]);
     (1..=3).for_each(|id| deployment.start(id));
     deployment.expect("init bootstrap-code", 0, "in sync");
-    // On a busy machine, the second attempt can be needed.
+    // On a busy machine, this can take a second attempt.
     block_until(5 * TIMEOUT, "member 3 is the primary", || deployment.lockctl("status").1.contains("primary 3,"));
     assert!((1..=2).any(|id| deployment.0.logged(id).contains("the setting preferred-primaries is [3]")));
 

@@ -1,4 +1,4 @@
-//! Names of processes that are not UTF-8.
+//! Tests with process names that are not valid UTF-8.
 
 use crate::shell::check;
 

@@ -1,4 +1,4 @@
-//! Which processes get the signals that `lockctl run` forwards.
+//! Tests for which processes receive the signals that `lockctl run` forwards.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -11,8 +11,7 @@ use crate::http::caller::Process;
 use crate::program::{Lines, endpoints, exit_of, pid_in, runs, signal, until};
 use crate::run::in_terminal;
 
-/// Reports SIGHUP and SIGTERM, and waits for its worker.
-/// The worker ends after any signal, or when the file `end` exists.
+/// Reports SIGHUP and SIGTERM, and waits for its worker. The worker exits on any signal, or when the file `end` exists.
 const SERVER: &str = r#"trap 'echo reloaded' HUP; trap 'echo stopping' TERM
 sh -c 'echo $$ > worker; until [ -e end ]; do sleep 0.02; done; echo finished' &
 while kill -0 $! 2> /dev/null; do wait $!; done; exit 0"#;
@@ -27,7 +26,7 @@ struct Served {
 fn serve(cluster: &Cluster, options: &[&str], script: &str) -> Served {
     let dir = tempfile::tempdir().expect("a directory");
     let mut command = Command::new("env");
-    // The caller of the tests may ignore signals.
+    // The test runner may be ignoring signals.
     command.args(["--default-signal", env!("CARGO_BIN_EXE_lockctl"), "run"]).stdin(Stdio::null());
     command.env("LOCK_CONFIG", "/dev/null").env("LOCK_ENDPOINTS", endpoints(cluster));
     command.args(options).args(["l", "--", "sh", "-c", script]).current_dir(&dir).stdout(Stdio::piped());
@@ -100,7 +99,7 @@ fn p5_a_worker_gets_sigterm_when_its_server_has_died_by_it() {
 #[test]
 fn p5_a_subshell_starts_no_further_step_when_its_script_has_died_by_sigterm() {
     let cluster = Cluster::start(1);
-    // The order of the signals matters only in some runs. With `-m`, the subshell has a process group of its own.
+    // The order of the signals only matters in some runs. With `-m`, the subshell has its own process group.
     for flags in ["-c", "-mc"].repeat(40) {
         let script = format!("exec bash {flags} '(echo $BASHPID > worker; sleep 100; echo next); echo'");
         let mut served = serve(&cluster, &[], &script);

@@ -1,4 +1,4 @@
-//! `lockctl history`.
+//! Tests for `lockctl history`.
 
 use std::thread::sleep;
 use std::time::{Duration, SystemTime};
@@ -12,7 +12,7 @@ use crate::job::Job;
 use crate::program::{TIMEOUT, output, until};
 use crate::server::Server;
 
-/// Kind, process and outcome of each record, oldest first. Empty if no member answers.
+/// The kind, process and outcome of each record, oldest first. Empty if no member responds.
 fn records(endpoints: &str) -> Vec<Value> {
     let history: Value = serde_json::from_str(&output(endpoints, &["--json", "history"]).1).unwrap_or_default();
     let records = history["records"].as_array().into_iter().flatten().rev();
@@ -51,7 +51,7 @@ fn after_a_failover_and_a_restart_of_all_members_the_history_shows_who_delayed_a
     (0..3).filter(|member| *member != primary).for_each(|member| server.kill(member));
     (0..3).for_each(|member| server.restart(member));
     block_on(server.connect().close()).expect("the session ends");
-    // The former primary has missed the end, so the command has to find the other members.
+    // The former primary missed the end, so the command has to find the other members.
     server.endpoint = server.cluster.endpoints[primary].to_string();
     until(
         "all members answer",
@@ -95,7 +95,7 @@ fn the_settings_apply_and_a_member_that_stops_writes_its_last_records() {
     assert!(exit == 2 && stderr.contains("\"0200\" is not a time"), "{stderr}");
 }
 
-/// Length of the faults. It exceeds the lease in use by more than the error of a measurement.
+/// Duration of the faults. It exceeds the lease in use by more than the measurement error.
 const FAULT: Duration = Duration::from_secs(3);
 
 fn now_ms() -> u64 {
@@ -120,14 +120,14 @@ fn with_short_lease() -> (Server, LockClient, usize) {
     (server, client, primary)
 }
 
-/// The outages that include this time. A loaded machine can cause others.
+/// The outages that include this time. A loaded machine can cause additional ones.
 fn outages_at(server: &Server, time_ms: u64) -> Vec<Value> {
     let history: Value = serde_json::from_str(&output(&server.endpoint, &["--json", "history"]).1).unwrap_or_default();
     let includes = |it: &&Value| it["start_ms"].as_u64() < Some(time_ms) && it["end_ms"].as_u64() > Some(time_ms);
     history["outages"].as_array().into_iter().flatten().filter(includes).cloned().collect()
 }
 
-/// Checks the reports of the outage between two actions. The actions get the indexes of the backups.
+/// Checks how the outage between two actions is reported. The actions receive the indexes of the backups.
 fn is_reported(begin: fn(&mut Server, &[usize]), end: fn(&mut Server, &[usize])) {
     let (mut server, _client, primary) = with_short_lease();
     let backups = [(primary + 1) % 3, (primary + 2) % 3];

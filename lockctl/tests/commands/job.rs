@@ -1,4 +1,4 @@
-//! A `lockctl run` whose command runs until the test ends it.
+//! A `lockctl run` whose command keeps running until the test stops it.
 
 use std::io::Write;
 use std::process::Stdio;
@@ -15,7 +15,7 @@ pub(crate) struct Job {
     lines: Lines,
 }
 
-/// What a command has printed at its start.
+/// What a command printed when it started.
 pub(crate) struct Started {
     pub(crate) pid: i32,
     pub(crate) token: u64,
@@ -32,7 +32,7 @@ impl Job {
         Job { process, lines }
     }
 
-    /// Waits for the start of the command. Returns `None` if `lockctl` ends without starting it.
+    /// Waits for the command to start. Returns `None` if `lockctl` exits without starting it.
     pub(crate) fn start(&self) -> Option<Started> {
         let line = self.lines.next()?;
         let mut numbers = line.split_whitespace();
@@ -48,7 +48,7 @@ impl Job {
         self.start().expect("the command starts")
     }
 
-    /// Lets the command exit with this status, and checks that `lockctl` does the same.
+    /// Makes the command exit with this status, and checks that `lockctl` does the same.
     pub(crate) fn end(mut self, status: i32) {
         writeln!(self.process.0.stdin.as_mut().expect("it is piped"), "{status}").expect("it reads");
         assert_eq!(self.exit(), Some(status));

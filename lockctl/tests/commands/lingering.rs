@@ -1,4 +1,4 @@
-//! `lockctl run` with processes that outlive a successful command.
+//! Tests for `lockctl run` with processes that outlive a successful command.
 
 use std::fs;
 use std::process::Stdio;
@@ -10,7 +10,7 @@ use crate::http::caller::Process;
 use crate::program::{Lines, exit_of, in_parallel, lockctl, output, pid_in, runs, signal, until};
 use crate::server::Server;
 
-/// Leaves a worker, which completes a copy once the file `end` exists.
+/// Leaves behind a worker, which completes a copy once the file `end` exists.
 const BACKUP: &str = "echo $$ > first; echo data | \
     tee >(echo $BASHPID > worker; until [ -e end ]; do sleep 0.05; done; cat > copy) > /dev/null";
 
@@ -42,7 +42,7 @@ impl Backup {
         assert!(line.contains("waiting up to 1 h") && line.contains(&self.pid("worker").to_string()), "{line}");
     }
 
-    /// Lets the worker finish, and checks that the run ends with this status and a complete copy.
+    /// Lets the worker finish, and checks that the run exits with this status and a complete copy.
     fn finish(mut self, status: i32) {
         fs::write(self.dir.path().join("end"), "").expect("written");
         assert_eq!(exit_of(&mut self.lockctl.0), Some(status));
@@ -57,7 +57,7 @@ impl Backup {
     }
 }
 
-/// A script that answers SIGTERM with a success, while its worker still runs.
+/// A script that exits successfully on SIGTERM, while its worker is still running.
 fn graceful() -> String {
     format!("trap 'exit 0' TERM; {BACKUP}; while :; do sleep 0.05; done")
 }
@@ -71,7 +71,7 @@ fn a_run_that_leaves_nothing_behind_reads_no_files_of_other_processes() {
         return;
     }
     // A search needs at least four reads for each process in its session. A process's counter includes the children
-    // that it has reaped. The new session keeps the containers of other tests away, which would cause a search.
+    // that it has reaped. The new session isolates us from other tests' containers, which would trigger a search.
     let script = r#"
 cat > job <<'END'
 for i in $(seq 200); do sleep 60 & bystanders="$bystanders $!"; done
@@ -134,7 +134,7 @@ fn p7_sigterm_during_the_wait_lets_the_worker_finish_but_leaves_no_success() {
 
 #[test]
 fn p7_sigterm_to_all_processes_as_from_systemd_leaves_no_success() {
-    // The end of the worker overtakes the signal only in some runs.
+    // The worker's exit only overtakes the signal in some runs.
     in_parallel(&[(); 7], |()| {
         let (server, _client) = Server::serving();
         let mut backup = Backup::start(&server, "", "sleep 600 & echo $! > worker");

@@ -1,4 +1,4 @@
-//! The commands of `lockctl` as processes.
+//! Tests that run `lockctl`'s commands as real processes.
 
 use test_cluster::fake;
 

@@ -1,4 +1,4 @@
-//! A script for the fake cluster: its members report a fixed status, list many locks and give backups.
+//! A script for the fake cluster, whose members report a fixed status, list many locks and serve backups.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -13,9 +13,9 @@ use lock_protocol::{
 use test_cluster::fake::Cluster;
 use test_size::short_or_long;
 
-/// Locks in one answer.
+/// Number of locks per response.
 const PAGE: usize = 1000;
-/// State in the backup of every member.
+/// The state in every member's backup.
 pub(crate) const STATE: &[u8] = b"the state of all";
 /// CRC32C of [`STATE`].
 const STATE_CRC32C: u32 = 0x7be0_2b35;
@@ -29,7 +29,7 @@ pub(crate) fn backup_header() -> BackupHeader {
 
 /// Members of a cluster of three. Member 1 is the primary of view 4.
 pub(crate) struct Members {
-    /// Where they listen. The address of a member that was not started refuses connections.
+    /// The members' addresses. The address of a member that was not started refuses connections.
     pub(crate) addresses: Vec<String>,
     _cluster: Cluster,
 }
@@ -44,8 +44,7 @@ pub(crate) fn start_slow(count: usize, delay: Duration) -> Members {
     start_listed(count, |addresses| addresses.to_vec(), true, delay)
 }
 
-/// Starts members that serve, but whose view lists addresses that only they can reach, as in a
-/// network of containers.
+/// Starts active members whose view lists addresses that only they can reach, as in a container network.
 pub(crate) fn start_behind_published_ports(count: usize) -> Members {
     start_listed(count, |_| vec![NOWHERE.to_owned(); 3], true, Duration::ZERO)
 }
@@ -55,7 +54,7 @@ pub(crate) fn start_with_primary_at(primary: String) -> Members {
     start_listed(3, |addresses| [&[primary], &addresses[1..]].concat(), true, Duration::ZERO)
 }
 
-/// Port 1 of this host: no program listens there.
+/// Port 1 on this host, where nothing listens.
 const NOWHERE: &str = "127.0.0.1:1";
 
 fn start_listed(
@@ -74,13 +73,13 @@ fn start_listed(
 }
 
 struct Script {
-    /// As the view lists them.
+    /// The addresses as listed in the view.
     addresses: Vec<String>,
-    /// Whether a member gets an answer from a majority.
+    /// Whether a member gets a response from a majority.
     can_commit: bool,
-    /// Time before a member reports its status.
+    /// Delay before a member reports its status.
     delay: Duration,
-    /// Number of requests to promote member 3. Only the third one learns the result.
+    /// Number of requests to promote member 3. Only the third one gets the result.
     promotions: AtomicUsize,
 }
 
@@ -119,7 +118,7 @@ impl Script {
         Some(std::future::ready(answer).boxed())
     }
 
-    /// A member that was the primary until now names itself.
+    /// A member that was the primary until just now redirects to itself.
     fn change_members(&self, change: &MemberChange) -> Result<u64, Refusal> {
         if matches!(change, MemberChange::Promote { member: 3 }) {
             return if self.promotions.fetch_add(1, Ordering::SeqCst) < 2 { Err(Refusal::Unknown) } else { Ok(5) };
@@ -162,7 +161,7 @@ fn backup(id: u64, request: &BackupRequest) -> Result<BackupAnswer, Refusal> {
     }
 }
 
-/// Number of locks that the primary lists. In the long run, they exceed any fixed limit.
+/// Number of locks that the primary lists. In the long test run, this exceeds any fixed limit.
 pub(crate) fn locks() -> usize {
     short_or_long(100_500, 1_000_500)
 }

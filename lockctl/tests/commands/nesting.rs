@@ -1,4 +1,4 @@
-//! `lockctl run` inside `lockctl run`.
+//! Tests for `lockctl run` nested inside `lockctl run`.
 
 use std::process::Stdio;
 
@@ -48,7 +48,7 @@ fn a_variable_that_is_damaged_or_from_an_ended_run_has_no_effect() {
     }
 }
 
-/// Starts a script under a lock, and waits until it runs. `$0` is `lockctl`.
+/// Starts a script under a lock, and waits until it is running. `$0` is `lockctl`.
 fn outer(server: &Server, name: &str, script: &str) -> (Process, Lines) {
     let mut run = lockctl(&server.endpoint, &["run", name, "--", "sh", "-c", &format!("echo; {script}")]);
     run.args(words("lockctl")).stdin(Stdio::piped()).stdout(Stdio::piped());

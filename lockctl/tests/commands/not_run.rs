@@ -1,4 +1,4 @@
-//! A call that does not start its command never looks like a success, unless another run explains it.
+//! An invocation that does not start its command never looks like a success, unless another run explains it.
 
 use std::time::{Duration, SystemTime};
 
@@ -40,7 +40,7 @@ fn each_full_quota_has_the_status_69() {
     });
 }
 
-/// Marks 30 days for a run that began an hour ago.
+/// Marks a 30-day period for a run that started an hour ago.
 fn mark_month(client: &LockClient) {
     let started = SystemTime::now() - HOUR;
     let from_ms = Period::containing(started, HOUR, Duration::ZERO).expect("a period").from_ms();

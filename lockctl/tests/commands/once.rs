@@ -1,4 +1,4 @@
-//! `lockctl run --schedule` and `--once-per`, with their marks and outcomes.
+//! Tests for `lockctl run --schedule` and `--once-per`, and for their marks and outcomes.
 
 use std::process::Stdio;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -28,7 +28,7 @@ impl Today {
         format!("--once-per 1d --offset {}s", self.from_s % DAY_S)
     }
 
-    /// Exit status, output and errors of a call with these further words before `--`.
+    /// The exit status, stdout and stderr of an invocation with these extra words before `--`.
     fn run(&self, server: &Server, words: &str, script: &str) -> (i32, String, String) {
         let line = format!("run --connect-timeout 20s {} {words} -- sh -c", self.options());
         output(&server.endpoint, &line.split(' ').chain([script]).collect::<Vec<_>>())
@@ -91,7 +91,7 @@ fn a_call_just_before_a_scheduled_start_waits_for_it_and_counts_towards_it() {
     check_early_calls(Duration::from_secs(60), &[("scheduled", &["--schedule", "TZ=UTC * * * * *"])]);
 }
 
-/// Calls each job, given by its name and options, just before a period of this length.
+/// Invokes each job, given by its name and options, just before a period of this length starts.
 fn check_early_calls(length: Duration, jobs: &[(&str, &[&str])]) {
     let (server, _client) = Server::serving();
     let start = just_before_period(length);
@@ -129,7 +129,7 @@ fn the_offset_sets_the_period_and_a_deleted_mark_lets_the_job_run_again() {
     assert_eq!(today.run(&server, "report", "echo ran"), (0, "ran\n".to_owned(), String::new()));
 }
 
-/// Marks a day as a host with another clock would. The lock is held until the result is dropped.
+/// Marks a day as a host with a different clock would. The lock is held until the result is dropped.
 fn mark_day(client: &LockClient, name: &str, from_s: u64) -> lock_client::LockGuard {
     let guard = block_on(client.acquire(name, Mode::Exclusive)).expect("it is free");
     mark(&guard, from_s);
@@ -207,7 +207,7 @@ fn a_killed_run_counts_only_without_retries() {
     });
 }
 
-/// The latest run of a job, as the cluster has it.
+/// A job's latest run, as recorded in the cluster.
 pub(crate) fn latest(server: &Server, name: &str) -> lock_client::Job {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let client = runtime.block_on(lock_client::LockClient::builder([&server.endpoint]).connect()).expect("a session");

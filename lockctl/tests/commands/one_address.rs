@@ -1,4 +1,4 @@
-//! Clients that reach only the port `forward-listen` of one member.
+//! Tests with clients that can only reach one member's `forward-listen` port.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The operator's commands in a cluster that is full or changes its primary.
+//! Tests for operator commands in a cluster that is full or is changing its primary.
 
 use std::process::Stdio;
 use std::time::{Duration, SystemTime};
@@ -106,7 +106,7 @@ fn the_longest_prefix_and_client_name_are_accepted() {
     let (server, _client) = Server::serving();
     let longest = "x".repeat(255);
     server.text(&["locks", &longest]);
-    // The name of its session has the holder in front of the client's name.
+    // Its session name has the holder in front of the client's name.
     server.text(&["reserve", "a", "--as", "ann", "--for", "1h", "--name", &longest]);
 }
 

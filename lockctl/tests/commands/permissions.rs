@@ -1,4 +1,4 @@
-//! What the clients of `lock-server setup` may do, with the built-in rules and with a rules file.
+//! Tests for what the clients from `lock-server setup` may do, with the built-in rules and with a rules file.
 
 use std::fs;
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use test_cluster::{Launcher, Program};
 use crate::program::{lockctl, until};
 use crate::server::ThisProgram;
 
-/// A running cluster of one member, with the clients `operator`, `nightly` and `shop`.
+/// A running single-member cluster, with the clients `operator`, `nightly` and `shop`.
 pub(crate) struct Site(Launcher<ThisProgram>);
 
 impl Site {
@@ -35,14 +35,14 @@ impl Site {
         self.0.dir.path().join("locks").join(name)
     }
 
-    /// `lockctl` with the configuration in the directory of this client or member.
+    /// A `lockctl` command that uses the configuration in this client's or member's directory.
     pub(crate) fn command(&self, client: &str, line: &str) -> Command {
         let mut command = lockctl("", &line.split(' ').collect::<Vec<_>>());
         command.current_dir(self.path("")).env("LOCK_CONFIG", format!("{client}/lockctl.toml"));
         command
     }
 
-    /// Returns the exit code and all output, in one line.
+    /// Returns the exit code and all output, joined into one line.
     fn run(&self, client: &str, line: &str) -> (i32, String) {
         let ended = self.command(client, line).output().expect("it runs");
         let text = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned();

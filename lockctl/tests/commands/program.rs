@@ -1,4 +1,4 @@
-//! Starts `lockctl` as a child of a test, and looks at processes.
+//! Helpers for starting `lockctl` as a test's child, and for inspecting processes.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read};
@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::fake::Cluster;
 
-/// Limit for everything that a test waits for, on a busy machine too.
+/// Timeout for everything that a test waits for, long enough for a busy machine.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// An address on which no server listens.
@@ -32,7 +32,7 @@ pub(crate) fn output(endpoints: &str, arguments: &[&str]) -> (i32, String, Strin
     (status.code().expect("no signal"), text(stdout), text(stderr))
 }
 
-/// The exit status of a call whose standard output is a pipe without a reader.
+/// The exit status of an invocation whose standard output is a pipe without a reader.
 pub(crate) fn exit_with_closed_pipe(endpoints: &str, arguments: &[&str]) -> Option<i32> {
     let (reader, closed) = std::io::pipe().expect("a pipe");
     drop(reader);
@@ -43,7 +43,7 @@ pub(crate) fn endpoints(cluster: &Cluster) -> String {
     cluster.addresses().join(",")
 }
 
-/// Another program that holds `name`.
+/// Another client that holds `name`.
 pub(crate) fn held_elsewhere(cluster: &Cluster, name: &str) -> (LockClient, LockGuard) {
     let builder = LockClient::builder(cluster.addresses()).lease(Duration::from_secs(60));
     let client = block_on(builder.connect()).expect("a session");
@@ -55,7 +55,7 @@ pub(crate) fn until(what: &str, holds: impl FnMut() -> bool) {
     test_cluster::wait::block_until(TIMEOUT, what, holds);
 }
 
-/// Checks cases that mostly wait, several at a time.
+/// Runs cases that spend most of their time waiting, several at a time.
 pub(crate) fn in_parallel<T: Copy + Send>(cases: &[T], check: impl Fn(T) + Sync) {
     let check = &check;
     for cases in cases.chunks(7) {
@@ -74,7 +74,7 @@ impl Lines {
     pub(crate) fn of(output: Option<impl Read + Send + 'static>) -> Self {
         let (sender, lines) = channel();
         let output = BufReader::new(output.expect("it is piped"));
-        // The thread ends with the output, or when the receiver is dropped.
+        // The thread exits at the end of the output, or when the receiver is dropped.
         std::thread::spawn(move || output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
         Lines(lines)
     }
@@ -104,7 +104,7 @@ pub(crate) fn runs(pid: i32) -> bool {
     stat.rsplit_once(')').is_some_and(|(_, rest)| !rest.trim_start().starts_with(['Z', 'X']))
 }
 
-/// The exit status of a child. One that runs for too long is killed and has none.
+/// A child's exit status. A child that runs for too long is killed, and has none.
 pub(crate) fn exit_of(child: &mut Child) -> Option<i32> {
     let deadline = Instant::now() + TIMEOUT;
     loop {

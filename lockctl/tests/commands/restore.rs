@@ -1,4 +1,4 @@
-//! The operator's commands after a restore.
+//! Tests for operator commands after a restore.
 
 use test_cluster::{Launcher, Program};
 
@@ -69,7 +69,7 @@ fn a_restore_from_a_file_on_new_hosts_prints_no_warning() {
     old.text(&["members", "wait"]);
     let file = old.cluster.dir.path().join("saved").display().to_string();
     old.text(&["snapshot", "save", &file]);
-    // The installation has started the member, which leaves an empty store.
+    // The installation has started the member, which leaves an empty store behind.
     let mut new = Launcher::<ThisProgram>::stopped(3);
     new.spawn(1);
     until("it waits for the others", || output(&new.endpoints[0].to_string(), &["status"]).1.contains("not formed"));

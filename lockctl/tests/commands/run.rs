@@ -1,4 +1,4 @@
-//! `lockctl run`: commands under locks, their signals, and their end when the locks are lost.
+//! Tests for `lockctl run`: commands under locks, their signals, and their termination when the locks are lost.
 
 use std::fs;
 use std::io::Write;
@@ -18,7 +18,7 @@ use crate::program::{
     Lines, NO_SERVER, endpoints, exit_of, held_elsewhere, in_parallel, lockctl, output, pid_in, runs, signal, until,
 };
 
-/// Variable with the arguments of a `lockctl` to which the kernel gives orphans.
+/// Environment variable with the arguments for a `lockctl` that adopts orphans.
 const SUBREAPER: &str = "TEST_SUBREAPER";
 
 #[test]
@@ -134,7 +134,7 @@ fn p6_sigint_from_a_process_gives_the_status_130() {
 #[test]
 #[cfg(not(plumeria_portable))]
 fn p3_ctrl_c_ends_a_worker_although_its_script_then_succeeds() {
-    // In some rounds, the wrapper dies while `lockctl` searches for its processes.
+    // In some rounds, the wrapper dies while `lockctl` is searching for its processes.
     for round in 0..20 {
         let cluster = Cluster::start(1);
         let directory = tempfile::tempdir().expect("a directory");
@@ -144,7 +144,7 @@ fn p3_ctrl_c_ends_a_worker_although_its_script_then_succeeds() {
         let (mut terminal, mut keyboard) = in_terminal(&cluster, directory.path(), &job);
         let worker = pid_in(&directory.path().join("pid"));
         if round == 0 {
-            // The report of the key is late, as on a busy host.
+            // The keypress is reported late, as on a busy host.
             fs::write(directory.path().join("late"), "").expect("written");
             let is_listener =
                 |pid: &i32| fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|it| it.contains("--keys"));
@@ -215,7 +215,7 @@ fn processes_that_the_command_left_get_forwarded_signals() {
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("pid");
     let termed = directory.path().join("termed");
-    // Not SIGHUP: it is ignored if the caller of the tests ignores it.
+    // Don't use SIGHUP, which is ignored if the test runner ignores it.
     let rest = format!(
         "trap '[ -e {0} ] && exit; echo > {0}' TERM; echo $$ > {1}; while :; do sleep 0.02; done",
         termed.display(),
@@ -265,7 +265,7 @@ fn p2_the_leftovers_that_lockctl_ends_are_named() {
     assert_eq!(report["signalled"][0]["signal"], "SIGTERM");
 }
 
-/// A command gets SIGTERM only while its lock is valid. The tests in run/core check the exact times.
+/// A command only gets SIGTERM while its lock is valid. The tests in run/core check the exact times.
 #[test]
 fn l22_without_renewals_a_command_gets_sigterm_and_then_sigkill() {
     let cluster = Cluster::start(1);
@@ -349,7 +349,7 @@ fn a_lost_session_kills_the_command_at_once() {
     assert!(asked.elapsed() < Duration::from_secs(8), "with the next keep-alive, long before the deadline");
 }
 
-/// Starts a command that has a child, and waits until both run.
+/// Starts a command that has a child, and waits until both are running.
 fn command_with_child(cluster: &Cluster, directory: &Path, lock: &str) -> (Child, [i32; 2]) {
     let files = ["first", "second"].map(|name| directory.join(format!("{lock}-{name}")));
     let [first, second] = files.each_ref().map(|file| file.display());
@@ -360,7 +360,7 @@ fn command_with_child(cluster: &Cluster, directory: &Path, lock: &str) -> (Child
     (lockctl, files.map(|file| pid_in(&file)))
 }
 
-/// The signals that the children of this test ignore, a bit for each.
+/// A bit mask of the signals that this test's children ignore.
 fn ignored_signals() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").expect("readable");
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).expect("Linux reports it");
@@ -374,7 +374,7 @@ fn every_signal_that_ends_a_process_ends_the_command_and_its_children() {
     let directory = tempfile::tempdir().expect("a directory");
     let harmless = [Signal::CHILD, Signal::CONT, Signal::STOP, Signal::TSTP, Signal::TTIN, Signal::TTOU, Signal::URG];
     let signals = (1..=64).filter_map(Signal::from_raw).filter(|signal| !harmless.contains(signal));
-    // `lockctl` leaves a signal ignored that its caller ignores, as SIGHUP under `nohup`.
+    // `lockctl` keeps ignoring a signal that its caller ignores, such as SIGHUP under `nohup`.
     let ignored = ignored_signals();
     let signals = signals.filter(|signal| *signal != Signal::WINCH && ignored >> (signal.as_raw() - 1) & 1 == 0);
     let signals: Vec<Signal> = signals.collect();
@@ -429,7 +429,7 @@ fn a_limit_of_open_files_is_refused_or_has_no_effect() {
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("pid");
     let program = env!("CARGO_BIN_EXE_lockctl");
-    // The command leaves a process, which must end before the lock is released.
+    // The command leaves a process behind, which must exit before the lock is released.
     let command = format!("sleep 60 > /dev/null 2>&1 & echo $! > {}; echo ok", file.display());
     let mut succeeded = 0;
     for limit in 8..=64 {
@@ -453,8 +453,8 @@ fn a_limit_of_open_files_is_refused_or_has_no_effect() {
 
 #[test]
 fn orphans_that_come_to_lockctl_are_reaped() {
-    // The test starts this program again with the variable `TEST_SUBREAPER`. It then becomes a
-    // `lockctl` that gets orphans, as process 1 of a container does.
+    // The test re-runs this binary with `TEST_SUBREAPER` set. It then becomes a `lockctl` that adopts orphans, as PID 1
+    // in a container does.
     if let Some(arguments) = std::env::var_os(SUBREAPER) {
         set_child_subreaper(Some(getpid())).expect("the kernel allows it");
         let arguments = arguments.into_string().expect("text");
@@ -600,7 +600,7 @@ fn a_try_gets_a_free_lock_on_a_slow_link() {
 fn a_cluster_that_does_not_answer_is_not_reported_as_a_lock_in_use() {
     in_parallel(&[&["--try"][..], &["--wait", "300ms"]], |how| {
         let cluster = Cluster::start(1);
-        // Each answer takes an hour, which is longer than the test waits.
+        // Each response takes an hour, which is longer than the test waits.
         cluster.control.way_ms.store(3_600_000, Ordering::SeqCst);
         cluster.control.mute_callbacks.store(true, Ordering::SeqCst);
         let arguments = [&["run"], how, &["l", "--", "true"]].concat();
@@ -619,7 +619,7 @@ fn a_command_in_a_pipeline_continues_after_ctrl_z() {
     let mut command = lockctl(&endpoints(&cluster), &["run", "l", "--", "sh", "-c", &script]);
     let mut child = command.process_group(0).stderr(Stdio::piped()).spawn().expect("it starts");
     let job = Pid::from_child(&child);
-    // The other program of the pipeline.
+    // The other process in the pipeline.
     let mut reader = Command::new("sleep").arg("60").process_group(job.as_raw_pid()).spawn().expect("it starts");
     pid_in(&file);
     let said = Lines::of(child.stderr.take());
@@ -679,7 +679,7 @@ fn a_lock_is_held_while_processes_survive_sigkill() {
     let mut child = command.spawn().expect("it starts");
     let pid = pid_in(&path.join("pid"));
     let said = Lines::of(child.stderr.take());
-    // A `sleep` that ends during a signal has no owner any more, so lockctl can list it as signalled.
+    // A `sleep` that exits while being signalled no longer has an owner, so lockctl may list it as signalled.
     let line = std::iter::from_fn(|| said.next()).find(|line| !line.contains(" to sleep (")).expect("a line");
     assert!(line.contains("survived SIGKILL") && runs(pid), "{line}");
     let (exit, _, stderr) = output(&endpoints(&cluster), &["run", "--wait", "1100ms", "l", "--", "true"]);

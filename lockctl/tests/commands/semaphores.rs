@@ -1,4 +1,4 @@
-//! `--limit`, and semaphores in the other commands.
+//! Tests for `--limit`, and for semaphores in the other commands.
 
 use lock_client::blocking::block_on;
 use lock_client::{LockClient, Mode};
@@ -88,7 +88,7 @@ fn listings_and_completions_show_permits() {
     let _held = ["a", "b"].map(|name| block_on(client.acquire(name, Mode::Exclusive)).expect("it is free"));
     assert_eq!(counts(&server.json(&["sessions"])[0]), [2, 0, 0]);
     for command in ["run", "inspect", "semaphores", "why"] {
-        // A completion has 1 s, which a busy machine can exceed.
+        // A completion times out after 1 s, which a busy machine can exceed.
         until(command, || completions(&server.endpoint, &[command, "gp"]) == ["gpu/1"]);
     }
 }

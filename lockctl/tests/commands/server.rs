@@ -1,4 +1,4 @@
-//! A real lock server for tests: this test program, started again.
+//! A real lock server for tests, implemented by re-running this test binary.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,10 +10,10 @@ use test_cluster::{Launcher, Program};
 
 use crate::program;
 
-/// Variable with a member's arguments, one in each line.
+/// Environment variable with a member's arguments, one per line.
 const ARGUMENTS: &str = "MEMBER_ARGUMENTS";
 
-/// This test program, which runs only [`a_member_serves`].
+/// This test binary, set up to run only [`a_member_serves`].
 #[derive(Default)]
 pub(crate) struct ThisProgram;
 
@@ -29,7 +29,7 @@ impl Program for ThisProgram {
     }
 }
 
-/// A cluster whose members have their own processes. Methods count members from 0.
+/// A cluster whose members each run in their own process. Methods number the members from 0.
 pub(crate) struct Server {
     /// The addresses of all members.
     pub(crate) endpoint: String,
@@ -50,7 +50,7 @@ impl Server {
         Server { endpoint: endpoints.join(","), cluster }
     }
 
-    /// Starts one member, and waits until it serves.
+    /// Starts one member, and waits until it is ready.
     pub(crate) fn serving() -> (Server, LockClient) {
         let server = Server::start();
         let client = server.connect();
@@ -85,7 +85,7 @@ impl Server {
     }
 }
 
-/// In a process that [`ThisProgram`] has started, this test is the member.
+/// In a process started by [`ThisProgram`], this test acts as the member.
 #[test]
 fn a_member_serves() {
     if let Ok(arguments) = std::env::var(ARGUMENTS) {

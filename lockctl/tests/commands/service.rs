@@ -1,4 +1,4 @@
-//! `lockctl` with a real lock server, for what the test cluster in memory does not implement.
+//! Tests with a real lock server, for features that the in-memory test cluster does not implement.
 
 use std::assert_matches;
 

@@ -1,5 +1,4 @@
-//! `lockctl acquire` and `release` in scripts: for whom a lock is held, until when, and who can
-//! release it.
+//! Tests for `lockctl acquire` and `release` in scripts: who a lock is held for, until when, and who can release it.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -16,7 +15,7 @@ use crate::program;
 use crate::program::{endpoints, exit_of, held_elsewhere, in_parallel, output, pid_in, signal, until};
 use crate::server::Server;
 
-/// A script that calls `lockctl`, in a directory of its own.
+/// A script that calls `lockctl`, in its own directory.
 fn script(cluster: &Cluster, dir: &TempDir, text: &str) -> Command {
     let path = Path::new(env!("CARGO_BIN_EXE_lockctl")).parent().expect("it lies in a directory").display().to_string();
     let mut shell = Command::new("sh");
@@ -39,7 +38,7 @@ fn said(mut script: Command) -> (Option<i32>, String) {
     (exit, String::from_utf8([output.stdout, output.stderr].concat()).expect("text"))
 }
 
-/// Runs the script in dash and in bash, and compares its standard output. `$L` names the shell and its lock.
+/// Runs the script in dash and in bash, and checks its standard output. `$L` is the name of the shell and of its lock.
 pub(crate) fn check(script: &str, expected: &str) {
     const AWAIT: &str = r#"await() { until [ -e "$1" ]; do sleep 0.02; done; }"#;
     let (server, _client) = Server::serving();
@@ -101,7 +100,7 @@ fn reading_the_output_of_a_script_does_not_wait_for_the_release() {
 
 #[test]
 fn a_shell_releases_only_its_own_lock_and_acquires_none_twice() {
-    // The shells of all tests belong to one user, so no other test uses these names.
+    // All tests' shells belong to the same user, so no other test may use these names.
     let cluster = Cluster::start(1);
     let dir = directory();
     let mut owner = started(script(
@@ -224,7 +223,7 @@ fn shells_of_one_caller_that_work_under_a_lock_exclude_each_other() {
     let work = "lockctl acquire --pid $$ l > /dev/null; mkdir busy && sleep 0.05 && rmdir busy || echo both";
     let text = format!("for i in 1 2 3 4; do sh -c '{work}' & done; wait");
     let (exit, text) = said(script(&cluster, &dir, &text));
-    // On a busy machine, a shell reports that it waits.
+    // On a busy machine, a shell reports that it is waiting.
     assert!(exit == Some(0) && text.lines().all(|line| line.starts_with("lockctl: waiting for l")), "{text}");
 }
 
@@ -235,7 +234,7 @@ fn only_sigterm_to_the_background_process_releases_a_lock_while_its_owner_works(
     let text = "lockctl acquire --pid $$ own-signal > new; mv new token; while [ -e token ]; do sleep 0.02; done; \
         lockctl release --pid $$ own-signal";
     let mut shell = started(script(&cluster, &dir, text));
-    // Until then, the process in the foreground has the same arguments.
+    // Until then, the foreground process has the same arguments.
     pid_in(&dir.path().join("token"));
     let holder = background_process(shell.id(), "own-signal");
     for signal in [Signal::HUP, Signal::INT, Signal::USR1, Signal::ALARM, Signal::PIPE] {
@@ -250,7 +249,7 @@ fn only_sigterm_to_the_background_process_releases_a_lock_while_its_owner_works(
     assert_ne!(exit_of(&mut shell), Some(0));
 }
 
-/// The process that holds this lock in the background.
+/// The background process that holds this lock.
 fn background_process(owner: u32, lock: &str) -> Pid {
     let processes = fs::read_dir("/proc").expect("it is mounted").flatten();
     let holds = |pid: &Pid| {
@@ -280,7 +279,7 @@ fn the_background_process_keeps_no_file_and_no_directory_of_its_caller() {
 fn an_acquire_has_its_own_exit_status_although_the_caller_ignores_sigchld() {
     let cluster = Cluster::start(1);
     let dir = directory();
-    // The owner is the process of all tests, so no other test uses this name.
+    // The owner is the process that runs all tests, so no other test may use this name.
     let _held = held_elsewhere(&cluster, "own-status");
     let text = "trap '' CHLD; exec lockctl acquire --pid $PPID --try own-status";
     assert_eq!(said(script(&cluster, &dir, text)).0, Some(75));

@@ -1,4 +1,4 @@
-//! `lockctl snapshot`: where a backup is written, and what stays as it was.
+//! Tests for `lockctl snapshot`: where a backup is written, and what is left untouched.
 
 use std::fs;
 use std::net::TcpListener;
@@ -12,7 +12,7 @@ use rustix::fs::{CWD, Mode, mkfifoat};
 use crate::member;
 use crate::member::{STATE, backup_header};
 
-/// Exit status and all that is printed.
+/// Returns the exit status and all of the output.
 fn lockctl(endpoints: &str, arguments: &[&str]) -> (Option<i32>, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_lockctl"));
     command.env("LOCK_ENDPOINTS", endpoints).env_remove("RUST_LOG").args(arguments).stdin(Stdio::null());
@@ -188,8 +188,7 @@ fn a_backup_comes_from_the_primary_behind_its_published_port() {
 
 #[test]
 fn a_destination_that_cannot_be_written_is_refused_before_a_member_is_asked() {
-    // The address accepts connections and never answers, so a question would end in a timeout and
-    // another status.
+    // This address accepts connections but never responds, so a query would time out with a different status.
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = silent.local_addr().expect("it has one").to_string();
     let (exit, text) = lockctl(&address, &["snapshot", "save", "/no/such/dir/backup"]);

@@ -1,4 +1,4 @@
-//! Output at a terminal: it fits, has colour, and a watch ends with a key.
+//! Tests that terminal output fits and has colour, and that a key press ends a watch.
 
 use std::io::{Read, Write};
 use std::process::{Child, Command, Stdio};
@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use crate::member;
 use crate::member::Members;
 
-/// Longest wait on a busy machine.
+/// A timeout that is long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Starts `lockctl` at a new terminal of 80 columns and 24 rows.
+/// Starts `lockctl` on a new terminal with 80 columns and 24 rows.
 fn at_terminal(members: &Members, arguments: &str, variables: &[(&str, &str)]) -> Child {
     let line = format!("stty cols 80 rows 24; {} {arguments}", env!("CARGO_BIN_EXE_lockctl"));
     let mut command = Command::new("script");

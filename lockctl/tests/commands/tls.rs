@@ -1,4 +1,4 @@
-//! `lockctl` with a cluster that accepts only TLS, and the configuration file that makes this easy.
+//! Tests with a cluster that only accepts TLS, and with the configuration file that makes this easy.
 
 use std::fs;
 use std::path::Path;
@@ -11,8 +11,8 @@ use test_cluster::Launcher;
 use crate::program::{NO_SERVER, lockctl, output, until};
 use crate::server::ThisProgram;
 
-/// Starts a cluster of one member. Its directory has `ca.pem`, and `me.pem` and `me.key` for a client.
-/// The certificate with the name `expiring` is valid for ten more days.
+/// Starts a single-member cluster. Its directory contains `ca.pem`, plus `me.pem` and `me.key` for a client. The
+/// certificate named by `expiring` is valid for ten more days.
 fn start(expiring: &str) -> Launcher<ThisProgram> {
     start_with_rules(expiring, None)
 }
@@ -55,7 +55,7 @@ pub(crate) fn start_with_rules(expiring: &str, rules: Option<&str>) -> Launcher<
     cluster
 }
 
-/// `lockctl` of a user whose configuration is in this directory.
+/// A `lockctl` command for a user whose configuration is in this directory.
 pub(crate) fn configured(dir: &Path, arguments: &[&str]) -> Command {
     let mut command = lockctl("", arguments);
     command.env_remove("LOCK_CONFIG").env("XDG_CONFIG_HOME", dir);
@@ -140,7 +140,7 @@ fn a_client_that_may_not_list_is_quiet_only_about_a_run_of_its_own_period() {
     let job = |schedule| ["run", "--quiet", "--retry-failed", "--time-zone=UTC", "--schedule", schedule, "job", "--"];
     let during_a_run = |schedule| {
         let other_host = ["env", "-u", "LOCKCTL_HELD", env!("CARGO_BIN_EXE_lockctl")];
-        // In the year after a leap day, the two schedules overlap, which gives the status 78.
+        // In the year after a leap day, the two schedules overlap, which gives status 78.
         let fail_afterwards = ["sh", "-c", "\"$@\" false; case $? in 0|78) exit 9; esac", "sh"];
         let line = [&job("0 0 29 2 *")[..], &fail_afterwards, &other_host, &job(schedule)].concat();
         said(&mut configured(cluster.dir.path(), &line))
@@ -150,7 +150,7 @@ fn a_client_that_may_not_list_is_quiet_only_about_a_run_of_its_own_period() {
     assert!(exit == Some(9) && text.contains("a run is still active: another client started it"), "{text}");
 }
 
-/// Checks that `status` warns of this certificate and of no other.
+/// Checks that `status` warns about this certificate and no other.
 fn status_warns(expiring: &str, owner: &str) {
     let cluster = start(expiring);
     for arguments in [&["status"][..], &["status", "--json"]] {

@@ -1,4 +1,4 @@
-//! Changes that reach the primary while its backups are paused.
+//! Tests for changes that reach the primary while its backups are paused.
 
 use std::io::{Read, Write};
 use std::net::Shutdown;
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::program::{NO_SERVER, in_parallel, output, until};
 use crate::server::Server;
 
-/// The members of a cluster of three, once all are in sync.
+/// The members of a three-member cluster, once all are in sync.
 struct Members {
     primary: String,
     backups: Vec<u32>,
@@ -37,7 +37,8 @@ fn pause(pid: u32) {
     });
 }
 
-/// Returns an address that leads to the primary. The backups are paused just before a request with these bytes passes.
+/// Returns the address of a proxy to the primary. The backups are paused just before a request that contains these
+/// bytes passes through.
 fn pausing_address(server: &Server, trigger: Vec<u8>) -> String {
     let Members { primary, backups } = Members::of(server);
     let path = server.cluster.dir.path().join("pausing");
@@ -68,7 +69,7 @@ fn pausing_address(server: &Server, trigger: Vec<u8>) -> String {
     format!("unix:{}", path.display())
 }
 
-/// A number as requests encode it.
+/// Encodes a number as it appears in requests.
 fn encoded(number: &Value) -> Vec<u8> {
     let mut rest = number.as_u64().expect("a number");
     let mut bytes = Vec::new();

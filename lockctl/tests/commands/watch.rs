@@ -1,4 +1,4 @@
-//! `lockctl watch` with a real lock server.
+//! Tests for `lockctl watch` with a real lock server.
 
 use std::process::Stdio;
 

@@ -1,4 +1,4 @@
-//! `lockctl why` and `lockctl deadlocks`.
+//! Tests for `lockctl why` and `lockctl deadlocks`.
 
 use lock_client::blocking::block_on;
 use lock_client::{LockClient, Mode};

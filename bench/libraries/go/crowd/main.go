@@ -3,7 +3,7 @@
 //
 // Usage: crowd CLIENTS LEASE_MS SPACING_US GRACE_MS
 //
-// The addresses and the files for TLS come from the variables of lockctl.
+// The addresses and the TLS files come from lockctl's environment variables.
 package main
 
 import (
@@ -20,13 +20,13 @@ import (
 	plumeria "example.org/plumeria/clients/go"
 )
 
-// Timeout of a connect and of an acquire.
+// Timeout for connecting and for acquiring.
 const answerMax = 120 * time.Second
 
 type holder struct {
 	number int
 	client *plumeria.Client
-	// The first lock, or nil if the client got none.
+	// The first lock, or nil if the client failed to acquire it.
 	guard *plumeria.Guard
 }
 
@@ -63,7 +63,7 @@ func main() {
 	}
 	for round, lines := 0, bufio.NewScanner(os.Stdin); lines.Scan(); round++ {
 		acquireNew := func(h *holder) error {
-			// The Rust crowd sends no release either.
+			// The Rust version does not release this lock either.
 			_, err := h.acquire(fmt.Sprint("round-", round))
 			return err
 		}
@@ -86,7 +86,7 @@ func (h *holder) acquire(prefix string, options ...plumeria.Option) (*plumeria.G
 	return h.client.Acquire(ctx, fmt.Sprintf("%s/%d-%d", prefix, os.Getpid(), h.number), options...)
 }
 
-// execute starts the work of one holder per spacing, and prints the tally when all have finished.
+// execute starts work for one holder per spacing interval, and prints the tally when all have finished.
 func execute(holders []*holder, spacing time.Duration, work func(*holder) error) {
 	var (
 		sum     tally

@@ -22,7 +22,7 @@ const (
 	increment = "UPDATE counter SET n = n + 1"
 )
 
-// steps has the steps of `bench/run features`, which bench/compare/feature_workers.py describes.
+// steps contains the steps of `bench/run features`, as described in bench/compare/feature_workers.py.
 type steps map[string]func(name string, size int)
 
 func serveFeatures(system string, endpoints []string) {
@@ -51,7 +51,7 @@ func plumeriaSteps(endpoints []string) steps {
 	noJobWork := func(context.Context, plumeria.Run) error { return nil }
 	runs := func(name string) bool { return must(client.RunOnce(ctx, name, daily, noJobWork)).Ran }
 	var crowd []*plumeria.Client
-	// The map also keeps the guards from the garbage collector.
+	// The map also keeps the guards from being garbage collected.
 	var held sync.Map
 	hold := func(name string, _ int) { held.Store(name, must(client.Acquire(ctx, name))) }
 	queue := func(name string, size int) {
@@ -164,7 +164,7 @@ func lockSet(name string, size int) map[string]plumeria.Mode {
 	return locks
 }
 
-// concurrently runs a step for each of the names below this one, and waits for all of them.
+// concurrently runs a step for each of the names under this one, and waits for all of them.
 func concurrently(name string, size int, step func(name string, size int)) {
 	var running sync.WaitGroup
 	for index := range size {

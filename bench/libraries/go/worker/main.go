@@ -1,4 +1,4 @@
-// Command worker is the worker in Go. bench/compare/workers.py describes its arguments and its output.
+// Command worker is the Go benchmark worker. bench/compare/workers.py describes its arguments and its output.
 package main
 
 import (
@@ -15,7 +15,7 @@ import (
 	"time"
 )
 
-// retryAfter is shorter than the timeouts of the libraries for etcd and ZooKeeper, which are seconds.
+// retryAfter is shorter than the timeouts of the etcd and ZooKeeper libraries, which are measured in seconds.
 const retryAfter = 100 * time.Millisecond
 
 // A use acquires and releases a lock.
@@ -47,7 +47,7 @@ func main() {
 			fmt.Println(slices.Max(times(step, end)))
 		case tasks == 1:
 			each := times(step, end)
-			// The last step has ended after the deadline.
+			// The last step finished after the deadline.
 			fmt.Println(len(each)-1, strings.Trim(fmt.Sprint(each), "[]"))
 		default:
 			fmt.Println(count(step, tasks, end))
@@ -78,7 +78,7 @@ func stepOf(use use, work string) func() {
 	panic("there is no work " + work)
 }
 
-// retry begins attempts until one of them has succeeded.
+// retry keeps starting attempts until one of them succeeds.
 func retry(attempt func() error) {
 	done := make(chan struct{})
 	succeed := sync.OnceFunc(func() { close(done) })

@@ -16,7 +16,7 @@ func newMutex(system string, endpoints []string, caching plumeria.Caching) mutex
 	switch system {
 	case "etcd":
 		m := concurrency.NewMutex(etcdSession(endpoints), "bench/same")
-		// Attempts to unlock overlap, so each has its own copy.
+		// Unlock attempts can overlap, so each works on its own copy.
 		return mutex{func() error { return m.Lock(ctx) }, func() error { own := *m; return own.Unlock(ctx) }}
 	case "zookeeper":
 		m := zk.NewLock(zooKeeperConnection(endpoints), "/same", zk.WorldACL(zk.PermAll))
@@ -31,7 +31,7 @@ func newMutex(system string, endpoints []string, caching plumeria.Caching) mutex
 	return mutex{lock, sync.OnceValue(func() error { return guard.Release() })}
 }
 
-// passing prepares two clients. The result passes the lock from one to the other, once.
+// passing prepares two clients, and returns a function that passes the lock from one to the other, once.
 func passing(system string, endpoints []string, isCached bool) func() {
 	other := newMutex(system, endpoints, plumeria.NeverCache)
 	if isCached {

@@ -46,7 +46,7 @@ func onPlumeria(endpoints []string, readsToken bool) use {
 func redlock(endpoints []string) *redsync.Redsync {
 	var servers []pools.Pool
 	for _, endpoint := range endpoints {
-		// With the default size, ten for each core, most tasks would wait for a connection.
+		// With the default pool size of ten per core, most tasks would wait for a connection.
 		servers = append(servers, goredis.NewPool(redis.NewClient(&redis.Options{Addr: endpoint, PoolSize: 128})))
 	}
 	return redsync.New(servers...)
@@ -91,7 +91,7 @@ func zooKeeperConnection(endpoints []string) *zk.Conn {
 }
 
 func zooKeeperLock(connection *zk.Conn, name string) *zk.Lock {
-	// A name in a directory would cost further requests.
+	// A name inside a directory would cost extra requests.
 	return zk.NewLock(connection, name[len("bench"):], zk.WorldACL(zk.PermAll))
 }
 

@@ -14,7 +14,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 pub(crate) fn serve(endpoints: &[&str]) -> Result<()> {
     Runtime::new()?.block_on(async {
         let client = Client::builder().endpoints(endpoints.to_vec()).build()?;
-        // The pool's check of each connection would add a round trip that the other workers do not make.
+        // The pool's connection check would add a round trip that the other workers do not make.
         let pool = sqlx::postgres::PgPoolOptions::new().test_before_acquire(false);
         let pool = pool.connect_lazy(&std::env::var("DATABASE_URL")?)?;
         let mut steps = Steps { endpoints, client, pool, held: Vec::new(), others: Vec::new() };
@@ -109,7 +109,7 @@ impl Steps<'_> {
     }
 }
 
-/// Returns once the watch has its first state, and prints later values in the background.
+/// Returns once the watch has received its initial state, and prints later values in the background.
 async fn print_values(client: Client, name: String) -> Result<()> {
     let mut watch = client.watch(name)?;
     watch.next_value().await?;

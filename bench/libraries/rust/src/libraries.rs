@@ -1,4 +1,4 @@
-//! Users of the crates `plumeria` and `rslock`.
+//! Tasks that use the `plumeria` and `rslock` crates.
 
 use std::time::Duration;
 

@@ -1,5 +1,4 @@
-//! The worker in Rust, and the minimal client. `bench/compare/workers.py` describes its arguments and
-//! its output.
+//! The Rust worker, and the minimal client. `bench/compare/workers.py` describes its arguments and its output.
 
 mod features;
 mod libraries;
@@ -17,7 +16,7 @@ use wire::{Tls, TlsFiles};
 use crate::libraries::{Cached, Library, Names};
 use crate::minimal::{Greedy, Holder, Session, Valkey};
 
-/// One of the concurrent users of locks in this process.
+/// One of the concurrent tasks that use locks in this process.
 trait Task: Send + 'static {
     fn step(&mut self) -> impl Future<Output = Result<()>> + Send;
 }

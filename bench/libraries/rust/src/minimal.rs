@@ -1,7 +1,7 @@
-//! The least that a client must do, so that the servers decide the result.
+//! Clients that do as little as possible, so that the result depends on the servers.
 //!
-//! Each task has a connection with one request under way. The request releases the task's last
-//! lock and acquires a new name.
+//! Each task has a connection with one request in flight. The request releases the task's previous lock and acquires a
+//! new name.
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
@@ -19,11 +19,11 @@ use wire::{Connection, Expected, Hello, Role, Tls};
 
 use crate::Task;
 
-/// Longer than any measurement, so nothing needs a renewal.
+/// Longer than any measurement, so no renewals are needed.
 const LEASE_MS: u64 = 3_600_000;
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Waits until the primary and one replica have flushed the writes of this connection. It returns after
-/// 10 ms, because a replica that answers before its flush reports again only after a second.
+/// Waits until the primary and one replica have flushed this connection's writes. It times out after 10 ms, because a
+/// replica that responds before its flush does not report again until a second later.
 const WAIT: &str = "*4\r\n$7\r\nWAITAOF\r\n$1\r\n1\r\n$1\r\n1\r\n$2\r\n10\r\n";
 
 /// A connection to Plumeria's primary with one session.
@@ -32,7 +32,7 @@ pub(crate) struct Session {
     buffer: BytesMut,
     id: SessionId,
     calls: u64,
-    /// Number of the next request.
+    /// Sequence number of the next request.
     next: u64,
     release: Option<Command>,
 }
@@ -101,7 +101,7 @@ impl Task for Session {
     }
 }
 
-/// Sends submissions of the largest size.
+/// Sends maximum-size submissions.
 pub(crate) struct Greedy(pub(crate) Session);
 
 impl Task for Greedy {
@@ -112,7 +112,7 @@ impl Task for Greedy {
             commands.push(Command::Acquire { name: name.clone(), mode: Mode::Exclusive });
             commands.push(Command::Cancel { name, acquire: RequestNumber(number) });
         }
-        // A refusal does not stop it.
+        // Keep going even if the request is rejected.
         self.0.submit(commands.into_iter()).await.map(drop)
     }
 }
@@ -137,10 +137,10 @@ impl Task for Holder {
     }
 }
 
-/// A connection to Valkey, which uses the commands of its manual.
+/// A connection to Valkey that uses the commands from Valkey's documentation.
 pub(crate) struct Valkey {
     stream: BufReader<TcpStream>,
-    /// An acquire ends only when a majority has flushed it.
+    /// Whether an acquire completes only once a majority has flushed it.
     waits: bool,
     task: u32,
     uses: u64,

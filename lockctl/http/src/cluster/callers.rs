@@ -1,8 +1,8 @@
-//! Whether any HTTP request still waits for the result of a task.
+//! Tracks whether any HTTP request is still waiting for a task's result.
 
 use tokio::sync::watch;
 
-/// The number of requests that wait for one task.
+/// The number of requests waiting for one task.
 #[derive(Clone, Default)]
 pub(crate) struct Callers(watch::Sender<usize>);
 
@@ -15,7 +15,8 @@ impl Callers {
         Present(self.clone())
     }
 
-    /// Runs a step only while a request waits. It is cancelled when the last one leaves, and begins anew for the next.
+    /// Runs a step only while a request is waiting. The step is cancelled when the last request leaves, and restarted
+    /// when the next one arrives.
     pub(super) async fn while_present<F: Future>(&self, step: impl Fn() -> F) -> F::Output {
         loop {
             self.until(|count| *count > 0).await;
@@ -28,7 +29,7 @@ impl Callers {
     }
 
     async fn until(&self, condition: fn(&usize) -> bool) {
-        // It cannot fail, because `self` is a sender.
+        // This cannot fail, because `self` is a sender.
         drop(self.0.subscribe().wait_for(condition).await);
     }
 }

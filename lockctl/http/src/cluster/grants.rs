@@ -19,10 +19,10 @@ use crate::changes::Change;
 use crate::listed::ListedHolder;
 use crate::sessions::{Grant, GrantKind, Item, Refusal, Skipped, Wanted};
 
-/// Longest time for which a caller waits until the outcome of its run is recorded.
+/// How long a caller waits for the outcome of its run to be recorded.
 const OUTCOME_WAIT: Duration = Duration::from_secs(5);
 
-/// A grant of the cluster. The drop of the last clone gives it back.
+/// A grant from the cluster. Dropping the last clone releases it.
 #[derive(Clone)]
 pub(crate) struct Held(Arc<Granted>);
 
@@ -40,7 +40,7 @@ struct Granted {
 
 enum Guard {
     Held(Hold),
-    /// A lock whose transfer has begun.
+    /// A lock that is being transferred, or has been.
     Transferred {
         token: u64,
         result: Shared<oneshot::Receiver<Result<Ticket, TransferError>>>,
@@ -61,8 +61,8 @@ impl Held {
         }))
     }
 
-    /// The caller has stopped using the lock. A task may keep the guard a little longer, and a try that follows the
-    /// caller's release has to wait for that instead of failing (L45).
+    /// Marks the lock as no longer used by the caller. A task may keep the guard a little longer, and a try-acquire
+    /// that follows the caller's release has to wait for that instead of failing (L45).
     pub(crate) fn give_up(&self) {
         if let Guard::Held(hold) = &self.0.guard
             && let Some(guard) = hold.lock()
@@ -90,8 +90,8 @@ impl Held {
         Ok(true)
     }
 
-    /// Starts the transfer in a task, so that it goes on if the caller's connection closes. After an error,
-    /// the grant is unchanged.
+    /// Starts the transfer in a task, so that it continues even if the caller's connection closes. On error, the grant
+    /// is unchanged.
     pub(crate) fn begin_transfer(&mut self, within: Duration) -> Result<(), Refusal> {
         let Guard::Held(Hold::Lock(guard)) = &self.0.guard else {
             return Err(Refusal::Conflict("a lock acquired with POST /v1/once cannot be transferred".to_owned()));
@@ -101,7 +101,7 @@ impl Held {
         }
         let (done, result) = oneshot::channel();
         let transferred = Guard::Transferred { token: self.token(), result: result.shared() };
-        // A request that publishes a value has a clone.
+        // A request that is publishing a value holds a clone.
         let granted = Arc::get_mut(&mut self.0).ok_or(Refusal::Concurrent)?;
         if let Guard::Held(Hold::Lock(guard)) = std::mem::replace(&mut granted.guard, transferred) {
             drop(tokio::spawn(async move { drop(done.send(guard.transfer(within).await)) }));
@@ -116,7 +116,7 @@ impl Held {
     }
 
     /// Records the outcome of a run. Returns false if its lock is lost. During an outage, a task keeps the lock and
-    /// repeats the report until the lock is lost, even if the caller releases it or leaves.
+    /// retries the report until the lock is lost, even if the caller releases it or disconnects.
     pub(crate) async fn end_run(&self, outcome: RunOutcome) -> Result<bool, Refusal> {
         let reported = async {
             let turn = Arc::clone(&self.0.reporting).lock_owned().await;
@@ -131,7 +131,7 @@ impl Held {
         };
         match timeout(OUTCOME_WAIT, reported).await {
             Ok(Ok(reported)) => reported,
-            // The period is marked already.
+            // The period has already been marked.
             _ if outcome == RunOutcome::Succeeded && matches!(self.kind(), GrantKind::Run { retry: false, .. }) => {
                 Ok(true)
             }
@@ -139,7 +139,7 @@ impl Held {
         }
     }
 
-    /// Like [`Held::end_run`], but the report ends with this future.
+    /// Like [`Held::end_run`], but dropping the future cancels the report.
     pub(super) async fn report(&self, outcome: RunOutcome) -> Result<bool, Refusal> {
         let Guard::Held(Hold::Run(run)) = &self.0.guard else {
             return Err(Refusal::Conflict(format!(
@@ -184,7 +184,7 @@ impl Grant for Held {
     }
 }
 
-/// Acquires what a request wants. Waits without a limit, also for the cluster.
+/// Acquires what a request asks for. Waits indefinitely, even if the cluster is unavailable.
 pub(crate) async fn acquire(
     link: SessionLink,
     Wanted { items, kind }: Wanted,
@@ -209,7 +209,7 @@ async fn acquire_in(
         GrantKind::Run { period, retry } => vec![run(&client, name, *period, *retry, callers).await?],
         GrantKind::Claim { ticket, .. } => vec![claim(&client, ticket).await?],
     };
-    // Otherwise a caller could begin its work directly after an outage, with a lease that is nearly over.
+    // Otherwise a caller could start its work right after an outage, with a lease that is about to expire.
     client.until_lease_is_fresh().await;
     Ok(holds)
 }
@@ -228,7 +228,7 @@ async fn locks(
             PublishError::Query(QueryError::Refused(reason) | QueryError::Denied(reason)) => {
                 Failure::Failed(Refusal::Denied(reason))
             }
-            // The locks are lost, or no primary answers.
+            // The locks are lost, or no primary is responding.
             _ => Failure::GrantLost,
         })?;
     }
@@ -247,8 +247,8 @@ async fn claim(client: &LockClient, ticket: &Ticket) -> Result<Hold, Failure> {
     })
 }
 
-/// Acquires the lock of a job, and begins its run. Fails with [`Refusal::Skipped`] if the period has had its run, or if
-/// the lock stays in use. A run uses up its period, so it begins only while a caller is there to do the job.
+/// Acquires a job's lock and starts its run. Fails with [`Refusal::Skipped`] if the job has already run in this period,
+/// or if the lock stays in use. A run uses up its period, so it only starts while a caller is there to do the job.
 async fn run(client: &LockClient, name: &str, period: Period, retry: bool, callers: &Callers) -> Result<Hold, Failure> {
     while let Some(wait) = wait_before_run(period, SystemTime::now()) {
         sleep(wait).await;
@@ -257,7 +257,7 @@ async fn run(client: &LockClient, name: &str, period: Period, retry: bool, calle
     let acquire = || async {
         let due = client.acquire_if_due(name, period, Duration::ZERO).await;
         if matches!(due, Ok(Due::Maybe { .. })) {
-            // A lease that is nearly over must not use up the period.
+            // Don't use up the period on a lease that is about to expire.
             client.until_lease_is_fresh().await;
         }
         due
@@ -277,7 +277,7 @@ async fn run(client: &LockClient, name: &str, period: Period, retry: bool, calle
     Err(Failure::Failed(Refusal::Skipped(Box::new(skipped))))
 }
 
-/// Why one attempt has failed.
+/// Why an attempt failed.
 pub(crate) type Failure = AttemptError<Refusal>;
 
 fn failure_of_job(error: OnceError) -> Failure {

@@ -1,5 +1,5 @@
-//! The service's connection to the cluster. Its first session only reads. The sessions of all callers
-//! share its connection. While the cluster refuses that session, the service reads without one.
+//! The service's connection to the cluster. The service's own session is only used for reading, and the callers'
+//! sessions all share its connection. As long as the cluster rejects that session, the service reads without one.
 
 mod callers;
 mod grants;
@@ -20,35 +20,36 @@ pub(crate) use self::grants::{Failure, Held, acquire, permit};
 pub(crate) use self::session::{ClusterSession, SessionLink};
 use crate::Backend;
 
-/// Pause between two attempts to open a session.
+/// Delay between attempts to open a session.
 const PAUSE: Duration = Duration::from_millis(500);
-/// Most sessions that are being opened at the same time. Further ones wait in the service, where
-/// they cost nothing if their caller leaves.
+/// Maximum number of sessions that are opened concurrently. The rest wait in the service, where they cost nothing if
+/// their caller disconnects.
 const OPENS_MAX: usize = 128;
-/// Answer while there is no session with the cluster.
+/// Error message for when there is no session with the cluster.
 pub(crate) const NOT_CONNECTED: &str = "the service is not connected to the cluster";
 /// Error message for a response that does not match its query.
 pub(crate) const OTHER_ANSWER: &str =
     "the cluster sent an unexpected response; check that lock-server and lockctl are the same version";
 
-/// The connection.
+/// The shared connection to the cluster.
 #[derive(Debug)]
 pub(crate) struct Cluster {
-    /// Lists and watches the cluster.
+    /// Used for listing and watching.
     reader: watch::Sender<Option<Operator>>,
-    /// The service's own session, or why it is missing. If it is lost, the service opens another.
+    /// The service's own session, or the reason why there is none. If it is lost, the service opens another.
     session: watch::Sender<Result<LockClient, String>>,
-    /// Whether the lease of that session is in force.
+    /// Whether that session's lease is still valid.
     answers: AtomicBool,
-    /// Lease of the service's own session, and shortest lease of the cluster session behind an HTTP session.
+    /// The lease of the service's own session, which is also the minimum lease of the cluster session behind an HTTP
+    /// session.
     pub(crate) lease: Duration,
     opens: Semaphore,
-    /// Cluster sessions of callers.
+    /// The callers' cluster sessions.
     callers: Mutex<BTreeSet<SessionId>>,
 }
 
 impl Cluster {
-    /// Connects in the background, and again after each loss.
+    /// Connects in the background, and reconnects whenever the session is lost.
     pub(crate) fn start(backend: impl Backend) -> Arc<Self> {
         let cluster = Arc::new(Cluster {
             reader: watch::Sender::new(None),
@@ -62,7 +63,7 @@ impl Cluster {
         cluster
     }
 
-    /// The service's own session, or why it is missing.
+    /// The service's own session, or the reason why there is none.
     pub(crate) fn session(&self) -> Result<LockClient, String> {
         self.session.borrow().clone()
     }
@@ -74,29 +75,29 @@ impl Cluster {
             if let Ok(session) = self.session() {
                 return session;
             }
-            // The channel cannot close before, because `self` has its sender.
+            // The channel cannot close, because `self` owns its sender.
             drop(changes.changed().await);
         }
     }
 
-    /// The connection that reads.
+    /// The connection used for reads.
     pub(crate) fn reader(&self) -> Result<Operator, QueryError> {
         self.reader.borrow().clone().ok_or(QueryError::Closed)
     }
 
-    /// Waits for the connection that reads.
+    /// Waits until the connection used for reads is available.
     pub(crate) async fn connected(&self) -> Operator {
         let mut changes = self.reader.subscribe();
         loop {
             if let Ok(reader) = self.reader() {
                 return reader;
             }
-            // The channel cannot close before, because `self` has its sender.
+            // The channel cannot close, because `self` owns its sender.
             drop(changes.changed().await);
         }
     }
 
-    /// Whether a primary has answered within the last lease.
+    /// Whether a primary has responded within the last lease.
     pub(crate) fn answers(&self) -> bool {
         self.answers.load(Ordering::Relaxed)
     }
@@ -106,7 +107,7 @@ impl Cluster {
         self.callers.lock().contains(&session)
     }
 
-    /// Whether a cluster session of a caller is still open.
+    /// Whether any caller's cluster session is still open.
     pub(crate) fn has_callers(&self) -> bool {
         !self.callers.lock().is_empty()
     }
@@ -146,7 +147,7 @@ impl Cluster {
         }
     }
 
-    /// The first pause saves the connection if the session opens at once.
+    /// Sleeps before the first attempt, to avoid an extra connection if the session opens right away.
     async fn read_without_session(&self, backend: &impl Backend) -> ! {
         while self.reader().is_err() {
             sleep(PAUSE).await;

@@ -1,8 +1,8 @@
-//! The cluster session of one HTTP session.
+//! The cluster session behind one HTTP session.
 //!
-//! A task opens it in the background, so a caller gets its session also while the cluster is away.
-//! The client library renews it until the task ends it. If the cluster ends it first, the caller's
-//! locks are lost, and its next acquire opens a new one.
+//! A task opens it in the background, so a caller gets its HTTP session even while the cluster is unavailable. The
+//! client library renews it until the task ends it. If the cluster ends it first, the caller's locks are lost, and its
+//! next acquire opens a new one.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -16,10 +16,10 @@ use tokio::time::{sleep, timeout};
 use super::{Cluster, Held, NOT_CONNECTED, PAUSE};
 use crate::sessions::{Ending, NewSession, Refusal};
 
-/// Longest time for which the report of its lost runs delays the end of an expired session.
+/// How long reporting its lost runs may delay ending an expired session.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The open session, or the reason why it is missing.
+/// The open session, or the reason why there is none.
 type State = Result<LockClient, Refusal>;
 
 fn not_connected() -> State {
@@ -44,7 +44,7 @@ impl ClusterSession {
         self.link.clone()
     }
 
-    /// Ends the session, and then drops the grants. An abandoned session has ended when this returns.
+    /// Ends the session, and then drops the grants. An abandoned session has already ended when this returns.
     pub(crate) fn end(self, ending: Ending, grants: Vec<Held>) {
         if ending == Ending::Abandoned {
             self.link.current().iter().for_each(LockClient::abandon);
@@ -53,11 +53,12 @@ impl ClusterSession {
     }
 }
 
-/// Access to the session.
+/// A handle to the session.
 #[derive(Clone)]
 pub(crate) struct SessionLink {
     state: watch::Sender<State>,
-    /// Each task that reports the outcome of a run has a receiver. The session ends only after these tasks.
+    /// Each task that reports a run's outcome holds a receiver. The session is not ended until these tasks have
+    /// finished.
     pub(super) reports: watch::Sender<()>,
 }
 
@@ -73,12 +74,12 @@ impl SessionLink {
             if let Ok(client) = self.current() {
                 return client;
             }
-            // The channel cannot close before, because `self` is its sender.
+            // The channel cannot close, because `self` is its sender.
             drop(changes.changed().await);
         }
     }
 
-    /// Waits until the session is open, or a limit has refused it.
+    /// Waits until the session is open, or has been rejected because of a limit.
     pub(crate) async fn client_within_limits(&self) -> State {
         drop(self.state.subscribe().wait_for(|state| matches!(state, Ok(_) | Err(Refusal::Limit(_)))).await);
         self.current()
@@ -89,7 +90,7 @@ impl SessionLink {
     }
 }
 
-/// The session's task does the searching, and never gives up. So a call only has to wait for it.
+/// The session's task looks for the primary and never gives up, so a call only has to wait for it.
 impl SessionSource for SessionLink {
     type Session = LockClient;
     type OpenError = Infallible;
@@ -118,7 +119,7 @@ impl SessionSource for SessionLink {
     }
 }
 
-/// A session that counts among the callers of the service.
+/// A session that is registered as one of the service's callers.
 struct Open {
     cluster: Arc<Cluster>,
     client: LockClient,
@@ -126,7 +127,7 @@ struct Open {
 
 impl Open {
     async fn connect(cluster: &Arc<Cluster>, reader: &LockClient, new: &NewSession) -> Result<Self, ConnectError> {
-        // Without a cache, each holder gets a greater token, and a held lock is in use.
+        // With caching off, each holder gets a higher token, and a held lock is always in use.
         let builder = LockClient::builder([""; 0]).share_connection(reader).no_cache();
         let client = builder.name(&new.name).lease(new.lease).connect().await?;
         cluster.callers.lock().insert(client.session());
@@ -136,7 +137,7 @@ impl Open {
 
 impl Drop for Open {
     fn drop(&mut self) {
-        // The drop of a client whose session has not ended would block the thread of the service.
+        // Dropping a client whose session has not ended would block the service's thread.
         self.client.abandon();
         self.cluster.callers.lock().remove(&self.client.session());
     }
@@ -154,7 +155,8 @@ async fn keep(
             _ = &mut ended => return,
             ready = async { (cluster.opened().await, cluster.opens.acquire().await) } => ready,
         };
-        // It is not cancelled, because that would drop a client. Boxed, it takes memory only while it runs.
+        // This is never cancelled, because that would drop a client. It is boxed so that it only takes up memory while
+        // it runs.
         let opened = Box::pin(Open::connect(&cluster, &reader, &new)).await;
         drop((reader, turn));
         match opened {
@@ -166,7 +168,8 @@ async fn keep(
                 }
             }
             Err(error) => {
-                // The service's own session has the same identity and is open, so only a limit explains a refusal.
+                // The service's own session has the same identity and is open, so a rejection can only be due to a
+                // limit.
                 let refusal =
                     if matches!(error, ConnectError::Refused(_)) { Refusal::Limit } else { Refusal::Unavailable };
                 drop(link.state.send_replace(Err(refusal(error.to_string()))));
@@ -175,13 +178,14 @@ async fn keep(
         }
     };
     link.reports.closed().await;
-    // If no primary confirms the end, the session ends with its lease.
+    // If no primary confirms that the session has ended, it expires with its lease.
     match end {
         Ok((Ending::Expired, grants)) => {
-            // This fails at once for a grant that is no run. An outcome that the caller has reported stays.
+            // This fails immediately for a grant that is not a run. An outcome that the caller has already reported is
+            // kept.
             let reports = grants.iter().map(|held| held.report(RunOutcome::Lost));
             drop(timeout(REPORT_TIMEOUT, join_all(reports)).await);
-            // The first step of the call invalidates the grants, so that their drop releases nothing.
+            // The call's first step invalidates the grants, so dropping them releases nothing.
             drop(futures::join!(Box::pin(open.client.abandon_now()), async { drop(grants) }))
         }
         Ok((Ending::Closed, grants)) => {

@@ -1,4 +1,4 @@
-//! The requests of sessions.
+//! Handlers for session requests.
 
 use std::time::SystemTime;
 
@@ -96,7 +96,7 @@ impl Api {
         Ok(json_answer(status, &body))
     }
 
-    /// Changes a held lock, and answers like a renewal. `change` returns false if the lock is lost.
+    /// Changes a held lock, and responds as for a renewal. `change` returns false if the lock is lost.
     async fn change<F: Future<Output = Result<bool, Refusal>>>(
         &self,
         key: SessionKey,
@@ -114,7 +114,7 @@ impl Api {
     }
 }
 
-/// The run of the period that a request counts towards, by this host's clock.
+/// The run for the period that a request counts towards, according to this host's clock.
 fn current_run(Once { name, length, offset, retry }: Once) -> Result<Acquire, String> {
     let period = period_of_call(SystemTime::now(), length, offset).map_err(|error| error.to_string())?;
     Ok(Acquire { wanted: Wanted { items: vec![Item::Lock(name)], kind: GrantKind::Run { period, retry } }, wait: None })

@@ -1,4 +1,4 @@
-//! From an HTTP request to its response.
+//! Turns an HTTP request into its response.
 
 mod callers;
 mod observers;
@@ -29,16 +29,16 @@ use crate::service::Service;
 use crate::sessions::{Sent, SessionKey};
 use crate::survey::Survey;
 
-/// Largest body of a request.
+/// Maximum size of a request body.
 const BODY_MAX_BYTES: usize = 16 << 10;
-/// Time for the body of a request to arrive.
+/// Timeout for receiving a request body.
 const BODY_WAIT: Duration = Duration::from_secs(10);
-/// Header with the id of a session.
+/// The header that carries the session id.
 const SESSION: &str = "lock-session";
-/// Header with the sequence number of a request.
+/// The header that carries a request's sequence number.
 const SEQUENCE: &str = "lock-sequence";
 
-/// Answers requests.
+/// Handles requests.
 pub(crate) struct Api {
     pub(crate) service: Arc<Service>,
     pub(crate) feed: Arc<Feed>,
@@ -46,7 +46,7 @@ pub(crate) struct Api {
     pub(crate) scope: Arc<Scope>,
     pub(crate) history: HistoryReader,
     pub(crate) probes: Probes,
-    /// One permit for each observer of events.
+    /// One permit per event stream.
     pub(crate) observers: Arc<Semaphore>,
     pub(crate) secrets: Arc<Secrets>,
     pub(crate) protection: Protection,
@@ -59,7 +59,7 @@ impl Api {
         answer
     }
 
-    /// Answers a request on the address that has only health and metrics.
+    /// Handles a request on the address that only serves health checks and metrics.
     pub(crate) fn answer_probe(&self, request: &Request<Incoming>) -> HttpAnswer {
         match routes::find(request.method().as_str(), request.uri().path()) {
             Ok(Route::Probe(probe)) => self.probes.answer(probe, &self.service, &self.secrets),
@@ -83,7 +83,7 @@ impl Api {
         let body = read(body).await?;
         let input = Input { query: head.uri.query().unwrap_or_default(), body: &body };
         let caller = head.extensions.get::<Caller>().expect("the listener adds it to each request");
-        // Such a caller has given up on this request, and may have sent later ones.
+        // A caller that has disconnected has given up on this request, and may have sent later ones.
         if !head.method.is_safe() && caller.has_closed() {
             return Err(bad("the request was not executed, because the client closed the connection".to_owned()));
         }
@@ -94,7 +94,7 @@ impl Api {
                 let (key, sent) = session(&head.headers, self.service.time_of(caller.accepted_at()))?;
                 self.of_session(route, key, sent, input).await
             }
-            // Boxed, so that the requests of callers do not pay for their size.
+            // Boxed, so that the size of these futures does not add to that of session requests.
             Route::Read(route) => Box::pin(self.read(route, input)).await,
             Route::Reservation(route) => Box::pin(self.reservation(route, input)).await,
             Route::Operator(route) => Box::pin(self.operate(route, input)).await,
@@ -117,7 +117,7 @@ fn no_route(missing: NoRoute) -> Problem {
 
 /// Returns the headers that decide whether a request is allowed.
 fn protecting(headers: &HeaderMap) -> Headers<'_> {
-    // A value that is not text becomes "?", which differs from every expected value.
+    // A value that is not valid text becomes "?", which never matches an expected value.
     let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or("?"));
     Headers { host: text(header::HOST), origin: text(header::ORIGIN), authorization: text(header::AUTHORIZATION) }
 }

@@ -1,4 +1,4 @@
-//! The requests of observers and operators.
+//! Handlers for observer and operator requests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -68,7 +68,7 @@ impl Api {
                     }
                 };
                 if ended.is_empty() {
-                    // This is also the answer if the request took effect before a failover, and was then repeated.
+                    // We also end up here if the request took effect before a failover, and was then retried.
                     let kind = resource.kind();
                     let name = resource.name();
                     let reason = format!(
@@ -120,10 +120,10 @@ impl Api {
     }
 }
 
-/// Lists at most `limit` semaphores with all their permits. The cluster's pages have a fixed number of permits, so one
-/// semaphore can take several.
+/// Lists at most `limit` semaphores with all their permits. The cluster's pages hold a fixed number of permits, so one
+/// semaphore can span several pages.
 async fn semaphores(Page { names, after, limit }: Page, reader: &Operator) -> Result<HttpAnswer, Problem> {
-    // Permits are ordered by name and token, so the greatest token skips all permits of that name.
+    // Permits are ordered by name and token, so the highest token skips all permits with that name.
     let mut after = after.map(|name| (name, FencingToken(u64::MAX)));
     let mut found: Vec<SemaphoreEntry> = Vec::new();
     let more = 'pages: loop {

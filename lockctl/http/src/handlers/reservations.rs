@@ -1,4 +1,4 @@
-//! The requests about reservations.
+//! Handlers for reservation requests.
 
 use std::time::Duration;
 
@@ -18,9 +18,9 @@ use crate::requests::{Input, Page};
 use crate::routes::ReservationRoute;
 use crate::sessions::Refusal;
 
-/// Longest wait for details that only explain an answer.
+/// Timeout for looking up details that are only informational.
 const DETAILS_WAIT: Duration = Duration::from_secs(2);
-/// Most names in one answer whose reservations the service looks up.
+/// Maximum number of names per response whose reservations the service looks up.
 const DETAILS_MAX: usize = 100;
 
 impl Api {
@@ -48,7 +48,7 @@ impl Api {
         };
         match answer {
             ReservationAnswer::Reserved(reserved) => Ok(guaranteed(&reserved)),
-            // A call that was repeated after a failover finds nothing, so the answer does not say what it has found.
+            // A call that is retried after a failover finds nothing, so the response does not say what was found.
             ReservationAnswer::Found(_) => ok(&json!({})),
             ReservationAnswer::Gone => {
                 Err(Problem::new(StatusCode::GONE, "the reservation has ended; stop any work that depends on it"))
@@ -97,8 +97,8 @@ impl Api {
         Ok(holders.map(|holder| json!(holder)).collect())
     }
 
-    /// Adds the field `reservation` to each holder in a chain that is a reservation. It asks the cluster about
-    /// at most [`DETAILS_MAX`] names, all at the same time.
+    /// Adds a `reservation` field to each holder in a chain that is a reservation. Queries the cluster for at most
+    /// [`DETAILS_MAX`] names, all concurrently.
     pub(super) async fn with_reservations(&self, mut answer: Value) -> Value {
         let Some(entries) = answer["chain"].as_array_mut() else { return answer };
         let mut lookups = Vec::new();
@@ -113,8 +113,8 @@ impl Api {
         answer
     }
 
-    /// Adds each reservation of this name to its entry in `holders`. Any client can choose a name that looks like that
-    /// of a reservation, so the id decides.
+    /// Adds each reservation on this name to its entry in `holders`. Any client can pick a name that looks like a
+    /// reservation's, so we match by id.
     async fn add_reservations(&self, name: LockName, holders: &mut [Value]) {
         for reservation in self.reservations_of(&name).await {
             if let Some(holder) = holders.iter_mut().find(|holder| holder["session"] == reservation.id.0) {
@@ -123,19 +123,19 @@ impl Api {
         }
     }
 
-    /// Empty after a failure.
+    /// Returns an empty list on failure.
     async fn reservations_of(&self, name: &LockName) -> Vec<Reservation> {
         let read = async { self.service.cluster.reader()?.reservations_of(name).await };
         timeout(DETAILS_WAIT, read).await.ok().and_then(Result::ok).unwrap_or_default()
     }
 }
 
-/// Whether a holder has a client name of the form that the cluster gives to reservations.
+/// Whether a holder's client name has the form that the cluster uses for reservations.
 fn is_named_like_reservation(holder: &Value) -> bool {
     holder["client"].as_str().is_some_and(|name| name.starts_with(RESERVED_BY))
 }
 
-/// The status is 200 only with a guarantee, so a caller that checks only the status does not work without one.
+/// The status is only 200 if there is a guarantee, so a caller that checks just the status never proceeds without one.
 fn guaranteed(Reserved { reservation, promise_ms, .. }: &Reserved) -> HttpAnswer {
     let mut answer = listed::reservation(reservation);
     let (Some(token), Some(guarantee)) = (reservation.token, promise_ms.map(Duration::from_millis)) else {

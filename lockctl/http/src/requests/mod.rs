@@ -1,4 +1,4 @@
-//! Parses the requests of HTTP callers, and refuses invalid ones.
+//! Parses HTTP requests, and rejects invalid ones.
 
 mod parameters;
 mod reservations;
@@ -18,22 +18,22 @@ use crate::service::TRY_WAIT;
 use crate::sessions::{GrantKind, Item, NewSession, SessionKey, Wanted};
 use crate::time_span;
 
-/// Lease of a session that asks for none.
+/// Default lease of a session.
 const LEASE: Duration = Duration::from_secs(10);
-/// Longest wait of one request. Proxies and client libraries end longer ones.
+/// Maximum time that one request may wait. Proxies and HTTP client libraries time out on longer waits.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// Longest name of a session, and longest id of a request or permit.
+/// Maximum length of a session name, request id or permit id.
 const NAME_MAX_BYTES: usize = 255;
-/// Shortest id of a request. With a short one, two callers could get the same session by accident.
+/// Minimum length of a request id. With short ids, two callers could get the same session by accident.
 const REQUEST_ID_MIN_BYTES: usize = 16;
-/// Most locks in one answer, unless the caller sets another limit.
+/// Default number of locks per response.
 const PAGE: usize = 100;
-/// Highest limit that a caller can set for the locks in one answer.
+/// Maximum number of locks per response that a caller can ask for.
 const PAGE_MAX: usize = 1000;
-/// Longest text of a search. A whole row of the web page fits in.
+/// Maximum length of a search string. Enough for a whole row of the web page.
 const SEARCH_MAX_BYTES: usize = 2048;
 
-/// The query and the body of a request. All errors of its methods are for the caller.
+/// A request's query string and body. All errors from its methods are messages for the caller.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Input<'a> {
     pub(crate) query: &'a str,
@@ -57,7 +57,7 @@ pub(crate) struct Once {
     pub(crate) retry: bool,
 }
 
-/// The names that a request is about.
+/// The names that a request applies to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Names {
     Prefix(String),
@@ -72,13 +72,13 @@ impl Names {
         }
     }
 
-    /// Whether a name that has the [`Names::prefix`] is meant.
+    /// Whether a name that starts with the [`Names::prefix`] is included.
     pub(crate) fn admits(&self, name: &LockName) -> bool {
         !matches!(self, Names::Exact(exact) if exact != name)
     }
 }
 
-/// A request for a part of a list.
+/// A request for one page of a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Page {
     pub(crate) names: Names,
@@ -86,7 +86,7 @@ pub(crate) struct Page {
     pub(crate) limit: usize,
 }
 
-/// A request for records of the history.
+/// A request for history records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HistoryRequest {
     pub(crate) query: HistoryQuery,
@@ -95,7 +95,7 @@ pub(crate) struct HistoryRequest {
     pub(crate) skips_to_wait: bool,
 }
 
-/// A list of the web page.
+/// One of the lists on the web page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum List {
     /// Locks and semaphores.
@@ -105,10 +105,10 @@ pub(crate) enum List {
     Jobs,
 }
 
-/// The order of the rows that a search finds.
+/// The sort order of search results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sort {
-    /// Most waiters or waits first, or the jobs that need an operator.
+    /// Most waiters or waits first or, for jobs, those that need attention first.
     Waiting,
     Name,
     Holder,
@@ -116,7 +116,7 @@ pub(crate) enum Sort {
     Time,
 }
 
-/// A search in a list of the web page.
+/// A search in one of the web page's lists.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Search {
     pub(crate) list: List,
@@ -132,7 +132,7 @@ impl Input<'_> {
         Parameters::new(self.query, self.body, known)
     }
 
-    /// A request without parameters.
+    /// Parses a request that takes no parameters.
     pub(crate) fn nothing(self) -> Result<(), String> {
         self.with(&[]).map(drop)
     }
@@ -169,7 +169,7 @@ impl Input<'_> {
         Ok((name(&given)?, required("within", given.duration("within")?)?))
     }
 
-    /// A claim without a `request_id` gets the new `random_id`, so that no other request shares its lock.
+    /// A claim without a `request_id` is given the fresh `random_id`, so that no other request shares its lock.
     pub(crate) fn claim(self, random_id: u128) -> Result<Acquire, String> {
         if !self.query.is_empty() {
             return Err(
@@ -182,7 +182,7 @@ impl Input<'_> {
         let ticket = text.parse::<Ticket>().map_err(|error| error.to_string())?;
         let items = vec![Item::Lock(ticket.name().clone())];
         let id = request_id(&given)?;
-        // With a wait, the grant is kept for a repeated request.
+        // Setting a wait keeps the grant around for a retry.
         let wait = id.is_some().then_some(TRY_WAIT);
         let kind =
             GrantKind::Claim { ticket: Box::new(ticket), request_id: id.unwrap_or_else(|| random_id.to_string()) };
@@ -209,7 +209,7 @@ impl Input<'_> {
         })
     }
 
-    /// A report without parameters is a success.
+    /// A report without parameters means success.
     pub(crate) fn end_of_run(self) -> Result<(LockName, RunOutcome), String> {
         let given = self.with(&["name", "failed", "status"])?;
         let status = given.number("status", 0..=i32::MAX.unsigned_abs().into())?.and_then(|it| i32::try_from(it).ok());
@@ -257,12 +257,12 @@ impl Input<'_> {
         Ok(HistoryRequest { query, filter, skips_to_wait })
     }
 
-    /// A request with only a name.
+    /// Parses a request that takes only a name.
     pub(crate) fn name(self) -> Result<LockName, String> {
         name(&self.with(&["name"])?)
     }
 
-    /// A request about one lock or semaphore.
+    /// Parses a request about one lock or semaphore.
     pub(crate) fn resource(self) -> Result<Resource, String> {
         resource(&self.with(&["name", "kind"])?)
     }
@@ -305,7 +305,7 @@ impl Input<'_> {
     }
 }
 
-/// One of several words. The first is the default.
+/// Parses one of several keywords. The first is the default.
 fn choice<T: Copy>(given: &Parameters, key: &str, choices: &[(&str, T)]) -> Result<T, String> {
     let word = given.word(key)?.unwrap_or(choices[0].0);
     choices.iter().find(|(known, _)| known.eq_ignore_ascii_case(word)).map(|(_, value)| *value).ok_or_else(|| {
@@ -333,7 +333,7 @@ fn name(given: &Parameters) -> Result<LockName, String> {
     lock_name(required("name", given.text("name")?)?)
 }
 
-/// All locks of a request, ascending, at least one.
+/// All locks in a request, in ascending order. There is at least one.
 fn locks(given: &Parameters) -> Result<Vec<Item>, String> {
     let names = given.texts("name")?.into_iter().map(|name| lock_name(name).map(Item::Lock));
     let mut names = names.collect::<Result<Vec<_>, _>>()?;
@@ -355,7 +355,7 @@ fn permit(given: &Parameters) -> Result<Item, String> {
     }
 }
 
-/// `None` without a limit and a weight.
+/// Returns `None` if neither a limit nor a weight is given.
 fn permit_size(given: &Parameters) -> Result<Option<PermitSize>, String> {
     let units = |key| Ok::<_, String>(given.number(key, 1..=u32::MAX.into())?.and_then(|it| it.try_into().ok()));
     match (units("limit")?, units("weight")?) {
@@ -406,7 +406,7 @@ fn limit(given: &Parameters) -> Result<usize, String> {
     Ok(given.number("limit", 1..=PAGE_MAX as u64)?.map_or(PAGE, |limit| limit as usize))
 }
 
-/// The value of the header `Lock-Sequence`.
+/// Parses the `Lock-Sequence` header.
 pub(crate) fn sequence(text: &str) -> Result<u64, String> {
     text.parse().map_err(|_| format!("the Lock-Sequence header must be a whole number from 0 to {}", u64::MAX))
 }

@@ -1,5 +1,5 @@
-//! The parameters of a request. Callers write them into the query, into a JSON body, or into both.
-//! No parameter is ignored.
+//! Request parameters, which callers can put in the query string, in a JSON body, or in both. No parameter is ever
+//! ignored.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -14,15 +14,16 @@ use crate::numbers::{id_or_token, whole_number};
 /// The parameters of one request. Each appears at most once, except for `name`.
 pub(crate) struct Parameters {
     values: Vec<(String, Value)>,
-    /// Fields of the body as the caller has written them. A [`Value`] does not show how many digits a number had.
+    /// The body's fields exactly as the caller wrote them, because a [`Value`] does not show how many digits a number
+    /// had.
     written: BTreeMap<String, Box<RawValue>>,
 }
 
 impl Parameters {
-    /// Collects the parameters of the query and of the body. Fails for one that is repeated or not among the `known`
-    /// ones. All errors are texts for the HTTP caller.
+    /// Collects the parameters from the query string and the body. Fails if one is repeated or is not in `known`. All
+    /// errors are messages for the HTTP caller.
     pub(crate) fn new(query: &str, body: &[u8], known: &[&str]) -> Result<Self, String> {
-        // Some tools of Windows begin UTF-8 with a byte order mark.
+        // Some Windows tools start UTF-8 text with a byte order mark.
         let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body).trim_ascii();
         let mut all = Vec::new();
         for (key, value) in of_query(query)?.into_iter().chain(of_body(body)?) {
@@ -46,7 +47,8 @@ impl Parameters {
             }
         }
 
-        // `of_body` has accepted the body. So parsing it again fails only if it is empty or null, and has no fields.
+        // `of_body` has accepted the body, so parsing it again can only fail if it is empty or null, and thus has no
+        // fields.
         let written = serde_json::from_slice(body).unwrap_or_default();
         Ok(Parameters { values: all, written })
     }
@@ -55,7 +57,7 @@ impl Parameters {
         self.values.iter().find(|(known, _)| known == key).map(|(_, value)| value)
     }
 
-    /// A value of any type in the caller's spelling, without quotes. An empty text counts as absent.
+    /// A value of any type, as the caller wrote it but without quotes. An empty string counts as absent.
     fn as_written(&self, key: &str) -> Option<&str> {
         match self.get(key)? {
             Value::String(text) if text.is_empty() => None,
@@ -72,7 +74,7 @@ impl Parameters {
             .collect()
     }
 
-    /// A text, which can be empty.
+    /// A string parameter, which may be empty.
     pub(crate) fn text(&self, key: &str) -> Result<Option<&str>, String> {
         match self.texts(key)?.as_slice() {
             [] => Ok(None),
@@ -81,12 +83,12 @@ impl Parameters {
         }
     }
 
-    /// A text for which empty means absent, as forms and templates send it.
+    /// A string parameter. An empty string counts as absent, because that is what forms and templates send.
     pub(crate) fn word(&self, key: &str) -> Result<Option<&str>, String> {
         Ok(self.text(key)?.filter(|text| !text.is_empty()))
     }
 
-    /// A whole number, also if it is written as `2500.0` or `"2500"`.
+    /// An integer parameter, which may also be written as `2500.0` or `"2500"`.
     pub(crate) fn number(&self, key: &str, range: RangeInclusive<u64>) -> Result<Option<u64>, String> {
         let Some(text) = self.as_written(key) else { return Ok(None) };
         match whole_number(text).filter(|number| range.contains(number)) {
@@ -103,7 +105,7 @@ impl Parameters {
         id_or_token(text).map(Some).map_err(|error| format!("invalid {key} '{text}': {error}"))
     }
 
-    /// A time with its unit.
+    /// A duration with a unit.
     pub(crate) fn duration(&self, key: &str) -> Result<Option<Duration>, String> {
         self.parsed(key, input::duration)
     }
@@ -118,7 +120,7 @@ impl Parameters {
         parse(text).map(Some).map_err(|problem| format!("invalid {key} '{text}': {problem}"))
     }
 
-    /// A truth value. In a query, the name alone means true.
+    /// A boolean parameter. In a query string, the name on its own means true.
     pub(crate) fn flag(&self, key: &str) -> Result<Option<bool>, String> {
         match self.get(key) {
             None => Ok(None),
@@ -130,7 +132,7 @@ impl Parameters {
     }
 }
 
-/// The value of a parameter that must be present.
+/// Unwraps a required parameter.
 pub(crate) fn required<T>(key: &str, value: Option<T>) -> Result<T, String> {
     value.ok_or_else(|| format!("the parameter '{key}' is missing"))
 }
@@ -158,8 +160,8 @@ fn of_query(query: &str) -> Result<Vec<(String, Value)>, String> {
     pairs.map(|(key, value)| Ok((decode(key)?, Value::String(decode(value)?)))).collect()
 }
 
-/// Decodes a part of a query as the URL Standard does, but refuses bytes that are not UTF-8. The
-/// standard replaces them, so that different names would become the same lock.
+/// Decodes a query component as the URL Standard does, but rejects bytes that are not UTF-8. The standard replaces
+/// them, which would map different names to the same lock.
 fn decode(text: &str) -> Result<String, String> {
     let digit = |byte: &u8| char::from(*byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
     let mut bytes = Vec::with_capacity(text.len());

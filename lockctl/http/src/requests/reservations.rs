@@ -1,4 +1,4 @@
-//! The parameters of the requests about reservations.
+//! Parses the parameters of reservation requests.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::parameters::{Parameters, required};
 use super::{Input, Page, name, page, permit_size, wait};
 
 impl Input<'_> {
-    /// A take of exactly one name, and the time for which the caller waits.
+    /// A reservation request for exactly one name, and how long the caller is willing to wait.
     pub(crate) fn take(self) -> Result<(Take, Option<Duration>), String> {
         let given = self.with(&["name", "holder", "for", "note", "limit", "weight", "wait"])?;
         let take = Take {
@@ -33,7 +33,7 @@ impl Input<'_> {
         required("id", id(&self.with(&["id"])?, "id")?)
     }
 
-    /// A page, and the id after which it begins among the reservations of the name [`Page::after`].
+    /// A page, and the id after which it starts among the reservations named [`Page::after`].
     pub(crate) fn reservations_page(self) -> Result<(Page, SessionId), String> {
         let given = self.with(&["prefix", "name", "after", "after_id", "limit"])?;
         match (page(&given)?, id(&given, "after_id")?) {

@@ -1,5 +1,5 @@
-//! The shell around the sessions of HTTP callers: the clock, their cluster sessions, and the tasks that
-//! acquire locks.
+//! The I/O shell around the HTTP callers' sessions: the clock, their cluster sessions, and the tasks that acquire
+//! locks.
 
 mod reserving;
 mod waiting;
@@ -18,10 +18,10 @@ pub(crate) use self::waiting::{Acquired, TRY_WAIT};
 use crate::cluster::{self, Callers, Cluster, ClusterSession, Held, SessionLink};
 use crate::sessions::{Effect, SessionKey, Sessions, WaitId, Wanted};
 
-/// Interval at which the service looks for ended leases.
+/// Interval at which the service checks for expired leases.
 pub(crate) const TICK: Duration = Duration::from_millis(100);
 
-/// A task that acquires locks. Its drop ends the task and wakes the callers.
+/// A task that acquires locks. Dropping it aborts the task and wakes the callers.
 struct Acquiring {
     task: AbortHandle,
     over: watch::Sender<()>,
@@ -34,20 +34,20 @@ impl Drop for Acquiring {
     }
 }
 
-/// All state of the service.
+/// All of the service's state.
 pub(crate) struct Service {
     me: Weak<Service>,
     started: Instant,
     sessions: Mutex<Sessions<Held>>,
     cluster_sessions: Mutex<BTreeMap<SessionKey, ClusterSession>>,
     acquiring: Mutex<BTreeMap<WaitId, Acquiring>>,
-    /// One permit for each take of a reservation that has a cluster session.
+    /// One permit for each reservation request that has a cluster session.
     takers: Semaphore,
     pub(crate) cluster: Arc<Cluster>,
 }
 
 impl Service {
-    /// Starts the service. Until it is dropped, it ends sessions whose lease is over.
+    /// Starts the service, which keeps expiring sessions until it is dropped.
     pub(crate) fn start(cluster: Arc<Cluster>) -> Arc<Self> {
         let service = Arc::new_cyclic(|me| Service {
             me: Weak::clone(me),
@@ -70,12 +70,12 @@ impl Service {
         service
     }
 
-    /// An instant as the time since the start of the service.
+    /// Converts an instant to the time since the service started.
     pub(crate) fn time_of(&self, instant: std::time::Instant) -> Duration {
         Instant::from_std(instant).duration_since(self.started)
     }
 
-    /// Reads the state of the core.
+    /// Reads the core's state.
     pub(crate) fn look<R>(&self, look: impl FnOnce(&Sessions<Held>) -> R) -> R {
         look(&self.sessions.lock())
     }
@@ -108,7 +108,7 @@ impl Service {
         result
     }
 
-    /// `None` if the session has ended.
+    /// Returns `None` if the session has ended.
     fn link(&self, key: SessionKey) -> Option<SessionLink> {
         self.cluster_sessions.lock().get(&key).map(ClusterSession::link)
     }
@@ -118,7 +118,7 @@ impl Service {
         let service = Weak::clone(&self.me);
         let callers = Callers::default();
         let acquire = cluster::acquire(link, wanted, callers.clone());
-        // Locked before the task starts, so that the entry exists when the task is done.
+        // Lock before spawning the task, so that the entry exists by the time the task finishes.
         let mut acquiring = self.acquiring.lock();
         let task = tokio::spawn(async move {
             let acquired = acquire.await;

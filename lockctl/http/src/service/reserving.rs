@@ -1,4 +1,4 @@
-//! Takes a reservation for a caller. The service keeps no state about it, so any service can answer the next request.
+//! Makes a reservation for a caller. The service keeps no state about it, so any instance can handle the next request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,21 +13,23 @@ use crate::changes::Change;
 use crate::cluster::{self, ClusterSession, Failure};
 use crate::sessions::{Ending, NewSession, Refusal, Sessions};
 
-/// Most takes that wait in a cluster session. Each of them costs the cluster two ops per second.
+/// Maximum number of reservation requests that wait in a cluster session. Each costs the cluster two ops per second.
 pub(super) const TAKERS_MAX: usize = 1000;
-/// Longest lease of the session in which a take waits. That session protects no work, but it can get the lock after
-/// the service has died, and then blocks others for the rest of its lease. An outage does not use up a lease.
+/// Maximum lease of the session in which a reservation request waits. That session protects no work, but it can be
+/// granted the lock after the service has died, and then blocks others for the rest of its lease. An outage does not
+/// use up a lease.
 pub const TAKE_LEASE_MAX: Duration = Duration::from_secs(5);
 
-/// Why one attempt has no answer.
+/// Why an attempt produced no result.
 enum Failed {
-    /// The connection, the session or the primary is missing. The next attempt can succeed.
+    /// There is no connection, session or primary. The next attempt may succeed.
     Outage,
     Refused(Refusal),
 }
 
 impl Service {
-    /// The answer is `InUse` only if the cluster has said so last. After [`Refusal::Unknown`], the take may succeed.
+    /// Returns `InUse` only if that was the cluster's last response. After [`Refusal::Unknown`], the reservation may
+    /// still be made.
     pub(crate) async fn reserve(&self, take: &Take, wait: Option<Duration>) -> Result<ReservationAnswer, Refusal> {
         let end = Instant::now() + wait.unwrap_or(TRY_WAIT);
         let attempts = async {
@@ -37,7 +39,7 @@ impl Service {
                     was_sent = true;
                     match self.attempt(&reader, take, wait.map(|_| end)).await {
                         Ok(answer) => return Ok(answer),
-                        // A stop can interrupt the wait while one of its takes is unanswered.
+                        // A shutdown can interrupt the wait while a reservation request is in flight.
                         Err(Failed::Refused(Refusal::Stopping)) => return Err(Change::RESERVE.unknown()),
                         Err(Failed::Refused(refusal)) => return Err(refusal),
                         Err(Failed::Outage) => {}
@@ -49,14 +51,14 @@ impl Service {
                 sleep(TICK).await;
             }
         };
-        // A rejection can answer the repetition of a take that was executed.
+        // A rejection may be the response to a retry of a request that was already executed.
         match Operator::track(timeout_at(end + REPORT_WAIT, Box::pin(attempts))).await {
             (Ok(answer), delivery) if answer.is_ok() || !delivery.is_in_doubt => answer,
             _ => Err(Change::RESERVE.unknown()),
         }
     }
 
-    /// `end` is the end of the wait, if the caller waits.
+    /// `end` is the deadline of the wait, if the caller waits.
     async fn attempt(&self, reader: &Operator, take: &Take, end: Option<Instant>) -> Result<ReservationAnswer, Failed> {
         match reader.reservation_call(ReservationCall::Take(Box::new(take.clone()))).await? {
             // A client may only have the lock cached, and only an acquire revokes it.
@@ -71,14 +73,15 @@ impl Service {
         let too_many =
             |_| Refusal::Limit(format!("{TAKERS_MAX} requests are already waiting for reservations; retry later"));
         let _turn = self.takers.try_acquire().map_err(too_many).map_err(Failed::Refused)?;
-        // `lockctl unreserve` recognizes a take by this name and this lease.
+        // `lockctl unreserve` recognizes a waiting reservation request by this name and lease.
         let lease = self.cluster.lease.min(TAKE_LEASE_MAX);
         let new = NewSession { name: take.holder.clone(), lease, request_id: None };
         let session = ClusterSession::open(Arc::clone(&self.cluster), new);
         let link = session.link();
         let _closing = Closing(Some(session));
         let client = link.client_within_limits().await.map_err(Failed::Refused)?;
-        // An acquire that ends without a grant also leads to a last take, whose answer is the result.
+        // Even if the acquire ends without a grant, one last reservation request follows, and its response is the
+        // result.
         Ok(client.reserve_after(take, Box::pin(self.grant(&client, take, end))).await?.0)
     }
 
@@ -107,7 +110,7 @@ impl Service {
     }
 }
 
-/// Closes the session of a take, also if the caller's connection closes first.
+/// Closes a reservation request's session, even if the caller's connection closes first.
 struct Closing(Option<ClusterSession>);
 
 impl Drop for Closing {

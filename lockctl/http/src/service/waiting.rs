@@ -1,4 +1,4 @@
-//! An HTTP request that waits for locks, and its answer if it does not get them in time.
+//! How an HTTP request waits for locks, and how it responds if they are not granted in time.
 
 use std::time::{Duration, SystemTime};
 
@@ -14,14 +14,14 @@ use crate::listed::{HolderOf, ListedLock, ListedPermit};
 use crate::requests::Acquire;
 use crate::sessions::{Asked, GrantKind, HeldLock, Item, Refusal, Sent, SessionKey, WaitId, Wanted};
 
-/// Time that even a request without `wait` waits, unless a holder says that it uses the lock. It is enough for another
-/// client to release a lock that it only has cached.
+/// How long even a request without `wait` waits, unless a holder says that it is using the lock. This is enough for
+/// another client to release a lock that it has merely cached.
 pub(crate) const TRY_WAIT: Duration = Duration::from_millis(250);
-/// Longest additional time in which the cluster grants the locks or reports them as in use.
+/// Maximum additional time for the cluster to grant the locks or report them as in use.
 pub(super) const REPORT_WAIT: Duration = Duration::from_secs(5);
-/// Longest wait for a report after which the previous one still counts.
+/// If we have waited longer than this for a report, the previous one no longer counts.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
-/// Number of waiters at which the cluster cuts the list of a lock.
+/// Number of waiters at which the cluster truncates a lock's list.
 const WAITERS_LISTED_MAX: usize = 1000;
 
 /// The result of a request for locks.
@@ -31,7 +31,7 @@ pub(crate) enum Acquired {
     InUse(Holders),
 }
 
-/// Those who hold what a request wants.
+/// The current holders of what a request wants.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
 pub(crate) enum Holders {
@@ -39,7 +39,7 @@ pub(crate) enum Holders {
     OfPermits(Vec<ListedPermit>),
 }
 
-/// What is known about a request that has no grant yet.
+/// What is known about a request that has not been granted yet.
 struct Report {
     answer: Result<Holders, Refusal>,
     /// False if the grant may be on its way.
@@ -50,8 +50,9 @@ impl Service {
     /// Acquires locks for a session, or reports their holders. `sent` is the position of this request among those of
     /// its session, which can arrive out of order.
     ///
-    /// A background task does the acquiring, and this request waits for it. When its wait is over, the request asks the
-    /// cluster every [`TICK`] for the holders. That ends with a grant, with a final report, or after [`REPORT_WAIT`].
+    /// A background task does the acquiring, and this request waits for it. Once the wait has timed out, the request
+    /// asks the cluster for the holders every [`TICK`], until there is a grant or a final report, or [`REPORT_WAIT`]
+    /// has passed.
     pub(crate) async fn acquire(&self, key: SessionKey, sent: Sent, request: &Acquire) -> Result<Acquired, Refusal> {
         if let Some(holders) = self.holders_that_fail_try(key, sent, request).await? {
             return Ok(Acquired::InUse(holders));
@@ -84,7 +85,7 @@ impl Service {
                 timeout_at(end, self.report(key, &request.wanted)).await
             };
             tokio::select! {
-                // The channel never has a message. It closes when the task has a result or is cancelled.
+                // Nothing is ever sent on this channel. It closes when the task has a result or is cancelled.
                 _ = task_end.changed() => {}
                 answer = ask_cluster => {
                     has_reported = true;
@@ -95,7 +96,7 @@ impl Service {
                         Err(_) if end - next_report > SILENCE_MAX => {
                             Report { answer: Err(unanswered()), is_final: true }
                         }
-                        // The query began too close to `end` to prove an outage, so the previous report is kept.
+                        // The query started too close to `end` to prove an outage, so keep the previous report.
                         Err(_) => report,
                     };
                     next_report = end.min(Instant::now() + TICK);
@@ -104,8 +105,8 @@ impl Service {
         }
     }
 
-    /// Asks before a try joins the queue, where it would revoke the lock and delay shared acquires (L45). Returns the
-    /// holders if one of them uses a lock.
+    /// Checks the holders before a try-acquire joins the queue, where it would revoke the lock and delay shared
+    /// acquires (L45). Returns the holders if one of them is using a lock.
     async fn holders_that_fail_try(
         &self,
         key: SessionKey,
@@ -119,7 +120,7 @@ impl Service {
         if !is_new || !client.is_used_elsewhere(&locks).await {
             return Ok(None);
         }
-        // If the holder has left meanwhile, or the cluster is slow, the try continues as usual.
+        // If the holder has left in the meantime, or the cluster is slow, the try-acquire continues as usual.
         Ok(match timeout(TRY_WAIT, self.report(key, &request.wanted)).await {
             Ok(Report { answer: Ok(Holders::OfLocks(holders)), is_final }) if is_final || !holders.is_empty() => {
                 Some(Holders::OfLocks(holders))
@@ -128,7 +129,7 @@ impl Service {
         })
     }
 
-    /// Resolves when a try need not wait in the queue any longer, because a holder uses one of its locks.
+    /// Resolves when a try-acquire no longer needs to wait in the queue, because a holder is using one of its locks.
     async fn until_try_has_failed(&self, key: SessionKey, request: &Acquire) {
         let (Some(locks), Some(link)) = (tried_locks(request), self.link(key)) else {
             return std::future::pending().await;
@@ -136,7 +137,7 @@ impl Service {
         link.client().await.until_used_elsewhere(&locks).await;
     }
 
-    /// A lock is in use only if the cluster has put the session into its queue.
+    /// A lock only counts as in use once the cluster has put the session in its queue.
     async fn report(&self, key: SessionKey, wanted: &Wanted) -> Report {
         let client = match self.link(key).map(|link| link.current()) {
             Some(Ok(client)) => client,
@@ -151,7 +152,7 @@ impl Service {
         let report = match &wanted.kind {
             GrantKind::Lock { .. } => self.report_locks(&client, &wanted.items).await,
             GrantKind::Permit(_) => report_permits(&client, &wanted.items[0]).await,
-            // The attempt itself ends if the lock stays in use.
+            // The attempt gives up by itself if the lock stays in use.
             GrantKind::Run { .. } | GrantKind::Claim { .. } => std::future::pending().await,
         };
         report.unwrap_or_else(|error| match error {
@@ -194,13 +195,13 @@ async fn report_permits(client: &LockClient, item: &Item) -> Result<Report, Quer
     Ok(Report { answer: Ok(Holders::OfPermits(semaphore.holders.into_iter().map(Into::into).collect())), is_final })
 }
 
-/// How long an early request for a run still waits for its period. Zero for all other requests.
+/// How much longer an early request for a run has to wait for its period. Zero for all other requests.
 fn time_to_period(request: &Acquire) -> Duration {
     let GrantKind::Run { period, .. } = request.wanted.kind else { return Duration::ZERO };
     wait_before_run(period, SystemTime::now()).unwrap_or_default()
 }
 
-/// How long a request for a run may wait for a holder that is no run. Zero for all other requests.
+/// How long a request for a run may wait for a holder that is not itself a run. Zero for all other requests.
 fn job_wait(request: &Acquire) -> Duration {
     if matches!(request.wanted.kind, GrantKind::Run { .. }) { JOB_WAIT } else { Duration::ZERO }
 }
@@ -209,7 +210,7 @@ fn unanswered() -> Refusal {
     Refusal::Unavailable(format!("the cluster did not respond within {}; retry the request", readable(REPORT_WAIT)))
 }
 
-/// A caller that waits. It stops waiting when its connection closes.
+/// A waiting caller. It stops waiting when its connection closes.
 struct WaitingCaller<'a> {
     service: &'a Service,
     request: &'a Acquire,
@@ -218,11 +219,11 @@ struct WaitingCaller<'a> {
 }
 
 impl WaitingCaller<'_> {
-    /// Whether the session stays in the queue for a while afterwards, so that a repeated request finds its place.
+    /// Whether the session stays in the queue for a while afterwards, so that a retry keeps its place.
     ///
-    /// A caller with `wait` may repeat its request to wait longer, and must not move to the end of the queue. A run of
+    /// A caller with `wait` may repeat its request to wait longer, and must not move to the back of the queue. A run of
     /// a scheduled job keeps its place once its period has started, because its grant can use up the period. If that
-    /// answer is lost, a repeated request must still find the grant.
+    /// response is lost, a retry must still find the grant.
     fn keeps_place(&self) -> bool {
         let is_run = matches!(self.request.wanted.kind, GrantKind::Run { .. });
         self.request.wait.is_some() || (is_run && time_to_period(self.request).is_zero())

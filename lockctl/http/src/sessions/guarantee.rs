@@ -1,24 +1,23 @@
-//! The validity that responses have guaranteed for one lock, and which requests may end that guarantee.
+//! Tracks how long responses have guaranteed a lock to be valid, and which requests may end that guarantee.
 //!
-//! **A request cannot end a guarantee that was made after it was sent.** Requests of one session can
-//! overtake each other, for example when a caller gives up on a slow request and sends the next one
-//! on another connection. The fencing token cannot tell them apart, because a session that asks for
-//! a lock again gets the same token. So callers number their requests.
+//! **A request cannot end a guarantee that was made after it was sent.** A session's requests can overtake each other,
+//! for example when a caller gives up on a slow request and sends the next one on another connection. The fencing token
+//! cannot tell them apart, because a session that asks for a lock again gets the same token, so callers number their
+//! requests.
 //!
-//! The number is in the header `Lock-Sequence`. Without it, the service has only weaker measures. It does
-//! not execute a request whose connection is already closed, and it delays a release that may be older
-//! than a repeated acquire. A release that a proxy has delayed can then still end a later hold. The
-//! caller notices this at its next renewal, where `held` lacks the lock.
+//! The sequence number is sent in the `Lock-Sequence` header. Without it, the service falls back on weaker measures: it
+//! does not execute a request whose connection has already closed, and it delays a release that may be older than a
+//! repeated acquire. A release that was held up in a proxy can then still end a later hold. The caller finds out at its
+//! next renewal, when the lock is missing from `held`.
 
 use std::time::Duration;
 
-/// What the service knows about the position of a request among those of its session.
+/// What the service knows about a request's position among the other requests of its session.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Sent {
-    /// The caller's sequence number. Later requests have greater numbers.
+    /// The caller's sequence number. Later requests have higher numbers.
     pub(crate) sequence: Option<u64>,
-    /// Time at which the service accepted the request's connection. It also identifies the
-    /// connection.
+    /// When the service accepted the request's connection. This also identifies the connection.
     pub(crate) connected_at: Duration,
 }
 
@@ -29,45 +28,45 @@ impl Sent {
     }
 }
 
-/// When a release was sent, compared with the requests whose answers guaranteed its lock.
+/// When a release was sent, relative to the requests whose responses guaranteed its lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Order {
-    /// After all of them, as far as the service can know. The release takes effect at once.
+    /// After all of them, as far as the service can tell. The release takes effect immediately.
     Last,
     /// Before the latest acquire. The release does nothing.
     BeforeAcquire,
-    /// Before a renewal. The release takes effect when the guarantee is over.
+    /// Before a renewal. The release takes effect when the guarantee expires.
     BeforeRenewal,
-    /// The release has no number and may be older than a repeated acquire. It takes effect when the
-    /// guarantee is over, and the lock is reported as lost.
+    /// The release has no sequence number and may be older than a repeated acquire. It takes effect when the guarantee
+    /// expires, and the lock is reported as lost.
     Unknown,
 }
 
-/// The answers about one grant.
+/// What the responses so far have said about one grant.
 #[derive(Debug, Default)]
 pub(super) struct Guarantee {
-    /// Latest time until which an answer has declared the lock valid.
+    /// The latest time until which any response has declared the lock valid.
     pub(super) until: Duration,
-    /// Greatest number of an acquire that returned the lock.
+    /// Highest sequence number of an acquire that returned the lock.
     acquire: Option<u64>,
-    /// Greatest number of any request whose answer listed the lock as held.
+    /// Highest sequence number of any request whose response listed the lock as held.
     newest: Option<u64>,
-    /// Greatest number of a request that changed the lock, for example its value.
+    /// Highest sequence number of a request that changed the lock, for example its value.
     change: Option<u64>,
-    /// Latest acquire that found the lock held already, with the time of its answer.
+    /// The latest acquire that found the lock already held, and the time of its response.
     repeated: Option<(Sent, Duration)>,
-    /// First request whose answer reported the loss of the lock.
+    /// The first request whose response reported the lock as lost.
     loss_report: Option<Sent>,
 }
 
 impl Guarantee {
-    /// An answer declares the lock valid until this time.
+    /// Records that a response declares the lock valid until this time.
     pub(super) fn extend(&mut self, sent: Sent, until: Duration) {
         self.until = self.until.max(until);
         self.newest = self.newest.max(sent.sequence);
     }
 
-    /// An acquire returns the lock. Call it before [`Guarantee::extend`].
+    /// Records that an acquire returns the lock. Call this before [`Guarantee::extend`].
     pub(super) fn on_acquire(&mut self, sent: Sent, now: Duration) {
         self.acquire = self.acquire.max(sent.sequence);
         if !self.until.is_zero() {
@@ -75,7 +74,7 @@ impl Guarantee {
         }
     }
 
-    /// A request wants to change the lock. Returns false if a later acquire or change has overtaken it.
+    /// Records that a request wants to change the lock. Returns false if a later acquire or change has overtaken it.
     pub(super) fn on_change(&mut self, sent: Sent) -> bool {
         self.change = self.change.max(sent.sequence);
         !sent.is_before(self.acquire.max(self.change))
@@ -85,12 +84,12 @@ impl Guarantee {
         self.loss_report.get_or_insert(sent);
     }
 
-    /// Whether an answer has reported the loss before the caller sent this request.
+    /// Whether a response had reported the loss before the caller sent this request.
     pub(super) fn knows_loss(&self, sent: Sent) -> bool {
         self.loss_report.is_some_and(|report| !sent.is_before(report.sequence))
     }
 
-    /// Returns when a release was sent, compared with the requests whose answers have guaranteed the lock.
+    /// Returns when a release was sent, relative to the requests whose responses guaranteed the lock.
     pub(super) fn order_of(&self, release: Sent) -> Order {
         if release.is_before(self.acquire) {
             return Order::BeforeAcquire;
@@ -99,11 +98,11 @@ impl Guarantee {
             return Order::BeforeRenewal;
         }
 
-        // Only after a repeated acquire can the release belong to an earlier use of the same grant.
+        // The release can only belong to an earlier acquisition of the same grant if an acquire was repeated.
         let Some((acquire, answered_at)) = self.repeated else { return Order::Last };
 
-        // Numbers were compared above. Requests on one connection keep their order, and a later connection has only
-        // later requests.
+        // Sequence numbers were compared above. Requests on one connection keep their order, and a later connection
+        // carries only later requests.
         let are_both_numbered = release.sequence.is_some() && acquire.sequence.is_some();
         let is_same_connection = release.connected_at == acquire.connected_at;
         let is_later_connection = release.connected_at > answered_at;

@@ -1,7 +1,7 @@
 //! The locks that one session holds or has lost.
 //!
-//! Each answer tells the caller for how long a lock stays valid. That is a *guarantee*. Requests can overtake each
-//! other, so a release does not end a guarantee that was made after it was sent. [`Sent`] gives the order of the
+//! Each response tells the caller how long a lock stays valid, which we call a *guarantee*. Requests can overtake each
+//! other, so a release does not end a guarantee that was made after it was sent. [`Sent`] defines the order of the
 //! requests.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,22 +13,22 @@ use super::guarantee::{Guarantee, Order, Sent};
 use super::{Changeable, Effect, Grant, GrantKind, HeldLock, Item, LOCKS_MAX, Locks, LostLock, Refusal, Wanted};
 
 enum Lock<G> {
-    /// Held or lost, as the grant says.
+    /// Held or lost, depending on the grant's state.
     Granted(G, Guarantee),
-    /// The caller knows of the loss.
+    /// The caller knows about the loss.
     ConfirmedLost { token: u64 },
-    /// The grant has ended, and keeps the result of its transfer for a repeated request.
+    /// The grant has ended, but keeps the result of its transfer in case the request is retried.
     Transferred(G),
 }
 
 pub(super) struct Holdings<G> {
     lease: Duration,
     locks: BTreeMap<Item, Lock<G>>,
-    /// Granted locks that are given back when their guarantee is over. Renewals do not extend them.
+    /// Granted locks that will be released when their guarantee expires. Renewals do not extend them.
     ending: BTreeSet<Item>,
-    /// Tokens of ending or ended locks whose loss no answer has reported. At most [`LOCKS_MAX`].
+    /// Tokens of ending or ended locks whose loss has not been reported in any response. At most [`LOCKS_MAX`].
     unreported: BTreeMap<Item, u64>,
-    /// Lost permits with the end of their guarantee. Unlike a lock, a new permit can arrive before that end.
+    /// Lost permits, and when their guarantee expires. Unlike a lock, a new permit can be granted before then.
     replaced: Vec<(G, Duration)>,
 }
 
@@ -39,7 +39,7 @@ impl<G: Grant> Holdings<G> {
         Holdings { lease, locks, ending: BTreeSet::new(), unreported, replaced: Vec::new() }
     }
 
-    /// Adds a new grant. It replaces an earlier one of the same lock.
+    /// Adds a new grant, replacing any earlier grant of the same lock.
     pub(super) fn insert(&mut self, grant: G, effects: &mut Vec<Effect<G>>) {
         let item = grant.item().clone();
         if let (Item::Permit { .. }, Some(Lock::Granted(old, guarantee))) = (&item, self.locks.get(&item)) {
@@ -55,7 +55,7 @@ impl<G: Grant> Holdings<G> {
         self.locks.contains_key(item) || self.unreported.contains_key(item)
     }
 
-    /// The answer to a renewal.
+    /// Builds the response to a renewal.
     pub(super) fn report(&mut self, now: Duration, sent: Sent) -> Locks {
         let mut locks = Locks::default();
         for (item, token) in std::mem::take(&mut self.unreported) {
@@ -79,8 +79,8 @@ impl<G: Grant> Holdings<G> {
         locks
     }
 
-    /// Answers an acquire from what the session holds, as for a repeated request. Returns the locks with a new
-    /// guarantee if it holds all of them, and `None` if it holds none. Fails as [`Holdings::check_held`] does.
+    /// Answers an acquire from what the session already holds, as is needed for a retry. Returns the locks with a new
+    /// guarantee if it holds all of them, and `None` if it holds none. Fails like [`Holdings::check_held`].
     pub(super) fn acquire(
         &mut self,
         now: Duration,
@@ -95,7 +95,7 @@ impl<G: Grant> Holdings<G> {
         let mut locks = Vec::new();
         for item in &wanted.items {
             let Some(Lock::Granted(grant, guarantee)) = self.locks.get_mut(item) else { continue };
-            // This answer guarantees the lock again, so a delayed release must neither end it nor report it as lost.
+            // This response guarantees the lock again, so a delayed release must neither end it nor report it as lost.
             let was_ending = self.ending.remove(item);
             if was_ending {
                 self.unreported.remove(item);
@@ -106,8 +106,8 @@ impl<G: Grant> Holdings<G> {
         Ok(Some(locks))
     }
 
-    /// Returns true if the session holds all wanted locks, and false if it holds none. Fails if it holds only some, or
-    /// holds them with another [`GrantKind`].
+    /// Returns true if the session holds all the wanted locks, and false if it holds none. Fails if it holds only some,
+    /// or holds them with a different [`GrantKind`].
     fn check_held(&self, wanted: &Wanted) -> Result<bool, Refusal> {
         let grants: Vec<&G> = wanted.items.iter().filter_map(|item| self.valid_grant(item)).collect();
         let Some(first) = grants.first() else { return Ok(false) };
@@ -118,7 +118,7 @@ impl<G: Grant> Holdings<G> {
 
         for grant in grants {
             let Some(how) = grant.kind().mismatch(&wanted.kind) else { continue };
-            // The session has the lock through another request, so the lock is not parked for this claim's ticket.
+            // The session got the lock through another request, so the lock is not parked for this claim's ticket.
             if matches!(wanted.kind, GrantKind::Claim { .. }) {
                 return Err(Refusal::Spent);
             }
@@ -138,8 +138,8 @@ impl<G: Grant> Holdings<G> {
         }
     }
 
-    /// The caller asks again for a lock. That confirms its loss only if an answer has reported it.
-    /// Otherwise the lock stays closed until its guarantee is over.
+    /// Handles the caller asking for a lock again. This only confirms the loss of the lock if a response has reported
+    /// it. Otherwise, the lock stays blocked until its guarantee expires.
     pub(super) fn on_asked_again(&mut self, sent: Sent, item: &Item, effects: &mut Vec<Effect<G>>) {
         match self.locks.get(item) {
             Some(Lock::Granted(grant, _)) if !grant.valid_for().is_zero() => {}
@@ -151,7 +151,7 @@ impl<G: Grant> Holdings<G> {
         }
     }
 
-    /// Lets the lock end with its guarantee, and lets the next renewal report it as lost.
+    /// Arranges for the lock to end when its guarantee expires, and for the next renewal to report it as lost.
     fn end_as_lost(&mut self, item: &Item, token: u64) {
         self.ending.insert(item.clone());
         if self.unreported.len() < LOCKS_MAX {
@@ -159,7 +159,7 @@ impl<G: Grant> Holdings<G> {
         }
     }
 
-    /// Releases a lock as far as the order of the requests allows. Returns it if it was lost before.
+    /// Releases a lock, as far as the order of the requests allows. Returns the lock if it had already been lost.
     pub(super) fn release(&mut self, sent: Sent, item: &Item, effects: &mut Vec<Effect<G>>) -> Option<LostLock> {
         let token = match self.locks.get(item) {
             Some(Lock::Granted(grant, guarantee)) => {
@@ -207,7 +207,7 @@ impl<G: Grant> Holdings<G> {
         }
     }
 
-    /// Whether the session has acquired one of its locks after it sent this request.
+    /// Whether the session acquired any of its locks after it sent this request.
     pub(super) fn has_acquired_after(&self, sent: Sent) -> bool {
         let is_later = |guarantee: &Guarantee| guarantee.order_of(sent) == Order::BeforeAcquire;
         self.locks.values().any(|lock| matches!(lock, Lock::Granted(_, guarantee) if is_later(guarantee)))
@@ -232,7 +232,7 @@ impl<G: Grant> Holdings<G> {
         }
     }
 
-    /// Gives back the ending locks whose guarantee is over. Returns the time at which the next one ends.
+    /// Releases the ending locks whose guarantee has expired. Returns the time at which the next one expires.
     pub(super) fn expire(&mut self, now: Duration, effects: &mut Vec<Effect<G>>) -> Option<Duration> {
         let over: Vec<Item> = self.ending.iter().filter(|item| self.guaranteed_until(item) <= now).cloned().collect();
         for item in &over {
@@ -263,7 +263,7 @@ impl<G: Grant> Holdings<G> {
         grants.chain(self.replaced.into_iter().map(|(old, _)| old)).collect()
     }
 
-    /// Gives a lock back at once.
+    /// Releases a lock immediately.
     pub(super) fn forget(&mut self, item: &Item, effects: &mut Vec<Effect<G>>) {
         self.ending.remove(item);
         if let Some(Lock::Granted(grant, _)) = self.locks.remove(item) {
@@ -271,7 +271,7 @@ impl<G: Grant> Holdings<G> {
         }
     }
 
-    /// Makes room for this number of further locks. Forgets all confirmed losses and transfers if necessary.
+    /// Makes room for this many additional locks, forgetting all confirmed losses and transfers if necessary.
     pub(super) fn make_room(&mut self, further: usize) -> Result<(), Refusal> {
         let room = LOCKS_MAX.saturating_sub(further);
         if self.locks.len() > room {
@@ -287,9 +287,9 @@ impl<G: Grant> Holdings<G> {
     }
 }
 
-/// A held lock for an answer. Every `valid_ms` comes from here, so that the guarantee covers all of them.
+/// Describes a held lock for a response. Every `valid_ms` comes from here, so that the guarantee covers all of them.
 fn guaranteed(grant: &impl Grant, guarantee: &mut Guarantee, lease: Duration, now: Duration, sent: Sent) -> HeldLock {
-    // The request that is answered here has renewed the session, so its whole lease is left.
+    // This request has just renewed the session, so its whole lease remains.
     let valid = grant.valid_for().min(lease);
     guarantee.extend(sent, now + valid);
     let valid_ms = u64::try_from(valid.saturating_sub(lease_margin(valid)).as_millis()).unwrap_or(u64::MAX);

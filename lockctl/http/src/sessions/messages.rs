@@ -1,4 +1,4 @@
-//! What the shell tells the [`Sessions`](super::Sessions), and what they answer.
+//! The messages between the shell and the [`Sessions`](super::Sessions).
 
 use std::fmt;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use serde::{Serialize, Serializer};
 
 use crate::listed::ListedHolder;
 
-/// Secret id of a session.
+/// A session's secret id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SessionKey(pub(crate) u128);
 
@@ -20,7 +20,7 @@ impl fmt::Debug for SessionKey {
     }
 }
 
-/// Identifies a request that waits. It is unique during the life of the service.
+/// Identifies a waiting request. It is unique for the lifetime of the service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct WaitId {
     pub(crate) session: SessionKey,
@@ -66,7 +66,7 @@ impl Serialize for Item {
     }
 }
 
-/// How a session wants an [`Item`], or holds it.
+/// How a session requests or holds an [`Item`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum GrantKind {
     /// `value` is published with the lock.
@@ -75,12 +75,12 @@ pub(crate) enum GrantKind {
         value: Option<LockValue>,
     },
     Permit(PermitSize),
-    /// The exclusive lock of a job that runs once in this period. With `retry`, only a success counts.
+    /// The exclusive lock of a job that runs once in this period. With `retry`, only a successful run counts.
     Run {
         period: Period,
         retry: bool,
     },
-    /// The exclusive lock that is parked for this ticket. Only a request with the same id is a repetition.
+    /// The exclusive lock that is parked for this ticket. Only a request with the same id counts as a retry.
     Claim {
         ticket: Box<Ticket>,
         request_id: String,
@@ -88,7 +88,7 @@ pub(crate) enum GrantKind {
 }
 
 impl GrantKind {
-    /// Why a grant of this kind does not answer a repeated request. `None` if it does.
+    /// Why a grant of this kind does not satisfy a repeated request, or `None` if it does.
     pub(super) fn mismatch(&self, wanted: &GrantKind) -> Option<&'static str> {
         match (self, wanted) {
             (GrantKind::Lock { mode, .. }, GrantKind::Lock { mode: wanted, .. }) if !mode.covers(*wanted) => {
@@ -106,28 +106,28 @@ impl GrantKind {
     }
 }
 
-/// A lock that the cluster has granted to a session. Its drop gives the lock back.
+/// A lock that the cluster has granted to a session. Dropping it releases the lock.
 pub(crate) trait Grant: Clone {
     fn item(&self) -> &Item;
     fn kind(&self) -> GrantKind;
     fn token(&self) -> u64;
-    /// `None` unless it is a permit.
+    /// `None` unless this is a permit.
     fn slot(&self) -> Option<u32>;
-    /// Time for which the lock is certainly held. Zero if the lock is lost. It then stays zero.
+    /// How long the lock is certain to remain held. Once the lock is lost, this is zero and stays zero.
     fn valid_for(&self) -> Duration;
 }
 
-/// What a new session asks for.
+/// The parameters of a new session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NewSession {
-    /// Name that others see as the holder.
+    /// The holder name that others see.
     pub(crate) name: String,
     pub(crate) lease: Duration,
-    /// Identifies a repeated request.
+    /// Identifies retries of the request.
     pub(crate) request_id: Option<String>,
 }
 
-/// Items that are acquired in one step, ascending. Only plain locks come in groups.
+/// Items to acquire in one step, in ascending order. Only plain locks can be grouped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Wanted {
     pub(crate) items: Vec<Item>,
@@ -139,11 +139,10 @@ pub(crate) struct Wanted {
 pub(crate) struct HeldLock {
     #[serde(flatten)]
     pub(crate) item: Item,
-    /// Shared for a permit.
+    /// Always shared for a permit.
     pub(crate) mode: Mode,
     pub(crate) token: u64,
-    /// Time in ms for which the lock is valid, counted from the moment at which the caller sent its
-    /// request.
+    /// How long the lock is valid in ms, counted from when the caller sent its request.
     pub(crate) valid_ms: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) slot: Option<u32>,
@@ -159,51 +158,51 @@ pub(crate) struct LostLock {
     pub(crate) token: u64,
 }
 
-/// The locks of a session.
+/// A session's locks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Locks {
     pub(crate) held: Vec<HeldLock>,
     pub(crate) lost: Vec<LostLock>,
 }
 
-/// Why a request is refused.
+/// Why a request was rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
-    /// The session has ended, or this service never had it.
+    /// The session has ended, or never existed on this service.
     Gone,
-    /// The session has released one of these locks after it sent this acquire.
+    /// The session released one of these locks after it sent this acquire.
     Overtaken,
-    /// The request contradicts the state of its session.
+    /// The request conflicts with the state of its session.
     Conflict(String),
-    /// A limit is reached.
+    /// A limit has been reached.
     Limit(String),
-    /// The access rules of the cluster do not allow it.
+    /// The cluster's access rules do not allow the request.
     Denied(String),
-    /// The cluster does not answer or cannot do this yet.
+    /// The cluster is not responding, or cannot do this yet.
     Unavailable(String),
     /// The cluster has not confirmed a change, which may still take effect.
     Unknown(String),
-    /// The service serves only sessions that hold something.
+    /// The service is shutting down, and only serves sessions that hold something.
     Stopping,
     /// The caller must not run its job.
     Skipped(Box<Skipped>),
-    /// The ticket of a claim was used or has expired.
+    /// The claim's ticket has already been used, or has expired.
     Spent,
-    /// Another request about the same lock is in the way of a transfer. The session still holds the lock.
+    /// A concurrent request for the same lock is blocking a transfer. The session still holds the lock.
     Concurrent,
 }
 
-/// Why a job does not run.
+/// Why a job was skipped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "skipped", rename_all = "snake_case")]
 pub(crate) enum Skipped {
-    /// It has run in this period.
+    /// It has already run in this period.
     Done { mark: Mark },
     /// Its lock is in use.
     Active { holder: Option<ListedHolder> },
 }
 
-/// The answer to a request for locks.
+/// The result of a request for locks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Asked {
     Held(Vec<HeldLock>),
@@ -212,7 +211,7 @@ pub(crate) enum Asked {
     Waits(WaitId),
 }
 
-/// The answer to a request that changes a held lock.
+/// The result of a request that changes a held lock.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Changeable<G> {
     Held(G),
@@ -225,13 +224,13 @@ pub(crate) enum Changeable<G> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
     Closed,
-    /// The caller's lease is over. Watchers see its locks as lost.
+    /// The caller's lease has expired. Watchers see its locks as lost.
     Expired,
-    /// The service ends, and the caller may still rely on its locks. They end with the lease.
+    /// The service is exiting, but the caller may still rely on its locks, so they are left to expire with the lease.
     Abandoned,
 }
 
-/// What the shell has to do, in this order.
+/// Actions for the shell to carry out, in order.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Effect<G> {
     /// Open a cluster session for this session.
@@ -246,14 +245,14 @@ pub(crate) enum Effect<G> {
     End(SessionKey, Ending, Vec<G>),
 }
 
-/// Numbers for metrics, and for the stop of the service.
+/// Counts used for metrics and for shutting down.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
     pub(crate) sessions: usize,
-    /// Sessions that hold a lock or wait for one.
+    /// Sessions that hold or are waiting for a lock.
     pub(crate) busy: usize,
     pub(crate) held: usize,
     pub(crate) waiting: usize,
-    /// Sessions whose lease has run out since the start.
+    /// Sessions that have expired since the service started.
     pub(crate) expired: u64,
 }

@@ -1,24 +1,22 @@
 //! The sessions of HTTP callers: their leases, their locks, and their places in the queues.
 //!
-//! - **Each session has a cluster session of its own.** So the cluster orders the waiters and keeps
-//!   names and values apart, whatever service a caller asks.
-//! - **A session ends if it sends no request for the length of its lease.** While a request waits
-//!   for a lock, the lease does not run out, because the open connection shows that the caller is
-//!   alive.
-//! - **A repeated request has the same result.** A session that asks for a lock that it holds gets
-//!   the same lock. A session that asks again while it waits joins its earlier request.
-//! - **A place in the queue outlives the request for [`PLACE_KEPT`].** A lock that is granted in
-//!   this time is kept for the session, and given back if the session does not ask again.
-//! - **A lost lock is reported until the caller has confirmed it**, by releasing the lock, or by
-//!   asking for it again after an answer has reported the loss. Its guard is kept until then,
-//!   because the caller may still use the lock. If an operator took the lock by force and the caller
-//!   never confirms the loss, the client library does so when the validity that the guard reported
-//!   is over.
+//! - **Each session has its own cluster session.** This way, the cluster orders the waiters and keeps names and values
+//!   apart, no matter which service a caller talks to.
+//! - **A session expires if it sends no request for the length of its lease.** The lease does not run out while a
+//!   request is waiting for a lock, because the open connection shows that the caller is alive.
+//! - **Repeating a request gives the same result.** A session that asks for a lock that it already holds gets the same
+//!   lock, and one that asks again while it is waiting joins its earlier request.
+//! - **A place in the queue outlives the request by [`PLACE_KEPT`].** A lock that is granted during this time is kept
+//!   for the session, and released if the session does not ask again.
+//! - **A lost lock is reported until the caller confirms the loss**, either by releasing the lock or by asking for it
+//!   again after a response has reported the loss. Its guard is kept until then, because the caller may still be using
+//!   the lock. If an operator forced the release and the caller never confirms the loss, the client library confirms it
+//!   once the validity that the guard reported has run out.
 //! - **A request cannot end a guarantee that was made after it was sent.** See [`guarantee`].
-//! - **An acquire takes no effect after a later release of the same lock.** See [`releases`].
-//! - **A request looks only at its own session.** Indexes find expired sessions and repeated opens.
+//! - **An acquire has no effect after a later release of the same lock.** See [`releases`].
+//! - **A request only touches its own session.** Expired sessions and repeated opens are found through indexes.
 //!
-//! Times are durations since the start of the service.
+//! All times are durations since the service started.
 
 mod guarantee;
 mod holdings;
@@ -36,16 +34,15 @@ pub(crate) use messages::{
 };
 use session::Session;
 
-/// Time for which a session keeps its place in the queue after its request has ended.
+/// How long a session keeps its place in the queue after its request has ended.
 pub(crate) const PLACE_KEPT: Duration = Duration::from_secs(5);
-/// Time for which the end of a session is remembered, so that a repeated request to end it
-/// succeeds.
+/// How long an ended session is remembered, so that a repeated request to end it succeeds.
 const END_KEPT: Duration = Duration::from_secs(10);
-/// Most ends that are remembered. They do not count as sessions.
+/// Maximum number of ended sessions to remember. They do not count as sessions.
 const ENDS_MAX: usize = 100_000;
-/// Most sessions of one service.
+/// Maximum number of sessions per service.
 pub(crate) const SESSIONS_MAX: usize = 10_000;
-/// Most locks of one session: held, lost or waited for.
+/// Maximum number of locks per session, whether held, lost or waited for.
 pub(crate) const LOCKS_MAX: usize = 1000;
 
 /// All sessions.
@@ -54,9 +51,9 @@ pub(crate) struct Sessions<G> {
     by_request_id: BTreeMap<String, SessionKey>,
     /// The [`Session::timer`] of each session that has one.
     timers: BTreeSet<(Duration, SessionKey)>,
-    /// Sessions that their callers have ended recently.
+    /// Sessions that were recently ended by their callers.
     ended: BTreeSet<SessionKey>,
-    /// The same, oldest first, with the time at which each is forgotten.
+    /// The same sessions, oldest first, with the time at which each is forgotten.
     ended_until: VecDeque<(Duration, SessionKey)>,
     is_stopping: bool,
     expired: u64,
@@ -77,13 +74,13 @@ impl<G: Grant> Sessions<G> {
         }
     }
 
-    /// The effects since the last call.
+    /// Returns the effects produced since the last call.
     pub(crate) fn take_effects(&mut self) -> Vec<Effect<G>> {
         std::mem::take(&mut self.effects)
     }
 
-    /// Opens a session with the id `key`, which is new and random. Returns the id of an earlier
-    /// session if the request is repeated.
+    /// Opens a session with the id `key`, which must be new and random. For a repeated request, returns the id of the
+    /// earlier session.
     pub(crate) fn open(&mut self, now: Duration, key: SessionKey, new: NewSession) -> Result<SessionKey, Refusal> {
         self.expire(now);
         if self.is_stopping {
@@ -111,8 +108,7 @@ impl<G: Grant> Sessions<G> {
         self.request(now, key, |session, _| Ok(session.holdings.report(now, sent)))
     }
 
-    /// Ends a session, unless it has asked for a lock after it sent this request. Returns the locks
-    /// that it had lost.
+    /// Ends a session, unless it asked for a lock after it sent this request. Returns the locks that it had lost.
     pub(crate) fn close(&mut self, now: Duration, key: SessionKey, sent: Sent) -> Result<Vec<LostLock>, Refusal> {
         if self.ended.contains(&key) || self.sessions.get(&key).is_some_and(|session| session.is_closed) {
             return Ok(Vec::new());
@@ -120,8 +116,8 @@ impl<G: Grant> Sessions<G> {
         self.request(now, key, |session, effects| Ok(session.close(sent, effects)))
     }
 
-    /// Renews the session. Returns whether [`Sessions::ask`] would only begin a new wait, so that the request can fail
-    /// without it.
+    /// Renews the session. Returns whether [`Sessions::ask`] would merely start a new wait, in which case the request
+    /// can fail without calling it.
     pub(crate) fn is_new(
         &mut self,
         now: Duration,
@@ -133,7 +129,7 @@ impl<G: Grant> Sessions<G> {
         self.request(now, key, |session, _| Ok(!is_stopping && session.is_new(sent, &wanted.items)))
     }
 
-    /// Asks for locks. `earlier` is the id that this caller got before, if it is waiting already.
+    /// Requests locks. If this caller is already waiting, `earlier` is the id that it was given.
     pub(crate) fn ask(
         &mut self,
         now: Duration,
@@ -150,7 +146,7 @@ impl<G: Grant> Sessions<G> {
         })
     }
 
-    /// The cluster has granted or refused the locks of a request.
+    /// Handles the cluster granting or refusing a request's locks.
     pub(crate) fn on_acquired(&mut self, id: WaitId, result: Result<Vec<G>, Refusal>) {
         match self.sessions.get_mut(&id.session) {
             Some(session) => session.on_acquired(id, result, &mut self.effects),
@@ -158,8 +154,8 @@ impl<G: Grant> Sessions<G> {
         }
     }
 
-    /// A caller stops waiting. If `keeps_place` is set, the session keeps its place in the queue
-    /// for [`PLACE_KEPT`].
+    /// Handles a caller that stops waiting. If `keeps_place` is set, the session keeps its place in the queue for
+    /// [`PLACE_KEPT`].
     pub(crate) fn leave(&mut self, now: Duration, id: WaitId, keeps_place: bool) {
         if let Some(session) = self.sessions.get_mut(&id.session) {
             session.leave(now, id, if keeps_place { now + PLACE_KEPT } else { now });
@@ -167,7 +163,7 @@ impl<G: Grant> Sessions<G> {
         }
     }
 
-    /// Releases locks, and stops waiting for them. Returns those that were lost before.
+    /// Releases locks, and stops waiting for them. Returns those that had already been lost.
     pub(crate) fn release(
         &mut self,
         now: Duration,
@@ -178,7 +174,7 @@ impl<G: Grant> Sessions<G> {
         self.request(now, key, |session, effects| Ok(session.release(sent, items, effects)))
     }
 
-    /// Ends a hold like a release, if `begin` starts the transfer of its grant. Returns that grant, also
+    /// Ends a hold as a release would, provided that `begin` starts transferring its grant. Returns that grant, even
     /// for a repeated request, or `None` if the lock is lost.
     pub(crate) fn transfer(
         &mut self,
@@ -202,8 +198,8 @@ impl<G: Grant> Sessions<G> {
         self.request(now, key, |session, _| session.holdings.change(sent, item))
     }
 
-    /// Ends expired sessions, and requests whose place in the queue is not kept any more. Call it
-    /// at least every second.
+    /// Ends expired sessions, and requests whose place in the queue is no longer kept. Call this at least once per
+    /// second.
     pub(crate) fn expire(&mut self, now: Duration) {
         while let Some(&(at, key)) = self.timers.first()
             && at <= now
@@ -217,7 +213,7 @@ impl<G: Grant> Sessions<G> {
         }
     }
 
-    /// Begins a planned stop. From now on, only sessions that hold a lock can wait for further ones.
+    /// Starts a graceful shutdown. From now on, only sessions that hold a lock can wait for more.
     pub(crate) fn stop(&mut self, now: Duration) {
         self.is_stopping = true;
         for key in self.sessions.keys().copied().collect::<Vec<_>>() {
@@ -228,7 +224,7 @@ impl<G: Grant> Sessions<G> {
         }
     }
 
-    /// Ends all sessions, because the service ends. It gives back no lock that a caller may rely on.
+    /// Ends all sessions because the service is exiting. Never releases a lock that a caller may still rely on.
     pub(crate) fn finish(&mut self) {
         self.is_stopping = true;
         for (key, holds) in self.sessions.iter().map(|(key, it)| (*key, it.holdings.granted() > 0)).collect::<Vec<_>>()
@@ -241,7 +237,7 @@ impl<G: Grant> Sessions<G> {
         self.is_stopping
     }
 
-    /// Takes time in proportion to the sessions and their locks.
+    /// Takes time linear in the number of sessions and locks.
     pub(crate) fn counts(&self) -> Counts {
         let mut counts = Counts { sessions: self.sessions.len(), expired: self.expired, ..Counts::default() };
         for session in self.sessions.values() {
@@ -269,8 +265,8 @@ impl<G: Grant> Sessions<G> {
         result
     }
 
-    /// Ends the expired waits and guarantees of one session, or the session itself, and updates the indexes. Afterwards
-    /// the session has no timer at or before `now`.
+    /// Cleans up one session's expired waits and guarantees, or the session itself, and updates the indexes.
+    /// Afterwards, the session has no timer at or before `now`.
     fn settle(&mut self, now: Duration, key: SessionKey) {
         let Some(session) = self.sessions.get_mut(&key) else { return };
         if session.is_closed {
@@ -292,8 +288,8 @@ impl<G: Grant> Sessions<G> {
             self.timers.insert((at, key));
         }
 
-        // An answer guarantees that the caller's lock stays valid for some time. A closed session has a timer until
-        // its last guarantee is over. Without a timer, no caller relies on its locks, so it can be removed.
+        // A response guarantees that the caller's lock stays valid for some time, so a closed session keeps a timer
+        // until its last guarantee expires. With no timer left, no caller relies on its locks, and it can be removed.
         if session.is_closed && timer.is_none() {
             self.ended.insert(key);
             self.ended_until.push_back((now + END_KEPT, key));

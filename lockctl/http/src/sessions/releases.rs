@@ -1,8 +1,8 @@
-//! The recent releases of one session.
+//! Tracks a session's recent releases.
 //!
-//! **An acquire takes no effect after a later release of the same lock.** A release is later if its
-//! number is greater. If one of the two has no number, a release is later than the acquires that wait
-//! when it arrives.
+//! **An acquire has no effect after a later release of the same lock.** A release is later if its sequence number is
+//! higher. If either request has no number, a release counts as later than the acquires that are waiting when it
+//! arrives.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,29 +13,29 @@ pub(super) struct Releases {
     latest: BTreeMap<Item, Release>,
     /// The keys of `latest`, oldest first. At most [`LOCKS_MAX`].
     order: VecDeque<Item>,
-    /// Greatest number of a release that is forgotten. For a new acquire, it counts for all locks.
+    /// Highest sequence number among the forgotten releases. For a new acquire, it applies to all locks.
     forgotten: Option<u64>,
 }
 
 /// The releases of one lock.
 #[derive(Default)]
 struct Release {
-    /// Their greatest number.
+    /// Their highest sequence number.
     sequence: Option<u64>,
-    /// Latest wait that began before one of them.
+    /// The latest wait that started before any one of them.
     after_wait: Option<WaitId>,
-    /// Latest wait that began before one without a number.
+    /// The latest wait that started before an unnumbered one.
     unnumbered_after_wait: Option<WaitId>,
 }
 
 impl Release {
-    /// Whether one of these releases is later than an acquire. `wait` is the id of the acquire if it waits already.
+    /// Whether any of these releases is later than an acquire. `wait` is the acquire's id if it is already waiting.
     fn is_later_than(&self, acquire: Sent, wait: Option<WaitId>) -> bool {
         if acquire.is_before(self.sequence) {
             return true;
         }
 
-        // The order of arrival counts only where the acquire or the release has no number.
+        // Arrival order only matters if the acquire or the release has no sequence number.
         let Some(wait) = wait else { return false };
         let last_overtaken = if acquire.sequence.is_some() { self.unnumbered_after_wait } else { self.after_wait };
         last_overtaken.is_some_and(|last| wait <= last)
@@ -43,7 +43,7 @@ impl Release {
 }
 
 impl Releases {
-    /// `last_wait` is the latest wait of the session.
+    /// `last_wait` is the session's latest wait.
     pub(super) fn record(&mut self, sent: Sent, item: &Item, last_wait: WaitId) {
         if !self.latest.contains_key(item) {
             self.order.push_back(item.clone());
@@ -60,9 +60,9 @@ impl Releases {
         }
     }
 
-    /// Whether a later release has overtaken an acquire. `wait` is its id if it waits already.
+    /// Whether a later release has overtaken an acquire. `wait` is the acquire's id if it is already waiting.
     pub(super) fn have_overtaken(&self, sent: Sent, items: &[Item], wait: Option<WaitId>) -> bool {
-        // The lock of a forgotten release is unknown, so it may be one of these.
+        // We don't know which lock a forgotten release was for, so it may have been one of these.
         if wait.is_none() && sent.is_before(self.forgotten) {
             return true;
         }

@@ -1,4 +1,4 @@
-//! One session: its lease, and its requests that wait.
+//! A single session, with its lease and its waiting requests.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use super::{Asked, Effect, Grant, GrantKind, Item, LostLock, NewSession, Refusal
 
 enum Progress<G> {
     Acquiring,
-    /// Granted, but no caller has heard of it.
+    /// Granted, but no caller has been told yet.
     Granted(Vec<G>),
     Refused(Refusal),
 }
@@ -16,11 +16,11 @@ enum Progress<G> {
 struct Wait<G> {
     id: WaitId,
     wanted: Wanted,
-    /// Greatest sequence number of the requests for these locks.
+    /// Highest sequence number of the requests for these locks.
     sequence: Option<u64>,
-    /// Number of HTTP requests that wait for these locks.
+    /// Number of HTTP requests waiting for these locks.
     callers: usize,
-    /// Time until which the place in the queue is kept without callers.
+    /// The place in the queue is kept until this time, even without callers.
     kept_until: Duration,
     progress: Progress<G>,
 }
@@ -37,9 +37,9 @@ impl<G> Wait<G> {
 pub(super) struct Session<G> {
     lease: Duration,
     pub(super) request_id: Option<String>,
-    /// Time at which the session expires. It does not count while a request waits.
+    /// When the session expires. Ignored while a request is waiting.
     ends_at: Duration,
-    /// The caller has ended the session. It stays until its last guarantee is over.
+    /// Whether the caller has ended the session. It is kept until its last guarantee expires.
     pub(super) is_closed: bool,
     /// Latest result of [`Session::expire`].
     pub(super) timer: Option<Duration>,
@@ -64,7 +64,7 @@ impl<G: Grant> Session<G> {
         }
     }
 
-    /// End of the lease. `None` while it does not run.
+    /// When the lease expires, or `None` while it is not running.
     fn lease_end(&self) -> Option<Duration> {
         (!self.is_closed && self.waits.iter().all(|wait| wait.callers == 0)).then_some(self.ends_at)
     }
@@ -77,12 +77,12 @@ impl<G: Grant> Session<G> {
         self.ends_at = now + self.lease;
     }
 
-    /// Number of locks that the session waits for.
+    /// Number of locks that the session is waiting for.
     pub(super) fn waited_for(&self) -> usize {
         self.waits.iter().map(|wait| wait.wanted.items.len()).sum()
     }
 
-    /// Ends the places and guarantees that are over. Returns the next time at which something ends.
+    /// Removes expired queue places and guarantees. Returns the next time at which something expires.
     pub(super) fn expire(&mut self, now: Duration, effects: &mut Vec<Effect<G>>) -> Option<Duration> {
         for wait in self.waits.extract_if(.., |wait| wait.callers == 0 && now >= wait.kept_until) {
             wait.end(effects);
@@ -98,7 +98,8 @@ impl<G: Grant> Session<G> {
             && !items.iter().any(|item| self.holdings.knows(item) || is_waited_for(item))
     }
 
-    /// Answers a request for locks that the session holds or waits for. `None` if it must begin to wait.
+    /// Answers a request for locks that the session holds or is waiting for. Returns `None` if it must start a new
+    /// wait.
     ///
     /// A waiting request calls this again each time it wakes. `earlier` is then the id of its wait.
     pub(super) fn join(
@@ -115,14 +116,15 @@ impl<G: Grant> Session<G> {
         if let Some(held) = self.holdings.acquire(now, sent, wanted)? {
             return Ok(Some(Asked::Held(held)));
         }
-        // A new request can confirm a loss. A request that waits already was sent before any later report of a loss.
+        // Only a new request can confirm a loss. One that is already waiting was sent before any later report of a
+        // loss.
         if earlier.is_none() {
             for item in &wanted.items {
                 self.holdings.on_asked_again(sent, item, effects);
             }
         }
 
-        // All requests for the same locks share one wait, which counts as sent with the latest of them.
+        // All requests for the same locks share one wait, which takes the position of the latest of them.
         let Some(index) = self.waits.iter().position(|wait| wait.wanted == *wanted) else { return Ok(None) };
         let wait = &mut self.waits[index];
         wait.sequence = wait.sequence.max(sent.sequence);
@@ -147,7 +149,8 @@ impl<G: Grant> Session<G> {
         }
     }
 
-    /// Moves the grants of a finished wait into the holdings, and returns the answer. `None` if one of them is lost.
+    /// Moves the grants of a finished wait into the holdings, and returns the response, or `None` if one of them is
+    /// lost.
     fn deliver(
         &mut self,
         now: Duration,
@@ -164,14 +167,15 @@ impl<G: Grant> Session<G> {
             return Some(Asked::Held(held));
         }
 
-        // A grant was lost before the caller heard of it, so the session gives all back and asks again.
+        // A grant was lost before the caller was told about it, so the session releases them all and asks again.
         for item in &wanted.items {
             self.holdings.forget(item, effects);
         }
         None
     }
 
-    /// Asks the cluster for the locks. Fails if another wait has one of them, or if the session has too many locks.
+    /// Asks the cluster for the locks. Fails if another wait includes one of them, or if the session has too many
+    /// locks.
     pub(super) fn begin_wait(
         &mut self,
         sent: Sent,
@@ -248,8 +252,8 @@ impl<G: Grant> Session<G> {
         }
     }
 
-    /// Ends the requests that wait for other holders. A run or claim continues, because it waits only briefly and may
-    /// have used up its period or ticket.
+    /// Cancels the requests that are waiting for other holders. A run or claim continues, because it only waits briefly
+    /// and may already have used up its period or ticket.
     pub(super) fn leave_queues(&mut self, now: Duration, effects: &mut Vec<Effect<G>>) {
         if self.lease_end().is_none() {
             self.renew(now);

@@ -1,4 +1,4 @@
-//! The recent changes of each lock and semaphore.
+//! Recent changes to each lock and semaphore.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -6,12 +6,12 @@ use lock_client::{Resource, SessionId};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-/// Most changes that are kept of one name.
+/// Maximum number of changes kept per name.
 const CHANGES_MAX: usize = 20;
-/// The names that changed last are kept: at least this number, and at most twice as many.
+/// Number of recently changed names to keep. We keep at least this many, and at most twice as many.
 const NAMES_KEPT: usize = 5000;
 
-/// A session that holds or waits.
+/// A session that is a holder or a waiter.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Who {
     pub(super) session: SessionId,
@@ -26,10 +26,10 @@ struct Change {
     who: Who,
 }
 
-/// Times are in ms since the start of the service.
+/// Times are in ms since the service started.
 #[derive(Default)]
 pub(super) struct History {
-    /// Time since which no change was missed.
+    /// No change has been missed since this time.
     pub(super) since_ms: u64,
     newer: BTreeMap<Resource, VecDeque<Change>>,
     older: BTreeMap<Resource, VecDeque<Change>>,
@@ -46,7 +46,7 @@ impl History {
         self.newer.insert(resource, changes);
     }
 
-    /// The changes of one name, newest first.
+    /// The changes to one name, newest first.
     pub(super) fn of(&self, resource: &Resource, now_ms: u64) -> Value {
         let changes = self.newer.get(resource).or_else(|| self.older.get(resource)).into_iter().flatten();
         let changes =

@@ -15,22 +15,23 @@ use crate::{blockers, listed};
 
 /// How long a lock counts as shown after a search has returned it. The page repeats its search every second.
 const SHOWN_FOR: Duration = Duration::from_secs(5);
-/// Most locks that count as shown, which is four pages.
+/// Maximum number of locks that count as shown, which is four pages.
 const SHOWN_MAX: usize = 200;
-/// Most shown locks that one reading asks about. Each question is an op in the cluster's log.
+/// Maximum number of shown locks to query per refresh. Each query is an op in the cluster's log.
 const QUESTIONS_MAX: usize = 5;
 
 #[derive(Default)]
 pub(super) struct HolderFacts {
     graph: WaitGraph,
-    /// By the session that holds the lock or permit. That is the reservation's own id, unless the lock is borrowed.
+    /// Keyed by the session that holds the lock or permit. That is the reservation's own id, unless the lock is
+    /// borrowed.
     reservations: BTreeMap<SessionId, Vec<Reservation>>,
-    /// See [`blockers::forced_holders`]. It covers the [`ShownLocks`], as of the last question about each.
+    /// See [`blockers::forced_holders`]. Covers the [`ShownLocks`], as of the last time each was queried.
     forced: BTreeMap<LockName, BTreeMap<SessionId, u64>>,
 }
 
 impl HolderFacts {
-    /// Also returns the number of rows that it has read.
+    /// Also returns the number of rows read.
     pub(super) async fn read(
         reader: &Operator,
         prefixes: &[String],
@@ -57,9 +58,9 @@ impl HolderFacts {
 
     /// After a forced release, how long the holder can still block a lock.
     fn blocked_ms(&self, resource: &Resource, holder: SessionId) -> Option<u64> {
-        // A session can hold several permits, so it does not identify one.
+        // A session can hold several permits, so the session id does not identify a permit.
         let Resource::Lock(name) = resource else { return None };
-        // The graph is up to date, but has only what someone is waiting for.
+        // The graph is up to date, but only contains resources that someone is waiting for.
         if let Some(queue) = self.graph.queue(resource) {
             return queue.holders.iter().find(|party| party.session == holder)?.blocked_ms;
         }
@@ -75,7 +76,7 @@ impl HolderFacts {
         if let Some(blocked_ms) = self.blocked_ms(resource, holder) {
             fields["blocked_ms"] = json!(blocked_ms);
         }
-        // The graph can be older than the row, and then still has the wait that this grant has ended.
+        // The graph can be older than the row, in which case it still contains the wait that this grant ended.
         if let Some((queue, _)) = self.graph.waits_of(holder).find(|(queue, _)| queue.resource.name() != name) {
             fields["waits_for"] = json!({ "kind": queue.resource.kind(), "name": queue.resource.name() });
         }
@@ -84,16 +85,16 @@ impl HolderFacts {
 
 /// The locks that recent searches have returned.
 ///
-/// For a lock without waiters, the cluster reports a pending forced release only if it is asked about that name. So the
-/// service asks about the locks that someone is looking at, a few at a time.
+/// For a lock without waiters, the cluster only reports a pending forced release when asked about that specific name,
+/// so the service queries the locks that someone is looking at, a few at a time.
 #[derive(Default)]
 pub(super) struct ShownLocks(Mutex<BTreeMap<LockName, ShownLock>>);
 
 struct ShownLock {
     shown: Instant,
-    /// `None` before the first question.
+    /// `None` until the first query.
     asked: Option<Instant>,
-    /// The last answer.
+    /// The latest result.
     forced: BTreeMap<SessionId, u64>,
 }
 
@@ -107,7 +108,7 @@ impl ShownLocks {
         }
     }
 
-    /// Asks the next questions, and returns the last answer about each lock. A failed question clears its answer.
+    /// Sends the next batch of queries, and returns the latest result for each lock. A failed query clears its result.
     async fn read_forced(
         &self,
         reader: &Operator,
@@ -125,7 +126,8 @@ impl ShownLocks {
         locks.iter().map(|(name, lock)| (name.clone(), lock.forced.clone())).collect()
     }
 
-    /// The locks with the oldest answers, and all that were forced, whose mark must go as soon as it is outdated.
+    /// The locks with the oldest results, plus all that were forced, because their mark must be removed as soon as it
+    /// is out of date.
     fn next_questions(&self, prefixes: &[String]) -> Vec<LockName> {
         let mut locks = self.0.lock();
         locks.retain(|name, lock| {

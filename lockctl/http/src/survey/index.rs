@@ -1,7 +1,7 @@
-//! All locks and semaphores, as the watches report them.
+//! An index of all locks and semaphores, as reported by the watches.
 //!
-//! The cluster reports ages, which grow. The index stores the age that each holder and waiter will have
-//! at the time [`HORIZON_MS`]. That number stays the same, and has the order of the ages.
+//! The cluster reports ages, which keep growing. The index instead stores the age that each holder and waiter will have
+//! at [`HORIZON_MS`], which stays constant and sorts the same way.
 
 use std::borrow::Cow;
 use std::cmp::{Ordering, Reverse};
@@ -20,12 +20,12 @@ use super::search::{Matcher, Party, is_exact, page};
 use crate::listed::{self, Usage};
 use crate::requests::{Search, Sort};
 
-/// A time that the service never reaches, in ms since its start.
+/// A time that the service never reaches, in ms since it started.
 const HORIZON_MS: u64 = 1 << 50;
-/// Most holders and most waiters in one row.
+/// Maximum number of holders, and of waiters, in one row.
 const PARTIES_MAX: usize = 3;
 
-/// Times are in ms since the start of the service.
+/// Times are in ms since the service started.
 #[derive(Default)]
 pub(super) struct Index {
     locks: Option<WatchedState>,
@@ -43,7 +43,7 @@ fn to_horizon(since_ms: &mut u64, now_ms: u64) {
 }
 
 impl Index {
-    /// An index of only the locks and semaphores that have waiters. The cluster lists these quickly.
+    /// Builds an index of just the locks and semaphores that have waiters, which the cluster can list quickly.
     pub(super) fn of_queues(queues: &[WaitQueue], now_ms: u64) -> Self {
         let mut locks = Vec::new();
         let mut semaphores = Vec::new();
@@ -134,7 +134,7 @@ impl Index {
             let row = Row::Lock(state.locks.get(&event.name)?);
             row.holders().chain(row.waiters()).find(|party| party.session == event.session()).map(Party::who)
         };
-        // A session that leaves is only in the state before, and one that comes only in the state after.
+        // A session that leaves only appears in the old state, and one that arrives only in the new state.
         let before = find(state);
         state.apply(&event);
         if let Some(who) = before.or_else(|| find(state)) {
@@ -169,7 +169,7 @@ impl Index {
         locks.map(Row::Lock).chain(semaphores.map(Row::Semaphore))
     }
 
-    /// Adds the locks that it returns to `shown`. `is_caller` selects the sessions of this service's callers.
+    /// Adds the locks that it returns to `shown`. `is_caller` identifies the sessions of this service's callers.
     pub(super) fn search(
         &self,
         search: &Search,
@@ -224,7 +224,7 @@ impl<'a> Row<'a> {
         }
     }
 
-    /// What a search matches apart from the sessions: the name, the values, and a reservation that a holder has
+    /// The text that a search matches besides the sessions: the name, the values, and any reservation that a holder has
     /// borrowed.
     fn text(self, facts: &HolderFacts) -> Cow<'a, str> {
         let mut text = Cow::Borrowed(self.name().as_str());
@@ -240,7 +240,7 @@ impl<'a> Row<'a> {
         text
     }
 
-    /// Numbers of holders and waiters.
+    /// The number of holders and the number of waiters.
     fn counts(self) -> (usize, usize) {
         match self {
             Row::Lock(lock) => (lock.holders.len(), lock.waiters.len()),
@@ -282,12 +282,12 @@ impl<'a> Row<'a> {
             Sort::Name => Ordering::Equal,
         };
 
-        // Pages need an order without ties. A lock and a semaphore can have the same name.
+        // Paging needs a total order, and a lock and a semaphore can have the same name.
         let name = |row: Self| (row.name(), matches!(row, Row::Semaphore(_)));
         order.then_with(|| name(self).cmp(&name(other)))
     }
 
-    /// Returns the row as JSON. It has at most [`PARTIES_MAX`] holders and waiters, preferably those that match.
+    /// Returns the row as JSON, with at most [`PARTIES_MAX`] holders and waiters, preferring those that match.
     fn listed(
         self,
         matcher: &mut Matcher,
@@ -331,7 +331,7 @@ impl<'a> Row<'a> {
             Row::Semaphore(semaphore) => {
                 listed["kind"] = json!("semaphore");
                 listed["used"] = json!(semaphore.used());
-                // The first waiter's limit decides who is next.
+                // The first waiter's limit determines who is next.
                 listed["limit"] =
                     json!(semaphore.waiters.first().or(semaphore.holders.last()).map(|it| it.size.limit()));
             }

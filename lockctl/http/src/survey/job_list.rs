@@ -1,7 +1,7 @@
-//! The service's copy of the jobs.
+//! The service's copy of the job list.
 //!
-//! **The number of marks in the cluster changes neither the size of the copy nor the wait of a search.** A task
-//! reads all jobs, and keeps those that matter most. Searches use the previous copy meanwhile.
+//! **Neither the size of the copy nor the latency of a search depends on the number of marks in the cluster.** A task
+//! reads all jobs and keeps those that matter most. In the meantime, searches use the previous copy.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use crate::requests::Search;
 use crate::scope::Prefixes;
 use crate::sessions::Refusal;
 
-/// Most jobs in the copy.
+/// Maximum number of jobs in the copy.
 const JOBS_MAX: usize = 10_000;
 
 #[derive(Default)]
@@ -33,7 +33,7 @@ struct Selection {
 impl Selection {
     fn add(&mut self, jobs: Vec<Job>, is_last: bool, now_ms: u64) {
         self.jobs.extend(jobs);
-        // Selecting in large steps keeps the time linear.
+        // Selecting in large batches keeps the running time linear.
         let threshold = if is_last { JOBS_MAX } else { 2 * JOBS_MAX };
         if self.jobs.len() > threshold {
             let rank = |job: &Job| Reverse((job.schedule.is_some(), urgency(job, now_ms), job.run.started_ms));
@@ -42,7 +42,7 @@ impl Selection {
         }
     }
 
-    /// Also returns the number of jobs that it has read.
+    /// Also returns the number of jobs read.
     async fn read(reader: Operator, prefixes: Prefixes) -> Result<(Self, usize), QueryError> {
         let mut selection = Selection::default();
         let mut after = None;
@@ -62,10 +62,10 @@ impl Selection {
 }
 
 impl JobList {
-    /// Gets the jobs for a search, within the `prefixes` that the service may list. Returns the search itself as a
+    /// Fetches the jobs for a search, within the `prefixes` that the service may list. Returns the search itself as a
     /// function, which the caller runs on another thread.
     ///
-    /// Its answer is `partial` if there is no copy yet, and `stale` if the last reading has failed.
+    /// The result is `partial` if there is no copy yet, and `stale` if the last refresh failed.
     pub(super) async fn prepare(
         &self,
         reader: Operator,
@@ -76,7 +76,7 @@ impl JobList {
             self.0.get(Selection::read(reader.clone(), Arc::clone(&prefixes))).await;
         let is_partial = copy.is_none();
         let is_stale = problem.is_some();
-        // After a failure, an old copy is still useful. But it must not show what the access rules deny.
+        // After a failure, an old copy is still useful, but it must not reveal what the access rules deny.
         if let Some(problem) = problem
             && (is_partial || matches!(problem, Refusal::Denied(_)))
         {
@@ -84,8 +84,8 @@ impl JobList {
         }
         let copy = copy.unwrap_or_default();
 
-        // The cluster finds the jobs that the copy lacks, but only by the beginning of their names. After a failed
-        // reading it is not asked, because another error would fail a search that the old copy can answer.
+        // The cluster can find the jobs that are missing from the copy, but only by name prefix. We don't ask it after
+        // a failed refresh, because another error would fail a search that the old copy can answer.
         let text = search.text.trim();
         let may_find_omitted = copy.omitted > 0 && !is_stale && LockName::new(text).is_ok();
         let further = if is_partial || may_find_omitted {
@@ -95,9 +95,9 @@ impl JobList {
         };
 
         Ok(move || {
-            // If both lists have a job, the map keeps the newer entry from `further`.
+            // If a job is in both lists, the map keeps the newer entry from `further`.
             let by_name: BTreeMap<_, _> = copy.jobs.iter().chain(&further).map(|job| (&job.run.name, job)).collect();
-            // A job in an old copy may have ended since, so it must not become hung or overdue as the copy ages.
+            // A job in an old copy may have finished since, so it must not become hung or overdue as the copy ages.
             let mut found = search::jobs(by_name.into_values(), &search, updated_ms.unwrap_or_else(now_ms));
             found["stale"] = json!(is_stale);
             found["updated_ms"] = json!(updated_ms);
@@ -117,7 +117,7 @@ impl JobList {
 async fn jobs_starting_with(text: &str, reader: &Operator, prefixes: &[String]) -> Result<Vec<Job>, QueryError> {
     let mut jobs = Vec::new();
     for allowed in prefixes {
-        // A name must start with both texts, so the longer one selects it.
+        // A name must start with both prefixes, so filter by the longer one.
         let prefix = if text.starts_with(allowed) {
             text
         } else if allowed.starts_with(text) {

@@ -1,11 +1,11 @@
-//! The service's copy of the cluster's lists, in which the web page searches and sorts.
+//! The service's copy of the cluster's lists, which the web page searches and sorts.
 //!
-//! The cluster lists only by name. So the service watches all locks and semaphores in its scope, but
-//! only while the page is in use. It reads everything else on demand. Searches run on threads of their
-//! own, so that they do not delay the callers.
+//! The cluster can only list by name, so the service watches all locks and semaphores in its scope, though only while
+//! the page is in use. Everything else is read on demand. Searches run on their own threads, so that they do not delay
+//! callers.
 //!
-//! If the locks change faster than the service follows them, it reads the whole list every few seconds
-//! instead. The page then misses changes.
+//! If the locks change faster than the service can keep up with, it reads the whole list every few seconds instead, and
+//! the page misses some changes.
 
 mod history;
 mod holders;
@@ -34,18 +34,18 @@ use crate::requests::{List, Search};
 use crate::scope::{Prefixes, Scope};
 use crate::sessions::Refusal;
 
-/// Time without a request after which the service drops its copy.
+/// The service drops its copy after this long without a request.
 const UNUSED_MAX: Duration = Duration::from_secs(600);
-/// Longest wait of a search for the first reading. After it, the search covers only what has waiters.
+/// How long a search waits for the initial load. After that, it only covers resources that have waiters.
 const LOAD_WAIT: Duration = Duration::from_millis(500);
-/// Interval at which such a request looks for it.
+/// How often such a request checks whether the load has finished.
 const LOAD_POLL: Duration = Duration::from_millis(20);
-/// Shortest time between two readings of a whole list.
+/// Minimum interval between reads of a whole list.
 const READ_PAUSE_MIN: Duration = Duration::from_secs(1);
-/// Further time between two readings, for each row. It limits the load on the primary.
+/// Additional time between reads, per row, to limit the load on the primary.
 const READ_PAUSE_PER_ROW: Duration = Duration::from_micros(30);
-/// Most changes that the service follows in one second. Above it, the service reads the whole list
-/// from time to time.
+/// Maximum number of changes per second that the service follows. Above this rate, it periodically reads the whole list
+/// instead.
 const CHANGES_PER_SECOND_MAX: u32 = 5000;
 
 pub(crate) struct Survey {
@@ -53,7 +53,7 @@ pub(crate) struct Survey {
     scope: Arc<Scope>,
     started: Instant,
     index: Arc<Mutex<Index>>,
-    /// Why the locks of a prefix are missing or old, and since which [`Survey::now_ms`].
+    /// Why the locks under a prefix are missing or stale, and since when, as a [`Survey::now_ms`].
     problems: parking_lot::Mutex<BTreeMap<String, (Refusal, u64)>>,
     used: Notify,
     holders: Refreshed<HolderFacts>,
@@ -82,7 +82,7 @@ impl Survey {
         survey
     }
 
-    /// Returns one page of the rows that match a search. It gets the list first, and then searches on another thread.
+    /// Returns one page of the rows that match a search. Fetches the list first, and then searches on another thread.
     pub(crate) async fn search(&self, search: Search) -> Result<Value, Refusal> {
         // This starts the watches that fill the index, or keeps them running.
         self.used.notify_one();
@@ -111,11 +111,11 @@ impl Survey {
         })
     }
 
-    /// Starts a search among the locks and semaphores. Its answer is `partial` if it covers only those with waiters,
-    /// and `stale` if the service currently cannot update its copy. A quiet watch proves nothing about the cluster, so
-    /// `updated_ms` is the time of the last reading of the holders' facts.
+    /// Starts a search of the locks and semaphores. The result is `partial` if it only covers those with waiters, and
+    /// `stale` if the service currently cannot update its copy. A quiet watch proves nothing about the cluster, so
+    /// `updated_ms` is the time at which the holders' details were last read.
     async fn spawn_lock_search(&self, prefixes: &Prefixes, search: Search) -> Result<JoinHandle<Value>, Refusal> {
-        // This comes first, because `loaded` keeps the watches from updating the index.
+        // Do this first, because `loaded` keeps the watches from updating the index.
         let reader = self.cluster.reader();
         let scope = Arc::clone(prefixes);
         let shown = Arc::clone(&self.shown);
@@ -150,11 +150,11 @@ impl Survey {
     /// Returns a temporary index of the locks and semaphores that have waiters, which the cluster lists quickly.
     async fn index_of_queues(&self, prefixes: &[String]) -> Result<OwnedMutexGuard<Index>, Refusal> {
         let graph = self.cluster.reader()?.wait_graph_among(prefixes).await?;
-        // The mutex only gives it the same type as the shared index.
+        // The mutex is only there to give it the same type as the shared index.
         Ok(Arc::new(Mutex::new(Index::of_queues(graph.queues(), self.now_ms()))).lock_owned().await)
     }
 
-    /// The recent changes of a lock or semaphore.
+    /// The recent changes to a lock or semaphore.
     pub(crate) async fn changes(&self, resource: &Resource) -> Result<Value, Refusal> {
         self.used.notify_one();
         let loaded = self.loaded(&self.scope.around(resource.name().as_str()).await?).await?;
@@ -164,7 +164,7 @@ impl Survey {
         Ok(index.history.of(resource, self.now_ms()))
     }
 
-    /// Lets the next search read the marks again.
+    /// Makes the next search read the marks again.
     pub(crate) async fn forget_marks(&self) {
         self.jobs.forget();
         self.marks.0.lock().await.take();
@@ -186,7 +186,8 @@ impl Survey {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Waits until the index has all prefixes, and locks it. Returns `None` if that takes longer than [`LOAD_WAIT`].
+    /// Waits until all prefixes are loaded into the index, and locks it. Returns `None` if that takes longer than
+    /// [`LOAD_WAIT`].
     async fn loaded(&self, prefixes: &[String]) -> Result<Option<OwnedMutexGuard<Index>>, Refusal> {
         let end = Instant::now() + LOAD_WAIT;
         loop {
@@ -196,7 +197,7 @@ impl Survey {
             }
             drop(index);
 
-            // Without a connection, or after a failed reading, the caller gets the reason at once.
+            // If there is no connection or a read has failed, tell the caller why right away.
             self.cluster.reader()?;
             if let Some(problem) = self.problem() {
                 return Err(problem);
@@ -208,7 +209,7 @@ impl Survey {
         }
     }
 
-    /// Keeps the index current from the first request on. Drops all copies when the scope changes, or after
+    /// Keeps the index up to date, starting with the first request. Drops all copies when the scope changes, or after
     /// [`UNUSED_MAX`] without a request.
     async fn follow_while_used(self: Arc<Self>) {
         loop {
@@ -232,7 +233,7 @@ impl Survey {
     async fn follow_locks(&self, prefix: &str) {
         loop {
             let reader = self.cluster.connected().await;
-            // Members of the first version have no watches, and a quota can refuse one.
+            // Members running the first version don't support watches, and a watch can also be rejected by a quota.
             if self.watch_locks(&reader, prefix).await.is_err() {
                 let problem = match reader.locks(prefix).await {
                     Ok(locks) => {
@@ -248,7 +249,7 @@ impl Survey {
         }
     }
 
-    /// Returns when the changes come too fast.
+    /// Returns when changes arrive too fast.
     async fn watch_locks(&self, reader: &Operator, prefix: &str) -> Result<(), QueryError> {
         let mut watch = reader.watch(prefix);
         let mut rate = Rate::new();
@@ -268,7 +269,8 @@ impl Survey {
         Ok(())
     }
 
-    /// A cluster that refuses both the watch and the listing has no semaphores, or does not list its locks either.
+    /// A cluster that rejects both the watch and the listing either has no semaphores, or does not list its locks
+    /// either.
     async fn follow_semaphores(&self, prefix: &str) {
         loop {
             let reader = self.cluster.connected().await;
@@ -298,7 +300,7 @@ fn read_pause(rows: usize) -> Duration {
     READ_PAUSE_MIN + READ_PAUSE_PER_ROW * u32::try_from(rows).unwrap_or(u32::MAX)
 }
 
-/// Counts the changes of the current second.
+/// Counts the changes in the current second.
 struct Rate {
     since: Instant,
     changes: u32,
@@ -318,17 +320,17 @@ impl Rate {
     }
 }
 
-/// A list with the time until which it is used. One reading serves all requests.
+/// A cached list and its expiry time. One read serves all requests.
 struct Cached<T>(Mutex<Option<(Instant, Arc<Reading<T>>)>>);
 
 struct Reading<T> {
     rows: Vec<T>,
-    /// When the reading began, in ms since 1970.
+    /// When the read started, in ms since 1970.
     began_ms: u64,
 }
 
 impl<T> Reading<T> {
-    /// Runs a search, and adds the time of the rows to its answer.
+    /// Runs a search, and adds the rows' timestamp to the result.
     fn search(&self, search: impl FnOnce(&[T]) -> Value) -> Value {
         let mut found = search(&self.rows);
         found["updated_ms"] = json!(self.began_ms);

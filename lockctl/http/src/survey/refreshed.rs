@@ -1,4 +1,5 @@
-//! A copy of a list that is read again in the background, so that a slow or silent cluster does not delay a search.
+//! A copy of a list that is refreshed in the background, so that a slow or unresponsive cluster does not delay a
+//! search.
 
 use std::sync::Arc;
 
@@ -17,24 +18,24 @@ pub(super) struct Refreshed<T>(watch::Sender<State<T>>);
 struct State<T> {
     latest: Latest<T>,
     is_reading: bool,
-    /// Earliest start of the next reading.
+    /// The earliest time for the next refresh.
     due: Option<Instant>,
 }
 
-/// What the readings so far have produced.
+/// The results of the refreshes so far.
 #[derive(Default)]
 pub(super) struct Latest<T> {
-    /// Result of the last complete reading.
+    /// Result of the last complete refresh.
     pub(super) copy: Option<Arc<T>>,
-    /// When that reading began, in ms since 1970. Nothing in the copy is older.
+    /// When that refresh started, in ms since 1970. Nothing in the copy is older.
     pub(super) updated_ms: Option<u64>,
-    /// Why the last reading has failed.
+    /// Why the last refresh failed.
     pub(super) problem: Option<Refusal>,
 }
 
 impl<T: Default + Send + Sync + 'static> Refreshed<T> {
-    /// Starts `read` if a reading is due, and waits at most [`LOAD_WAIT`] for it. Besides the copy, `read` returns the
-    /// number of rows that it has read, which lengthens the pause before the next reading.
+    /// Starts `read` if a refresh is due, and waits up to [`LOAD_WAIT`] for it. Besides the copy, `read` returns the
+    /// number of rows it read, which lengthens the delay before the next refresh.
     pub(super) async fn get(
         &self,
         read: impl Future<Output = Result<(T, usize), QueryError>> + Send + 'static,

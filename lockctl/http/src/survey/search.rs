@@ -1,4 +1,4 @@
-//! Finds, sorts and pages the rows of a list.
+//! Filters, sorts and paginates the rows of a list.
 
 use std::cmp::Ordering;
 use std::fmt::Write;
@@ -19,7 +19,7 @@ pub(super) struct Party<'a> {
     pub(super) client: &'a str,
     pub(super) host: &'a str,
     pub(super) pid: u32,
-    /// Time for which it has held or waited.
+    /// How long it has been holding or waiting.
     pub(super) since_ms: u64,
 }
 
@@ -29,13 +29,12 @@ impl Party<'_> {
     }
 }
 
-/// A row matches if it contains each word of the search: in its name, or in the name, host or process
-/// id of one of its sessions. Case does not matter. A number also matches the session with that id,
-/// and the word `session:7` asks for only that session.
+/// A row matches if each word of the search appears in its name, or in the name, host or process id of one of its
+/// sessions, ignoring case. A number also matches the session with that id, and `session:7` matches only that session.
 pub(super) struct Matcher {
     words: Vec<String>,
     sessions: Vec<SessionId>,
-    /// The words that are numbers. An id is so long that it contains many process ids, so it only matches as a whole.
+    /// The words that are numbers. An id is long enough to contain many process ids, so it only matches as a whole.
     numbers: Vec<u64>,
     /// The text of the current row.
     buffer: String,
@@ -59,7 +58,7 @@ impl Matcher {
         self.matches(run.name.as_str(), once(party))
     }
 
-    /// Whether the row with this name and these sessions has all words and all sessions of the search.
+    /// Whether the row with this name and these sessions matches all words and all sessions in the search.
     pub(super) fn matches<'a>(&mut self, name: &str, parties: impl Iterator<Item = Party<'a>>) -> bool {
         if self.words.is_empty() && self.sessions.is_empty() {
             return true;
@@ -74,7 +73,7 @@ impl Matcher {
             }
         }
 
-        // A word such as `session:7` can also be a part of the name.
+        // A word such as `session:7` can also be part of the name.
         if name.contains("session:") {
             missing.retain(|wanted| !name.contains(&format!("session:{wanted}")));
         }
@@ -89,15 +88,15 @@ impl Matcher {
     }
 }
 
-/// Whether the search is for exactly this name, apart from case.
+/// Whether the search is for exactly this name, ignoring case.
 pub(super) fn is_exact(search: &Search, name: &str) -> bool {
     !name.is_empty() && name.eq_ignore_ascii_case(search.text.trim())
 }
 
-/// The answer to a search. It sorts only the rows that it returns.
+/// Builds the result of a search. Only the returned rows are sorted.
 ///
-/// A row with exactly the name that was asked for comes first in any order, because no longer search text could
-/// separate it from the names that contain it.
+/// A row whose name matches exactly comes first in every sort order, because no longer search string could separate it
+/// from the names that contain it.
 pub(super) fn page<T: Copy>(
     mut rows: Vec<T>,
     search: &Search,
@@ -150,7 +149,7 @@ pub(super) fn marks(marks: &[Mark], search: &Search) -> Value {
     page(found.collect(), search, |mark| is_exact(search, mark.name.as_str()), compare, |mark| json!(mark))
 }
 
-/// Returns the page of the jobs that match the search. `now_ms` counts from 1970.
+/// Returns the page of jobs that match the search. `now_ms` is Unix time.
 pub(super) fn jobs<'a>(jobs: impl Iterator<Item = &'a Job>, search: &Search, now_ms: u64) -> Value {
     let mut matcher = Matcher::new(&search.text);
     let found = jobs.filter(|job| matcher.matches_run(&job.run));
@@ -158,7 +157,7 @@ pub(super) fn jobs<'a>(jobs: impl Iterator<Item = &'a Job>, search: &Search, now
     page(found.collect(), search, |job| is_exact(search, job.run.name.as_str()), compare, |job| listed(job, now_ms))
 }
 
-/// Orders jobs like their latest runs. [`Sort::Waiting`] puts the most urgent first, and then those with a schedule.
+/// Orders jobs by their latest runs. [`Sort::Waiting`] puts the most urgent first, followed by those with a schedule.
 fn compare_jobs(one: &Job, other: &Job, sort: Sort, now_ms: u64) -> Ordering {
     let rank = |job: &Job| (urgency(job, now_ms), job.schedule.is_some());
     let order = if sort == Sort::Waiting { rank(other).cmp(&rank(one)) } else { Ordering::Equal };

@@ -1,10 +1,10 @@
 //! State of the cluster, merged from what each member reports about itself.
 //!
-//! A member that is cut off may report an old view. So only the view with the highest number
-//! counts, and only its primary is shown as the primary.
+//! A member that is cut off may report an old view, so only the highest-numbered view counts, and only its primary is
+//! shown as the primary.
 //!
-//! A cluster can have one address for clients, which leads to a member's forwarding port. A view from that port has no
-//! addresses, so this program cannot ask the other members. This module calls them *hidden*.
+//! A cluster can have a single address for clients, which routes to a member's forwarding port. A view obtained through
+//! that port contains no addresses, so we cannot query the other members. This module calls them *hidden*.
 
 mod table;
 mod warnings;
@@ -20,7 +20,8 @@ use crate::output::failure::Failure;
 use crate::output::table::{BAD, GOOD, Layout};
 use crate::output::text::one_line;
 
-/// The remedy has several steps, because the clients of a stopped cluster rely on their locks until their leases end.
+/// The remedy has several steps, because the clients of a stopped cluster rely on their locks until their leases
+/// expire.
 const TWO_CLUSTERS: &str = "follow 'Two clusters' in docs/operate/backup.md";
 
 /// What `status --json` prints.
@@ -28,34 +29,34 @@ const TWO_CLUSTERS: &str = "follow 'Two clusters' in docs/operate/backup.md";
 pub(crate) struct ClusterStatus {
     pub(crate) view: Option<View>,
     pub(crate) members: Vec<Member>,
-    /// The member that one address has led to, if the other members are known only from its report.
+    /// The member reached through the single address, if the other members are only known from its report.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) reported_by: Option<u64>,
     /// Absent if the primary does not report it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) level: Option<Level>,
-    /// Members that would help to create a cluster without an operator. Absent if there are none.
+    /// Members that would help bootstrap a cluster without an operator. Absent if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) may_bootstrap: Vec<u64>,
-    /// Dead sessions with retained locks. Absent if there are none or the primary does not answer.
+    /// Dead sessions with retained locks. Absent if there are none or the primary does not respond.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) kept: Vec<RetainedLocks>,
-    /// Problems that need an operator, although the cluster may serve. Absent if there are none.
+    /// Problems that need an operator's attention, even if the cluster is serving requests. Absent if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) warnings: Vec<String>,
 }
 
-/// The newest view that a member has entered.
+/// The latest view that any member has entered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct View {
     pub(crate) id: u64,
     pub(crate) primary: u64,
-    /// The in-sync members, ascending. Members that do not answer are left out, unless the primary
-    /// has proved that it reaches a majority.
+    /// The in-sync members, in ascending order. Members that do not respond are left out, unless the primary has proved
+    /// that it can reach a majority.
     pub(crate) in_sync: Vec<u64>,
 }
 
-/// A member. Fields that only the member itself can report are null if it does not answer.
+/// A member's status. Fields that only the member itself can report are null if it does not respond.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Member {
     pub(crate) id: Option<u64>,
@@ -67,7 +68,7 @@ pub(crate) struct Member {
     pub(crate) pid: Option<u32>,
 }
 
-/// An address that was asked, and its answer or the reason why there is none.
+/// An address that was queried, and its response or the reason why there is none.
 pub(crate) type Report = (String, Result<MemberStatus, String>);
 
 /// All reports, and their summary.
@@ -76,24 +77,24 @@ pub(crate) struct Cluster {
     reports: Vec<Report>,
     pub(crate) status: ClusterStatus,
     has_committed: bool,
-    /// Whether the primary is running, but too old to talk to this program.
+    /// Whether the primary is running, but too old to talk to this version of `lockctl`.
     is_primary_outdated: bool,
-    /// Timeout for further requests to these members. `gather` sets it.
+    /// Timeout for further requests to these members. Set by `gather`.
     pub(crate) timeout: Duration,
-    /// Warnings about versions, access rules and certificates. Only the commands that show warnings ask for them.
+    /// Warnings about versions, access rules and certificates. Only commands that show warnings fetch them.
     pub(crate) setup_warnings: Vec<String>,
 }
 
-/// Whether the cluster serves, and why not.
+/// Whether the cluster is serving requests and, if not, why.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Verdict {
     pub(crate) serves: bool,
-    /// The first line is the summary. Each further line is about one member.
+    /// The first line is the summary, and each following line describes one member.
     pub(crate) lines: Vec<String>,
 }
 
 impl Verdict {
-    /// All lines, the first in green or red.
+    /// Renders all lines, with the first in green or red.
     pub(crate) fn render(&self, layout: Layout) -> String {
         let style = if self.serves { GOOD } else { BAD };
         let line = |(index, line): (usize, &String)| {
@@ -108,8 +109,8 @@ fn statuses(reports: &[Report]) -> impl Iterator<Item = &MemberStatus> {
     reports.iter().filter_map(|(_, report)| report.as_ref().ok())
 }
 
-/// The view with the highest number in these reports. The primary knows best which members are in
-/// sync, and a member that does not serve knows least.
+/// The highest-numbered view in these reports. The primary knows best which members are in sync, and an inactive member
+/// knows least.
 pub(crate) fn newest_view(reports: &[Report]) -> Option<&ViewSummary> {
     let views = statuses(reports).filter_map(|status| Some((status.view.as_ref()?, status)));
     let rank = |(view, status): &(&ViewSummary, &MemberStatus)| {
@@ -118,17 +119,17 @@ pub(crate) fn newest_view(reports: &[Report]) -> Option<&ViewSummary> {
     views.max_by_key(rank).map(|(view, _)| view)
 }
 
-/// Whether the view has come through a forwarding port, which names no addresses.
+/// Whether the view came through a forwarding port, which reveals no addresses.
 pub(crate) fn is_hidden(member: &ViewMember) -> bool {
     member.address.is_empty()
 }
 
-/// Whether this is a primary that opens no sessions yet, because its cluster was restored.
+/// Whether this is a primary that does not open sessions yet, because its cluster was restored.
 fn waits_after_restore(status: &MemberStatus) -> bool {
     Condition::AwaitsOldLeases.is_reported_by(status) || waits_for_old_members(status)
 }
 
-/// Whether this is the primary of a restored cluster whose wait stands still.
+/// Whether this is the primary of a restored cluster whose waiting period is on hold.
 fn waits_for_old_members(status: &MemberStatus) -> bool {
     Condition::AwaitsOldMembers.is_reported_by(status)
 }
@@ -138,7 +139,7 @@ fn is_in_view(status: &MemberStatus, view_id: u64) -> bool {
     status.view.as_ref().is_some_and(|own| own.id == view_id)
 }
 
-/// Whether the member serves, and reaches its primary. A backup keeps serving for a while after it has lost contact.
+/// Whether the member is active and can reach its primary. A backup stays active for a while after losing contact.
 fn hears_from_primary(status: &MemberStatus) -> bool {
     let Some(view) = &status.view else { return false };
     status.serving && view.members.iter().any(|member| member.id == view.primary && member.role != Role::Unreachable)
@@ -149,8 +150,8 @@ fn is_listed(status: &MemberStatus) -> bool {
     status.view.is_some() && !matches!(status.role, Role::Unlisted | Role::Leaving)
 }
 
-/// The report of a member of the view. An id is no proof, because a replaced process has the same
-/// one. The process must find its store in this very view, or else answer at the listed address.
+/// Finds the report of a member of the view. A matching id is not enough, because a replaced process has the same id.
+/// The process must find its store in this very view, or else respond at the listed address.
 pub(crate) fn report_of<'a>(
     reports: &'a [Report],
     view: &ViewSummary,
@@ -174,8 +175,8 @@ impl Cluster {
         }
     }
 
-    /// Notes that the primary has committed a read for this program. This proves that the primary
-    /// reaches a majority, even if this program does not.
+    /// Records that the primary has committed a read for us. This proves that the primary can reach a majority, even if
+    /// we cannot.
     pub(crate) fn on_committed(&mut self) {
         self.has_committed = true;
         if let (Some(view), Some(reported)) = (&mut self.status.view, newest_view(&self.reports)) {
@@ -183,8 +184,9 @@ impl Cluster {
         }
     }
 
-    /// Notes that the primary is too old to talk to this program. A member of this program's version is then cut off
-    /// from it too, and may have missed any number of commits, although its own view still lists it as in sync.
+    /// Records that the primary is too old to talk to this version of `lockctl`. A member running our version is then
+    /// cut off from it too, and may have missed any number of commits, even though its own view still lists it as in
+    /// sync.
     pub(crate) fn on_outdated_primary(&mut self) {
         self.is_primary_outdated = true;
         let Some(view) = &self.status.view else { return };
@@ -193,24 +195,24 @@ impl Cluster {
         self.status.view = Some(View { in_sync, ..*view });
     }
 
-    /// The address that the newest view lists for its primary, if that has not answered.
+    /// The address that the latest view lists for its primary, if the primary has not responded.
     pub(crate) fn silent_primary(&self) -> Option<&str> {
         let view = self.status.view.as_ref()?;
         let primary = self.status.members.iter().find(|member| member.id == Some(view.primary))?;
         (primary.role == Role::Unreachable).then_some(primary.address.as_str())
     }
 
-    /// Whether any member answered.
+    /// Whether any member responded.
     pub(crate) fn is_answered(&self) -> bool {
         statuses(&self.reports).next().is_some()
     }
 
-    /// The address at which each member answered, by its id.
+    /// The address at which each member responded, keyed by member id.
     pub(crate) fn answered(&self) -> BTreeMap<u64, String> {
         self.reports.iter().filter_map(|(address, report)| Some((report.as_ref().ok()?.id, address.clone()))).collect()
     }
 
-    /// Like `answered`, without the processes that the newest view does not list.
+    /// Like `answered`, but without the processes that the latest view does not list.
     pub(crate) fn answered_in_view(&self) -> BTreeMap<u64, &str> {
         let Some(view) = newest_view(&self.reports) else { return BTreeMap::new() };
         let answer_of = |member: &ViewMember| {
@@ -221,20 +223,19 @@ impl Cluster {
         view.members.iter().filter_map(answer_of).collect()
     }
 
-    /// The report of a member of the newest view.
+    /// The report of a member of the latest view.
     pub(crate) fn report_of(&self, id: u64) -> Option<&MemberStatus> {
         let view = newest_view(&self.reports)?;
         report_of(&self.reports, view, view.members.iter().find(|member| member.id == id)?)
     }
 
-    /// Each address without an answer, with the reason.
+    /// Each address that did not respond, with the reason.
     pub(crate) fn silent_addresses(&self) -> Vec<(String, String)> {
         let silent = self.reports.iter().filter_map(|(address, report)| Some((address, report.as_ref().err()?)));
         silent.map(|(address, why)| (address.clone(), why.clone())).collect()
     }
 
-    /// The address at which the primary of the newest view answered. It may differ from the address
-    /// that the view lists.
+    /// The address at which the latest view's primary responded. It may differ from the address listed in the view.
     pub(crate) fn primary(&self) -> Option<&str> {
         let view = self.status.view.as_ref()?;
         for (address, report) in &self.reports {
@@ -246,7 +247,7 @@ impl Cluster {
         None
     }
 
-    /// The highest op that a member knows as committed.
+    /// The highest op that any member knows to be committed.
     pub(crate) fn commit_op(&self) -> u64 {
         statuses(&self.reports).map(|status| status.commit_op).max().unwrap_or(0)
     }
@@ -256,7 +257,7 @@ impl Cluster {
         view.is_some_and(|view| member.id.is_some_and(|id| view.in_sync.contains(&id)))
     }
 
-    /// Members that count for the majority: all but learners.
+    /// The members that count towards a majority, which is all except learners.
     fn voters(&self) -> BTreeSet<u64> {
         let members = newest_view(&self.reports).into_iter().flat_map(|view| &view.members);
         members.filter(|member| member.role != Role::Learner).map(|member| member.id).collect()
@@ -266,12 +267,12 @@ impl Cluster {
         self.voters().len() / 2 + 1
     }
 
-    /// Whether the in-sync members that answer can commit.
+    /// Whether enough in-sync members responded to commit.
     pub(crate) fn has_majority(&self) -> bool {
         self.status.view.as_ref().is_some_and(|view| view.in_sync.len() >= self.majority())
     }
 
-    /// Whether the cluster serves an operator's calls, and if not, the reason.
+    /// Whether the cluster can handle operator calls and, if not, why.
     pub(crate) fn verdict(&self) -> Verdict {
         if !self.is_answered() {
             return Verdict { serves: false, lines: vec!["not serving: no member is responding".to_owned()] };
@@ -281,7 +282,7 @@ impl Cluster {
             return Verdict { serves: false, lines };
         };
 
-        // A primary that is cut off can still report that it serves, so a majority must be evident, too.
+        // A primary that is cut off can still report that it is active, so we also need evidence of a majority.
         let primary_reports_serving = statuses(&self.reports)
             .any(|status| status.serving && status.id == view.primary && is_in_view(status, view.id));
         let can_commit = self.has_majority() || self.has_committed;
@@ -290,7 +291,7 @@ impl Cluster {
             return Verdict { serves: true, lines };
         }
 
-        // Hidden members were not asked, so a count of the answers would mislead.
+        // Hidden members were not queried, so counting the responses would be misleading.
         if let Some(id) = self.status.reported_by {
             let summary = format!("not serving: member {id} cannot reach an active primary");
             return Verdict { serves: false, lines: [vec![summary], self.silent_members(), self.waits()].concat() };
@@ -301,7 +302,7 @@ impl Cluster {
         Verdict { serves: false, lines }
     }
 
-    /// Returns the first line for a cluster that commits. After a restore, it serves operators but no clients yet.
+    /// Returns the first line for a cluster that can commit. After a restore, it serves operators but not yet clients.
     fn serving_summary(&self, view: &View) -> String {
         let in_sync = view.in_sync.len();
         let all = self.status.members.len();
@@ -309,12 +310,12 @@ impl Cluster {
         format!("{state} view {}, primary {}, {in_sync} of {all} members in sync", view.id, view.primary)
     }
 
-    /// Returns the first line for a cluster that does not serve. It names the most basic requirement that is not met.
+    /// Returns the first line for a cluster that is unavailable, stating the most basic requirement that is not met.
     fn outage_summary(&self, view: &View) -> String {
         let voters = self.voters();
         let all = voters.len();
         let majority = self.majority();
-        // Only a member that has answered has a process id.
+        // Only a member that responded has a process id.
         let answered = self.status.members.iter().filter(|member| member.pid.is_some());
         let answered_ids = answered.filter_map(|member| member.id).collect();
         let answering = voters.intersection(&answered_ids).count();
@@ -338,34 +339,37 @@ impl Cluster {
         }
     }
 
-    /// The verdict for an operator. A summary of two serving clusters would count the members of both.
-    /// The web page recognizes that case by the word "unsafe".
+    /// The verdict for an operator. With two active clusters, a summary would count the members of both. The web page
+    /// recognizes that case by the word "unsafe".
     pub(crate) fn verdict_on_all(&self) -> Verdict {
         let Some(summary) = self.two_clusters() else { return self.verdict() };
-        // The primary of a restored cluster says which of the two to keep, but only until its wait counts down.
+        // The primary of a restored cluster says which of the two to keep, but only until its waiting period starts
+        // counting down.
         let advice = statuses(&self.reports).filter(|status| waits_for_old_members(status)).filter_map(wait_line);
         Verdict { serves: false, lines: [summary].into_iter().chain(advice).collect() }
     }
 
-    /// The verdict that a status shows. During the wait after a restore, the cluster commits but has no sessions.
+    /// The verdict shown in the status. During the waiting period after a restore, the cluster commits but has no
+    /// sessions.
     pub(crate) fn verdict_for_clients(&self) -> Verdict {
         let verdict = self.verdict_on_all();
         Verdict { serves: verdict.serves && !self.is_restored(), ..verdict }
     }
 
-    /// A line for the operator if several clusters serve.
+    /// A warning for the operator if several clusters are active.
     pub(crate) fn two_clusters(&self) -> Option<String> {
         let serving = statuses(&self.reports).filter(|status| status.serving);
         let count = serving.map(|status| status.cluster).collect::<BTreeSet<_>>().len();
         (count > 1).then(|| format!("unsafe: {count} clusters are active and can grant the same lock; {TWO_CLUSTERS}"))
     }
 
-    /// Whether a primary waits after a restore.
+    /// Whether a primary is in its waiting period after a restore.
     pub(crate) fn is_restored(&self) -> bool {
         statuses(&self.reports).any(waits_after_restore)
     }
 
-    /// What members report although they serve, such as lost entries, or the primary's wait after a restore.
+    /// Problems reported by members that are nevertheless active, such as lost entries or the primary's waiting period
+    /// after a restore.
     fn restrictions(&self) -> Vec<String> {
         let primary = self.status.view.as_ref().map(|view| view.primary);
         let serving = statuses(&self.reports)
@@ -373,7 +377,7 @@ impl Cluster {
         serving.filter_map(wait_line).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    /// A line for each backup that is in contact with the primary although this program is not.
+    /// A line for each backup that is in contact with the primary while we are not.
     fn unreached_primary(&self) -> Vec<String> {
         let Some(view) = &self.status.view else { return Vec::new() };
         // No other address would help with an outdated primary.
@@ -393,7 +397,7 @@ impl Cluster {
             .collect()
     }
 
-    /// Says that only one member was asked. It notices the end of another one after 10 s.
+    /// A note that only one member was queried. That member takes 10 s to notice that another has gone down.
     pub(crate) fn one_address_note(&self) -> Option<String> {
         Some(format!(
             "this address reaches only member {}, so the status of the other members may be up to 10 s old",
@@ -401,7 +405,7 @@ impl Cluster {
         ))
     }
 
-    /// Each address with the reason why it has given no view, if none has.
+    /// If no address returned a view, lists each one with the reason.
     pub(crate) fn without_view(&self) -> Vec<(String, String)> {
         let reason = |report: &Result<_, String>| {
             report.as_ref().err().map_or("it has not joined a cluster yet", String::as_str).into()
@@ -409,7 +413,7 @@ impl Cluster {
         self.reports.iter().map(|(address, report)| (address.clone(), reason(report))).collect()
     }
 
-    /// Fails if a command needs the answer of each member, but reaches only one.
+    /// Fails if a command needs a response from every member, but can only reach one.
     pub(crate) fn check_direct(&self) -> Result<(), Failure> {
         let Some(id) = self.status.reported_by else { return Ok(()) };
         Err(Failure::usage(format!(
@@ -418,7 +422,7 @@ impl Cluster {
         )))
     }
 
-    /// Returns a line for each member that has not answered, with the reason. Hidden members share one note.
+    /// Returns a line for each member that did not respond, with the reason. Hidden members share one note.
     fn silent_members(&self) -> Vec<String> {
         if let Some(note) = self.one_address_note() {
             return vec![note];
@@ -442,8 +446,8 @@ fn wait_line(status: &MemberStatus) -> Option<String> {
     Some(format!("member {}: {}", status.id, one_line(status.waits_for.as_ref()?)))
 }
 
-/// Combines the reports into one status, with the members of the newest view. Without any view, it lists the addresses
-/// that were asked.
+/// Combines the reports into one status, with the members of the latest view. If there is no view, it lists the
+/// addresses that were queried.
 fn merge(reports: &[Report]) -> ClusterStatus {
     let Some(view) = newest_view(reports) else {
         let members = reports.iter().map(member_without_view).collect();
@@ -458,17 +462,17 @@ fn merge(reports: &[Report]) -> ClusterStatus {
         members.push(member(Some(listed.id), listed.address.clone(), shown_role(view, listed, answer), answer));
     }
 
-    // Hidden members are known only through the member that has reported this view.
+    // Hidden members are only known through the member that reported this view.
     let has_hidden = view.members.iter().any(|listed| is_hidden(listed) && !answers.contains_key(&listed.id));
     let reporter = if has_hidden { statuses(reports).find(|status| status.view.as_ref() == Some(view)) } else { None };
 
     let mut in_sync = Vec::new();
     for id in &view.in_sync {
         let is_confirmed = match answers.get(id) {
-            // The process that has answered can have the right id, but a store that the view does not list.
+            // The process that responded may have the right id, but a store that the view does not list.
             Some(status) => is_listed(status),
-            // A member without an answer may be down, so it counts only if it is hidden. The reporter must serve,
-            // because one without contact to a serving primary may have an old view.
+            // A member that did not respond may be down, so it only counts if it is hidden. The reporting member must
+            // be active, because one that has lost contact with an active primary may have a stale view.
             None => reporter.is_some_and(|status| status.serving),
         };
         if is_confirmed {
@@ -484,10 +488,10 @@ fn merge(reports: &[Report]) -> ClusterStatus {
     }
 }
 
-/// Returns the role to show for a member of the newest view. `answer` is the member's own report.
+/// Returns the role to show for a member of the latest view. `answer` is the member's own report.
 fn shown_role(view: &ViewSummary, listed: &ViewMember, answer: Option<&MemberStatus>) -> Role {
     let Some(status) = answer else {
-        // A hidden member was not asked, so its silence means nothing.
+        // A hidden member was not queried, so its silence means nothing.
         return if is_hidden(listed) { listed.role } else { Role::Unreachable };
     };
     if !is_listed(status) || is_in_view(status, view.id) {

@@ -1,4 +1,4 @@
-//! The table of the members.
+//! The member table.
 
 use clap::builder::styling::Style;
 use lock_client::Role;
@@ -7,7 +7,7 @@ use super::{Cluster, or_empty, role};
 use crate::output::table::{Align, BAD, Table, WARNING};
 
 impl Cluster {
-    /// A line for each member, without the columns that are `hidden`.
+    /// One row per member, without the `hidden` columns.
     pub(crate) fn table(&self, hidden: &[&str]) -> Table {
         use Align::{Left, Right};
         let columns = [
@@ -40,7 +40,7 @@ impl Cluster {
     }
 }
 
-/// The items that are shown.
+/// Keeps only the items that are shown.
 fn only<T, const N: usize>(shown: [bool; N], items: [T; N]) -> Vec<T> {
     items.into_iter().zip(shown).filter_map(|(item, is_shown)| is_shown.then_some(item)).collect()
 }

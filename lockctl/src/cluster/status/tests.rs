@@ -1,4 +1,4 @@
-//! Tests of the summary of the reports.
+//! Tests for summarizing the members' reports.
 
 use super::*;
 
@@ -121,7 +121,7 @@ fn a_primary_without_a_majority_does_not_serve_whatever_it_says() {
     assert_eq!((verdict.serves, verdict.lines.len()), (false, 3));
     assert_eq!(verdict.lines[0], "not serving: 1 of 3 members is responding, 2 are needed");
     assert!(!cluster.is_in_sync(&cluster.status.members[1]), "it does not answer");
-    // The others are reachable for the primary, but not from here.
+    // The primary can reach the others, but we cannot.
     cluster.on_committed();
     assert!(cluster.verdict().serves && cluster.is_in_sync(&cluster.status.members[1]));
 }

@@ -1,4 +1,4 @@
-//! The warnings that follow from the members' reports.
+//! Warnings derived from the members' reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,8 @@ use super::{Cluster, Report, TWO_CLUSTERS, statuses};
 use crate::output::text::one_line;
 
 impl Cluster {
-    /// All that needs an operator although the cluster may serve, for output without the verdict.
+    /// Everything that needs an operator's attention even if the cluster is serving requests, for output that omits the
+    /// verdict.
     pub(crate) fn restrictions_and_warnings(&self) -> Vec<String> {
         [self.restrictions(), self.warnings()].concat()
     }
@@ -27,7 +28,7 @@ impl Cluster {
     /// A line for each op at which members have different states. The same ops must give the same state, but members
     /// that have applied different numbers of ops cannot be compared.
     fn diverged_states(&self) -> Vec<String> {
-        // For each op, the state hashes with one member that has each.
+        // For each op, the state hashes, each with one member that reported it.
         let mut hashes: BTreeMap<u64, BTreeMap<&str, u64>> = BTreeMap::new();
         // A witness has no state.
         for status in statuses(&self.reports).filter(|status| status.role != Role::Witness) {
@@ -46,12 +47,12 @@ impl Cluster {
         warnings
     }
 
-    /// A line if the addresses lead to members of several clusters.
+    /// Returns a warning if the addresses belong to members of different clusters.
     fn mixed_clusters(&self) -> Option<String> {
         let mut clusters: BTreeMap<u128, Vec<String>> = BTreeMap::new();
         for (address, report) in &self.reports {
             let Ok(status) = report else { continue };
-            // A member reports the id 0 before the bootstrap.
+            // Before bootstrap, a member reports the id 0.
             if status.cluster != 0 {
                 clusters.entry(status.cluster).or_default().push(format!("member {} at {address}", status.id));
             }
@@ -68,7 +69,8 @@ impl Cluster {
         ))
     }
 
-    /// A line if the members' durability modes differ. The members compare them only when they start empty.
+    /// Returns a warning if the members' durability modes differ. The members themselves only compare them when they
+    /// start empty.
     fn mixed_modes(&self) -> Option<String> {
         let members = self.status.members.iter();
         let modes: Vec<(u64, &str)> =
@@ -86,7 +88,7 @@ impl Cluster {
         })
     }
 
-    /// A line for each process that has the id of a member, but does not count as that member.
+    /// A line for each process that has a member's id, but does not count as that member.
     fn strays(&self) -> Vec<String> {
         let line = |(address, report): &Report| {
             let status = report.as_ref().ok()?;

@@ -1,4 +1,4 @@
-//! Percentiles of measured times.
+//! Latency percentiles.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use serde::Serialize;
 
 use crate::output::failure::Failure;
 
-/// Longer times are recorded as this one.
+/// Longer times are clamped to this value.
 const LATENCY_MAX_NS: u64 = 60_000_000_000;
 
-/// Percentiles in µs, and the number of measured times.
+/// Percentiles in µs, and the number of samples.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(super) struct Latency {
     pub(super) p50: f64,
@@ -18,7 +18,7 @@ pub(super) struct Latency {
     pub(super) count: u64,
 }
 
-/// Measured times in ns.
+/// Latency samples in ns.
 pub(super) struct Latencies(Histogram<u64>);
 
 impl Latencies {

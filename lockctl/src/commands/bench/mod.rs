@@ -1,7 +1,7 @@
 //! `lockctl bench`: latency, throughput and failover of a running cluster.
 //!
-//! Each client has its own session and thread. An uncached acquire takes a name that was never
-//! used, so it cannot profit from another measurement.
+//! Each client has its own session and thread. An uncached acquire uses a fresh name, so it cannot benefit from another
+//! measurement.
 
 mod latency;
 mod workloads;
@@ -25,18 +25,18 @@ use crate::output::table::{Align, Layout, Table};
 use crate::output::{layout, print, print_json, say};
 use crate::platform::program_name;
 
-/// Lease of all sessions, longer than a failover.
+/// The lease of all sessions, which is longer than a failover.
 const LEASE: Duration = Duration::from_secs(15);
-/// Cache of the clients that always cache: the number of locks, and their longest idle time.
+/// Cache settings for the clients that always cache: the number of locks, and their maximum idle time.
 const CACHE: (usize, Duration) = (100_000, Duration::from_secs(3600));
-/// Acquires of a cached lock per reading of the clock.
+/// Number of cached acquires between clock reads.
 const ROUND: u32 = 20_000;
-/// Length of the failover measurement before the primary is killed.
+/// How long the failover measurement runs before the primary is killed.
 const BEFORE_KILL: Duration = Duration::from_secs(1);
-/// Length of the failover measurement after the first grant that follows the kill. This grant may
-/// still come from the old primary.
+/// How long the failover measurement continues after the first grant that follows the kill. That grant may still come
+/// from the old primary.
 const AFTER_GAP: Duration = Duration::from_secs(1);
-/// Longest time without a grant. The measurement fails if it takes longer.
+/// Maximum time without a grant. The measurement fails if the gap is longer.
 const GAP_MAX: Duration = Duration::from_secs(15);
 /// Name of the process that may be killed.
 const SERVER: &str = "lock-server";
@@ -65,10 +65,10 @@ struct Workloads {
     permits: Measured,
 }
 
-/// `lockctl bench`: measures each workload in new sessions with the default settings, and then the other figures with
-/// clients that always cache. Prints all results at the end.
+/// `lockctl bench`: measures each workload in new sessions with the default settings, and then runs the other
+/// measurements with clients that always cache. Prints all results at the end.
 pub(crate) async fn run(options: &Bench, common: &Common) -> Result<u8, Failure> {
-    // This comes first, so that a primary that cannot be killed is reported before the long measurements.
+    // Do this first, so that a primary that cannot be killed is reported before the long measurements.
     let primary = if options.kill_primary { Some(primary_to_kill(common).await?) } else { None };
     let measure_workload = async |workload: Workload| {
         with_clients(options, common, |default| default, async |clients| workload.measure(options, clients).await).await
@@ -93,7 +93,7 @@ pub(crate) async fn run(options: &Bench, common: &Common) -> Result<u8, Failure>
     Ok(exit::OK)
 }
 
-/// Opens the sessions, measures, and closes them, which releases all their locks.
+/// Opens the sessions, runs the measurement, and closes them, which releases all their locks.
 async fn with_clients<T>(
     options: &Bench,
     common: &Common,
@@ -147,7 +147,7 @@ fn rounded(value: f64) -> f64 {
     (value * 10.0).round() / 10.0
 }
 
-/// Lock names that were never used. They contain the session's number, which is unique.
+/// Generates fresh lock names. They contain the session id, which is unique.
 #[derive(Debug)]
 struct Names {
     stem: String,
@@ -204,7 +204,7 @@ async fn uncached(client: &LockClient, names: &Names, duration: Duration) -> Res
     Ok(latencies.summary())
 }
 
-/// Work of each client in a measurement with several clients.
+/// What each client does in a multi-client measurement.
 #[derive(Debug)]
 enum Work<'a> {
     /// Acquires new locks, `in_flight` at a time.
@@ -214,7 +214,7 @@ enum Work<'a> {
     HandOver { name: String, last: AtomicU64 },
 }
 
-/// Returns events per second over all clients.
+/// Returns the total events per second across all clients.
 fn per_second(clients: &[LockClient], duration: Duration, work: &Work<'_>) -> Result<f64, Failure> {
     let begun = Instant::now();
     let events = on_threads(clients, async |client| Ok(work.go_on(client, begun + duration).await?))?;
@@ -233,7 +233,7 @@ fn on_threads<T: Send>(
             .block_on(work(client))
     };
     std::thread::scope(|scope| {
-        // All threads must start before the first join, or they would run one after the other.
+        // All threads must be started before the first join, or they would run sequentially.
         let workers: Vec<_> = clients.iter().map(|client| scope.spawn(move || run(client))).collect();
         let panicked = |_| Failure::system("a benchmark thread panicked; please report this bug with the output above");
         workers.into_iter().map(|worker| worker.join().map_err(panicked)?).collect()
@@ -254,8 +254,7 @@ impl Work<'_> {
                     let token = guard.token().0;
                     changes += u64::from(last.fetch_max(token, Ordering::Relaxed) < token);
                     drop(guard);
-                    // Acquiring a cached lock never pauses this task. The client's own thread needs
-                    // a pause to do its work.
+                    // Acquiring a cached lock never yields, but the client's own thread needs a pause to do its work.
                     tokio::task::yield_now().await;
                 }
                 Ok(changes)
@@ -273,7 +272,7 @@ async fn take_new(client: &LockClient, names: &Names, until: Instant) -> Result<
     Ok(taken)
 }
 
-/// Returns the primary's process. Fails unless it is certainly a server on this host.
+/// Returns the primary's process id. Fails unless we are certain that it is a server on this host.
 async fn primary_to_kill(common: &Common) -> Result<Pid, Failure> {
     let status = observer::gather(common).await.status;
     let primary = status.members.iter().find(|member| member.role == Role::Primary);

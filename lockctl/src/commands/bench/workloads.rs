@@ -1,7 +1,7 @@
-//! Workloads of applications: each use of a lock is an acquire and a release.
+//! Application workloads, in which each use of a lock is an acquire followed by a release.
 //!
-//! The clients have the libraries' default settings, so they cache only hot locks. Each
-//! workload gets new clients, which have learned nothing from the previous one.
+//! The clients use the libraries' default settings, so they only cache hot locks. Each workload gets new clients, which
+//! have learned nothing from the previous one.
 
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
@@ -15,14 +15,14 @@ use crate::commands::bench::{Names, on_threads, rounded};
 use crate::options::arguments::Bench;
 use crate::output::failure::Failure;
 
-/// Names that all clients use.
+/// Number of names shared by all clients.
 const MOVING_NAMES: usize = 2000;
-/// Names that only one client uses, for each client.
+/// Number of names private to each client.
 const OWN_NAMES: usize = 250;
-/// Share of the acquires of [`Workload::NamesStay`] that use one of the client's own names.
+/// Fraction of the acquires in [`Workload::NamesStay`] that use one of the client's own names.
 const OWN_SHARE: f64 = 0.95;
 
-/// Limit of the semaphore.
+/// The semaphore's limit.
 const PERMIT_LIMIT: u32 = 1000;
 /// Permits that stay held, so that a grant has to find its slot among many.
 const PERMITS_HELD: usize = 500;
@@ -30,20 +30,20 @@ const PERMITS_HELD: usize = 500;
 /// What the clients acquire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Workload {
-    /// A name that was never used.
+    /// A fresh name each time.
     EachNameOnce,
-    /// A random one of the names that all clients use.
+    /// A random name from those shared by all clients.
     NamesMove,
-    /// Usually a random one of the client's own names, otherwise as for `NamesMove`.
+    /// Usually a random one of the client's own names, and otherwise the same as `NamesMove`.
     NamesStay,
     /// A permit of one semaphore.
     Permits,
 }
 
-/// The figures of one workload. A latency is the time of an acquire and the call that releases.
+/// The results of one workload. Each latency covers an acquire and the release call.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(super) struct Measured {
-    /// Acquires per second of all tasks of all clients.
+    /// Total acquires per second, across all tasks and clients.
     pub(super) per_s: f64,
     /// Latency at that rate.
     pub(super) under_load_us: Latency,
@@ -57,7 +57,7 @@ impl Workload {
         let clients: Vec<_> = clients.iter().map(|client| client.with_cache_mode(CacheMode::Hot)).collect();
         let run = Run { workload: self, names: Names::new(options, &clients), clients: &clients };
         let _held = run.held_permits().await?;
-        // In this time the clients learn which locks are worth caching.
+        // Warm up, so that the clients learn which locks are worth caching.
         run.under_load(options.tasks, options.duration / 2)?;
         let (per_s, under_load_us) = run.under_load(options.tasks, options.duration)?;
         Ok(Measured { per_s, under_load_us, alone_us: run.one_at_a_time(options.duration).await? })

@@ -1,6 +1,6 @@
-//! The chain from the waiters of one name to the holders that wait for nothing.
+//! The chain from one name's waiters to the holders that are not waiting for anything.
 //!
-//! A *value* is a text that the holder of a lock publishes, such as its address. A *reservation* holds a lock or permit
+//! A *value* is a string that a lock's holder publishes, such as its address. A *reservation* holds a lock or permit
 //! for a named holder, without a process. It can lend its lock to another session, the *borrower*.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,26 +19,26 @@ use crate::output::reservation::describe;
 use crate::output::table::Layout;
 use crate::output::text::{age, count, with_value};
 
-/// Most holders, waiters or blockers in one list of the text. JSON has all.
+/// Maximum number of holders, waiters or blockers per list in text output. JSON output includes all of them.
 const PARTIES_MAX: usize = 10;
-/// Most steps in the text.
+/// Maximum number of steps in text output.
 const STEPS_MAX: usize = 30;
 
-/// The chains of the lock and of the semaphore that have one name.
+/// The chains for the lock and the semaphore that share a name.
 pub(super) struct Chain<'a> {
     name: &'a LockName,
     steps: Vec<ChainStep<'a>>,
-    /// The holders that wait for nothing, in the order of the steps.
+    /// The holders that are not waiting for anything, in step order.
     blockers: Vec<(&'a Resource, &'a Party)>,
     graph: &'a WaitGraph,
-    /// By lock, session and token, so that a later holder's value is not shown for an earlier one.
+    /// Keyed by lock, session and token, so that a later holder's value is not shown for an earlier one.
     values: BTreeMap<(Resource, SessionId, u64), LockValue>,
     parked: BTreeMap<SessionId, ParkedLock>,
-    /// By the session that holds the lock or permit.
+    /// Keyed by the session that holds the lock or permit.
     reservations: BTreeMap<SessionId, Reservation>,
 }
 
-/// What `why NAME --json` prints. The keys are promised to programs.
+/// What `why NAME --json` prints. Scripts rely on these keys being stable.
 #[derive(Serialize)]
 pub(super) struct ChainJson<'a> {
     name: &'a LockName,
@@ -51,7 +51,7 @@ struct StepJson<'a> {
     depth: usize,
     #[serde(flatten)]
     resource: ResourceJson<'a>,
-    /// All waiters at depth 0. Otherwise the one that blocks the parent step.
+    /// At depth 0, all waiters. Otherwise, the one that blocks the parent step.
     waiters: Vec<PartyJson<'a>>,
     /// Empty if the step is repeated.
     holders: Vec<PartyJson<'a>>,
@@ -101,8 +101,8 @@ impl<'a> Chain<'a> {
         let shown = steps.chain(self.blockers.iter().take(PARTIES_MAX).map(|(held, _)| *held));
 
         let names: BTreeSet<_> = shown.clone().map(Resource::name).collect();
-        // Only a lock can have a value or be parked. A parked lock was transferred, and waits until a deadline for the
-        // receiver to claim it.
+        // Only a lock can have a value or be parked. A parked lock has been transferred, and waits until a deadline for
+        // the recipient to claim it.
         let locks: BTreeSet<_> = shown.filter(|held| matches!(held, Resource::Lock(_))).collect();
         let (reservations, locks) = tokio::try_join!(
             try_join_all(names.into_iter().map(|name| client.reservations_of(name))),
@@ -241,12 +241,12 @@ impl<'a> Chain<'a> {
     }
 }
 
-/// The holders of a step, unless an earlier step has shown them.
+/// A step's holders, unless an earlier step has already shown them.
 fn holders<'a>(step: &ChainStep<'a>) -> &'a [Party] {
     if step.is_repeated { &[] } else { &step.queue.holders }
 }
 
-/// An indented line for each of the first items, and the number of the others.
+/// An indented line for each of the first few items, followed by a count of the rest.
 fn lines<T>(items: &[T], noun: &str, line: impl Fn(&T) -> String, layout: Layout) -> String {
     let more = items.len().checked_sub(PARTIES_MAX).filter(|more| *more > 0);
     let more = more.map(|more| format!("and {}", count(more as u64, &format!("more {noun}"))));

@@ -1,6 +1,6 @@
-//! `lockctl why`: why clients wait.
+//! `lockctl why`: explains why clients are waiting.
 //!
-//! It reads only the locks and semaphores that have waiters, so other locks cost it nothing.
+//! It only reads the locks and semaphores that have waiters, so other locks cost it nothing.
 
 mod chain;
 mod waiters;
@@ -48,14 +48,14 @@ async fn list(client: &Operator, prefix: &str, is_json: bool) -> Result<(), Fail
 }
 
 async fn explain(client: &Operator, name: &LockName, prefix: &str, is_json: bool) -> Result<(), Failure> {
-    // Reads that arrive together share a commit, so the holders are read before it is known that they are needed.
+    // Reads that arrive together share a commit, so read the holders now, before we know whether we need them.
     let (graph, holders) = tokio::join!(visible_graph(client, name, prefix), holders(client, name));
     let graph = graph?;
     let layout = layout(false);
     let mut chain = Chain::new(&graph, name);
     let mut title = String::new();
     let mut runs = Vec::new();
-    // A job can be stuck although it has its own lock.
+    // A job can be stuck even though it holds its own lock.
     if chain.is_empty() && !graph.queues().is_empty() {
         chain = Chain::of_sessions(&graph, name, holders?);
         title = format!("the holder of {} is itself waiting:", quoted(name.as_str()));

@@ -1,4 +1,4 @@
-//! The list of all clients that wait.
+//! Lists all waiting clients.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -10,10 +10,10 @@ use crate::commands::parties::{PartyJson, ResourceJson};
 use crate::output::table::{Align, Layout, Table};
 use crate::output::text::{age, client_on_host, lock_name};
 
-/// Waiters with their queues, the longest wait first.
+/// Waiters with their queues, longest wait first.
 pub(super) struct Waiters<'a>(Vec<(&'a WaitQueue, &'a Party)>);
 
-/// A waiter in JSON output. The keys are promised to programs.
+/// A waiter in JSON output. Scripts rely on these keys being stable.
 #[derive(Serialize)]
 pub(super) struct WaiterJson<'a> {
     #[serde(flatten)]
@@ -30,8 +30,8 @@ impl<'a> Waiters<'a> {
         Waiters(all)
     }
 
-    /// Those with `text` in the name, the client or the host in any case, or as the process id. A waiter also matches
-    /// if one of the `runs` around it does.
+    /// The waiters whose name, client or host contains `text`, ignoring case, or whose process id is `text`. A waiter
+    /// also matches if one of its enclosing `runs` does.
     pub(super) fn matching(mut self, text: &str, graph: &WaitGraph, runs: &[SessionEntry]) -> Self {
         let text = text.to_lowercase();
         let matches = |fields: &[&str], pid: u32| {
@@ -71,7 +71,7 @@ impl<'a> Waiters<'a> {
                 client_on_host(&waiter.client, &waiter.host),
             ]);
         }
-        // The names are not cut, because the reader needs them for the next command.
+        // Don't truncate the names, because the reader needs them for the next command.
         table.render(Layout { columns: None, ..layout })
             + "run 'lockctl why NAME' to see which process is blocking a waiter\n"
     }

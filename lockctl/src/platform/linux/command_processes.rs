@@ -1,11 +1,11 @@
-//! Finds the processes of a command in `/proc`.
+//! Finds a command's processes in `/proc`.
 //!
-//! A command consists of its first process and all descendants. `run/core/mod.rs` defines the *proofs of descent* by
-//! which a search recognizes them: group, run id, parent, adoption and known group.
+//! A command consists of its first process and all its descendants. `run/core/mod.rs` defines the *proofs of descent*
+//! by which a search recognizes them: group, run id, parent, adoption and known group.
 //!
 //! A search needs no privileges or setup, so it works under cron and in containers. A PID namespace would need root or
-//! break `sudo`, and its end would kill the command's daemons. A cgroup needs a delegated hierarchy, which cron jobs
-//! and most containers lack.
+//! break `sudo`, and tearing it down would kill the command's daemons. A cgroup needs a delegated hierarchy, which cron
+//! jobs and most containers lack.
 
 use std::collections::{HashMap, HashSet};
 use std::{fs, io, mem};
@@ -19,10 +19,11 @@ use super::process::{self, child_has_ended, session_of};
 use crate::output::failure::Failure;
 use crate::platform::command_processes::{Adoption, CommandProcesses, GroupId, Process, RUN_ID, group_of};
 
-/// Most checks for new orphans in one search. A command can leave orphans faster than the search reads them.
+/// Maximum number of checks for new orphans per search. A command can create orphans faster than the search can read
+/// them.
 const ADOPTIONS_MAX: usize = 8;
 
-/// Fails unless `/proc` shows the processes that this one can start.
+/// Fails unless `/proc` shows the processes that we can start.
 pub(crate) fn check_visible() -> Result<(), Failure> {
     let shown = fs::read_link("/proc/self").map_err(|error| Failure::system(format!("/proc/self: {error}")))?;
     if shown.to_str() != Some(&std::process::id().to_string()) {
@@ -34,11 +35,11 @@ pub(crate) fn check_visible() -> Result<(), Failure> {
     Ok(())
 }
 
-/// The processes of the command that the lists of children lead to. This reads no other process, so it is cheap.
+/// Finds the command's processes by following the lists of children. This reads no other process, so it is cheap.
 pub(super) fn walk(command: &CommandProcesses) -> Vec<Process> {
     let children = |parent| process::children(parent).into_iter().filter_map(|id| Process::read(id).ok()?);
     let is_orphan = |it: &Process| command.adoption.as_ref().is_some_and(|rule| is_adopted(it, rule, command.group));
-    // A child of `lockctl` needs a proof by group or adoption. All processes below it have the proof by parent.
+    // A child of `lockctl` needs a proof by group or adoption. All processes below it are proven by parent.
     let mut unread: Vec<Process> =
         children(getpid()).filter(|it| it.group == Some(command.group) || is_orphan(it)).collect();
 
@@ -50,10 +51,11 @@ pub(super) fn walk(command: &CommandProcesses) -> Vec<Process> {
     found
 }
 
-/// Whether a [`search`] would certainly find nothing. Unlike a search, this reads no files of the host's processes.
+/// Whether a [`search`] is certain to find nothing. Unlike a search, this does not read the files of the host's
+/// processes.
 ///
-/// The first process must have ended, and no other group of the command may be known. `own` are the children that this
-/// process has started.
+/// The first process must have exited, and the command must have no other known group. `own` lists the children that
+/// this process started.
 pub(crate) fn has_left_nothing(command: &CommandProcesses, own: &[Pid]) -> bool {
     if *HAS_HIDEPID {
         return false;
@@ -63,12 +65,13 @@ pub(crate) fn has_left_nothing(command: &CommandProcesses, own: &[Pid]) -> bool 
     let own_session = session_of(getpid());
 
     for id in all.into_iter().filter(|id| !own.contains(id)) {
-        // A remaining process is an adopted child or descends from one. That child stays listed until it is reaped.
+        // Any remaining process is an adopted child or a descendant of one, and that child stays listed until it is
+        // reaped.
         if child_has_ended(id).is_some() {
             return false;
         }
-        // But an orphan in another PID namespace, as under `nsenter`, goes to the first process of that namespace. It
-        // can still have a proof by group or run id. The group of `lockctl` has only processes of the caller.
+        // But an orphan in another PID namespace, as under `nsenter`, is reparented to that namespace's first process.
+        // It can still be proven by group or run id. `lockctl`'s own group only contains the caller's processes.
         if session_of(id) == own_session {
             let group = group_of(id);
             if group == Some(command.group) || (group != own_group && may_be_in_other_pid_namespace(id)) {
@@ -79,29 +82,29 @@ pub(crate) fn has_left_nothing(command: &CommandProcesses, own: &[Pid]) -> bool 
     true
 }
 
-/// Makes this process the parent of all descendants that lose theirs. Returns [`Adoption::inherited`].
+/// Makes this process the parent of all orphaned descendants. Returns [`Adoption::inherited`].
 pub(crate) fn adopt_orphans() -> io::Result<Vec<Pid>> {
     set_child_subreaper(Some(getpid()))?;
     if matches!(has_ended_child(), Err(Errno::CHILD)) { Ok(Vec::new()) } else { own_children() }
 }
 
-/// Whether any child waits to be reaped. Fails with `ECHILD` if there are no children. This is much cheaper than
+/// Whether any child is waiting to be reaped. Fails with `ECHILD` if there are no children. This is much cheaper than
 /// [`own_children`] on a kernel that does not list them.
 fn has_ended_child() -> Result<bool, Errno> {
     Ok(waitid(WaitId::All, WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT)?.is_some())
 }
 
-/// The children of this process, including those that wait to be reaped.
+/// This process's children, including those that are waiting to be reaped.
 fn own_children() -> io::Result<Vec<Pid>> {
     if process::lists_children() {
         return Ok(process::children(getpid()));
     }
-    // `child_has_ended` has an answer only for a child.
+    // `child_has_ended` only returns a value for a child.
     Ok(process::all()?.into_iter().filter(|id| child_has_ended(*id).is_some()).collect())
 }
 
-/// Reaps orphans that became children of this process. `own` are the children that this process has started.
-/// Returns the session of each.
+/// Reaps the orphans that this process has adopted, and returns the session of each. `own` lists the children that this
+/// process started.
 pub(crate) fn reap_orphans(own: &[Pid]) -> Vec<Option<Pid>> {
     if has_ended_child() == Ok(false) {
         return Vec::new();
@@ -111,7 +114,7 @@ pub(crate) fn reap_orphans(own: &[Pid]) -> Vec<Option<Pid>> {
         if own.contains(&child) {
             continue;
         }
-        // A reaped process is gone, so its session is read first.
+        // Read the session first, because a reaped process is gone.
         let session = session_of(child);
         let reaped = waitid(WaitId::Pid(child), WaitIdOptions::EXITED | WaitIdOptions::NOHANG);
         if let Ok(Some(_)) = reaped {
@@ -121,15 +124,15 @@ pub(crate) fn reap_orphans(own: &[Pid]) -> Vec<Option<Pid>> {
     sessions
 }
 
-/// Finds the processes that have a proof of descent, and updates the known groups of the command. The result includes
-/// processes that wait to be reaped. Also returns false if one that may belong to the command was unreadable.
+/// Finds the processes that have a proof of descent, including zombies, and updates the command's known groups. Also
+/// returns false if a process that may belong to the command was unreadable.
 pub(super) fn search(command: &mut CommandProcesses) -> (Vec<Process>, bool) {
     let mut search = Search::begin(command);
 
-    // A new descendant is the proof for its children, its group and its session. So repeat until a round adds none.
+    // Each new descendant is a proof for its children, its group and its session, so repeat until a round adds none.
     for round in 0_usize.. {
         search.read_candidates(command);
-        // This comes after each reading, because a process can lose its parent during the search.
+        // Do this after each read, because a process can be orphaned during the search.
         if let Some(adoption) = &command.adoption
             && round < ADOPTIONS_MAX
         {
@@ -149,14 +152,14 @@ pub(super) fn search(command: &mut CommandProcesses) -> (Vec<Process>, bool) {
 
 /// The state of one [`search`]. A process moves from `unread` through `candidates` to `descendants`.
 struct Search {
-    /// The session of this process, in which the command has started.
+    /// This process's session, in which the command was started.
     own_session: Option<Pid>,
-    /// The processes of the host whose status is not read yet, each with its session.
+    /// The host's processes whose status has not been read yet, each with its session.
     unread: Vec<(Pid, Option<Pid>)>,
     candidates: Vec<Candidate>,
     descendants: Vec<Process>,
     descendant_ids: HashSet<Pid>,
-    /// The groups and sessions that processes of the command have created.
+    /// The groups and sessions created by the command's processes.
     known_groups: HashMap<Pid, GroupId>,
     /// False if a process that may belong to the command was unreadable.
     is_complete: bool,
@@ -170,7 +173,7 @@ struct Candidate {
 }
 
 impl Search {
-    /// Lists the processes of the host, and takes over the groups of earlier searches.
+    /// Lists the host's processes, and carries over the groups from earlier searches.
     fn begin(command: &CommandProcesses) -> Self {
         let own_session = session_of(getpid());
         let all = process::all();
@@ -188,16 +191,16 @@ impl Search {
         }
     }
 
-    /// Whether a process of the command has created this group or session.
+    /// Whether one of the command's processes created this group or session.
     fn is_known(&self, group_or_session: Option<Pid>) -> bool {
         group_or_session.is_some_and(|id| self.known_groups.contains_key(&id))
     }
 
-    /// Reads the unread processes that can belong to the command, given the sessions that are known so far.
+    /// Reads the unread processes that could belong to the command, given the sessions known so far.
     fn read_candidates(&mut self, command: &CommandProcesses) {
         for (id, session) in mem::take(&mut self.unread) {
-            // Another session can join only through its leader, which has created it. So its other processes can wait.
-            // This saves reading most processes of a large host.
+            // Another session can only join through the leader that created it, so its other processes can wait. This
+            // saves reading most of the processes on a large host.
             let is_session_leader = session == Some(id);
             if session == self.own_session || is_session_leader || self.is_known(session) {
                 self.read_candidate(id, session, command);
@@ -212,7 +215,7 @@ impl Search {
         let process = match Process::read(id) {
             Ok(Some(process)) => process,
             Ok(None) => return,
-            // The option `hidepid` of `/proc` hides the processes of other users. Most of them do not matter.
+            // The `hidepid` option of `/proc` hides other users' processes. Most of them do not matter.
             Err(error) if is_denied(&error) && !self.runs_in_group_of(command, id, session) => return,
             Err(_) => {
                 self.is_complete = false;
@@ -220,7 +223,7 @@ impl Search {
             }
         };
 
-        // The run id is a proof only in the session of `lockctl`.
+        // The run id only counts as a proof in `lockctl`'s own session.
         let mut has_run_id = false;
         if session == self.own_session {
             match variables(id) {
@@ -231,7 +234,8 @@ impl Search {
         self.candidates.push(Candidate { process, is_proven: has_run_id });
     }
 
-    /// Whether the process may still run in the command's group or in one of its sessions. This needs no `/proc`.
+    /// Whether the process may still be running in the command's group or in one of its sessions. This does not need
+    /// `/proc`.
     fn runs_in_group_of(&self, command: &CommandProcesses, id: Pid, session: Option<Pid>) -> bool {
         if child_has_ended(id) == Some(true) {
             return false;
@@ -255,7 +259,7 @@ impl Search {
         }
     }
 
-    /// Moves the candidates that have a proof to the descendants. The others can get one in a later round.
+    /// Moves the candidates that have a proof to the descendants. The others may get one in a later round.
     fn accept_candidates(&mut self, command_group: Pid) {
         for candidate in mem::take(&mut self.candidates) {
             if self.has_proof_of_descent(&candidate, command_group) {
@@ -275,9 +279,9 @@ impl Search {
             || self.is_known(process.session)
     }
 
-    /// Records a process of the command, with its session and the group that it leads.
+    /// Records one of the command's processes, along with its session and the group that it leads.
     fn add_descendant(&mut self, process: Process) {
-        // An orphan can be a candidate twice: from the list of all processes, and as a child of `lockctl`.
+        // An orphan can become a candidate twice: from the list of all processes, and as a child of `lockctl`.
         let is_new = self.descendant_ids.insert(process.id);
         if !is_new {
             return;
@@ -286,7 +290,7 @@ impl Search {
         if let Some(group) = process.own_group() {
             self.known_groups.insert(group.id, group);
         }
-        // The session of `lockctl` proves nothing, because the caller's processes are in it, too.
+        // `lockctl`'s own session proves nothing, because the caller's processes are in it too.
         if let Some(id) = process.session
             && process.session != self.own_session
         {
@@ -295,10 +299,11 @@ impl Search {
         self.descendants.push(process);
     }
 
-    /// The groups and sessions with which the next search begins, sorted by number.
+    /// The groups and sessions that the next search starts with, sorted by id.
     fn groups_to_remember(&self) -> Vec<GroupId> {
         let mut groups: Vec<GroupId> = self.known_groups.values().copied().collect();
-        // The kernel can reuse the number of an empty group or session. Only a complete search shows that one is empty.
+        // The kernel can reuse the id of an empty group or session, but only a complete search proves that one is
+        // empty.
         if self.is_complete {
             let used: HashSet<Pid> = self.descendants.iter().flat_map(|it| [it.group, it.session]).flatten().collect();
             groups.retain(|group| used.contains(&group.id));
@@ -308,7 +313,7 @@ impl Search {
     }
 }
 
-/// Whether the kernel has given the number of this group to a later process.
+/// Whether the kernel has reused this group's id for a later process.
 fn is_reused(group: &GroupId) -> bool {
     let Ok(Some(process)) = Process::read(group.id) else { return false };
     process.started != group.started
@@ -317,7 +322,7 @@ fn is_reused(group: &GroupId) -> bool {
 /// Whether this child of `lockctl` belongs to the command by adoption. `first` is the command's first process.
 fn is_adopted(child: &Process, adoption: &Adoption, first: Pid) -> bool {
     let is_foreign = has_foreign_origin(child, adoption, first);
-    // `lockctl` cannot end a daemon of another user, which would therefore keep the lock for ever.
+    // `lockctl` cannot kill another user's daemon, which would therefore keep the lock forever.
     child.id != adoption.watchdog && child.takes_signals() && !is_foreign
 }
 
@@ -329,33 +334,33 @@ fn has_foreign_origin(child: &Process, adoption: &Adoption, first: Pid) -> bool 
     };
     let other_session = if child.session == session_of(getpid()) { None } else { child.session };
 
-    // The command has a group of its own, so the group of `lockctl` has only processes of the caller.
+    // The command has its own group, so `lockctl`'s group only contains the caller's processes.
     if child.group == group_of(getpid()) {
         return true;
     }
-    // A foreign process can leave orphans, too. They are recognized by the leader of their group or session.
+    // A foreign process can leave orphans too. We recognize them by the leader of their group or session.
     let child_and_leaders = [Some(child.id), child.group, other_session];
     child_and_leaders.into_iter().flatten().any(|id| is_foreign(id, adoption, command_started))
 }
 
-/// Whether this process cannot descend from the command, because it is older or comes from another PID namespace.
-/// `command_started` is the start time of the first process in ticks, or 0 if that is unreadable.
+/// Whether this process cannot be a descendant of the command, because it is older or comes from another PID namespace.
+/// `command_started` is the first process's start time in ticks, or 0 if that is unreadable.
 fn is_foreign(id: Pid, adoption: &Adoption, command_started: u64) -> bool {
     let is_inherited = adoption.inherited.contains(&id);
     let Ok(Some(process)) = Process::read(id) else { return is_inherited };
 
-    // A process without a parent has entered this PID namespace, as with `docker exec`.
+    // A process without a parent has entered this PID namespace from outside, as with `docker exec`.
     if process.parent.is_none() {
         return true;
     }
-    // Start times are coarse, so equal ones do not show which process is older.
+    // Start times are coarse, so if they are equal we cannot tell which process is older.
     if command_started == 0 || process.started == command_started {
         return is_inherited;
     }
     process.started < command_started
 }
 
-/// The environment of a process. It is empty for a process of another user.
+/// A process's environment. It is empty for another user's process.
 pub(super) fn variables(process: Pid) -> io::Result<Vec<u8>> {
     match process::file(process, "environ") {
         Err(error) if is_denied(&error) => Ok(Vec::new()),
@@ -367,8 +372,8 @@ fn is_denied(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::PermissionDenied
 }
 
-/// The run ids of nested runs that follow this run id, or `None` if the variables lack it. Each variable ends with a
-/// zero byte.
+/// The ids of the nested runs that follow this run id, or `None` if the variables do not contain it. Each variable is
+/// NUL-terminated.
 pub(super) fn inner_run_ids<'a>(variables: &'a [u8], run_id: &str) -> Option<&'a str> {
     let mut variables = variables.split(|byte| *byte == 0).filter_map(|variable| std::str::from_utf8(variable).ok());
     let run_ids = variables.find_map(|variable| variable.strip_prefix(RUN_ID)?.strip_prefix('='))?;

@@ -1,7 +1,7 @@
-//! Relates the processes of a command to each other: their order, their detached sessions, and the nested runs.
+//! Works out how a command's processes relate to each other: their order, their detached sessions, and the nested runs.
 //!
 //! `run/core/mod.rs` defines which processes belong to a command. A *nested run* is a `lockctl run` among them. It
-//! signals and continues its own command, so the run around it must know which processes those are.
+//! signals and resumes its own command, so the enclosing run must know which processes those are.
 //!
 //! *Helpers* are the processes that a run starts for itself. One of them is its *watchdog*, which kills the command if
 //! that run's `lockctl` dies.
@@ -19,21 +19,21 @@ use crate::platform::command_processes::{
 };
 use crate::platform::processes::pid;
 
-/// Finds the running processes of the command, parents first, and updates [`CommandProcesses::known_groups`].
+/// Finds the command's running processes, parents first, and updates [`CommandProcesses::known_groups`].
 pub(crate) fn find(command: &mut CommandProcesses) -> Found {
     let (mut processes, is_complete) = search(command);
     processes.extend(hidden::below(&processes, command));
     let mut descendants = running(&processes);
-    // The background process of `lockctl acquire` is left out, because its lock can be for another process.
+    // Exclude the background process of `lockctl acquire`, because it may hold its lock for another process.
     descendants.retain(|it| !holds_for_acquire(&it.process));
 
     let ids: HashSet<Pid> = descendants.iter().map(|it| it.process.id).collect();
     let ancestors = nearest_ancestors(&processes, &ids);
-    // The processes were read at different times, so the links could form a cycle. `take` ends it.
+    // The processes were read at different times, so the links could form a cycle, which `take` cuts short.
     let depth = |id| successors(Some(id), |id| ancestors.get(id).copied()).take(ids.len()).count();
     descendants.sort_by_cached_key(|it| depth(it.process.id));
 
-    // A watchdog is younger than the first process of its command, so the watchdogs are looked up in advance.
+    // A watchdog is younger than its command's first process, so look up the watchdogs in advance.
     let runs = mark_helpers(&mut descendants, command);
     mark_nested(&mut descendants, &runs, &ancestors, command);
     Found { descendants, is_complete }
@@ -43,7 +43,7 @@ pub(crate) fn find(command: &mut CommandProcesses) -> Found {
 fn nearest_ancestors(processes: &[Process], running_ids: &HashSet<Pid>) -> HashMap<Pid, Pid> {
     let mut ancestors = HashMap::new();
     for process in processes {
-        // An orphan descends from the process that has created its session.
+        // An orphan descends from the process that created its session.
         for ancestor in [process.parent, process.session].into_iter().flatten() {
             if ancestor != process.id && running_ids.contains(&ancestor) {
                 ancestors.insert(process.id, ancestor);
@@ -54,19 +54,19 @@ fn nearest_ancestors(processes: &[Process], running_ids: &HashSet<Pid>) -> HashM
     ancestors
 }
 
-/// Finds most processes of the command at a low cost. All have the kind [`Kind::Own`].
+/// Cheaply finds most of the command's processes. They are all reported as [`Kind::Own`].
 pub(crate) fn find_quickly(command: &CommandProcesses) -> Vec<Descendant> {
     running(&walk(command))
 }
 
-/// The processes that have not ended, with their detached sessions.
+/// The processes that have not exited, with their detached sessions.
 fn running(processes: &[Process]) -> Vec<Descendant> {
     let own_session = session_of(getpid());
     let by_id: HashMap<Pid, &Process> = processes.iter().map(|it| (it.id, it)).collect();
 
     let mut descendants = Vec::new();
     for process in processes.iter().filter(|it| !it.has_ended()) {
-        // The process is detached unless the parents of its session lead up to the session of `lockctl`.
+        // The process is detached unless the chain of its session's parents leads to `lockctl`'s session.
         let mut top_session = process.session;
         for _ in 0..processes.len() {
             let Some(parent) = parent_of_session(top_session, &by_id) else { break };
@@ -78,11 +78,11 @@ fn running(processes: &[Process]) -> Vec<Descendant> {
     descendants
 }
 
-/// The parent of the process that has created the session, if both are processes of the command.
+/// The parent of the process that created the session, if both belong to the command.
 fn parent_of_session<'a>(session: Option<Pid>, by_id: &HashMap<Pid, &'a Process>) -> Option<&'a Process> {
     let leader = by_id.get(&session?)?;
     let parent = *by_id.get(&leader.parent?)?;
-    // A nested run is no parent, because it has only adopted the session.
+    // A nested run does not count as a parent, because it has merely adopted the session.
     if is_lockctl(&parent.name) { None } else { Some(parent) }
 }
 
@@ -106,8 +106,8 @@ fn mark_helpers(descendants: &mut [Descendant], command: &CommandProcesses) -> V
     runs
 }
 
-/// Sets the kind of each process that belongs to the command of a nested run. `ancestors` leads from a process to its
-/// nearest known ancestor, which comes earlier in `descendants`.
+/// Sets the kind of each process that belongs to a nested run's command. `ancestors` maps a process to its nearest
+/// known ancestor, which comes earlier in `descendants`.
 fn mark_nested(
     descendants: &mut [Descendant],
     runs: &[NestedRun],
@@ -121,10 +121,10 @@ fn mark_nested(
             continue;
         }
 
-        // Each run appends its id to an environment variable of its command. So an id after ours shows a nested
-        // command, even before its watchdog has started. But a daemon keeps the id after its run has ended. So in
-        // another Unix session, the id counts only while its run has a watchdog, which `contains` covers. An unreadable
-        // or cleared environment gives no ids, so only adoption, group and ancestors decide for such a process.
+        // Each run appends its id to one of its command's environment variables, so an id after ours reveals a nested
+        // command even before its watchdog has started. However, a daemon keeps the id after its run has exited, so in
+        // another Unix session the id only counts while its run has a watchdog, which `contains` covers. An unreadable
+        // or cleared environment yields no ids, so such a process is classified by adoption, group and ancestors alone.
         let variables = variables(process.id).unwrap_or_default();
         let inner_ids = inner_run_ids(&variables, &command.run_id).unwrap_or_default();
         let has_nested_id = !inner_ids.is_empty() && process.session == own_session;
@@ -136,13 +136,13 @@ fn mark_nested(
         }
 
         nested_ids.insert(process.id);
-        // A nested run forwards signals only to the group of its first process.
+        // A nested run only forwards signals to its first process's group.
         let is_in_group = runs.iter().any(|run| process.group == Some(run.group));
         *kind = if is_in_group { Kind::NestedGroup } else { Kind::NestedOther };
     }
 }
 
-/// A run inside the command, as the arguments of its watchdog describe it.
+/// A run nested in the command, as described by its watchdog's arguments.
 struct NestedRun {
     watchdog: Process,
     group: Pid,
@@ -150,10 +150,9 @@ struct NestedRun {
 }
 
 impl NestedRun {
-    /// Whether the process belongs to the command of this run by adoption, group or run id. `variables` is its
-    /// environment.
+    /// Whether the process belongs to this run's command by adoption, group or run id. `variables` is its environment.
     fn contains(&self, process: &Process, variables: &[u8]) -> bool {
-        // Its `lockctl` has adopted its children, apart from those that it has inherited from its caller.
+        // The children of its `lockctl` are adopted, except for those inherited from its caller.
         let is_adopted = process.parent == self.watchdog.parent
             && process.started >= self.watchdog.started
             && process.parent.is_some_and(|lockctl| process.group != group_of(lockctl));
@@ -161,7 +160,7 @@ impl NestedRun {
     }
 }
 
-/// Whether this is the background process of `lockctl acquire`, which leads a session and has [`HOLDS_FOR`].
+/// Whether this is the background process of `lockctl acquire`, which is a session leader and has [`HOLDS_FOR`] set.
 fn holds_for_acquire(process: &Process) -> bool {
     let is_holder = |all: Vec<u8>| all.split(|byte| *byte == 0).any(|it| it.starts_with(HOLDS_FOR.as_bytes()));
     process.session == Some(process.id) && variables(process.id).is_ok_and(is_holder)

@@ -1,4 +1,4 @@
-//! The processes of a command that the option `hidepid` of `/proc` hides, such as those of another user.
+//! Finds the processes of a command that are hidden by the `hidepid` option of `/proc`, such as another user's.
 //!
 //! The kernel still lists such a process as a child of a visible one. Its own children are unknown, so a command with a
 //! hidden process cannot be paused. Only two proofs of descent apply (see `run/core/mod.rs`): parent and adoption.
@@ -17,13 +17,13 @@ pub(super) static HAS_HIDEPID: LazyLock<bool> = LazyLock::new(|| {
     fs::read("/proc/self/mounts").map_or(true, |mounts| String::from_utf8_lossy(&mounts).lines().any(hides))
 });
 
-/// Whether [`below`] can miss the existence of hidden processes.
+/// Whether hidden processes can exist without [`below`] noticing.
 pub(super) fn are_undetectable() -> bool {
     *HAS_HIDEPID && !process::lists_children() && !geteuid().is_root()
 }
 
-/// The hidden children of the `visible` processes of the command, and the hidden children of `lockctl` that belong to
-/// the command. The watchdog, which has no [`Adoption`], finds none.
+/// The hidden children of the command's `visible` processes, and the hidden children of `lockctl` that belong to the
+/// command. The watchdog, which has no [`Adoption`], finds none.
 pub(super) fn below(visible: &[Process], command: &CommandProcesses) -> Vec<Process> {
     let Some(adoption) = &command.adoption else { return Vec::new() };
     if !*HAS_HIDEPID {
@@ -45,7 +45,7 @@ fn hidden_children(parent: Pid, visible_ids: &HashSet<Pid>) -> impl Iterator<Ite
     unknown.filter_map(move |id| describe_hidden(id, parent))
 }
 
-/// What system calls show of a hidden process. Returns `None` if the process is visible or gone.
+/// What system calls reveal about a hidden process. Returns `None` if the process is visible or gone.
 fn describe_hidden(id: Pid, parent: Pid) -> Option<Process> {
     if let Ok(Some(_)) = Process::read(id) {
         return None;
@@ -54,12 +54,12 @@ fn describe_hidden(id: Pid, parent: Pid) -> Option<Process> {
     Some(Process { parent: Some(parent), group: Some(group), session: session_of(id), ..Process::named(id, "hidden") })
 }
 
-/// Whether this hidden child of `lockctl` belongs to the command and has not ended.
+/// Whether this hidden child of `lockctl` belongs to the command and has not exited.
 fn runs_for_command(child: &Process, lockctl: Pid, adoption: &Adoption) -> bool {
-    // The inherited children and the group of `lockctl` come from its caller.
+    // The inherited children and `lockctl`'s own group come from its caller.
     let is_foreign =
         child.id == adoption.watchdog || adoption.inherited.contains(&child.id) || child.group == group_of(lockctl);
-    // `lockctl` cannot end such a daemon, which would therefore keep the lock for ever.
+    // `lockctl` cannot kill such a daemon, which would therefore keep the lock forever.
     let is_daemon_of_other_user = child.session != session_of(lockctl) && !child.takes_signals();
     !is_foreign && !is_daemon_of_other_user && child_has_ended(child.id) == Some(false)
 }

@@ -1,12 +1,12 @@
-//! Pauses and continues the processes of a command, including those of nested runs.
+//! Pauses and resumes a command's processes, including those of nested runs.
 //!
-//! **No parent's `wait` reports the pause of its child.** Otherwise `runuser` would stop itself for ever, and a shell
-//! with job control would go on to its next command. So a parent has stopped before its children get SIGSTOP, and it
-//! continues after them.
+//! **A parent's `wait` never reports that its child was paused.** Otherwise `runuser` would stop itself forever, and a
+//! shell with job control would move on to its next command. A parent is therefore stopped before its children get
+//! SIGSTOP, and resumed after them.
 //!
-//! A pause stops the `lockctl` of a nested run, which then cannot end its own command in time. So the
-//! pause must reach that command, even if it has cleared its environment. Only the nested `lockctl`
-//! continues it, because it has a lock of its own.
+//! A pause stops a nested run's `lockctl`, which then cannot terminate its own command in time, so the pause must reach
+//! that command even if it has cleared its environment. Only the nested `lockctl` resumes it, because it has its own
+//! lock.
 
 use std::collections::{HashMap, HashSet};
 use std::thread::sleep;
@@ -21,28 +21,28 @@ use crate::platform::command_processes::{CommandProcesses, Descendant, Kind, Pro
 
 /// Whether this system can pause a command.
 pub(crate) const HAS_PAUSE: bool = true;
-/// Most searches for processes in one pause. Each stops those that were started during the previous one.
+/// Maximum number of process searches per pause. Each stops the processes that were started during the previous one.
 const SEARCHES_MAX: usize = 20;
-/// Time between two checks of a process that has got a signal.
+/// Polling interval for a process that has been signalled.
 const SIGNAL_POLL: Duration = Duration::from_micros(500);
 
-/// The processes that a pause or a continuation has signalled. Checking them is much cheaper than a search.
+/// The processes that were signalled by a pause or a resume. Checking them is much cheaper than a search.
 #[derive(Debug, Default)]
 pub(crate) struct Signalled(Vec<Process>);
 
 impl Signalled {
-    /// Whether all of them are stopped, so that the command cannot have a new process.
+    /// Whether all of them are stopped, in which case the command cannot have started a new process.
     pub(crate) fn are_stopped(&self) -> bool {
         self.0.iter().all(Process::is_stopped_now)
     }
 
-    /// The process groups that the end of a parent could orphan.
+    /// The process groups that would be orphaned if a parent exited.
     pub(crate) fn linked_groups(&self) -> Vec<Pid> {
         let linked = self.0.iter().filter(|process| links_its_group(process));
         linked.filter_map(|process| process.group).collect::<HashSet<_>>().into_iter().collect()
     }
 
-    /// Continues those that are stopped, for as long as `may_run` allows it.
+    /// Resumes those that are stopped, for as long as `may_run` allows.
     pub(crate) fn continue_stopped(&self, may_run: impl Fn() -> bool) {
         for process in self.0.iter().filter(|process| process.is_stopped_now()).take_while(|_| may_run()) {
             process.signal(Signal::CONT);
@@ -50,7 +50,7 @@ impl Signalled {
     }
 }
 
-/// Whether this process can see and signal all processes of the command.
+/// Whether this process can see and signal all of the command's processes.
 pub(crate) fn can_pause(command: &CommandProcesses) -> bool {
     let found = find(&mut command.clone());
     found.is_complete && !hidden::are_undetectable() && found.descendants.iter().all(|it| is_pausable(&it.process))
@@ -60,9 +60,9 @@ fn is_pausable(process: &Process) -> bool {
     process.takes_signals() && !process.is_hidden()
 }
 
-/// Stops the command's whole process group, and those processes outside it that `is_included` selects. After the
+/// Stops the command's whole process group, and the processes outside it that `is_included` selects. After the
 /// `deadline`, it stops a child without waiting for its parent to stop. A process with a pending SIGSTOP counts as
-/// stopped, because it runs no further instruction. Returns `None` if a process may still run.
+/// stopped, because it will not execute another instruction. Returns `None` if a process may still be running.
 pub(crate) fn pause(
     command: &mut CommandProcesses,
     deadline: Instant,
@@ -70,15 +70,15 @@ pub(crate) fn pause(
 ) -> Option<Signalled> {
     let mut handled = HashSet::new();
     let mut found_no_new = false;
-    // The pause fails from the start if `/proc` can hide processes without a trace (`hidepid`). A failure does not end
-    // the loop below. `CommandProcesses::kill` calls this function before it sends SIGKILL, and needs as many processes
-    // stopped as possible, so that no parent replaces a killed child.
+    // The pause has failed from the start if `/proc` can hide processes without a trace (`hidepid`). We still run the
+    // loop below, because `CommandProcesses::kill` calls this function before it sends SIGKILL, and needs as many
+    // processes stopped as possible so that no parent replaces a killed child.
     let mut has_failed = hidden::are_undetectable();
 
-    // A process can fork until it is stopped. So repeat until the group is stopped and a search finds no new process.
+    // A process can fork until it is stopped, so repeat until the group is stopped and a search finds no new process.
     for search in 0..SEARCHES_MAX {
-        // A signal to the group does not stop parents first, so it comes last, or when the searches take too long. It
-        // needs no search, and reaches processes that fork faster than a search runs.
+        // Signalling the group does not stop parents first, so we do it last, or when the searches take too long. It
+        // needs no search, and catches processes that fork faster than we can search.
         let stops_group = found_no_new || search >= SEARCHES_MAX / 2 || Instant::now() >= deadline;
         if stops_group {
             command.signal_group(Signal::STOP);
@@ -87,7 +87,7 @@ pub(crate) fn pause(
         let found = find(command);
         has_failed |= !found.is_complete;
         // Helpers are the processes that `lockctl` starts for itself, such as a watchdog. They keep running, because a
-        // watchdog must end its command if `lockctl` dies.
+        // watchdog must kill its command if `lockctl` dies.
         let descendants = found.descendants.into_iter().filter(|it| it.kind != Kind::Helper && is_included(it));
         let processes: Vec<Process> = descendants.map(|descendant| descendant.process).collect();
 
@@ -112,14 +112,14 @@ fn stop_parents_first(processes: &[Process], deadline: Instant, handled: &mut Ha
             continue;
         }
 
-        // The parent must have stopped, or its `wait` system call would report the pause of this child.
-        // After a failure, the command is ended, so the order is not worth a delay.
+        // The parent must have stopped first, or its `wait` system call would report that this child was paused. After
+        // a failure, the command is terminated anyway, so the order is not worth a delay.
         let parent = process.parent.and_then(|parent| by_id.get(&parent));
         if let Some(parent) = parent
             && !awaited_parents.contains(&parent.id)
             && !*has_failed
         {
-            // A thread that neither runs (R) nor sleeps (S) is stopped, or is blocked outside of `wait`.
+            // A thread that is neither running (R) nor sleeping (S) is stopped, or is blocked outside of `wait`.
             wait_until(deadline, || !parent.has_thread_in(&['R', 'S']));
             awaited_parents.insert(parent.id);
         }
@@ -133,11 +133,11 @@ fn stop_parents_first(processes: &[Process], deadline: Instant, handled: &mut Ha
     }
 }
 
-/// Continues the processes of the command for as long as `may_run` allows it, but not the commands of nested runs.
+/// Resumes the command's processes for as long as `may_run` allows, except for the commands of nested runs.
 ///
-/// The program `script` learns of its child's pause from a pending SIGCHLD, and stops itself when it continues. So each
-/// parent gets time for that until the `deadline`, before its own parent continues. Returns the processes, so that
-/// the caller can continue one that stops itself later.
+/// The `script` utility learns of its child's pause from a pending SIGCHLD, and stops itself when it is resumed. Each
+/// parent is therefore given until the `deadline` to do that, before its own parent is resumed. Returns the processes,
+/// so that the caller can resume one that stops itself later.
 pub(crate) fn continue_all(command: &mut CommandProcesses, deadline: Instant, may_run: impl Fn() -> bool) -> Signalled {
     let descendants = find(command).descendants;
     let parents: HashSet<Pid> = descendants.iter().filter_map(|descendant| descendant.process.parent).collect();
@@ -146,7 +146,7 @@ pub(crate) fn continue_all(command: &mut CommandProcesses, deadline: Instant, ma
     let processes: Vec<Process> = own.map(|descendant| descendant.process).collect();
 
     for process in &processes {
-        // The lease can run out during this loop, and no process may run after that (P1 in `run/core/mod.rs`).
+        // The lease can expire during this loop, and no process may run after that (P1 in `run/core/mod.rs`).
         if !may_run() {
             break;
         }
@@ -155,7 +155,7 @@ pub(crate) fn continue_all(command: &mut CommandProcesses, deadline: Instant, ma
         // `is_stopped` is the state at the time of the search.
         let may_stop_itself = process.is_stopped() && parents.contains(&process.id);
         if may_stop_itself {
-            // It has reacted when no thread runs (R) or waits for a disk (D).
+            // It has reacted once no thread is running (R) or waiting for a disk (D).
             wait_until(deadline, || !process.has_thread_in(&['R', 'D']));
             if process.is_stopped_now() && may_run() {
                 process.signal(Signal::CONT);
@@ -163,7 +163,7 @@ pub(crate) fn continue_all(command: &mut CommandProcesses, deadline: Instant, ma
         }
     }
 
-    // A pause stops the whole group, including processes that the search has missed.
+    // A pause stops the whole group, including processes that the search missed.
     if may_run() {
         command.signal_group(Signal::CONT);
     }

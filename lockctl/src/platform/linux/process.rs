@@ -1,4 +1,4 @@
-//! One process, as `/proc` shows it.
+//! A single process, as seen through `/proc`.
 
 use std::{fs, io};
 
@@ -25,7 +25,7 @@ impl Process {
         Some(Process { id, name, parent, group, session, started: started_ticks, state: Some(state), threads })
     }
 
-    /// Whether it only waits to be reaped. A process whose first thread has ended has the same state.
+    /// Whether it is just waiting to be reaped. A process whose main thread has exited shows the same state.
     pub(super) fn has_ended(&self) -> bool {
         matches!(self.state, Some('Z' | 'X')) && self.threads <= 1
     }
@@ -43,7 +43,7 @@ impl Process {
         Process::read(self.id).is_ok_and(|now| now.is_some_and(|now| now.started == self.started && now.is_stopped()))
     }
 
-    /// Whether one of its threads is in one of these states at present.
+    /// Whether any of its threads is currently in one of these states.
     pub(super) fn has_thread_in(&self, states: &[char]) -> bool {
         self.thread_in(states).is_some()
     }
@@ -54,9 +54,9 @@ impl Process {
         })
     }
 
-    /// Sends SIGSTOP. Returns false if the process exists and has not got it.
+    /// Sends SIGSTOP. Returns false if the process exists but could not be signalled.
     pub(super) fn stop(&self) -> bool {
-        // The thread that gets the signal stops the others. The kernel prefers the first thread, even while that is
+        // The thread that receives the signal stops the others. The kernel prefers the main thread, even while it is
         // blocked on a disk.
         let is_first_thread_blocked = self.state == Some('D') && self.threads > 1;
         if is_first_thread_blocked && let Some(thread) = self.thread_in(&['R', 'S']) {
@@ -68,12 +68,12 @@ impl Process {
         self.signal(Signal::STOP)
     }
 
-    /// Returns false if the process exists and has not got the signal.
+    /// Returns false if the process exists but could not be signalled.
     pub(crate) fn signal(&self, signal: Signal) -> bool {
-        // Before the descriptor is open, the process can end and another one can get its number.
+        // Before the descriptor is open, the process can exit and another can reuse its pid.
         let sent = pidfd_open(self.id, PidfdFlags::empty()).and_then(|descriptor| match Process::read(self.id) {
             Ok(Some(now)) if now.started == self.started => pidfd_send_signal(descriptor, signal),
-            // A hidden process shows no start time, so its group identifies it.
+            // A hidden process shows no start time, so we identify it by its group.
             Ok(None) | Err(_) if self.is_hidden() && group_of(self.id) == self.group => {
                 pidfd_send_signal(descriptor, signal)
             }
@@ -84,15 +84,15 @@ impl Process {
     }
 }
 
-/// The name of the program that a process executes, at most 15 bytes.
+/// The name of a process's executable, truncated to 15 bytes.
 pub(crate) fn program_name(pid: Pid) -> Option<String> {
     Some(read_lossy(format!("/proc/{pid}/comm")).ok()?.trim().to_owned())
 }
 
 /// Whether this process is known to belong to a daemon of the `lockctl run` with this id.
 ///
-/// A run adopts its orphans, so a daemon's topmost process is a child of the run in another session. The run is no
-/// visible ancestor in a container or on another host.
+/// A run adopts its orphans, so a daemon's topmost process is a child of the run in another session. From inside a
+/// container or on another host, the run is not a visible ancestor.
 pub(crate) fn is_daemon_of(run: Pid) -> bool {
     let read = |id| Process::read(id).ok().flatten();
     let mut ancestors = std::iter::successors(read(getpid()), |it| read(it.parent?));
@@ -100,13 +100,13 @@ pub(crate) fn is_daemon_of(run: Pid) -> bool {
     topmost.session != session_of(run)
 }
 
-/// The children of a process at present. There are none unless the kernel [`lists_children`].
+/// A process's current children. Always empty unless the kernel [`lists_children`].
 pub(super) fn children(parent: Pid) -> Vec<Pid> {
     let lists = threads(parent).filter_map(|it| read_lossy(format!("/proc/{parent}/task/{it}/children")).ok());
     lists.collect::<String>().split_whitespace().filter_map(pid).collect()
 }
 
-/// Whether a child of this process waits to be reaped. `None` for any other process.
+/// Whether a child of this process is waiting to be reaped. `None` for any other process.
 pub(super) fn child_has_ended(id: Pid) -> Option<bool> {
     let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
     Some(waitid(WaitId::Pid(id), options).ok()?.is_some())
@@ -117,7 +117,7 @@ pub(super) fn lists_children() -> bool {
     fs::exists("/proc/thread-self/children").unwrap_or(false)
 }
 
-/// The numbers of all processes.
+/// The pids of all processes.
 pub(super) fn all() -> io::Result<Vec<Pid>> {
     numbers("/proc")
 }
@@ -131,14 +131,14 @@ fn numbers(directory: &str) -> io::Result<Vec<Pid>> {
     names.filter_map(Result::transpose).collect()
 }
 
-/// The session of a process. `None` if the process is gone, or if its session belongs to the kernel or to another PID
+/// A process's session, or `None` if the process is gone or its session belongs to the kernel or to another PID
 /// namespace.
 pub(super) fn session_of(process: Pid) -> Option<Pid> {
-    // `getsid` of rustix panics in the last two cases.
+    // rustix's `getsid` panics in the last two cases.
     Pid::from_raw(getsid(Some(nix::unistd::Pid::from_raw(process.as_raw_pid()))).ok()?.as_raw())
 }
 
-/// The content of a file of a process, or `None` if the process is gone.
+/// The contents of one of a process's files, or `None` if the process is gone.
 pub(super) fn file(process: Pid, name: &str) -> io::Result<Option<Vec<u8>>> {
     match fs::read(format!("/proc/{process}/{name}")) {
         Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::NOENT | Errno::SRCH)) => Ok(None),

@@ -1,4 +1,4 @@
-//! Signals to this process, read from a descriptor.
+//! Reads this process's signals from a file descriptor.
 
 use std::io;
 
@@ -10,14 +10,14 @@ use rustix_libc_wrappers::process::SignalExt;
 
 use crate::platform::processes::Sender;
 
-/// Whether this system names the sender of a signal.
+/// Whether this system reports the sender of a signal.
 pub(crate) const HAS_SENDERS: bool = true;
 
-/// Signals that are blocked, read one by one.
+/// Reads blocked signals one at a time.
 #[derive(Debug)]
 pub(crate) struct SignalSource {
     descriptor: SignalFd,
-    /// A bit for each signal that the caller of `lockctl` ignores.
+    /// A bit for each signal that `lockctl`'s caller ignores.
     ignored: u128,
 }
 
@@ -27,7 +27,7 @@ impl SignalSource {
         let ignored = status
             .mask("SigIgn")
             .ok_or_else(|| io::Error::other("the kernel does not report which signals are ignored"))?;
-        // The Rust runtime ignores SIGPIPE, whatever the caller did. `lockctl` itself uses SIGURG.
+        // The Rust runtime ignores SIGPIPE regardless of what the caller did, and `lockctl` uses SIGURG itself.
         let ignored = ignored & !bit(Signal::PIPE) & !bit(Signal::URG);
         Ok(SignalSource { descriptor: SignalFd::with_flags(blocked, SfdFlags::SFD_CLOEXEC)?, ignored })
     }
@@ -51,7 +51,7 @@ pub(crate) fn is_ignored(signal: Signal) -> bool {
 
 fn effective(number: u32, sender: u32, ignored: u128) -> Option<Signal> {
     let signal = Signal::from_raw(i32::try_from(number).ok()?)?;
-    // This process can cause SIGXFSZ itself when it writes output. That is not a request to end.
+    // We can trigger SIGXFSZ ourselves by writing output, which is not a request to exit.
     (sender != std::process::id() && ignored & bit(signal) == 0).then_some(signal)
 }
 

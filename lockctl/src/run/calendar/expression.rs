@@ -1,9 +1,9 @@
-//! Cron expressions, as crontabs and Kubernetes CronJobs have them.
+//! Cron expressions, as used in crontabs and Kubernetes CronJobs.
 //!
-//! An expression is accepted only if it has one meaning. `croner` parses it and searches the wall clock.
+//! An expression is only accepted if it is unambiguous. `croner` parses it and searches for matching wall-clock times.
 //!
-//! For example, cron and Kubernetes disagree on how `*/2` in one day field combines with the other. `croner` gets no
-//! time zone, because it would drop a run whose skipped hour ends on a day that the schedule does not match.
+//! For example, cron and Kubernetes disagree on how `*/2` in one day field combines with the other. We don't give
+//! `croner` a time zone, because it would drop a run whose skipped hour ends on a day that the schedule does not match.
 
 use croner::Cron;
 use croner::parser::CronParser;
@@ -20,7 +20,7 @@ const NICKNAMES: [(&str, &str); 7] = [
     ("@yearly", "0 0 1 1 *"),
     ("@annually", "0 0 1 1 *"),
 ];
-/// Name of each field, its values, and the end of an open range such as `1/2`.
+/// Each field's name, its allowed values, and the end of an open range such as `1/2`.
 const FIELDS: [(&str, &str, u8); 5] = [
     ("minute", "0-59", 59),
     ("hour", "0-23", 23),
@@ -29,19 +29,19 @@ const FIELDS: [(&str, &str, u8); 5] = [
     ("day of the week", "0-7 or sun-sat", 6),
 ];
 
-/// The times on a wall clock at which a job starts.
+/// The wall-clock times at which a job starts.
 #[derive(Clone, Debug)]
 pub(super) struct Expression {
-    /// As typed, with single blanks.
+    /// As typed, but with single spaces.
     pub(super) text: String,
-    /// Neither the minute nor the hour begins with `*`. When the clocks change, cron starts such a job once.
+    /// Whether neither the minute nor the hour starts with `*`. When the clocks change, cron starts such a job once.
     pub(super) has_fixed_time: bool,
     cron: Cron,
 }
 
 impl Expression {
-    /// Parses five fields, or a nickname such as `@daily`. Returns the cause and the remedy if the words are not an
-    /// expression with one meaning.
+    /// Parses five fields, or a nickname such as `@daily`. Returns the cause and the remedy if the words are not a
+    /// valid, unambiguous expression.
     pub(super) fn parse(words: &[&str]) -> Result<Self, String> {
         let text = words.join(" ");
         if text.len() > SCHEDULE_MAX_BYTES {
@@ -92,8 +92,7 @@ fn nickname(text: &str) -> Result<&'static str, String> {
     }
 }
 
-/// Checks the field with this `index` in [`FIELDS`], and replaces the forms that only Kubernetes has: `?` and
-/// `FIRST/STEP`.
+/// Checks the field at `index` in [`FIELDS`], and rewrites the Kubernetes-only forms `?` and `FIRST/STEP`.
 fn field(index: usize, typed: &str) -> Result<String, String> {
     let (name, values, last) = FIELDS[index];
     // `~` and `H` stand for a random or hashed value, which `lockctl` cannot know.
@@ -111,10 +110,10 @@ fn field(index: usize, typed: &str) -> Result<String, String> {
     };
     let text = typed.replace('?', "*").split(',').map(close_range).collect::<Vec<_>>().join(",");
 
-    // The field is parsed among wildcards, so that an error can name it.
+    // Parse the field with wildcards in all other positions, so that an error can be attributed to it.
     let mut alone = ["*"; 5];
     alone[index] = &text;
-    // `6L` and `6#3` come from Quartz, which gives the days other numbers.
+    // `6L` and `6#3` come from Quartz, which numbers the days differently.
     let is_quartz = index == 4 && text.contains(['#', 'L', 'l']);
     if is_quartz || CronParser::new().parse(&alone.join(" ")).is_err() {
         return Err(format!(
@@ -125,8 +124,8 @@ fn field(index: usize, typed: &str) -> Result<String, String> {
     Ok(text)
 }
 
-/// Whether a day must match both fields, instead of either. That is so if one of them is a wildcard.
-/// cron looks only at the first character for that, so it counts `*/2` as one. Kubernetes does not.
+/// Whether a day must match both fields instead of either, which is the case if one of them is a wildcard. cron only
+/// looks at the first character, so it counts `*/2` as a wildcard, whereas Kubernetes does not.
 fn needs_both_days(day: &str, weekday: &str) -> Result<bool, String> {
     let in_cron = [day, weekday].iter().any(|field| field.starts_with('*'));
     let in_kubernetes = day.split(',').chain(weekday.split(',')).any(|item| matches!(item, "*" | "*/1"));

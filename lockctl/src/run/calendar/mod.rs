@@ -1,7 +1,7 @@
-//! `--schedule`: the scheduled start that a call counts for. This core has no clock.
+//! `--schedule`: determines which scheduled start an invocation counts for. This module never reads the clock.
 //!
-//! The starts divide time into periods that are the same on all hosts. When the clocks change, the
-//! starts are those of Vixie cron and cronie:
+//! The starts divide time into periods that are the same on all hosts. When the clocks change, the starts follow Vixie
+//! cron and cronie:
 //!
 //! | expression | skipped time | repeated time |
 //! |---|---|---|
@@ -20,11 +20,11 @@ use lock_client::{PERIOD_MAX, Period, Schedule};
 
 use self::expression::Expression;
 
-/// Longest time by which a call can be early for a start. It is also at most half the interval.
+/// How early an invocation may be for a scheduled start. It is also capped at half the interval.
 const EARLY_MAX: SignedDuration = SignedDuration::from_secs(60);
 const SECOND: SignedDuration = SignedDuration::from_secs(1);
 
-/// The starts of a job.
+/// A job's scheduled starts.
 #[derive(Clone, Debug)]
 pub(super) struct Calendar {
     expression: Expression,
@@ -32,8 +32,8 @@ pub(super) struct Calendar {
 }
 
 impl Calendar {
-    /// Reads the values of `--schedule` and `--time-zone`. The host's zone is no default, because it can
-    /// differ from the scheduler's, as in a container.
+    /// Parses the values of `--schedule` and `--time-zone`. We don't default to the host's zone, because it can differ
+    /// from the scheduler's, as in a container.
     pub(super) fn new(schedule: &str, time_zone: Option<&str>) -> Result<Self, String> {
         let words: Vec<&str> = schedule.split_whitespace().collect();
         let prefix = words.first().and_then(|word| word.strip_prefix("CRON_TZ=").or_else(|| word.strip_prefix("TZ=")));
@@ -53,12 +53,12 @@ impl Calendar {
         Ok(Calendar { expression, zone: zone(name)? })
     }
 
-    /// The period of a call at the time `now`, and what the cluster stores about the schedule.
+    /// The period for an invocation at `now`, and what the cluster stores about the schedule.
     pub(super) fn period(&self, now: Timestamp) -> Result<(Period, Schedule), String> {
         let expression = self.expression.text.clone();
         let never = || format!("invalid --schedule '{expression}': no such date or time exists");
         let (mut start, mut next) = self.starts_around(now).ok_or_else(never)?;
-        // A call shortly before a start counts for that start.
+        // An invocation shortly before a start counts for that start.
         if next.duration_since(now) <= EARLY_MAX.min(next.duration_since(start) / 2) {
             (start, next) = (next, self.start_after(next).ok_or_else(never)?);
         }
@@ -67,7 +67,7 @@ impl Calendar {
         };
         let from_ms = ms(start)?;
         let next_start_ms = ms(next)?;
-        // A call after the end of a shortened period still counts for it.
+        // An invocation after the end of a shortened period still counts for it.
         let until_ms = next_start_ms.min(from_ms + PERIOD_MAX.as_secs() * 1000);
         let period = Period::new(from_ms, until_ms).map_err(|error| error.to_string())?;
         let time_zone = self.zone.iana_name().unwrap_or_default().to_owned();
@@ -77,7 +77,7 @@ impl Calendar {
     /// The last start at or before `now`, and the first one after it.
     fn starts_around(&self, now: Timestamp) -> Option<(Timestamp, Timestamp)> {
         let now = Timestamp::from_second(now.as_second()).ok()?;
-        // The search backwards only finds some recent start. So one function decides what a start is.
+        // The backward search only finds some recent start, so that a single function decides what counts as a start.
         let mut wall = self.zone.to_datetime(now);
         let mut start = loop {
             wall = self.expression.last_before(wall)?;
@@ -95,14 +95,14 @@ impl Calendar {
         }
     }
 
-    /// The first start after this whole second. Each round searches up to the next change of the clocks.
+    /// The first start after this whole second. Each iteration searches up to the next clock change.
     fn start_after(&self, mut after: Timestamp) -> Option<Timestamp> {
         let mut from = after.checked_add(SECOND).ok()?;
         loop {
             let offset = self.zone.to_offset(after);
             let wall = self.expression.first_from(offset.to_datetime(from))?;
             let time = offset.to_timestamp(wall).ok()?;
-            // If the clocks change before that time, its offset is wrong. The search then goes on from the change.
+            // If the clocks change before that time, its offset is wrong, so resume the search from the change.
             if let Some(change) = self.zone.following(after).next().filter(|change| change.timestamp() <= time) {
                 let is_skipped = wall < change.offset().to_datetime(change.timestamp());
                 if is_skipped && self.expression.has_fixed_time {
@@ -111,7 +111,7 @@ impl Calendar {
                 after = change.timestamp();
                 from = change.timestamp();
             } else if self.expression.has_fixed_time && self.zone.to_ambiguous_timestamp(wall).earlier().ok()? < time {
-                // This is the second pass of a repeated time, and the job starts only in the first.
+                // This is the second occurrence of a repeated time, and the job only starts on the first.
                 (after, from) = (time, time.checked_add(SECOND).ok()?);
             } else {
                 return Some(time);
@@ -120,7 +120,7 @@ impl Calendar {
     }
 }
 
-/// Prefers the host's rules, which its scheduler uses, too. Containers often have none.
+/// Prefers the host's time zone rules, which its scheduler uses too. Containers often have none.
 fn zone(name: &str) -> Result<TimeZone, String> {
     let zone = TimeZone::get(name).or_else(|_| TimeZoneDatabase::bundled().get(name)).ok();
     zone.filter(|zone| !zone.is_unknown() && !name.eq_ignore_ascii_case("localtime"))

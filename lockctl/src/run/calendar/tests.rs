@@ -1,5 +1,5 @@
-//! The oracle is a cron daemon that looks at its wall clock at each step. It has its own table of clock
-//! changes and its own dates, and uses neither `croner` nor `jiff`.
+//! The oracle is a cron daemon that checks its wall clock at each step. It has its own table of clock changes and its
+//! own date arithmetic, and uses neither `croner` nor `jiff`.
 
 use std::collections::BTreeSet;
 
@@ -9,10 +9,10 @@ use proptest::test_runner::RngSeed;
 use super::*;
 
 const DAY: i64 = 24 * 60;
-/// Start of 2026 in UTC, s. The oracle counts minutes from there.
+/// The start of 2026 in UTC, in seconds. The oracle counts minutes from there.
 const YEAR_S: i64 = 1_767_225_600;
 
-/// Name, offset in January, offset in July, and the two changes of 2026.
+/// Name, offset in January, offset in July, and the two clock changes in 2026.
 type Zone = (&'static str, i64, i64, [i64; 2]);
 const ZONES: [Zone; 4] = [
     ("Europe/London", 0, 60, [87 * DAY + 60, 297 * DAY + 60]),
@@ -30,7 +30,7 @@ fn wall_clock(minutes: i64) -> [i64; 4] {
     [minutes.rem_euclid(60), minutes.rem_euclid(DAY) / 60, day - first.unwrap_or(0) + 1, (days + 4).rem_euclid(7)]
 }
 
-/// The times at which cron starts a job, in s since 1970. All matches must be multiples of `step`.
+/// The times at which cron starts a job, in seconds since 1970. All matches must be multiples of `step`.
 fn cron(zone: Zone, span: [i64; 2], step: usize, is_fixed: bool, matches: impl Fn([i64; 4]) -> bool) -> Vec<i64> {
     let (_, january, july, [first, second]) = zone;
     let mut unseen = None;
@@ -68,7 +68,8 @@ fn a_year_has_one_run_for_each_start_with_skewed_clocks_and_late_hosts() {
         let mut runs = Vec::new();
         for (index, start) in starts.iter().enumerate() {
             let late = starts.get(index + 1).map_or(3600, |next| next - start - 61);
-            // The clocks of three hosts at the start, then two hosts that catch up. The first ones can be down.
+            // Three hosts' clocks at the scheduled start, followed by two hosts that catch up later. The first ones may
+            // be down.
             for delay in [-30, 30, 0, late / 2, late].into_iter().skip(index % 5) {
                 let [from, until] = period_s(&calendar, start + delay);
                 assert_eq!(from, *start, "{expression} in {}, {delay} s late", zone.0);
@@ -133,7 +134,7 @@ proptest! {
     }
 }
 
-/// The start that a call counts for, and the next one.
+/// The start that an invocation counts for, and the next one.
 fn starts(expression: &str, now: &str) -> Result<String, String> {
     let (period, schedule) = Calendar::new(expression, Some("UTC"))?.period(now.parse().expect("a time"))?;
     Ok([period.from_ms(), schedule.next_start_ms].map(|ms| crate::output::text::utc(ms)[..16].to_owned()).join(" "))
@@ -198,7 +199,8 @@ fn a_schedule_without_one_meaning_is_refused_with_its_cause() {
     }
 }
 
-/// The calls are those of systemd 252, and of the library robfig/cron 3.0.1 in Kubernetes. Times are in UTC.
+/// The invocation times come from systemd 252, and from robfig/cron 3.0.1, the library that Kubernetes uses. Times are
+/// in UTC.
 #[test]
 fn systemd_and_kubernetes_can_miss_a_start_at_a_change_of_the_clocks_but_run_none_twice() {
     use std::cmp::Ordering::{Equal, Greater, Less};

@@ -1,45 +1,44 @@
-//! Decides when a command is paused, continued or ended (rules P1 and P2 in `run/core/mod.rs`).
+//! Decides when a command is paused, resumed or terminated (rules P1 and P2 in `run/core/mod.rs`).
 //!
-//! With an outage grace, the command gets no SIGTERM for its lease, and is paused shortly before it would get
-//! SIGKILL. **No process of the command runs after the lease has ended** (L22):
+//! With an outage grace period, the command gets no SIGTERM when its lease runs low, and is instead paused shortly
+//! before it would get SIGKILL. **None of the command's processes runs after the lease has expired** (L22):
 //!
-//! - After each check of the deadline with at most [`KILL_MARGIN`] left, the command is paused or killed.
-//! - Only a renewal ends a pause without SIGKILL. It proves that the grant has never ended (C14).
+//! - Whenever a deadline check finds at most [`KILL_MARGIN`] left, the command is paused or killed.
+//! - Only a renewal ends a pause without SIGKILL, because it proves that the grant never ended (C14).
 //! - [`Countdown::may_run`] guards every SIGCONT.
-//! - A command that cannot be paused ends as without an outage grace.
+//! - A command that cannot be paused is terminated as if there were no outage grace period.
 //!
-//! The *outage grace* is the time for which a run waits for a renewal after its lease has ended. *Grace* alone means
-//! the time between SIGTERM and SIGKILL. After the command's first process has ended, the others may run for the
-//! *linger time*. Those that outlast it are the *leftovers*.
+//! The *outage grace period* is how long a run waits for a renewal after its lease has run out. *Grace period* on its
+//! own means the time between SIGTERM and SIGKILL. After the command's first process has exited, the others may keep
+//! running for the *linger time*, and those that outlast it are the *leftovers*.
 
 use std::time::Duration;
 
 use super::linger::Linger;
 use super::schedule::{KILL_MARGIN, RENEWALS_PER_LEASE, Schedule};
 
-/// Longest pause after `lockctl` has got SIGTERM. It covers a failover.
+/// Maximum length of a pause after `lockctl` has received SIGTERM. It is long enough for a failover.
 const PAUSE_AFTER_SIGTERM: Duration = Duration::from_secs(5);
-/// Time after which a process that got SIGKILL should have ended, however much memory it used.
+/// Time within which a process should exit after SIGKILL, however much memory it used.
 const DYING_MAX: Duration = Duration::from_secs(5);
-/// Longest time between two checks of the deadline, so that `lockctl` notices soon that the machine
-/// was suspended.
+/// Maximum interval between deadline checks, so that `lockctl` quickly notices if the machine was suspended.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
-/// Shortest time between two checks of the deadline.
+/// Minimum interval between deadline checks.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(5);
-/// Time between two checks during a pause.
+/// Interval between checks during a pause.
 const CHECK_INTERVAL_PAUSED: Duration = Duration::from_millis(200);
 
-/// Why `lockctl` ends processes.
+/// Why `lockctl` terminates processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
     /// The lock is lost, or is about to be lost.
     Lease,
-    /// The same, and a process of the command cannot be paused.
+    /// The same, and one of the command's processes cannot be paused.
     NoPause,
-    /// `lockctl` has got SIGTERM, and the pause has not ended in time.
+    /// `lockctl` received SIGTERM, and the pause did not end in time.
     Sigterm,
     MaxHold,
-    /// They have outlasted the first process for too long. Only this cause does not count as a loss.
+    /// They outlived the first process for too long. This is the only cause that does not count as a loss.
     Leftovers,
 }
 
@@ -54,15 +53,15 @@ pub(crate) enum Step {
     Pause,
     /// Send SIGCONT.
     Continue,
-    /// Report that the run waits for lingering processes.
+    /// Report that the run is waiting for lingering processes.
     ReportLingering,
-    /// Report that processes live on after SIGKILL. They keep the lock, because they may still use what it protects.
+    /// Report that processes have survived SIGKILL. The lock stays held, because they may still use what it protects.
     ReportSurvivors,
     /// Stop waiting for those processes, because the lock is lost.
     GiveUp,
 }
 
-/// How the first process has ended.
+/// How the first process exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Success,
@@ -71,7 +70,7 @@ pub(crate) enum Verdict {
     Abort,
 }
 
-/// The last step that was taken. Only a pause is ever taken back.
+/// The last step that was taken. Only a pause is ever undone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Running,
@@ -80,19 +79,19 @@ enum Stage {
     Killed { at: Duration, cause: Cause },
 }
 
-/// Decides when to take which step to end a command. Times count from the start of the command.
+/// Decides when to take each step towards terminating a command. Times are measured from the start of the command.
 #[derive(Debug)]
 pub(crate) struct Countdown {
     schedule: Schedule,
     stage: Stage,
     linger: Linger,
-    /// Whether the end of the first process was an abort (P4).
+    /// Whether the first process's exit was an abort (P4).
     is_aborted: bool,
-    /// The maximum hold has expired after the first process had succeeded, and the lock is not lost (P1).
+    /// Whether the maximum hold time expired after the first process succeeded, and the lock is not lost (P1).
     is_only_lingering_overdue: bool,
-    /// Time of the first SIGTERM to `lockctl`.
+    /// When `lockctl` first received SIGTERM.
     sigterm_at: Option<Duration>,
-    /// Last step for processes that live on after SIGKILL.
+    /// The last step taken for processes that survived SIGKILL.
     survivor_step: Option<Step>,
 }
 
@@ -109,8 +108,8 @@ impl Countdown {
         }
     }
 
-    /// Returns the step that is due, if any. `valid_for` is the time for which the lock is
-    /// certainly still held. `can_pause` returns whether all processes of the command take signals.
+    /// Returns the step that is due, if any. `valid_for` is how long the lock is certain to remain held. `can_pause`
+    /// returns whether all of the command's processes can be signalled.
     pub(crate) fn on_time(
         &mut self,
         now: Duration,
@@ -130,8 +129,8 @@ impl Countdown {
         step
     }
 
-    /// Returns the step that is due for a running command. The maximum hold comes first, then the lease (P1), then the
-    /// end of the linger time (P2).
+    /// Returns the step that is due for a running command. The maximum hold time is checked first, then the lease (P1),
+    /// and then the linger time (P2).
     fn while_running(&mut self, now: Duration, valid_for: Duration, can_pause: impl FnOnce() -> bool) -> Option<Step> {
         if now >= self.schedule.max_hold {
             self.is_only_lingering_overdue = self.linger.has_succeeded();
@@ -141,9 +140,9 @@ impl Countdown {
         let is_term_due = self.until_term(valid_for).is_zero();
         if self.schedule.pauses {
             let is_pause_due = self.until_pause(valid_for).is_zero();
-            // A command that cannot be paused gets SIGTERM instead, and needs its whole grace to exit. So `can_pause`
-            // is called as soon as SIGTERM would be due. If no time is left for SIGTERM, the call is skipped, because
-            // its search for processes would only delay the pause.
+            // A command that cannot be paused gets SIGTERM instead, and needs its whole grace period to exit, so we
+            // call `can_pause` as soon as SIGTERM would be due. If there is no time left for SIGTERM, we skip the call,
+            // because its process search would only delay the pause.
             let has_time_for_term = valid_for > KILL_MARGIN;
             let must_ask = (is_term_due || is_pause_due) && has_time_for_term;
             if must_ask && !can_pause() {
@@ -166,14 +165,14 @@ impl Countdown {
         None
     }
 
-    /// Returns the step that ends the pause, if one is due. That is never SIGTERM, which a process can handle only if
-    /// it runs.
+    /// Returns the step that ends the pause, if one is due. That is never SIGTERM, which a process can only handle
+    /// while it is running.
     fn while_paused(&mut self, since: Duration, now: Duration, valid_for: Duration) -> Option<Step> {
         if now >= self.schedule.max_hold {
             return Some(self.kill(now, Cause::MaxHold));
         }
 
-        // The command continues only if the next renewal is due before the next pause.
+        // Only resume the command if the next renewal is due before the next pause.
         let renewal_interval = self.schedule.lease / RENEWALS_PER_LEASE;
         if self.until_pause(valid_for) > renewal_interval {
             self.enter(Stage::Running);
@@ -181,11 +180,11 @@ impl Countdown {
             return Some(Step::Continue);
         }
 
-        // After an abort, no work is left that would be worth the wait.
+        // After an abort, there is no work left that is worth waiting for.
         if self.is_aborted {
             return Some(self.kill(now, Cause::Leftovers));
         }
-        // The sender of SIGTERM does not wait for the whole outage grace.
+        // Whoever sent SIGTERM will not wait for the whole outage grace period.
         if let Some(sigterm_at) = self.sigterm_at
             && now >= sigterm_at.max(since) + PAUSE_AFTER_SIGTERM
         {
@@ -194,7 +193,7 @@ impl Countdown {
         None
     }
 
-    /// Returns SIGKILL when the grace period is over or the lease is about to end.
+    /// Returns SIGKILL when the grace period is over or the lease is about to expire.
     fn after_sigterm(&mut self, cause: Cause, now: Duration, valid_for: Duration) -> Option<Step> {
         if self.until_kill(now, valid_for).is_zero() {
             return Some(self.kill(now, cause));
@@ -202,7 +201,7 @@ impl Countdown {
         None
     }
 
-    /// Returns the step for processes that live on after SIGKILL, unless it repeats the previous one.
+    /// Returns the step for processes that have survived SIGKILL, unless it would repeat the previous one.
     fn after_sigkill(&mut self, killed_at: Duration, now: Duration, valid_for: Duration) -> Option<Step> {
         if now < killed_at + DYING_MAX {
             return None;
@@ -242,17 +241,17 @@ impl Countdown {
         self.stage = next;
     }
 
-    /// Time until a pause is due, if no renewal comes.
+    /// Time until a pause is due, unless the lease is renewed.
     fn until_pause(&self, valid_for: Duration) -> Duration {
         valid_for.saturating_sub(KILL_MARGIN + self.schedule.pausing())
     }
 
-    /// Time until SIGTERM is due, if no renewal comes.
+    /// Time until SIGTERM is due, unless the lease is renewed.
     fn until_term(&self, valid_for: Duration) -> Duration {
         valid_for.saturating_sub(KILL_MARGIN + self.schedule.grace)
     }
 
-    /// Time until SIGKILL is due, if no renewal comes.
+    /// Time until SIGKILL is due, unless the lease is renewed.
     fn until_kill(&self, now: Duration, valid_for: Duration) -> Duration {
         let by_lease = valid_for.saturating_sub(KILL_MARGIN);
         match self.stage {
@@ -261,41 +260,42 @@ impl Countdown {
         }
     }
 
-    /// `lockctl` has got SIGTERM, so its caller does not wait for the outage grace.
+    /// Records that `lockctl` received SIGTERM, which means that its caller will not wait for the outage grace period.
     pub(crate) fn on_sigterm(&mut self, now: Duration) {
         self.sigterm_at.get_or_insert(now);
     }
 
-    /// A process cannot be paused. It gets SIGTERM if there is time, because only its wrapper can pass that on.
+    /// Handles a process that cannot be paused. It gets SIGTERM if there is time, because that is the only signal that
+    /// its wrapper can pass on.
     ///
-    /// Call this only during a pause, so that SIGTERM never follows SIGTERM or SIGKILL.
+    /// Only call this during a pause, so that SIGTERM never follows SIGTERM or SIGKILL.
     pub(crate) fn on_pause_failed(&mut self, now: Duration, valid_for: Duration) -> Step {
         self.end(now, valid_for, Cause::NoPause)
     }
 
-    /// The first process has ended.
+    /// Records that the first process has exited.
     pub(crate) fn on_exit(&mut self, now: Duration, verdict: Verdict) {
         self.linger.begin(now, verdict == Verdict::Success);
         self.is_aborted = verdict == Verdict::Abort;
         debug_assert!(!self.is_aborted || !self.spares_daemons(), "P4: an abort spares no daemon");
     }
 
-    /// A signal has asked the command to stop, which shortens the default wait for lingering processes.
+    /// Records that a signal has asked the command to stop, which shortens the default wait for lingering processes.
     pub(crate) fn on_stop_signal(&mut self, now: Duration) {
         self.linger.on_stop_signal(now);
     }
 
-    /// Ends the wait for lingering processes. The background jobs of a script ignore Ctrl-C itself.
+    /// Ends the wait for lingering processes, because a script's background jobs ignore Ctrl-C itself.
     pub(crate) fn on_ctrl_c(&mut self, now: Duration) {
         self.linger.end_by(now);
     }
 
-    /// The lock is lost. The command gets SIGKILL immediately, because there is no time for a grace period.
+    /// Handles the loss of the lock. The command gets SIGKILL immediately, because there is no time for a grace period.
     pub(crate) fn on_lost(&mut self, now: Duration) -> Option<Step> {
         if self.has_killed_all() {
             return self.on_time(now, Duration::ZERO, || false);
         }
-        // An earlier SIGKILL for the leftovers is not enough, because it can have spared the daemons.
+        // An earlier SIGKILL for the leftovers is not enough, because it may have spared the daemons.
         let cause = self.loss().unwrap_or(Cause::Lease);
         self.is_only_lingering_overdue = false;
         let step = self.kill(now, cause);
@@ -303,7 +303,7 @@ impl Countdown {
         Some(step)
     }
 
-    /// Time until the next call of [`Countdown::on_time`].
+    /// Time until [`Countdown::on_time`] should next be called.
     pub(crate) fn until_next_check(&self, now: Duration, valid_for: Duration) -> Duration {
         let next = match self.stage {
             Stage::Running => {
@@ -313,7 +313,7 @@ impl Countdown {
                 } else if until_term.is_zero() {
                     self.until_pause(valid_for)
                 } else {
-                    // At the time for SIGTERM, `while_running` asks whether the command can be paused.
+                    // When SIGTERM is due, `while_running` asks whether the command can be paused.
                     until_term.min(self.until_pause(valid_for))
                 };
                 let end = self.linger.end().unwrap_or(Duration::MAX).min(self.schedule.max_hold);
@@ -326,7 +326,7 @@ impl Countdown {
         next.clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX)
     }
 
-    /// The cause, if a step was taken to end the command because of its lock (P1).
+    /// The cause, if a step was taken to terminate the command because of its lock (P1).
     pub(crate) fn loss(&self) -> Option<Cause> {
         match self.stage {
             Stage::Terminated { cause, .. } | Stage::Killed { cause, .. } if cause != Cause::Leftovers => Some(cause),
@@ -334,28 +334,28 @@ impl Countdown {
         }
     }
 
-    /// Whether the lingering processes finish the work of a successful first process (P7).
+    /// Whether the lingering processes are finishing the work of a successful first process (P7).
     pub(crate) fn awaits_work(&self) -> bool {
         self.linger.awaits_work()
     }
 
-    /// Whether a step was taken to end such processes, so that the run has failed (P7).
+    /// Whether a step was taken to terminate such processes, which makes the run fail (P7).
     pub(crate) fn has_cut_work_short(&self) -> bool {
         self.awaits_work() && matches!(self.stage, Stage::Terminated { .. } | Stage::Killed { .. })
     }
 
-    /// Whether the daemons may be left alone. A paused one would never continue.
+    /// Whether the daemons may be left alone. A paused daemon would never be resumed.
     pub(crate) fn spares_daemons(&self) -> bool {
         let ends_everything = self.loss().is_some() && !self.is_only_lingering_overdue;
         !ends_everything && !self.is_paused() && !self.is_aborted
     }
 
-    /// Whether the command waits for a renewal.
+    /// Whether the command is paused, waiting for a renewal.
     pub(crate) fn is_paused(&self) -> bool {
         matches!(self.stage, Stage::Paused { .. })
     }
 
-    /// Whether a stopped process of the command may be continued.
+    /// Whether a stopped process of the command may be resumed.
     pub(crate) fn may_run(&self, valid_for: Duration) -> bool {
         matches!(self.stage, Stage::Running | Stage::Terminated { .. }) && valid_for > KILL_MARGIN
     }
@@ -364,7 +364,7 @@ impl Countdown {
         matches!(self.stage, Stage::Killed { .. })
     }
 
-    /// Whether the loss of the lock would need no further signal.
+    /// Whether losing the lock would require no further signal.
     pub(crate) fn has_killed_all(&self) -> bool {
         self.has_killed() && self.loss().is_some() && !self.spares_daemons()
     }
@@ -425,7 +425,7 @@ mod tests {
         assert_eq!(succeeded.on_lost(ms(3600)), Some(Step::Kill(Cause::MaxHold)));
         assert!(!succeeded.spares_daemons());
 
-        // A script that answers SIGTERM with exit code 0 has not finished its work.
+        // A script that exits with code 0 in response to SIGTERM has not finished its work.
         let mut interrupted = Countdown::new(schedule);
         assert_eq!(interrupted.on_time(ms(500), ms(13_000), || true), Some(Step::Terminate(Cause::MaxHold)));
         interrupted.on_exit(ms(600), Verdict::Success);
@@ -523,7 +523,7 @@ mod tests {
                 }
                 let step = if is_lost { countdown.on_lost(now) } else { countdown.on_time(now, ms(left), || dice > 1) };
                 prop_assert!(!is_dead || !matches!(step, Some(Step::Terminate(_) | Step::Pause | Step::Continue)));
-                // SIGTERM comes with SIGCONT.
+                // SIGTERM is always accompanied by SIGCONT.
                 prop_assert!(runs || !matches!(step, Some(Step::Terminate(_))));
                 runs = step.map_or(runs, |step| matches!(step, Step::Terminate(_) | Step::Continue));
                 is_dead |= matches!(step, Some(Step::Kill(_)));

@@ -1,4 +1,4 @@
-//! Distinguishes daemons from workers whose wrapper has ended (P3). Times count from the start of the command.
+//! Distinguishes daemons from workers whose wrapper has exited (P3). Times are measured from the start of the command.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,17 +7,17 @@ use rustix::process::{Pid, RawPid};
 
 use crate::platform::command_processes::Descendant;
 
-/// Longest expected time from a signal to the moment at which `lockctl` acts on it.
+/// The longest delay that we expect between a signal and `lockctl` acting on it.
 const SIGNAL_LATENCY: Duration = Duration::from_millis(200);
 
-/// What is known about the sessions of a command.
+/// What is known about a command's Unix sessions.
 #[derive(Debug, Default)]
 pub(crate) struct Daemons {
-    /// Sessions that had their parent at the time of a signal.
+    /// Sessions that still had their parent when a signal arrived.
     workers: BTreeSet<RawPid>,
-    /// Sessions that were no daemons at the last search.
+    /// Sessions that were not daemons at the last search.
     last_workers: BTreeSet<RawPid>,
-    /// Time of the first search that has found each session without a parent.
+    /// For each session, when a search first found it without a parent.
     detached_at: BTreeMap<RawPid, Duration>,
 }
 
@@ -27,31 +27,31 @@ impl Daemons {
         detached(process).is_some_and(|session| !self.workers.contains(&session))
     }
 
-    /// A search has found these processes.
+    /// Records the processes that a search found.
     pub(crate) fn on_search(&mut self, now: Duration, all: &[Descendant]) {
         let since = |session| (session, self.detached_at.get(&session).copied().unwrap_or(now));
         self.detached_at = all.iter().filter_map(detached).map(since).collect();
         self.last_workers = sessions(all.iter().filter(|it| !self.contains(it)));
     }
 
-    /// `lockctl` is about to send a signal of its own.
+    /// Call this just before `lockctl` sends a signal of its own.
     pub(crate) fn before_signal(&mut self, all: &[Descendant]) {
         self.workers = sessions(all.iter().filter(|it| !self.contains(it)));
         debug_assert!(self.are_attached_sessions_workers(all), "P3: a signal turns no worker into a daemon");
     }
 
-    /// A signal has come from outside. A terminal or systemd signals the wrappers, too, which may have ended already.
-    /// So only earlier searches prove a daemon.
-    /// `not_before` is a time at which the signal had certainly not come, if known.
+    /// Handles a signal from outside. A terminal or systemd also signals the wrappers, which may have exited already,
+    /// so only earlier searches can prove that something is a daemon. `not_before`, if known, is a time at which the
+    /// signal had definitely not arrived yet.
     pub(crate) fn after_signal(&mut self, now: Duration, not_before: Option<Duration>, all: &[Descendant]) {
         let earliest = now.saturating_sub(SIGNAL_LATENCY).min(not_before.unwrap_or(now));
         self.workers = sessions(all.iter().filter(|it| !self.was_daemon_at(it, earliest)));
-        // A search can miss a process at the moment in which its parent ends.
+        // A search can miss a process just as its parent exits.
         self.workers.extend(&self.last_workers);
         debug_assert!(self.are_attached_sessions_workers(all), "P3: a signal turns no worker into a daemon");
     }
 
-    /// Whether each session that still has its parent is recorded as one of workers.
+    /// Whether every session that still has its parent is recorded as a worker session.
     fn are_attached_sessions_workers(&self, all: &[Descendant]) -> bool {
         sessions(all.iter().filter(|it| it.detached_with.is_none())).is_subset(&self.workers)
     }

@@ -1,8 +1,8 @@
-//! Decides which processes get a signal that was sent to `lockctl` while the first process runs (P5).
+//! Decides which processes receive a signal that is sent to `lockctl` while the first process is running (P5).
 
 use rustix::process::Signal;
 
-/// What the user has asked for.
+/// The forwarding mode that the user chose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Forwarding {
     /// The same processes as without `lockctl`.
@@ -14,10 +14,10 @@ pub(crate) enum Forwarding {
 }
 
 impl Forwarding {
-    /// Whether the signal goes to the whole group of the first process, and not only to that process.
+    /// Whether the signal goes to the first process's whole group, rather than just to that process.
     ///
-    /// By default, those are the signals that a terminal sends to a whole job. SIGHUP can also ask a server to reload,
-    /// and its sender does not tell the two apart, because shells relay a hangup to their jobs.
+    /// By default, this applies to the signals that a terminal sends to a whole job. SIGHUP can also ask a server to
+    /// reload, and we cannot tell the two apart by the sender, because shells relay a hangup to their jobs.
     pub(crate) fn reaches_group(self, signal: Signal, has_lost_terminal: bool) -> bool {
         match self {
             Forwarding::Default => {

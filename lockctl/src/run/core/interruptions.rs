@@ -1,4 +1,4 @@
-//! Relates the end of the first process to the signals that `lockctl` has seen (P4, P6, P7).
+//! Relates the first process's exit to the signals that `lockctl` has seen (P4, P6, P7).
 
 use std::ops::RangeInclusive;
 
@@ -7,12 +7,12 @@ use rustix::process::Signal;
 use super::countdown::Verdict;
 use crate::output::failure::exit;
 
-/// Status of `timeout` after it has signalled its child.
+/// The exit status of `timeout` after it has signalled its child.
 const TIMED_OUT: u8 = 124;
-/// Statuses with which a shell reports the 64 signals. git's 128 and ssh's 255 are ordinary failures.
+/// The statuses that a shell uses to report the 64 signals. git's 128 and ssh's 255 are ordinary failures.
 const SIGNALLED: RangeInclusive<u8> = 129..=192;
 
-/// How the first process has ended.
+/// How the first process exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Exit {
     /// The status that a shell would report.
@@ -26,21 +26,21 @@ impl Exit {
     }
 }
 
-/// The way of a signal to the command.
+/// How a signal reached the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// A process has sent it to `lockctl`.
+    /// A process sent it to `lockctl`.
     Process,
-    /// The terminal has sent it to `lockctl` and its caller.
+    /// The terminal sent it to `lockctl` and its caller.
     Terminal,
-    /// The terminal has sent it only to the command, because that had the foreground.
+    /// The terminal sent it only to the command, because the command was in the foreground.
     LentTerminal,
 }
 
-/// The signals that the command has got, and its end.
+/// The signals that the command has received, and how it exited.
 #[derive(Debug, Default)]
 pub(crate) struct Interruptions {
-    /// Without duplicates, the latest last.
+    /// Without duplicates, with the most recent last.
     seen: Vec<(Signal, Origin)>,
     exit: Option<Exit>,
 }
@@ -49,7 +49,7 @@ impl Interruptions {
     pub(crate) fn on_signal(&mut self, signal: Signal, origin: Origin) {
         self.seen.retain(|it| *it != (signal, origin));
         self.seen.push((signal, origin));
-        // The signal cuts off the lingering processes, so the command as a whole ends by it.
+        // The signal cuts off the lingering processes, so the command as a whole counts as terminated by it.
         if let Some(exit) = &mut self.exit {
             let spoils_success = exit.status == exit::OK && asks_to_end(signal);
             if is_ctrl_c(signal, origin) || spoils_success {
@@ -62,22 +62,24 @@ impl Interruptions {
         }
     }
 
-    /// A signal has come while the run awaits work. It spoils the success even if `lockctl` holds it back, because a
-    /// sender such as systemd signals the workers, too, and a killed worker looks like a finished one (P7).
+    /// Handles a signal that arrives while the run is waiting for work to finish. It makes the run fail even if
+    /// `lockctl` holds it back, because a sender such as systemd signals the workers too, and a killed worker looks
+    /// like a finished one (P7).
     pub(crate) fn on_work_signalled(&mut self, signal: Signal) {
         if self.status() == Some(exit::OK) {
             self.exit = Some(Exit::by_signal(signal.as_raw()));
         }
     }
 
-    /// `lockctl` has terminated the work that the run awaits, perhaps after it has held back a SIGTERM (P7).
+    /// Records that `lockctl` terminated the work that the run was waiting for, perhaps after holding back a SIGTERM
+    /// (P7).
     pub(crate) fn on_work_terminated(&mut self) {
         if self.status() == Some(exit::OK) || self.exit == Some(Exit::by_signal(Signal::TERM.as_raw())) {
             self.exit = Some(Exit { status: exit::UNFINISHED, is_by_signal: false });
         }
     }
 
-    /// Judges the end of the first process. Call this only once.
+    /// Classifies the first process's exit. Call this only once.
     pub(crate) fn on_exit(&mut self, exit: Exit) -> Verdict {
         debug_assert!(self.exit.is_none(), "P4: the end of the first process is judged only once");
         self.exit = Some(exit);
@@ -89,7 +91,7 @@ impl Interruptions {
         if is_abort { Verdict::Abort } else { Verdict::Failure }
     }
 
-    /// The exit status of the command. `None` while the first process runs.
+    /// The command's exit status, or `None` while the first process is running.
     pub(crate) fn status(&self) -> Option<u8> {
         self.exit.map(|exit| exit.status)
     }
@@ -100,7 +102,7 @@ impl Interruptions {
         if self.status() == Some(exit::OK) { None } else { Some(*signal) }
     }
 
-    /// Whether the command has died by Ctrl-C (P6).
+    /// Whether the command was killed by Ctrl-C (P6).
     pub(crate) fn has_died_by_ctrl_c(&self) -> bool {
         self.exit == Some(Exit::by_signal(Signal::INT.as_raw())) && self.seen.iter().any(|it| is_ctrl_c(it.0, it.1))
     }
@@ -110,17 +112,17 @@ pub(crate) fn is_ctrl_c(signal: Signal, origin: Origin) -> bool {
     signal == Signal::INT && origin != Origin::Process
 }
 
-/// Whether this signal can be the cause of this exit status.
+/// Whether this signal could have caused this exit status.
 fn explains(signal: Signal, status: u8) -> bool {
     if Exit::by_signal(signal.as_raw()).status == status {
         return true;
     }
-    // A script often has one trap for all requests to end, and so reports another one than it has got.
+    // A script often has a single trap for all termination signals, and so reports a different one than it received.
     let reported = Signal::from_named_raw(i32::from(status) - i32::from(exit::SIGNAL));
     asks_to_end(signal) && reported.is_some_and(asks_to_end)
 }
 
-/// Whether the signal always asks a program to end. Other signals can also ask for a reload or a report.
+/// Whether the signal always asks a process to exit. Other signals can also ask for a reload or a report.
 pub(crate) fn asks_to_end(signal: Signal) -> bool {
     matches!(signal, Signal::TERM | Signal::INT | Signal::QUIT)
 }

@@ -1,28 +1,28 @@
-//! Decides how long the other processes of a command may run after its first process has ended (P2, P7). Times count
-//! from the start of the command.
+//! Decides how long a command's other processes may keep running after its first process has exited (P2, P7). Times are
+//! measured from the start of the command.
 //!
 //! A compressor that is finishing a backup looks the same as a forgotten server, so a successful run waits for both. A
 //! needless wait shows up on stderr, whereas a truncated backup would go unnoticed.
 
 use std::time::Duration;
 
-/// Default wait for the processes that finish the work of a successful command, such as a compressor behind `tee`. It
-/// has a limit because a forgotten server would keep the lock for ever.
+/// Default time to wait for processes that are finishing a successful command's work, such as a compressor behind
+/// `tee`. It is limited because a forgotten server would keep the lock forever.
 const FOR_WORK: Duration = Duration::from_secs(3600);
-/// Default wait after a failure or a stop signal. With the default grace period, it fits into the 10 s that containers
-/// get to stop. A wait for work is reported after the same time.
+/// Default time to wait after a failure or a stop signal. With the default grace period, it fits into the 10 s that
+/// containers get to stop. It is also the delay before a wait for work is reported.
 const SHORT: Duration = Duration::from_secs(5);
 
 /// The wait for the processes that outlive the first one.
 #[derive(Debug)]
 pub(super) struct Linger {
-    /// `--linger`, which replaces both default waits.
+    /// The value of `--linger`, which replaces both defaults.
     explicit: Option<Duration>,
     has_stop_signal: bool,
     has_succeeded: bool,
-    /// Time at which the leftovers get SIGTERM. `None` while the first process runs.
+    /// When the leftovers get SIGTERM. `None` while the first process is running.
     end: Option<Duration>,
-    /// Time at which the user learns of the wait, unless that has happened or is not needed.
+    /// When to tell the user about the wait, unless that is already done or not needed.
     report_at: Option<Duration>,
 }
 
@@ -35,7 +35,7 @@ impl Linger {
         self.end
     }
 
-    /// Whether the first process has ended with a success.
+    /// Whether the first process exited successfully.
     pub(super) fn has_succeeded(&self) -> bool {
         self.has_succeeded
     }
@@ -50,7 +50,7 @@ impl Linger {
         self.explicit.unwrap_or(default)
     }
 
-    /// The first process has ended.
+    /// Starts the wait, once the first process has exited.
     pub(super) fn begin(&mut self, now: Duration, has_succeeded: bool) {
         self.has_succeeded = has_succeeded;
         self.end = Some(now + self.length());
@@ -59,26 +59,26 @@ impl Linger {
         }
     }
 
-    /// A signal has asked the command to stop, so its sender does not wait for long.
+    /// Handles a signal that asks the command to stop, whose sender will not wait for long.
     pub(super) fn on_stop_signal(&mut self, now: Duration) {
         self.has_stop_signal = true;
         self.end_by(now + self.length());
     }
 
-    /// A pause does not count as linger time. If the first process has ended during the pause, the linger time begins
-    /// at this point.
+    /// A pause does not count towards the linger time. If the first process exited during the pause, the linger time
+    /// starts now.
     pub(super) fn after_pause(&mut self, paused_at: Duration, now: Duration) {
         let latest = now + self.length();
         self.end = self.end.map(|end| (end + (now - paused_at)).min(latest));
     }
 
-    /// Shortens a wait that has begun.
+    /// Shortens a wait that has already started.
     pub(super) fn end_by(&mut self, latest: Duration) {
         self.end = self.end.map(|end| end.min(latest));
         self.report_at = None;
     }
 
-    /// Returns true once, when the user must learn of the wait.
+    /// Returns true once, when it is time to tell the user about the wait.
     pub(super) fn take_report(&mut self, now: Duration) -> bool {
         self.report_at.take_if(|at| now >= *at).is_some()
     }

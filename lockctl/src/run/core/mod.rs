@@ -1,12 +1,12 @@
-//! The rules for a command and its processes. This core decides them, without I/O or clocks.
+//! The rules for a command and its processes, implemented as a core without I/O or clocks.
 //!
-//! A script does the same as under `flock`, except where the lock needs a difference. `tests/flock` compares the two.
+//! A script behaves as it does under `flock`, except where the lock requires otherwise. `tests/flock` compares the two.
 //!
 //! # Which processes belong to a command
 //!
-//! The *first process* is the one that `lockctl` starts. It leads a process group. **A command consists of its first
-//! process and all descendants of that process.** The kernel forgets the descent of a process whose parent has ended.
-//! So a *search* for the processes accepts each of these *proofs of descent*:
+//! The *first process* is the one that `lockctl` starts, and it leads a process group. **A command consists of its
+//! first process and all descendants of that process.** The kernel forgets a process's ancestry once its parent has
+//! exited, so a *search* for the command's processes accepts any of these *proofs of descent*:
 //!
 //! | proof | the process |
 //! |---|---|
@@ -16,14 +16,14 @@
 //! | adoption | has lost its parent, so that the kernel has made it a child of `lockctl` |
 //! | known group | is in a group or session that a process of the command has created |
 //!
-//! These processes are left out:
+//! These processes are excluded:
 //!
-//! - The children that `lockctl` has from its caller, and other orphans that do not come from the command.
-//! - An orphan of another user that has no further proof. `lockctl` cannot end it, so it would keep the lock for ever.
-//! - The background process of `lockctl acquire`, because its lock can be for another process.
-//! - The helpers of `lockctl`, such as a watchdog. A search marks them, so that no run waits for them or pauses them.
+//! - The children that `lockctl` inherited from its caller, and other orphans that do not come from the command.
+//! - Another user's orphan that has no other proof. `lockctl` cannot kill it, so it would keep the lock forever.
+//! - The background process of `lockctl acquire`, because it may hold its lock for another process.
+//! - `lockctl`'s helpers, such as a watchdog. A search marks them, so that no run waits for them or pauses them.
 //!
-//! `platform::find` is the full search. The other searches have only some of the proofs:
+//! `platform::find` is the full search. The other searches only use some of the proofs:
 //!
 //! | search | proofs |
 //! |---|---|
@@ -32,7 +32,7 @@
 //! | for the processes that `/proc` hides | parent, adoption |
 //! | on other systems than Linux | group |
 //!
-//! Most commands leave no process behind. `platform::has_left_nothing` recognizes that, and saves the last search.
+//! Most commands leave no process behind. `platform::has_left_nothing` detects this case, which saves the final search.
 //!
 //! A *daemon* is a descendant in another session, once that session has lost its parent. Any other process of the
 //! command is a *worker*.
@@ -45,33 +45,34 @@
 //! - If `lockctl` gets SIGKILL while the command is not paused, a worker in a very new session survives like a daemon.
 //! - On kernels without `CONFIG_PROC_CHILDREN`, such a worker survives regardless of its age, and a signal can
 //!   terminate daemons of any age.
-//! - A process that the `hidepid` option of `/proc` hides cannot be paused, so the command ends as without an outage
-//!   grace.
+//! - A process hidden by the `hidepid` option of `/proc` cannot be paused, so the command is terminated as if there
+//!   were no outage grace period.
 //!
 //! # Rules
 //!
 //! A *terminal signal* comes from the terminal, as for Ctrl-C or a hangup.
 //!
-//! - **P1.** No process of the command runs after the lease has ended (L22). Before that, all get SIGTERM and then
-//!   SIGKILL, or with an outage grace are paused. This includes daemons. The maximum hold ends the command, too, but
-//!   spares the daemons if the first process has already succeeded. ([`countdown`])
-//! - **P2.** Only daemons run after the release. After the first process has ended, the others *linger* under the lock
-//!   for a limited time: by default an hour after a success, and 5 s after a failure or a stop signal. The *leftovers*
-//!   then get SIGTERM, and SIGKILL after the grace period. ([`linger`], [`countdown`])
-//! - **P3.** A signal turns no worker into a daemon. It can end a wrapper such as `su`, so a session that has its
-//!   parent at the time of a signal never counts as a daemon. ([`daemons`])
-//! - **P4.** If a signal that `lockctl` has not seen ends the first process, P3 cannot identify the workers. After such
-//!   an *abort*, no process counts as a daemon. ([`interruptions`])
-//! - **P5.** A command gets signals as it would without `lockctl`. So `lockctl` forwards them only to the first
-//!   process, except for SIGINT, SIGQUIT and a hangup, which go to its group ([`forwarding`]). After the end of that
-//!   process, the group gets all signals, and `lockctl` passes SIGTERM on to those that it has missed. It adds no
-//!   second SIGTERM, not even for P1 or P2, because many programs then skip their cleanup. ([`sigterms`])
-//! - **P6.** A terminal signal that makes the command fail also reaches the caller of `lockctl`. If the command dies by
-//!   Ctrl-C, so does `lockctl`, because bash stops a script only then. ([`interruptions`])
+//! - **P1.** None of the command's processes runs after the lease has expired (L22). Before then, they all get SIGTERM
+//!   and then SIGKILL or, with an outage grace period, are paused. This includes daemons. Reaching the maximum hold
+//!   time also terminates the command, but spares the daemons if the first process has already succeeded.
+//!   ([`countdown`])
+//! - **P2.** Only daemons keep running after the release. Once the first process has exited, the others *linger* under
+//!   the lock for a limited time: by default, an hour after a success, and 5 s after a failure or a stop signal. The
+//!   *leftovers* then get SIGTERM, followed by SIGKILL after the grace period. ([`linger`], [`countdown`])
+//! - **P3.** A signal never turns a worker into a daemon. It can kill a wrapper such as `su`, so a session that still
+//!   has its parent when a signal arrives never counts as a daemon. ([`daemons`])
+//! - **P4.** If the first process is killed by a signal that `lockctl` has not seen, P3 cannot identify the workers.
+//!   After such an *abort*, no process counts as a daemon. ([`interruptions`])
+//! - **P5.** A command receives signals as it would without `lockctl`, so they are only forwarded to the first process,
+//!   except for SIGINT, SIGQUIT and a hangup, which go to its group ([`forwarding`]). After that process has exited,
+//!   the group gets all signals, and `lockctl` passes SIGTERM on to the processes that missed it. It never adds a
+//!   second SIGTERM, not even for P1 or P2, because that makes many applications skip their cleanup. ([`sigterms`])
+//! - **P6.** A terminal signal that makes the command fail also reaches `lockctl`'s caller. If the command is killed by
+//!   Ctrl-C, so is `lockctl`, because only then does bash stop a script. ([`interruptions`])
 //! - **P7.** The processes that linger after a successful first process count as its work, unless `--linger` is given.
-//!   The run fails if `lockctl` terminates them, or gets a signal while it waits for them. As an exception to P5,
-//!   SIGTERM is held back until the linger time is over. If a signal has reached the whole group while the first
-//!   process ran, that process's exit code decides, even if the signal has killed a worker. ([`linger`],
+//!   The run fails if `lockctl` terminates them, or receives a signal while waiting for them. As an exception to P5,
+//!   SIGTERM is held back until the linger time is over. If a signal reached the whole group while the first process
+//!   was running, that process's exit code decides the result, even if the signal killed a worker. ([`linger`],
 //!   [`interruptions`])
 
 pub(super) mod countdown;

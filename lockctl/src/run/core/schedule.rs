@@ -1,13 +1,13 @@
-//! The times of one run, and whether its lease is long enough for them.
+//! The timing of one run, and whether its lease is long enough.
 //!
 //! ```text
 //!   now                        SIGTERM              SIGKILL         deadline    server's deadline
 //!    ├──── the command runs ──────┼────── grace ───────┼─ kill margin ──┤ ............... ┤
 //! ```
-//! The local deadline lies before the moment from which the server may grant the lock to another
-//! client. The command's process group gets SIGKILL [`KILL_MARGIN`] before the local deadline, so
-//! it has ended when another client's work begins (L22). A renewal after SIGTERM does not take
-//! SIGTERM back, and SIGKILL follows after the grace period. The end of the maximum hold begins the same steps.
+//! The local deadline comes before the moment at which the server may grant the lock to another client. The command's
+//! process group gets SIGKILL [`KILL_MARGIN`] before the local deadline, so it is gone by the time another client
+//! starts its work (L22). A renewal after SIGTERM does not undo it, and SIGKILL still follows after the grace period.
+//! Reaching the maximum hold time triggers the same steps.
 
 use std::time::Duration;
 
@@ -17,17 +17,16 @@ use wire::readable;
 /// Time between SIGKILL and the deadline. On a loaded machine, `lockctl` wakes up late and
 /// processes die slowly.
 pub(crate) const KILL_MARGIN: Duration = Duration::from_millis(250);
-/// Longest time for the processes of a command to stop one after the other.
+/// Maximum time for a command's processes to stop one after another.
 const PAUSING_MAX: Duration = Duration::from_secs(1);
-/// Renewals that the client sends within a lease.
+/// Number of renewals that the client sends per lease.
 pub(super) const RENEWALS_PER_LEASE: u32 = 5;
-/// Number of renewals for which there must be time before SIGTERM. With only one, a lost packet
-/// would end the command.
+/// Number of renewals that must fit in before SIGTERM. With only one, a lost packet would terminate the command.
 const RENEWALS_BEFORE_END: u32 = 2;
-/// Spare time below which a failover of the cluster can end the command.
+/// With less spare time than this, a failover can terminate the command.
 const FAIL_OVER: Duration = Duration::from_secs(2);
 
-/// The times of one run.
+/// The timing of one run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Schedule {
     pub(super) lease: Duration,
@@ -35,7 +34,7 @@ pub(crate) struct Schedule {
     pub(super) grace: Duration,
     pub(super) linger: Option<Duration>,
     pub(super) max_hold: Duration,
-    /// Whether an outage pauses the command instead of ending it.
+    /// Whether an outage pauses the command instead of terminating it.
     pub(super) pauses: bool,
 }
 
@@ -69,12 +68,12 @@ impl Schedule {
         Schedule { max_hold: max_hold.unwrap_or(Duration::MAX), ..self }
     }
 
-    /// Sets the time from the end of the first process to SIGTERM for the others. `None` is the default of P2.
+    /// Sets the time from the first process's exit to SIGTERM for the others. `None` selects the default from P2.
     pub(crate) fn with_linger(self, linger: Option<Duration>) -> Self {
         Schedule { linger, ..self }
     }
 
-    /// Lets an outage pause the command.
+    /// Sets whether an outage pauses the command.
     pub(crate) fn with_pause(self, pauses: bool) -> Self {
         Schedule { pauses, ..self }
     }
@@ -83,20 +82,20 @@ impl Schedule {
         self.pauses
     }
 
-    /// Time that a pause or a continuation may take. A pause begins this much earlier than SIGKILL would.
+    /// How long a pause or a resume may take. A pause starts this much earlier than SIGKILL would be sent.
     pub(crate) fn pausing(&self) -> Duration {
         (self.lease / 10).min(PAUSING_MAX)
     }
 
-    /// Part of the lease that remains after the safety margins, the grace period and two renewals. `None`
-    /// if the lease is too short for them.
+    /// What remains of the lease after the safety margins, the grace period and two renewals, or `None` if the lease is
+    /// too short for them.
     fn spare(&self) -> Option<Duration> {
         let before_end =
             self.lease.checked_sub(lease_margin(self.lease))?.checked_sub(self.grace)?.checked_sub(KILL_MARGIN)?;
         before_end.checked_sub(self.lease / RENEWALS_PER_LEASE * RENEWALS_BEFORE_END)
     }
 
-    /// One line if a change of the primary can take longer than the lease allows.
+    /// Returns a one-line warning if a failover can take longer than the lease allows.
     pub(crate) fn warning(&self) -> Option<String> {
         let spare = self.spare().unwrap_or_default();
         (spare < FAIL_OVER && !self.pauses).then(|| {

@@ -22,12 +22,12 @@ impl Recipients {
     }
 }
 
-/// Processes by number and start time.
+/// Processes are identified by pid and start time.
 #[derive(Debug, Default)]
 pub(crate) struct Sigterms {
-    /// Processes that have got SIGTERM.
+    /// Processes that have received SIGTERM.
     reached: BTreeSet<(RawPid, u64)>,
-    /// Processes that were no recipients when `lockctl` forwarded SIGTERM.
+    /// Processes that were not among the recipients when `lockctl` forwarded SIGTERM.
     missed: BTreeSet<(RawPid, u64)>,
 }
 
@@ -39,7 +39,7 @@ impl Sigterms {
         }
     }
 
-    /// Records that the processes of the latest selection have got SIGTERM.
+    /// Records that the most recently selected processes have been sent SIGTERM.
     pub(crate) fn on_sent(&mut self, processes: &[&Descendant]) {
         debug_assert!(
             processes.iter().all(|it| !self.reached.contains(&identity(it))),
@@ -48,8 +48,8 @@ impl Sigterms {
         self.reached.extend(processes.iter().copied().map(identity));
     }
 
-    /// Selects the processes that a forwarded SIGTERM has missed, with their descendants. It skips those below a
-    /// process that has got the signal, because that can pass it on, as `sudo` does. `all` lists parents first.
+    /// Selects the processes that a forwarded SIGTERM missed, along with their descendants. Skips those below a process
+    /// that did receive it, because that process can pass it on, as `sudo` does. `all` lists parents first.
     pub(crate) fn select_missed<'a>(&self, all: &'a [Descendant]) -> Vec<&'a Descendant> {
         let mut selected = Vec::new();
         let mut decisions: BTreeMap<RawPid, bool> = BTreeMap::new();
@@ -71,11 +71,11 @@ impl Sigterms {
 
     /// Selects the processes that need SIGTERM. `all` lists parents first.
     ///
-    /// With `spares_cleanup`, it skips the programs that a process has started in its group after its own SIGTERM, and
-    /// leaves the command of a nested run to that run.
+    /// With `spares_cleanup`, it skips the children that a process started in its group after receiving SIGTERM, and
+    /// leaves a nested run's command to that run.
     pub(crate) fn select<'a>(&self, all: &'a [Descendant], spares_cleanup: bool) -> Vec<&'a Descendant> {
         let mut selected = Vec::new();
-        // The processes that have got SIGTERM or clean up after it, each with its process group.
+        // The processes that have received SIGTERM or are cleaning up after it, each with its process group.
         let mut ending: BTreeMap<RawPid, Option<Pid>> = BTreeMap::new();
         for it in all {
             let group_of_ending_parent = it.process.parent.and_then(|parent| ending.get(&parent.as_raw_pid()));
@@ -83,7 +83,7 @@ impl Sigterms {
                 Some(&group) => group == it.process.group || it.kind.is_nested(),
                 None => false,
             };
-            // Many programs skip their cleanup after a second SIGTERM (P5).
+            // Many applications skip their cleanup after a second SIGTERM (P5).
             let has_sigterm = self.reached.contains(&identity(it));
             if has_sigterm || (spares_cleanup && is_cleanup) {
                 ending.insert(it.process.id.as_raw_pid(), it.process.group);

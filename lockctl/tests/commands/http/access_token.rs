@@ -1,4 +1,4 @@
-//! Who may call a service that holds a client certificate.
+//! Tests for who may call a service that holds a client certificate.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -14,7 +14,7 @@ use crate::program::{exit_of, lockctl, until};
 
 const SERVE: &str = "serve --listen 127.0.0.1:0";
 
-/// The value of the header `Authorization` for the token in this file.
+/// The `Authorization` header value for the token in this file.
 fn bearer(site: &Site, file: &str) -> String {
     format!("Bearer {}", fs::read_to_string(site.path(file)).expect("a token").trim())
 }
@@ -117,7 +117,7 @@ fn the_systemd_unit_requires_a_token_that_its_group_can_read() {
     let unit = include_str!("../../../../contrib/systemd/plumeria-http.service");
     let unit = unit.replace("/var/lib/plumeria-http/", "");
     let setting = |key: &str| unit.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('=')).expect(key);
-    // The group plumeria can read a member's key, so the callers need another one.
+    // The plumeria group can read a member's key, so the callers need a different group.
     assert_eq!([setting("Group"), setting("StateDirectoryMode")], ["plumeria-http", "0750"]);
     assert!(include_str!("../../../../contrib/systemd/plumeria.sysusers").contains("g plumeria-http"));
 
@@ -130,7 +130,7 @@ fn the_systemd_unit_requires_a_token_that_its_group_can_read() {
         bearer(&site, "token")
     };
     let token = prepare();
-    // A token that the service itself has created is private.
+    // A token that the service created itself is private.
     fs::set_permissions(site.path("token"), fs::Permissions::from_mode(0o600)).expect("changed");
     assert_eq!(prepare(), token);
 

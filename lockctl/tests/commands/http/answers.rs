@@ -1,4 +1,4 @@
-//! Locks, events and refusals of the API.
+//! Tests for the API's locks, events and error responses.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -36,7 +36,7 @@ fn a_lock_that_another_program_only_has_cached_is_free() {
     service.acquire(&session, "warm-up");
     let began = std::time::Instant::now();
     let (status, answer) = service.of(&session, "POST", "/v1/locks?name=a");
-    // The other program has 250 ms for its release, which a busy machine can miss.
+    // The other client has 250 ms to release the lock, which a busy machine can miss.
     assert!(status == 200 || (status == 409 && began.elapsed().as_millis() >= 250), "{answer}");
     let holders = || block_on(client.inspect("a")).expect("an answer").holders;
     until("the cached lock is released", || holders().iter().all(|holder| holder.session != client.session()));

@@ -1,4 +1,4 @@
-//! Headless Chromium, driven by chromedriver with the WebDriver protocol.
+//! Headless Chromium, driven by chromedriver over the WebDriver protocol.
 
 use std::process::{Command, Stdio};
 
@@ -8,13 +8,13 @@ use super::caller::Process;
 use super::has;
 use crate::program::{Lines, until};
 
-/// WebDriver's codes for keys, for [`Browser::press`].
+/// WebDriver key codes, for [`Browser::press`].
 pub(crate) const ENTER: char = '\u{e007}';
 pub(crate) const ESCAPE: char = '\u{e00c}';
 
 /// An open page.
 pub(crate) struct Browser {
-    /// Address of the browser's session at the driver.
+    /// The driver's address for this browser session.
     session: String,
     _driver: Process,
 }
@@ -32,7 +32,7 @@ fn send(url: &str, body: &Value) -> Value {
     answer["value"].take()
 }
 
-/// Returns the driver with its port. It exits if the port that it has chosen for IPv6 is in use for IPv4.
+/// Returns the driver and its port. The driver exits if the port that it chose for IPv6 is already in use for IPv4.
 fn start_driver() -> Option<(Process, String)> {
     let mut driver =
         Command::new("chromedriver").arg("--port=0").stdout(Stdio::piped()).spawn().map(Process).expect("it starts");
@@ -45,7 +45,7 @@ fn start_driver() -> Option<(Process, String)> {
 }
 
 impl Browser {
-    /// Opens a page in a window of this width. `None` if this host has no Chromium.
+    /// Opens a page in a window of this width. Returns `None` if Chromium is not installed.
     pub(crate) fn open(url: &str, width: u32, scheme: &str) -> Option<Browser> {
         if !has("chromedriver") || !has("chromium") {
             return None;
@@ -55,11 +55,11 @@ impl Browser {
             vec!["--headless=new", "--disable-gpu", "--no-first-run", "--disable-quic", "--disable-sync"];
         arguments.extend(["--disable-background-networking", "--disable-component-update"]);
         if rustix::process::geteuid().is_root() {
-            // Chromium does not start as root otherwise.
+            // Chromium refuses to start as root without this.
             arguments.push("--no-sandbox");
         }
         let options = json!({ "args": arguments });
-        // The tests of HTTPS sign their own certificate.
+        // The HTTPS tests use a self-signed certificate.
         let wanted = json!({ "browserName": "chrome", "acceptInsecureCerts": true, "goog:chromeOptions": options, "goog:loggingPrefs": { "browser": "ALL" } });
         let sessions = format!("http://127.0.0.1:{port}/session");
         let opened = send(&sessions, &json!({ "capabilities": { "alwaysMatch": wanted } }));
@@ -75,7 +75,7 @@ impl Browser {
         send(&format!("{}/url", self.session), &json!({ "url": url }));
     }
 
-    /// Returns when the page has been loaded again.
+    /// Reloads the page, and waits until it has loaded.
     pub(crate) fn reload(&self) {
         send(&format!("{}/refresh", self.session), &json!({}));
     }
@@ -86,7 +86,7 @@ impl Browser {
         send(&format!("{}/chromium/network_conditions", self.session), &conditions);
     }
 
-    /// Sets the width of the window and the colour scheme.
+    /// Sets the window width and the colour scheme.
     pub(crate) fn emulate(&self, width: u32, scheme: &str) {
         for (command, parameters) in [
             (
@@ -102,7 +102,7 @@ impl Browser {
         }
     }
 
-    /// The value of a JavaScript expression.
+    /// Evaluates a JavaScript expression.
     pub(crate) fn value(&self, expression: &str) -> Value {
         let script = json!({ "script": format!("return {expression}"), "args": [] });
         send(&format!("{}/execute/sync", self.session), &script)
@@ -113,7 +113,7 @@ impl Browser {
         until(expression, || self.value(expression) == true);
     }
 
-    /// Waits until the first element with this selector contains a text.
+    /// Waits until the first element that matches this selector contains `text`.
     pub(crate) fn shows(&self, selector: &str, text: &str) {
         self.wait(&format!("document.querySelector('{selector}')?.textContent.includes({})", json!(text)));
     }
@@ -123,14 +123,14 @@ impl Browser {
         self.wait(&format!("[...document.querySelectorAll('{selector}')].some((it) => !it.click())"));
     }
 
-    /// Presses a key. Unlike an event from a script, it has the browser's default action.
+    /// Presses a key. Unlike a scripted event, this triggers the browser's default action.
     pub(crate) fn press(&self, key: char) {
         let strokes = ["keyDown", "keyUp"].map(|kind| json!({ "type": kind, "value": key }));
         let keyboard = json!({ "type": "key", "id": "keyboard", "actions": strokes });
         send(&format!("{}/actions", self.session), &json!({ "actions": [keyboard] }));
     }
 
-    /// The text of the first element with this selector.
+    /// The text of the first element that matches this selector.
     pub(crate) fn text(&self, selector: &str) -> String {
         self.value(&format!("document.querySelector('{selector}').textContent")).as_str().expect(selector).to_owned()
     }
@@ -141,13 +141,13 @@ impl Browser {
         self.click(&format!("#{form} .buttons :last-child"));
     }
 
-    /// Types a text into the search.
+    /// Types `text` into the search box.
     pub(crate) fn search(&self, text: &str) {
         self.value(&format!("document.getElementById('search').value = {}", json!(text)));
         self.value("document.getElementById('search').dispatchEvent(new Event('input'))");
     }
 
-    /// Errors of the page.
+    /// The errors that the page has raised.
     pub(crate) fn errors(&self) -> Vec<String> {
         let log = send(&format!("{}/se/log", self.session), &json!({ "type": "browser" }));
         let severe = log.as_array().expect("a log").iter().filter(|entry| entry["level"] == "SEVERE");

@@ -39,11 +39,11 @@ pub(crate) fn ask(
 /// `lockctl serve` on a free port. It is killed when this value is dropped.
 pub(crate) struct Service {
     pub(crate) url: String,
-    /// Its token for operators.
+    /// Its operator token.
     pub(crate) token: String,
     pub(crate) process: Process,
     agent: Agent,
-    /// Has the token file, which the service keeps reading.
+    /// Contains the token file, which the service keeps reading.
     _dir: Option<TempDir>,
 }
 
@@ -86,7 +86,7 @@ impl Service {
         ask(&self.agent, &self.url, method, path, headers, body).expect("an answer")
     }
 
-    /// Reads JSON. Waits while the service is not connected.
+    /// Fetches JSON, waiting as long as the service is not connected.
     pub(crate) fn get(&self, path: &str) -> Value {
         let mut answer = (0, Value::Null);
         until(path, || {
@@ -97,14 +97,14 @@ impl Service {
         answer.1
     }
 
-    /// Names of the waiters of one name among the `locks` or `semaphores`, in order.
+    /// The names of the waiters for one name in `locks` or `semaphores`, in order.
     pub(crate) fn waiters(&self, list: &str, name: &str) -> Vec<String> {
         let listed = self.get(&format!("/v1/{list}?name={name}"));
         let waiters = listed[list][0]["waiters"].as_array().into_iter().flatten();
         waiters.map(|waiter| waiter["client"].as_str().expect("a name").to_owned()).collect()
     }
 
-    /// Lets a session wait for a minute, or until the result is dropped.
+    /// Makes a session wait for a minute, or until the result is dropped.
     pub(crate) fn wait_in_background(&self, session: &str, path: &str) -> TcpStream {
         self.send_in_background(session, &format!("{path}&wait=60s"))
     }
@@ -125,12 +125,12 @@ impl Service {
         opened["session"].as_str().expect("an id").to_owned()
     }
 
-    /// Sends a request of a session.
+    /// Sends a request on behalf of a session.
     pub(crate) fn of(&self, session: &str, method: &str, path: &str) -> (u16, Value) {
         self.ask(method, path, &[("Lock-Session", session)], "")
     }
 
-    /// Takes a lock from its holder, as an operator does.
+    /// Forces the release of a lock, as an operator would.
     pub(crate) fn force(&self, name: &str, token: u64) {
         let operator = format!("Bearer {}", self.token);
         let body = json!({ "name": name, "token": token });
@@ -147,7 +147,7 @@ impl Service {
     }
 }
 
-/// Events about locks. They end after a minute.
+/// A stream of lock events, which ends after a minute.
 pub(crate) struct Events(pub(crate) Box<dyn Iterator<Item = String>>);
 
 impl Events {
@@ -164,7 +164,7 @@ impl Events {
         serde_json::from_str(data.strip_prefix("data: ").expect("data")).expect("JSON")
     }
 
-    /// Waits for a state of a lock.
+    /// Waits until a lock reaches the expected state.
     pub(crate) fn wait(&mut self, is_expected: impl Fn(&Value) -> bool) {
         while !is_expected(&self.next("lock")["lock"]) {}
     }

@@ -1,4 +1,4 @@
-//! The answers of the API, compared with its description.
+//! Checks the API's responses against its OpenAPI description.
 
 use std::collections::BTreeSet;
 
@@ -11,14 +11,14 @@ use super::reservations::borrow;
 use crate::program::{NO_SERVER, signal, until};
 use crate::server::Server;
 
-/// Answers with the same body and meaning on every route. Other tests provoke them.
+/// Responses that have the same body and meaning on every route. Other tests trigger them.
 const COMMON: [&str; 5] = ["401", "403", "408", "413", "429"];
 
 const LOCK: &str = "/v1/locks?name=a";
 const PERMIT: &str = "/v1/semaphores?name=a&limit=1";
 const RUN: &str = "/v1/once?name=job&period=366d";
 
-/// The description, and the answers that were compared with it.
+/// The description, and the responses that have been checked against it.
 struct Description {
     api: Value,
     seen: BTreeSet<(String, String, String)>,
@@ -36,7 +36,7 @@ impl Description {
         jsonschema::validator_for(&schema).expect("a schema")
     }
 
-    /// Sends a request and compares the answer with the description.
+    /// Sends a request and checks the response against the description.
     fn check(
         &mut self,
         service: &Service,
@@ -57,7 +57,7 @@ impl Description {
         answer
     }
 
-    /// All described answers with JSON that were not seen.
+    /// All documented JSON responses that have not been seen.
     fn missing(&self) -> Vec<(String, String, String)> {
         let mut missing = Vec::new();
         for (path, methods) in self.api["paths"].as_object().expect("paths") {
@@ -68,7 +68,7 @@ impl Description {
                     let is_tested = !COMMON.contains(&status.as_str())
                         && (method.as_str(), status.as_str()) != ("put", "503")
                         && (path.as_str(), status.as_str()) != ("/v1/transfer", "503");
-                    // This one needs a race between two requests of one holder.
+                    // This one needs a race between two requests from the same holder.
                     let is_tested = is_tested
                         && (method.as_str(), path.as_str(), status.as_str()) != ("post", "/v1/reservations", "410");
                     if response["content"].get("text/event-stream").is_none()
@@ -252,7 +252,7 @@ fn check_reservations(api: &mut Description, server: &Server, service: &Service,
     check(service, "put", &extend, 410);
 }
 
-/// The service `alone` has no cluster.
+/// The `alone` service has no cluster.
 fn check_tickets(api: &mut Description, service: &Service, alone: &Service) {
     const TRANSFER: &str = "/v1/transfer?name=passed&within=1h";
     let session = service.open("web", 600_000);

@@ -1,4 +1,4 @@
-//! Runs the examples for sessions in `lockctl/http/examples` in each situation that their users will meet.
+//! Runs the session examples in `lockctl/http/examples` in each situation that their users will run into.
 //!
 //! Each example takes a number of steps, and appends a line to `backup.log` in each step.
 
@@ -32,7 +32,7 @@ struct Example {
     command: Vec<String>,
     dir: TempDir,
     service: Service,
-    /// Named in the proxy variables. It never answers.
+    /// The proxy that the environment variables point to. It never responds.
     proxy: TcpListener,
     server: Server,
 }
@@ -62,7 +62,7 @@ impl Example {
         fs::read_to_string(self.log()).unwrap_or_default().lines().count()
     }
 
-    /// Starts the example. Returns it with its token, if it gets the lock.
+    /// Starts the example, and returns it along with its token if it acquires the lock.
     fn start(&self, steps: &str) -> (Process, Option<u64>) {
         let proxy = format!("http://{}", self.proxy.local_addr().expect("an address"));
         let mut command = Command::new(&self.command[0]);
@@ -71,13 +71,13 @@ impl Example {
         command.env_remove("no_proxy").env_remove("NO_PROXY");
         let log = fs::File::create(self.dir.path().join("stderr")).expect("created");
         let mut process = Process(command.stdout(Stdio::piped()).stderr(log).spawn().expect("it starts"));
-        // A JVM can take long to start. Each request of the example has a timeout, so this wait ends.
+        // A JVM can be slow to start. Each of the example's requests has a timeout, so this wait is bounded.
         let line = BufReader::new(process.0.stdout.take().expect("it is piped")).lines().next().and_then(Result::ok);
         let token = line.map(|line| line.trim_start_matches("I hold backup with token ").parse().expect("a token"));
         (process, token)
     }
 
-    /// Waits for the end of the example. Its stderr must contain `reason`, or be empty on success.
+    /// Waits for the example to exit. Its stderr must contain `reason`, or be empty on success.
     fn ends(&self, mut process: Process, reason: Option<&str>) {
         let exit = exit_of(&mut process.0).expect("it ends by itself");
         let stderr = fs::read_to_string(self.dir.path().join("stderr")).expect("text");
@@ -85,14 +85,14 @@ impl Example {
         assert!(reason.map_or(stderr.is_empty(), |reason| stderr.contains(reason)), "{stderr}");
     }
 
-    /// The line of the metrics that counts the expired sessions.
+    /// The metrics line that counts expired sessions.
     fn expired(&self) -> String {
         let mut answer = agent().get(format!("{}/metrics", self.service.url)).call().expect("an answer");
         let page = answer.body_mut().read_to_string().expect("text");
         page.lines().find(|line| line.starts_with("plumeria_http_sessions_expired_total")).expect("a sample").into()
     }
 
-    /// The lock must become free, and not through the end of a lease.
+    /// The lock must become free, and not because a lease expired.
     fn has_released(&self, expired_before: &str) {
         let session = self.service.open("next", 60_000);
         assert_eq!(self.service.of(&session, "POST", "/v1/locks?name=backup&wait=50s").0, 200);
@@ -122,7 +122,7 @@ impl Example {
         assert_eq!(self.service.of(&session, "DELETE", "/v1/session").1, json!({ "lost": [] }));
     }
 
-    /// `lose` takes the lock from the example, and returns when another client has it.
+    /// `lose` takes the lock away from the example, and returns once another client holds it.
     fn stops_before_the_lock_passes_on(&self, lose: impl FnOnce(u64)) {
         let before = self.steps_done();
         let (process, token) = self.start(ENDLESS);
@@ -157,7 +157,7 @@ impl Example {
             take_over(&self.service);
         });
         self.releases_the_lock_if_its_work_fails();
-        // This part is last, because the service refuses callers until it has a new session with the cluster.
+        // This part comes last, because the service rejects callers until it has a new session with the cluster.
         if short_or_long(false, true) {
             self.stops_before_the_lock_passes_on(|_| {
                 signal(&self.service.process.0, Signal::STOP);

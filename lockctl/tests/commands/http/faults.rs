@@ -1,10 +1,10 @@
-//! Callers that compete for one lock while members, services and callers are killed and paused.
+//! Callers compete for one lock while members, services and callers are killed and paused.
 //!
-//! Each `valid_ms` in an answer is a promise, which the caller logs. It lasts until its time is over
-//! or the caller sends a release. No promise may last beyond the first answer with a greater token.
-//! If a caller is killed or paused, its last promise still counts to its end.
+//! Each `valid_ms` in a response is a promise, which the caller logs. It lasts until it expires or the caller sends a
+//! release. No promise may last beyond the first response with a higher token. If a caller is killed or paused, its
+//! last promise still counts until it expires.
 //!
-//! Some releases arrive only after the caller has acquired the lock again.
+//! Some releases only arrive after the caller has acquired the lock again.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -26,15 +26,15 @@ use crate::server::Server;
 
 /// Duration of the test in seconds.
 const SECONDS: &str = "HTTP_FAULT_SECONDS";
-/// Variables that make this program a caller.
+/// Environment variables that make this binary act as a caller.
 const URL: &str = "HTTP_CALLER_URL";
 const FILE: &str = "HTTP_CALLER_FILE";
-/// Lease of a caller, ms.
+/// A caller's lease in ms.
 const LEASE_MS: u64 = 1000;
-/// Callers at the same time.
+/// Number of concurrent callers.
 const CALLERS: usize = 4;
 
-/// A line in the log of a caller. Times are in ns of the system's monotonic clock.
+/// A line in a caller's log. Times are in ns on the system's monotonic clock.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 enum Line {
     Promise(Promise),
@@ -57,7 +57,7 @@ fn now() -> u64 {
     u64::try_from(time.tv_sec * 1_000_000_000 + time.tv_nsec).expect("it is positive")
 }
 
-/// A session of a caller.
+/// A caller's session.
 struct Session<'a> {
     agent: &'a Agent,
     url: &'a str,
@@ -72,8 +72,8 @@ impl Session<'_> {
         self.log.write_all(line.as_bytes()).expect("written");
     }
 
-    /// Sends a request with this number, and logs the promise in its answer. Returns whether there
-    /// is one, or `None` if the session has ended.
+    /// Sends a request with this sequence number, and logs the promise in its response. Returns whether there was one,
+    /// or `None` if the session has ended.
     fn send(&mut self, method: &str, path: &str, sequence: u64) -> Option<bool> {
         let sent = now();
         let sequence = sequence.to_string();
@@ -93,7 +93,7 @@ impl Session<'_> {
         self.send(method, path, self.sequence)
     }
 
-    /// Gives up the lock. Returns the number for the release.
+    /// Gives up the lock. Returns the sequence number for the release.
     fn give_up(&mut self) -> u64 {
         self.write(&Line::GivesUp { at: now() });
         self.sequence += 1;
@@ -121,7 +121,7 @@ impl Session<'_> {
     }
 }
 
-/// The program of a caller. It runs until it is killed.
+/// A caller's main function, which runs until it is killed.
 #[test]
 fn the_caller_of_the_other_test() {
     let (Ok(url), Ok(file)) = (std::env::var(URL), std::env::var(FILE)) else { return };
@@ -142,7 +142,7 @@ fn the_caller_of_the_other_test() {
     }
 }
 
-/// For each token, the time of its first answer and the end of its last promise.
+/// For each token, the time of its first response and the end of its last promise.
 fn grants(directory: &Path) -> BTreeMap<u64, Promise> {
     let mut grants: BTreeMap<u64, Promise> = BTreeMap::new();
     for file in fs::read_dir(directory).expect("listed") {

@@ -1,4 +1,4 @@
-//! The history, over HTTP and on the web page.
+//! Tests for the history, over HTTP and on the web page.
 
 use lock_client::Mode;
 use lock_client::blocking::block_on;
@@ -88,7 +88,7 @@ fn the_kind_applies_before_the_limit_and_pages_separate_records_with_equal_start
     let has_rows =
         |rows: usize| page.wait(&format!("document.querySelectorAll('.records tbody tr').length === {rows}"));
     has_rows(1);
-    // Small pages spare the test a thousand records.
+    // With small pages, the test does not need a thousand records.
     page.value(
         "void (fetch = ((real) => (path, options) => real(path.replace('limit=1000', 'limit=2'), options))(fetch))",
     );
@@ -99,7 +99,7 @@ fn the_kind_applies_before_the_limit_and_pages_separate_records_with_equal_start
     page.click(".pages a");
     has_rows(1);
     page.shows(".pages", "1 earlier record. Back to the latest");
-    // Another span begins with its first page.
+    // A different span starts on its first page.
     page.click("#history-span a");
     page.shows(".pages", "latest 2 records");
     assert_eq!(page.errors(), [""; 0]);

@@ -1,4 +1,4 @@
-//! Jobs and their outcomes, over HTTP and on the web page.
+//! Tests for jobs and their outcomes, over HTTP and on the web page.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -16,7 +16,7 @@ use crate::server::Server;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// Begins the run of an hourly job that was due some hours ago.
+/// Starts the run of an hourly job that was due some hours ago.
 async fn begin(client: &LockClient, name: &str, hours_ago: u32) -> Run {
     let period = Period::containing(SystemTime::now() - HOUR * hours_ago, HOUR, Duration::ZERO).expect("a period");
     let schedule =

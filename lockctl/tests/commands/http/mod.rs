@@ -1,4 +1,4 @@
-//! `lockctl serve`: its answers, the example programs of its documentation, and its web page.
+//! Tests for `lockctl serve`: its responses, the examples from its documentation, and its web page.
 
 mod access_token;
 mod answers;
@@ -28,7 +28,7 @@ mod team;
 mod transfer;
 mod unknown_outcomes;
 
-/// Whether a program exists. If not, reports that a test is skipped.
+/// Whether a tool is installed. If not, reports that a test is skipped.
 fn has(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let exists = std::env::split_paths(&path).any(|directory| directory.join(program).is_file());

@@ -1,4 +1,4 @@
-//! The service under a supervisor and behind a proxy: probes, signals, changed files and limits.
+//! Tests for the service under a supervisor and behind a proxy: probes, signals, changed files and limits.
 
 use std::fs;
 use std::io::Read;
@@ -12,7 +12,7 @@ use super::caller::{Process, Service, agent, ask};
 use crate::program::{Lines, NO_SERVER, exit_of, lockctl, signal, until};
 use crate::server::Server;
 
-/// The status and the text of an answer.
+/// The status and body of a response.
 fn probe(url: &str, path: &str) -> (u16, String) {
     let mut answer = agent().get(format!("{url}{path}")).call().expect("an answer");
     (answer.status().as_u16(), answer.body_mut().read_to_string().expect("text"))
@@ -96,7 +96,7 @@ fn behind_a_proxy_every_request_needs_the_current_token() {
     assert_eq!((open(""), open(new)), (401, 201));
 }
 
-/// Contents of a token file that no caller could send, and a part of the reason.
+/// Token file contents that no caller could send, each with part of the expected reason.
 fn unusable_tokens() -> [(String, &'static str); 5] {
     let line = "marmalade".repeat(7);
     [

@@ -1,4 +1,4 @@
-//! Requests that arrive late, and losses that their holder has not heard of.
+//! Tests with requests that arrive late, and with losses that the holder has not heard about.
 
 use std::assert_matches;
 use std::io::{Read, Write};
@@ -76,7 +76,7 @@ fn l45_a_try_fails_while_a_caller_has_the_lock_and_succeeds_after_its_release() 
     for turn in 0..TURNS {
         let (service, session) = &callers[turn % 2];
         let (other_service, other) = &callers[1 - turn % 2];
-        // A member that stalls for some seconds causes a 503.
+        // A member that stalls for a few seconds causes a 503.
         if service.of(session, "POST", LOCK).0 != 200 {
             failed += 1;
             continue;
@@ -84,7 +84,7 @@ fn l45_a_try_fails_while_a_caller_has_the_lock_and_succeeds_after_its_release() 
         assert_matches!(other_service.of(other, "POST", LOCK).0, 409 | 503);
         assert_eq!(service.of(session, "DELETE", LOCK).0, 200);
     }
-    // A busy machine can need more than the time that a try waits for a release.
+    // On a busy machine, a release can take longer than a try-acquire waits for it.
     assert!(failed <= TURNS / 10, "{failed}");
 }
 
@@ -97,7 +97,7 @@ fn l45_a_try_of_a_lock_in_use_names_its_holder_and_does_not_join_the_queue() {
     let trier = service.open("trier", 60_000);
     service.acquire(&holder, "a");
     let mut attempt = 0;
-    // On a busy machine, the holder's answer can take longer than the try waits for it.
+    // On a busy machine, the holder's response can take longer than the try-acquire waits for it.
     until("a try that changes nothing", || {
         let mut watch = client.watch("a");
         assert_matches!(block_on(watch.next()), Ok(WatchEvent::State(_)));
@@ -131,7 +131,7 @@ fn a_wait_that_ends_during_an_outage_does_not_report_the_lock_as_in_use() {
     let service = Service::start(&server.endpoint);
     let holder = service.open("holder", 60_000);
     let waiter = service.open("waiter", 60_000);
-    // Behind a waiting set, the lock has no holder, so the service keeps asking the cluster about it.
+    // Behind a waiting lock set, the lock has no holder, so the service keeps asking the cluster about it.
     service.acquire(&holder, "b");
     let _set = service.wait_in_background(&service.open("set", 60_000), "/v1/locks?name=a&name=b");
     until("the set waits", || service.waiters("locks", "a") == ["set"]);
@@ -164,7 +164,7 @@ fn a_request_whose_connection_is_closed_is_not_executed() {
     for (path, body) in [(LOCK, ""), (LOCK, "{}"), ("/v1/session", "")] {
         let mut connection = connect(&service);
         send_delete(&mut connection, &holder, path, body);
-        // The service cannot tell this from a close, and the test can wait for its reaction.
+        // To the service, this looks like a close, but it lets the test wait for the service's reaction.
         connection.shutdown(std::net::Shutdown::Write).expect("it is connected");
         given_up.push(connection);
     }

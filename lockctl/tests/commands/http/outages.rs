@@ -1,4 +1,4 @@
-//! Callers while the cluster has no primary.
+//! Tests for callers while the cluster has no primary.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -57,7 +57,7 @@ fn c6_tries_over_http_and_of_lockctl_outlast_a_restart_of_the_primary() {
             of_lockctl("run --try busy -- true")
         }];
 
-    // Several callers of each kind, so that the primary dies in each phase of a try.
+    // Use several callers of each kind, so that the primary dies in every phase of a try-acquire.
     let answers = &AtomicUsize::new(0);
     std::thread::scope(|scope| {
         // The scope waits for the callers, so they must also stop if this thread panics.

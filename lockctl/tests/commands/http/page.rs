@@ -1,4 +1,4 @@
-//! The web page in a real browser.
+//! Tests for the web page in a real browser.
 
 use lock_client::Mode;
 use lock_client::blocking::block_on;
@@ -64,7 +64,7 @@ fn names_and_values_stay_text_and_a_forced_release_needs_the_token() {
     let client = server.connect();
     let guard = block_on(client.acquire("<b>&\"", Mode::Exclusive)).expect("it is free");
     let service = Service::start(&server.endpoint);
-    // The test does not renew this session, so its lease must outlast the start of a browser.
+    // The test does not renew this session, so its lease must outlast the browser's startup.
     let session = service.open("<i>job", 600_000);
     let path = "/v1/locks?name=orders%2F42&value=%3Cimg%20src%3Dx%3E&wait=20s";
     assert_eq!(service.of(&session, "POST", path).0, 200);

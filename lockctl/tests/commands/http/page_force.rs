@@ -1,4 +1,4 @@
-//! The web page during and after a forced release, and the keyboard focus in the details.
+//! Tests for the web page during and after a forced release, and for keyboard focus in the details.
 
 use super::browser::{Browser, ENTER, ESCAPE};
 use super::reservations::connected;

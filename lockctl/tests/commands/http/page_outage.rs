@@ -1,4 +1,4 @@
-//! The lists of the web page while the cluster has no majority.
+//! Tests for the web page's lists while the cluster has no majority.
 
 use super::browser::Browser;
 use super::reservations::connected;
@@ -22,7 +22,7 @@ fn during_an_outage_each_list_shows_only_its_own_rows_as_of_their_last_update() 
     }
     page.value("window.outageMs = Date.now()");
     page.shows("#list-old", "Stale data");
-    // Only the passing of time can show that a duration has stopped growing.
+    // We have to let time pass to see that a duration has stopped growing.
     page.wait("Date.now() > outageMs + 3000");
     let duration = page.text("#rows .number");
     page.wait("Date.now() > outageMs + 7000");

@@ -1,4 +1,4 @@
-//! What an operator finds on the web page, and what the page claims about it.
+//! Tests for what an operator can find on the web page, and what the page claims about it.
 
 use super::browser::Browser;
 use super::caller::{Process, Service};
@@ -8,7 +8,7 @@ use crate::server::Server;
 
 const NAMES: &str = "[...document.querySelectorAll('#rows td:first-child .name')].map((it) => it.textContent).join()";
 
-/// Searches for a text, and waits until the list has only the row with this name.
+/// Searches for `text`, and waits until the row with this name is the only one in the list.
 fn finds(page: &Browser, text: &str, name: &str) {
     page.search("no such row");
     page.shows("#empty:not([hidden])", "no such row");

@@ -1,4 +1,4 @@
-//! What the web page says about past waits.
+//! Tests for what the web page says about past waits.
 
 use lock_client::Mode;
 use serde_json::Value;
@@ -10,7 +10,7 @@ use super::reservations::connected;
 use crate::program::{lockctl, until};
 use crate::server::Server;
 
-/// Waits until the history of a lock has such a record, which takes a second for holds and waits.
+/// Waits until a lock's history contains such a record, which takes a second for holds and waits.
 fn until_recorded(service: &Service, name: &str, client: &str, kind: &str) {
     let is_wanted = |record: &Value| record["client"] == client && record["kind"] == kind;
     until(&format!("the history has a {kind} by {client}"), || {

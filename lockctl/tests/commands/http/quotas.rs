@@ -1,4 +1,4 @@
-//! The service in a cluster with quotas and access rules.
+//! Tests for the service in a cluster with quotas and access rules.
 
 use super::caller::Service;
 use crate::program::until;

@@ -1,4 +1,4 @@
-//! Reservations over HTTP, and on the web page.
+//! Tests for reservations, over HTTP and on the web page.
 
 use std::net::TcpStream;
 use std::thread;
@@ -139,7 +139,7 @@ fn a_waiting_take_keeps_its_place_in_a_failover_and_in_an_outage_that_outlasts_i
         assert_eq!(waiter(), session);
         server.restart(primary);
 
-        // This service reports when the outage has lasted longer than the lease of a take.
+        // This service tells us when the outage has lasted longer than a reservation request's lease.
         let clock = Service::start_with(&server.endpoint, "127.0.0.1:0", &["--lease", "9s"]);
         let is_ready = || clock.ask("GET", "/v1/locks", &[], "").0 == 200;
         until("the second service is connected", is_ready);
@@ -204,7 +204,7 @@ fn the_body_of_a_form_is_refused_with_the_remedy() {
 fn an_id_or_token_that_may_have_been_rounded_is_refused_on_each_route() {
     let service = Service::start(NO_SERVER);
     let operator = format!("Bearer {}", service.token);
-    // The forms of Lua, GitHub Actions and awk.
+    // The formats that Lua, GitHub Actions and awk produce.
     for number in ["1.7988597662402e+15", "1.79885976624016E+15", "1.79886e+15"] {
         for (method, path, key) in [
             ("DELETE", "/v1/reservations?", "id"),

@@ -1,4 +1,4 @@
-//! Semaphores, and jobs that run once per period.
+//! Tests for semaphores, and for jobs that run once per period.
 
 use serde_json::json;
 

@@ -1,4 +1,4 @@
-//! An HTTP session behaves like any other session, whatever service it uses.
+//! An HTTP session behaves like any other session, whichever service it uses.
 
 use std::assert_matches;
 use std::io::Read;
@@ -104,7 +104,7 @@ fn a_caller_whose_cluster_session_has_expired_learns_of_the_loss_and_can_go_on()
     let client = server.connect();
     let session = service.open("job", 1500);
     let token = service.acquire(&session, "x");
-    // A request that waits keeps the HTTP session alive.
+    // A waiting request keeps the HTTP session alive.
     let _busy = block_on(client.acquire("busy", lock_client::Mode::Exclusive)).expect("it is free");
     let _waits = service.wait_in_background(&session, "/v1/locks?name=busy");
     until("it waits", || service.waiters("locks", "busy") == ["job"]);

@@ -1,4 +1,4 @@
-//! The service on a local socket and with HTTPS, and the addresses that it refuses.
+//! Tests for the service on a Unix socket and with HTTPS, and for the addresses that it rejects.
 
 use std::fs;
 use std::io::Write;
@@ -20,7 +20,7 @@ fn start(arguments: &[&str]) -> (Process, String) {
     (service, line.strip_prefix("serving at ").expect("the address").to_owned())
 }
 
-/// The status of the cluster, as curl gets it.
+/// Fetches the cluster's status with curl.
 fn ask(arguments: &[&str]) -> String {
     let output = Command::new("curl").args(["-sS", "--fail"]).args(arguments).output().expect("it runs");
     String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
@@ -51,7 +51,7 @@ fn with_a_certificate_the_service_speaks_https_and_refuses_an_expired_one() {
     let CertifiedKey { cert, signing_key } =
         generate_simple_self_signed(["localhost".to_owned()]).expect("a certificate");
     let [certificate, key] = ["certificate", "key"].map(|name| dir.path().join(name).display().to_string());
-    // As it is copied out of a YAML file on Windows.
+    // As if it had been copied out of a YAML file on Windows.
     fs::write(&certificate, format!("\u{feff}  {}", cert.pem().replace('\n', "\r\n  "))).expect("written");
     fs::write(&key, signing_key.serialize_pem()).expect("written");
     let (service, address) = start(&["--listen", "127.0.0.1:0", "--https-cert", &certificate, "--https-key", &key]);
@@ -76,7 +76,7 @@ fn with_a_certificate_the_service_speaks_https_and_refuses_an_expired_one() {
 
 #[test]
 fn an_address_that_other_hosts_reach_needs_https_and_a_token() {
-    // The service refuses the address before it binds it, so the address need not exist.
+    // The service rejects the address before binding it, so the address need not exist.
     let (exit, _, stderr) = output(NO_SERVER, &["serve", "--listen", "192.0.2.1:7180"]);
     assert_eq!(exit, 2);
     assert!(stderr.contains("--https-cert, --https-key and --token-file"), "{stderr}");
@@ -86,7 +86,7 @@ fn an_address_that_other_hosts_reach_needs_https_and_a_token() {
 fn a_start_that_cannot_write_its_token_can_be_repeated() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("token").display().to_string();
-    // Like a full disk, this limit lets the program create a file but not write it.
+    // Like a full disk, this limit lets the process create a file but not write to it.
     let script = r#"trap '' XFSZ; ulimit -f 0; exec "$0" serve --listen 127.0.0.1:0 --token-file "$1""#;
     let mut limited = Command::new("sh");
     limited.args(["-c", script, env!("CARGO_BIN_EXE_lockctl"), &file]).env("LOCK_ENDPOINTS", NO_SERVER);

@@ -1,4 +1,4 @@
-//! The service and its page with rights for only some prefixes, and with files that change.
+//! Tests for the service and its page with permissions for only some prefixes, and with files that change.
 
 use std::fs;
 
@@ -9,7 +9,7 @@ use super::caller::{Service, agent};
 use crate::program::until;
 use crate::tls::{configured, start_with_rules};
 
-/// The client may acquire all names, and list these prefixes. Its watches suffice for only one prefix.
+/// The client may acquire any name, and list these prefixes. It is only allowed enough watches for one prefix.
 fn rules(prefixes: &[&str]) -> String {
     let list = |prefix| format!("[[rule]]\nclient = 'me'\nprefix = '{prefix}'\nmay = ['list']\n");
     prefixes.iter().map(list).collect::<String>()

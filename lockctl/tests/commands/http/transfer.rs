@@ -1,4 +1,4 @@
-//! Sessions that pass a lock to each other.
+//! Tests for sessions that transfer a lock to each other.
 
 use rustix::process::Signal;
 use serde_json::{Value, json};

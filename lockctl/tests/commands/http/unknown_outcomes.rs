@@ -1,4 +1,4 @@
-//! Changes that nobody has confirmed, and the web page during an outage.
+//! Tests for unconfirmed changes, and for the web page during an outage.
 
 use rustix::process::Signal;
 

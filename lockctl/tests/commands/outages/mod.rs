@@ -1,4 +1,4 @@
-//! `lockctl run` and `acquire` while the cluster has no primary.
+//! Tests for `lockctl run` and `acquire` while the cluster has no primary.
 
 #[cfg(not(plumeria_portable))]
 mod pauses;
@@ -23,7 +23,7 @@ use crate::once::latest;
 use crate::program::{Lines, NO_SERVER, exit_of, in_parallel, lockctl, output, runs, until};
 use crate::server::Server;
 
-/// Appends its token to a file until the file `end` exists. It survives the signals of an orphaned process group.
+/// Appends its token to a file until the file `end` exists. It survives the signals sent to an orphaned process group.
 const WORK: &str = r#"trap '' HUP; trap 'echo terminated; exit 9' TERM
 echo $$; until [ -e end ]; do echo "$LOCK_TOKEN" >> work; sleep 0.02; done"#;
 const PAUSING: &str = "--lease 3s --outage-grace 1m";
@@ -31,7 +31,7 @@ const PAUSING: &str = "--lease 3s --outage-grace 1m";
 const JOB: &str = "--once-per 366d job";
 const NO_ANSWER: &str = "the cluster is not responding";
 
-/// A `lockctl run` in a directory of its own.
+/// A `lockctl run` in its own directory.
 struct Run {
     process: Process,
     stdout: Lines,
@@ -40,7 +40,7 @@ struct Run {
 }
 
 impl Run {
-    /// `line` has the words between `run` and the work.
+    /// `line` contains the words between `run` and the work.
     fn spawn(server: &Server, line: &str) -> Run {
         Run::spawn_with(server, line, |_, _| {})
     }
@@ -57,14 +57,14 @@ impl Run {
         Run { process, stdout, stderr, dir }
     }
 
-    /// Waits until the work has begun, and returns its process id.
+    /// Waits until the work has started, and returns its process id.
     fn started(&self) -> i32 {
         let pid = self.stdout.next().unwrap_or_else(|| panic!("no start: {:?}", self.stderr.next()));
         until("it works", || !self.work().is_empty());
         pid.parse().expect("a process id")
     }
 
-    /// Waits for a line with this text on standard error.
+    /// Waits for a line that contains this text on standard error.
     fn says(&self, text: &str) {
         let mut said = Vec::new();
         while !said.last().is_some_and(|line: &String| line.contains(text)) {
@@ -219,7 +219,7 @@ fn a_job_whose_session_opens_late_starts_under_a_fresh_lease() {
     let server = serving();
     signal(server.cluster.pid(1), Signal::STOP);
     let mut run = Run::spawn(&server, &format!("--connect-timeout 1m --lease 5s {JOB} --"));
-    // The lease counts from the first attempt, so SIGTERM would be due at once.
+    // The lease counts from the first attempt, so SIGTERM would be due immediately.
     sleep(Duration::from_millis(3800));
     resume(&server);
     run.started();
@@ -246,7 +246,7 @@ fn a_grant_that_arrives_before_the_renewal_starts_no_command() {
     assert_eq!(run.exit(), Some(0));
 }
 
-/// Puts the wall-clock time 2 s ahead while the file `step` exists.
+/// Moves the wall clock 2 s ahead while the file `step` exists.
 const CLOCK: &str = r#"
 #include <sys/syscall.h>
 #include <time.h>
@@ -268,7 +268,7 @@ fn l9_a_step_of_the_time_of_day_does_not_touch_the_command() {
     });
     run.started();
     fs::write(run.file("step"), "").expect("written");
-    // `lockctl` looks at the clocks at least once a second.
+    // `lockctl` checks the clocks at least once a second.
     sleep(Duration::from_millis(1500));
     run.end_work();
     assert_eq!((run.exit(), run.stderr.next()), (Some(0), None));

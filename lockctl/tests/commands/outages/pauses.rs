@@ -1,4 +1,4 @@
-//! `lockctl run --outage-grace` pauses its command.
+//! Tests for how `lockctl run --outage-grace` pauses its command.
 
 use std::fs;
 use std::thread::sleep;
@@ -15,13 +15,13 @@ use crate::once::latest;
 use crate::program::{in_parallel, runs, until};
 use crate::server::Server;
 
-/// Runs the work in a process group of its own.
+/// Runs the work in its own process group.
 const IN_OTHER_GROUP: &str = "sh other-group.sh";
 pub(super) const PAUSED: &str = "so the command is paused";
 pub(super) const CONTINUED: &str = "resumed the command";
 
 impl Run {
-    /// Pauses the only member, waits for the pause of the work, and returns what it has written.
+    /// Pauses the only member, waits until the work is paused, and returns what the work has written.
     pub(super) fn pause(&self, server: &Server, work: i32) -> String {
         signal(server.cluster.pid(1), Signal::STOP);
         self.says(PAUSED);
@@ -43,7 +43,7 @@ pub(super) fn is_stopped(pid: i32) -> bool {
     text.contains("State:\tT") || text.contains("State:\tD") && has_stop
 }
 
-/// The processes whose command line has this text.
+/// The processes whose command line contains this text.
 pub(super) fn processes_with(text: &str) -> impl Iterator<Item = i32> {
     let processes = fs::read_dir("/proc").expect("it is mounted").flatten();
     let processes = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
@@ -51,7 +51,7 @@ pub(super) fn processes_with(text: &str) -> impl Iterator<Item = i32> {
         .filter(move |pid| fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.contains(text)))
 }
 
-/// Whether the process group of this process has an anchor of a watchdog.
+/// Whether this process's group contains a watchdog's anchor.
 fn is_anchored(pid: i32) -> bool {
     processes_with("--anchor").any(|other| status(other).get(2) == status(pid).get(2))
 }
@@ -96,7 +96,7 @@ fn l22_a_paused_command_never_runs_again_after_a_loss() {
         let before = run.pause(&server, work);
         match cause {
             "forced" | "expired" => {
-                // A stopped `lockctl` looks to the cluster like one that is cut off.
+                // To the cluster, a stopped `lockctl` looks like one that is cut off.
                 run.signal(Signal::STOP);
                 resume(&server);
                 if cause == "forced" {
@@ -108,7 +108,7 @@ fn l22_a_paused_command_never_runs_again_after_a_loss() {
             }
             "lockctl killed" => {
                 until("the watchdog is prepared", || is_anchored(work));
-                // This second writer of its pipe delays the watchdog, as a loaded machine would.
+                // A second writer on its pipe delays the watchdog, as a loaded machine would.
                 let parent = run.process.0.id().to_string();
                 let watchdog = processes_with("__watchdog").find(|pid| status(*pid).get(1) == Some(&parent));
                 let pipe = format!("/proc/{}/fd/0", watchdog.expect("a watchdog"));
@@ -135,7 +135,7 @@ fn the_lock_of_acquire_is_still_held_when_a_paused_script_continues() {
     server.text(&words(&format!("acquire --lease 3s {acquire}")));
     let run = Run::spawn(&server, &format!("{PAUSING} outer --"));
     run.pause(&server, run.started());
-    // Both leases end in this time.
+    // Both leases expire during this time.
     sleep(Duration::from_secs(3));
     resume(&server);
     run.says(CONTINUED);
@@ -174,7 +174,7 @@ fn l22_a_command_that_another_program_continues_is_paused_again() {
 fn l22_a_pause_reaches_processes_that_start_during_it() {
     let server = serving();
     let run = Run::spawn_with(&server, &format!("{PAUSING} a -- sh forks.sh"), |_, dir| {
-        // Each of these processes has a group of its own.
+        // Each of these processes has its own group.
         let forks = r#"while :; do timeout 9 sh -c 'sleep 0.1; echo forked >> work' & sleep 0.05; done & "$@""#;
         fs::write(dir.path().join("forks.sh"), forks).expect("written");
     });
@@ -201,7 +201,7 @@ fn l22_only_a_nested_run_continues_its_own_command() {
         }
         run.pause(&server, work);
         if has_grace {
-            // The first line of a pause can be that of the inner run.
+            // The first line about a pause may come from the inner run.
             until("the inner lockctl is stopped", || is_stopped(status(work)[1].parse().expect("its parent")));
             sleep(Duration::from_secs(1));
         }

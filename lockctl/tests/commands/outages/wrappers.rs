@@ -1,4 +1,4 @@
-//! `lockctl run` covers a worker that another program has started for it.
+//! Tests that `lockctl run` covers a worker that a wrapper has started for it.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -50,8 +50,8 @@ struct Wrapped {
     worker: i32,
 }
 
-/// Starts each wrapper. The rows alternate between the command's first process and the child of a script. The next
-/// seed swaps that.
+/// Starts each wrapper. The rows alternate between running it as the command's first process and as a script's child.
+/// The next seed swaps them.
 fn start_all(server: &Server, options: &str) -> Vec<Wrapped> {
     let start = |(row, wrapper): (u64, &&str)| {
         let line = if row % 2 == 0 { format!("exec {wrapper}") } else { format!("{wrapper}; exit") };
@@ -77,7 +77,7 @@ fn start_all(server: &Server, options: &str) -> Vec<Wrapped> {
     (test_size::seed()..).zip(WRAPPERS.iter().filter(|wrapper| is_usable(wrapper))).map(start).collect()
 }
 
-/// As under cron. In one session, each `lockctl` would read the processes of all others.
+/// As under cron. In a shared session, each `lockctl` would read the processes of all the others.
 fn in_own_session(command: &mut Command) {
     let mut setsid = Command::new("setsid");
     setsid.arg(command.get_program()).args(command.get_args());
@@ -98,7 +98,7 @@ fn is_usable(wrapper: &str) -> bool {
     is_usable
 }
 
-/// Stops the only member, and returns what each worker has written before its pause.
+/// Stops the only member, and returns what each worker wrote before it was paused.
 fn pause(server: &Server, all: &[Wrapped]) -> Vec<String> {
     signal(server.cluster.pid(1), Signal::STOP);
     let paused = |it: &Wrapped| {
@@ -114,7 +114,7 @@ fn l22_no_wrapped_worker_writes_beside_a_rival() {
     let (server, rival) = Server::serving();
     let mut all = start_all(&server, PAUSING);
     let before = pause(&server, &all);
-    // A stopped `lockctl` looks to the cluster like one that is cut off.
+    // To the cluster, a stopped `lockctl` looks like one that is cut off.
     all.iter().for_each(|it| it.run.signal(Signal::STOP));
     resume(&server);
     all.iter().for_each(|it| drop(block_on(rival.acquire(&it.lock, Mode::Exclusive)).expect("the lock")));

@@ -16,8 +16,8 @@ var names atomic.Int64
 
 func newName() string { return fmt.Sprint("bench/new-", os.Getpid(), "-", names.Add(1)) }
 
-// visit is the life of a short job. It connects, acquires a lock and closes its client, which releases the lock.
-// It calls admitted when it has the lock.
+// visit simulates a short job. It connects, acquires a lock and closes its client, which releases the lock. It calls
+// admitted once it holds the lock.
 func visit(connect connector, admitted func()) {
 	ctx, cancel := context.WithTimeout(context.Background(), visitTimeout)
 	defer cancel()
@@ -31,7 +31,7 @@ func visit(connect connector, admitted func()) {
 	}
 }
 
-// atRate starts work this many times per second, however long the earlier ones take, and waits for all of them.
+// atRate starts work this many times per second, regardless of how long earlier calls take, and waits for all of them.
 func atRate(rate float64, count int, work func()) {
 	var running sync.WaitGroup
 	began := time.Now()
@@ -42,7 +42,7 @@ func atRate(rate float64, count int, work func()) {
 	running.Wait()
 }
 
-// admissions counts the visitors that get their lock before the end.
+// admissions counts the visitors that acquire their lock before the deadline.
 type admissions struct {
 	end   time.Time
 	count atomic.Int64
@@ -61,7 +61,7 @@ func arrive(connect connector, rate, duration float64) float64 {
 	return float64(admitted.count.Load()) / duration
 }
 
-// sustain returns the admissions per second if each of this many visitors is replaced only when it has finished.
+// sustain returns the admissions per second with a fixed number of visitors, each replaced only when it has finished.
 func sustain(connect connector, visitors int, duration float64) float64 {
 	admitted := admissions{end: time.Now().Add(seconds(duration))}
 	var running sync.WaitGroup
@@ -76,7 +76,7 @@ func sustain(connect connector, visitors int, duration float64) float64 {
 	return float64(admitted.count.Load()) / duration
 }
 
-// gather lets holders arrive at a fixed rate. Each keeps trying until it has a lock or the time is over.
+// gather starts holders at a fixed rate. Each keeps retrying until it holds a lock or time runs out.
 func gather(connect connector, rate float64, count int, limit float64) (locks []func() bool) {
 	ctx, cancel := context.WithTimeout(context.Background(), seconds(limit))
 	defer cancel()

@@ -1,15 +1,15 @@
-// Command holders runs clients of Plumeria or etcd that hold one lock each, for bench/run pauses and overload.
+// Command holders runs Plumeria or etcd clients that hold one lock each, for bench/run pauses and overload.
 //
 // Usage: holders SYSTEM ENDPOINTS PREFIX CLIENTS GRACE_S
 //
-// Client N holds the lock PREFIX-N. The files for TLS come from the variables of lockctl. The program prints
-// the number of clients when all have their locks. Then it answers each line of its input with a number:
+// Client N holds the lock PREFIX-N. The TLS files come from lockctl's environment variables. The command prints the
+// number of clients once they all hold their locks, and then answers each input line with a number:
 //
 //   - "lost": the number of lost locks. The answer waits until each suspended lock is valid or lost.
-//   - "acquire NAME": the seconds until the first client has got this lock, including retries.
+//   - "acquire NAME": the seconds it takes the first client to acquire this lock, including retries.
 //   - "arrive RATE SECONDS": the admissions per second while short-lived clients arrive at this rate.
 //   - "sustain CLIENTS SECONDS": the same with a fixed number of such clients at a time.
-//   - "gather RATE CLIENTS SECONDS": the number of further holders that get a lock within this time.
+//   - "gather RATE CLIENTS SECONDS": the number of additional holders that acquire a lock within this time.
 package main
 
 import (
@@ -23,12 +23,12 @@ import (
 )
 
 const (
-	// Plumeria's default lease, which the clients of etcd also use.
+	// Plumeria's default lease, which the etcd clients use too.
 	lease = 15 * time.Second
-	// The clients start evenly within this time, so that they do not renew at the same moment.
+	// Client starts are spread evenly over this time, so that they do not all renew at the same moment.
 	startWithin = lease / 5
 	retryAfter  = 10 * time.Millisecond
-	// On a busy machine, the default of 10 s can end the run before it has begun.
+	// On a busy machine, the default of 10 s can abort the run before it has begun.
 	connectTimeout = 2 * time.Minute
 )
 
@@ -40,7 +40,7 @@ type client interface {
 	close()
 }
 
-// A connector creates a client. It keeps trying until ctx ends.
+// A connector creates a client. It keeps retrying until ctx is done.
 type connector func(ctx context.Context) (client, error)
 
 func main() {
@@ -94,7 +94,7 @@ func countLost(locks []func() bool) (lost int) {
 	return lost
 }
 
-// kept prevents the garbage collector from releasing the locks that timeAcquire gets.
+// kept prevents the garbage collector from releasing the locks that timeAcquire acquires.
 var kept []func() bool
 
 func timeAcquire(c client, name string) time.Duration {

@@ -13,7 +13,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// connectorOf returns the connector of a system. Only Plumeria has a grace period.
+// connectorOf returns the connector for a system. Only Plumeria has a grace period.
 func connectorOf(system string, endpoints []string, grace time.Duration) connector {
 	switch system {
 	case "plumeria":
@@ -61,7 +61,7 @@ type etcdClient struct {
 
 func (c *etcdClient) acquire(ctx context.Context, name string) (func() bool, error) {
 	if c.session == nil || hasEnded(c.session) {
-		// The context of a session would also end its renewals, so the lease is granted separately.
+		// Cancelling a session's context would also stop its renewals, so the lease is granted separately.
 		granted, err := c.client.Grant(ctx, int64(lease.Seconds()))
 		if err != nil {
 			return nil, err
@@ -76,7 +76,7 @@ func (c *etcdClient) acquire(ctx context.Context, name string) (func() bool, err
 	if err := mutex.Lock(ctx); err != nil {
 		return nil, err
 	}
-	// The server can remove the key before the client notices the end of its session.
+	// The server can remove the key before the client notices that its session has ended.
 	return func() bool {
 		return !hasEnded(session) && must(c.client.Get(context.Background(), mutex.Key())).Count == 1
 	}, nil

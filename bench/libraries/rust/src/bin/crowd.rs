@@ -1,5 +1,5 @@
-//! Runs many clients of the crate `plumeria` with one lock each, for `bench/run failover`.
-//! bench/compare/crowd.py describes its arguments, input and output.
+//! Runs many `plumeria` clients with one lock each, for `bench/run failover`. bench/compare/crowd.py describes its
+//! arguments, input and output.
 
 use std::error::Error;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use std::{env, io, process, thread};
 use plumeria::Lock;
 use plumeria::blocking::{Client, Guard};
 
-/// Timeout of a connect and of an acquire.
+/// Timeout for connecting and for acquiring.
 const ANSWER_MAX: Duration = Duration::from_secs(120);
 
 fn main() -> Result<(), Box<dyn Error>> {

@@ -1,4 +1,4 @@
-//! The ends of sessions, the stop of the service, and changes of held locks.
+//! Tests for ending sessions, shutting down the service, and changing held locks.
 
 use std::assert_matches;
 

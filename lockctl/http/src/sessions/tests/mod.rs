@@ -12,10 +12,10 @@ mod lifetime;
 mod overtaken;
 
 const LEASE: Duration = Duration::from_secs(10);
-/// A request without a number, on the first connection.
+/// A request without a sequence number, on the first connection.
 const PLAIN: Sent = Sent { sequence: None, connected_at: Duration::ZERO };
 
-/// A grant of the test's cluster, which can be lost.
+/// A grant from the fake cluster, which can be lost.
 #[derive(Clone, Debug, PartialEq)]
 struct Guard {
     item: Item,
@@ -46,12 +46,12 @@ impl Grant for Guard {
     }
 }
 
-/// Sessions whose requests for locks are granted at once, unless another session has them.
+/// Sessions whose lock requests are granted immediately, unless another session holds the locks.
 struct Script {
     sessions: Sessions<Guard>,
     now: Duration,
     token: u64,
-    /// Requests that wait for the cluster.
+    /// Requests that are waiting for the cluster.
     acquiring: Vec<(WaitId, Wanted)>,
     held: Vec<Guard>,
     ended: Vec<(SessionKey, Ending)>,
@@ -99,7 +99,7 @@ impl Script {
         }
     }
 
-    /// Carries out the effects, as a cluster whose semaphores have no limit.
+    /// Carries out the effects, acting as a cluster whose semaphores have no limit.
     fn cluster(&mut self) {
         loop {
             for effect in self.sessions.take_effects() {
@@ -376,7 +376,7 @@ fn a_release_that_a_renewal_has_overtaken_takes_effect_when_the_promise_is_over(
 #[test]
 fn a_release_without_a_number_that_may_be_older_than_a_repeated_acquire_is_reported_as_a_loss() {
     let on = |second| Sent { sequence: None, connected_at: Duration::from_secs(second) };
-    // The acquire is repeated at second 2, on the connection of second 1.
+    // The acquire is repeated at second 2, on the connection that was opened at second 1.
     for (connection, may_be_older) in [(0, true), (1, false), (3, false)] {
         let mut script = Script::new();
         let key = script.open(1);
@@ -422,7 +422,7 @@ fn a_loss_that_no_answer_has_reported_is_reported_after_its_promise_is_over() {
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
-    /// The requests of one session arrive in any order, while another session tries to get the lock.
+    /// One session's requests arrive in any order, while another session tries to acquire the lock.
     #[test]
     fn no_request_ends_a_promise_that_was_made_after_it_was_sent(
         requests in prop::collection::vec((0..8u8, 0..3000u64), 1..12)
@@ -431,9 +431,9 @@ proptest! {
     ) {
         let mut script = Script::new();
         let key = script.open(1);
-        // The number of each request whose answer had the lock, and the end of its `valid_ms`.
+        // The sequence number of each request whose response included the lock, and when its `valid_ms` runs out.
         let mut guarantees: Vec<(u64, Duration)> = Vec::new();
-        // Greatest number of a request with which the caller gave the lock up or learned of its loss.
+        // Highest sequence number of a request with which the caller gave up the lock or learned of its loss.
         let mut given_up = 0;
         for (number, (kind, pause_ms)) in requests {
             let sent = numbered(number);

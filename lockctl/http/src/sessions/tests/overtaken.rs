@@ -1,4 +1,4 @@
-//! Acquires that a later release has overtaken.
+//! Tests for acquires that are overtaken by a later release.
 
 use std::assert_matches;
 
