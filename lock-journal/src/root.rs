@@ -60,7 +60,9 @@ impl Root {
 
     fn remember(&self, root: &std::path::Path, location: &std::path::Path) -> Result<()> {
         let file = root.join(location);
-        if let Some(journal) = location.parent().filter(|_| location.ends_with(FORMAT_FILE) && !file.is_dir())
+        if let Some(journal) = location.parent()
+            && location.ends_with(FORMAT_FILE)
+            && !file.is_dir()
             && let Some(format) = unless_absent(&self.path.join(location), fs::read(file))?
             && format.starts_with(FORMAT.as_bytes())
         {

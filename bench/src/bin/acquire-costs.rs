@@ -50,9 +50,12 @@ fn run(arguments: &Arguments) -> Checked<()> {
     let dir = tempfile::tempdir()?;
     let client = block_on(LockClient::builder(start(dir.path())?).connect())?;
     let lock = client.lock("cached")?;
-    let acquire = |number: u32| match arguments.cached {
-        true => block_on(lock.acquire(Mode::Exclusive)).map(drop),
-        false => block_on(client.acquire(format!("new/{number}"), Mode::Exclusive)).map(drop),
+    let acquire = |number: u32| {
+        if arguments.cached {
+            block_on(lock.acquire(Mode::Exclusive)).map(drop)
+        } else {
+            block_on(client.acquire(format!("new/{number}"), Mode::Exclusive)).map(drop)
+        }
     };
     (0..WARM_UP).try_for_each(acquire)?;
     let mut allocations = f64::INFINITY;

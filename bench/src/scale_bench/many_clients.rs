@@ -113,7 +113,9 @@ impl ManyClients {
 /// Fails if a process fails or the members do not agree on a view. A missed goal is not an error.
 pub async fn run_many_clients(scale: &Scale, case: &ManyClients, report: &mut impl FnMut(Outcome)) -> Checked<()> {
     let mut cluster = start(&scale.server, scale.log_mib, |cluster| {
-        case.limit.into_iter().for_each(|limit| cluster.add_flag(&format!("--max-connections={limit}")));
+        if let Some(limit) = case.limit {
+            cluster.add_flag(&format!("--max-connections={limit}"));
+        }
         Ok(())
     })?;
     cluster.agree(&anywhere()).await?;
@@ -126,7 +128,8 @@ pub async fn run_many_clients(scale: &Scale, case: &ManyClients, report: &mut im
     if case.sessions_each > 1 {
         report(idle(scale, case, &cluster).await?);
     }
-    for change in case.failures.iter().filter(|_| case.times > 0) {
+    let changes: &[Change] = if case.times > 0 { case.failures } else { &[] };
+    for change in changes {
         let mut times = Vec::new();
         let mut served = Tally::default();
         let mut views = 0;

@@ -71,10 +71,10 @@ pub(super) async fn outages(
         let began = Instant::now();
         if let Some(why) = make(cluster, primary, change).await? {
             refused += 1;
-            match refused > REFUSED_MAX {
-                true => return wrong(format!("no other member becomes primary: {why}")),
-                false => continue,
+            if refused > REFUSED_MAX {
+                return wrong(format!("no other member becomes primary: {why}"));
             }
+            continue;
         }
         if let Some(sessions) = sessions.as_deref_mut() {
             sessions.is_served().await?;

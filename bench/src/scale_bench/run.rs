@@ -67,7 +67,9 @@ pub async fn run_scale(scale: &Scale, report: &mut impl FnMut(&Row)) -> Checked<
     let mut cluster = start(&scale.server, scale.log_mib, |_| Ok(()))?;
     let mut rows = Vec::new();
     let mut add = |new: Vec<Row>| {
-        new.iter().for_each(&mut *report);
+        for row in &new {
+            report(row);
+        }
         rows.extend(new);
     };
     let primary = cluster.agree(&anywhere()).await?.primary;

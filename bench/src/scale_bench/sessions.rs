@@ -67,7 +67,9 @@ impl Sessions {
 
     /// Drops the sessions without closing them, because the cluster is about to shut down.
     pub(super) fn abandon(self) {
-        self.sessions.iter().for_each(LockClient::abandon);
+        for session in &self.sessions {
+            session.abandon();
+        }
     }
 }
 

@@ -156,8 +156,10 @@ pub async fn run_tls(scale: &Scale, library: Library, count: u64, report: &mut i
     let mut stage = Stage::open(scale, Clients::new(library, count, scale.lease), report).await?;
     let primary = stage.settle(scale).await?;
     report(stage.idle(scale, primary).await?);
-    for change in [Change::Kill, Change::Hang].into_iter().filter(|_| scale.kills > 0) {
-        report(stage.fail_over(scale, change, scale.kills).await?);
+    if scale.kills > 0 {
+        for change in [Change::Kill, Change::Hang] {
+            report(stage.fail_over(scale, change, scale.kills).await?);
+        }
     }
     report(stage.kept(scale, "at the end", Instant::now(), "").await?);
     Ok(())

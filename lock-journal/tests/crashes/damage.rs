@@ -30,7 +30,9 @@ async fn flip(setup: &Setup, path: &Path) -> Bytes {
 /// Leaves behind a log with one entry per commit, whose owner no cluster knows about.
 fn dead_log(setup: &mut Setup, commits: &[&str]) -> Vec<Path> {
     let victim = Client::open(setup, LONG_LEASE);
-    commits.iter().for_each(|commit| victim.run(&format!("commit {commit}")));
+    for commit in commits {
+        victim.run(&format!("commit {commit}"));
+    }
     victim.kill();
     drop(setup.replace_servers());
     setup.list("logs").into_iter().map(Path::from).collect()
@@ -176,7 +178,9 @@ pub(crate) fn a_share_that_comes_and_goes_during_requests_gives_no_wrong_answer(
         let mount_point = &mount_point;
         threads.spawn(move || {
             while ended.try_recv() == Err(std::sync::mpsc::TryRecvError::Empty) {
-                (0..2).for_each(|_| exchange(directory, mount_point));
+                for _ in 0..2 {
+                    exchange(directory, mount_point);
+                }
             }
         });
         setup.run(async {

@@ -151,7 +151,9 @@ pub(crate) fn a_commit_that_keeps_failing_is_decided_by_the_replay(setup: Setup)
     let other = Client::open(&setup, LONG_LEASE);
     for (moment, values) in [("before", "a= b="), ("after", "a=1 b=1")] {
         let client = Client::open(&setup, LONG_LEASE);
-        (0..4).for_each(|_| client.run(&format!("break fail {moment} put logs/")));
+        for _ in 0..4 {
+            client.run(&format!("break fail {moment} put logs/"));
+        }
         let answer = client.ask("commit a=1 b=1");
         assert!(answer.starts_with("Uncertain"), "{answer}");
         assert_eq!(client.ask("read a"), "Ended");

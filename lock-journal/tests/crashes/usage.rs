@@ -48,7 +48,9 @@ pub(crate) fn a_cached_read_makes_no_request_and_a_cached_transaction_makes_one(
 
 pub(crate) fn logs_and_old_versions_are_deleted(setup: Setup) {
     let journal = setup.run(setup.open());
-    (1..=150).for_each(|round| setup.run(commit(&journal, &format!("a={round} b={round}"))));
+    for round in 1..=150 {
+        setup.run(commit(&journal, &format!("a={round} b={round}")));
+    }
     setup.wait_until("the log is trimmed", || setup.list("logs").len() < 128);
     setup.run(journal.flush()).expect("flushed");
     assert_eq!((setup.list("logs").len(), setup.list("objects").len()), (1, 2));
@@ -63,7 +65,9 @@ pub(crate) fn logs_and_old_versions_are_deleted(setup: Setup) {
 
 pub(crate) fn a_full_log_refuses_commits_until_the_objects_can_be_written(setup: Setup) {
     let (journal, store) = open_with_break_points(&setup);
-    (0..100).for_each(|_| store.arm("fail before put objects/"));
+    for _ in 0..100 {
+        store.arm("fail before put objects/");
+    }
     let put = async |byte| {
         let mut transaction = journal.transaction(["a"]).await?;
         transaction.put("a", vec![byte; 13 << 20])?;
@@ -119,7 +123,9 @@ pub(crate) fn any_name_works_and_limits_are_reported(setup: Setup) {
         let longest = "/".repeat(85);
         let names = ["a", "A", "a/b", "a=2fb", "..", "/", "x#1", "100%", "größe ü", &longest];
         let mut transaction = journal.transaction(names.into_iter().chain(["empty"])).await.expect("locked");
-        names.into_iter().for_each(|name| transaction.put(name, name.to_owned()).expect("locked"));
+        for name in names {
+            transaction.put(name, name.to_owned()).expect("locked");
+        }
         transaction.put("empty", "").expect("locked");
         transaction.commit().await.expect("committed");
         let other = setup.open().await;

@@ -63,7 +63,10 @@ impl HeldLocks {
     /// If there is an outage grace period, waits until a primary has responded and confirmed the locks, or until they
     /// are lost. Call this before a transfer or a close, which only wait for one lease.
     pub(crate) async fn outlast_outage(&self) {
-        let Some(name) = self.holds.first().map(Hold::name).filter(|_| self.has_outage_grace) else { return };
+        if !self.has_outage_grace {
+            return;
+        }
+        let Some(name) = self.holds.first().map(Hold::name) else { return };
         let answered = async {
             while matches!(self.client.inspect(name.as_str()).await, Err(QueryError::NoPrimary { .. })) {}
             self.confirm().await
@@ -91,7 +94,9 @@ impl HeldLocks {
 
     /// Keeps the locks through any outage that the session survives. This does not make any call wait longer.
     pub(crate) fn keep_through_outages(&mut self) {
-        self.holds.iter_mut().for_each(|hold| hold.set_outage_grace(OUTAGE_GRACE_MAX));
+        for hold in &mut self.holds {
+            hold.set_outage_grace(OUTAGE_GRACE_MAX);
+        }
     }
 
     /// Makes [`HeldLocks::release`] give up when the lease expires.

@@ -22,7 +22,11 @@ pub(crate) struct Level {
 impl Level {
     /// Returns `None` if the primary does not respond.
     pub(crate) async fn of(cluster: &Cluster, tls: Option<&Tls>) -> Option<Level> {
-        let primary = cluster.primary().filter(|_| cluster.verdict().serves)?.parse().ok()?;
+        let primary = cluster.primary()?;
+        if !cluster.verdict().serves {
+            return None;
+        }
+        let primary = primary.parse().ok()?;
         timeout(cluster.timeout, Operator::level_at(&primary, tls)).await.ok()?.ok().map(Level::from)
     }
 

@@ -132,7 +132,10 @@ pub(crate) fn reason(address: &str, error: &QueryError) -> String {
 
 /// Dead sessions with retained locks, and whether there are more. Empty if the primary does not respond.
 pub(crate) async fn retained_locks(cluster: &Cluster, tls: Option<&Tls>) -> (Vec<RetainedLocks>, bool) {
-    let Some(primary) = cluster.primary().filter(|_| cluster.verdict().serves) else { return Default::default() };
+    let Some(primary) = cluster.primary() else { return Default::default() };
+    if !cluster.verdict().serves {
+        return Default::default();
+    }
     match timeout(cluster.timeout, member_kept(primary, tls)).await {
         Ok(Ok(retained)) => retained,
         _ => Default::default(),

@@ -368,7 +368,9 @@ mod tests {
 
     fn table(entries: &[WatchedLock], is_wide: bool) -> String {
         let mut table = LockTable::new(is_wide);
-        entries.iter().for_each(|entry| table.row(entry));
+        for entry in entries {
+            table.row(entry);
+        }
         table.table.render(Layout::default())
     }
 

@@ -55,10 +55,11 @@ pub(crate) async fn show(common: &Common) -> Result<u8, Failure> {
     };
     let report =
         Report { resources: &usage.resources, identities: &usage.identities.entries, processes: largest(&sessions) };
-    match common.json {
-        true => print_json(&report)?,
+    if common.json {
+        print_json(&report)?;
+    } else {
         // Don't truncate the identities, because the reader needs them for the next command.
-        false => print(&report.text(layout(true)))?,
+        print(&report.text(layout(true)))?;
     }
     Ok(exit::OK)
 }

@@ -123,10 +123,10 @@ fn list_group(group: Pid) -> io::Result<Vec<Descendant>> {
     read?;
     // A process name can contain arbitrary bytes.
     let processes = String::from_utf8_lossy(&listing);
-    match in_group(&processes, getpgrp()).is_empty() {
-        false => Ok(in_group(&processes, group)),
-        true => Err(io::Error::other("the output of ps does not include lockctl")),
+    if in_group(&processes, getpgrp()).is_empty() {
+        return Err(io::Error::other("the output of ps does not include lockctl"));
     }
+    Ok(in_group(&processes, group))
 }
 
 /// The running processes in the group. Each line contains a process's group, state, pid and name. State "Z" is a

@@ -96,7 +96,9 @@ impl Deployment {
 #[test]
 fn only_the_first_init_creates_a_cluster_and_none_after_the_loss_of_all_data() {
     let mut deployment = Deployment::new();
-    (1..=3).for_each(|id| deployment.start(id));
+    for id in 1..=3 {
+        deployment.start(id);
+    }
     deployment.wait_until_all_ask_for_init();
     deployment.expect("members wait --timeout 1s", 69, "the cluster has not formed yet");
     deployment.expect("init bootstrap-code", 0, "3 of 3 members in sync");
@@ -112,8 +114,12 @@ fn only_the_first_init_creates_a_cluster_and_none_after_the_loss_of_all_data() {
     deployment.start(2);
     deployment.expect("members wait --timeout 1m", 0, "3 of 3 members in sync");
 
-    (1..=3).for_each(|id| deployment.lose(id));
-    (1..=3).for_each(|id| deployment.start(id));
+    for id in 1..=3 {
+        deployment.lose(id);
+    }
+    for id in 1..=3 {
+        deployment.start(id);
+    }
     deployment.expect("init bootstrap-code", 2, "its data is lost");
     deployment.wait_until_all_ask_for_init();
 }
@@ -133,7 +139,9 @@ fn members_with_their_own_configuration_wait_for_init_at_the_first_start_and_aft
 
     // The Helm chart always sets `no-bootstrap`.
     deployment.0.extra[0].push("--no-bootstrap=false".into());
-    (1..=3).for_each(|id| deployment.0.spawn(id));
+    for id in 1..=3 {
+        deployment.0.spawn(id);
+    }
     until_all_report(advice);
     until("the log has the advice", || deployment.0.logged(1).contains(advice));
     expect("run --connect-timeout=1s a -- true", 69, "'lockctl init'");
@@ -146,8 +154,12 @@ fn members_with_their_own_configuration_wait_for_init_at_the_first_start_and_aft
     expect("init", 0, "the cluster already exists");
     expect("run a -- true", 0, "");
 
-    (1..=3).for_each(|id| deployment.lose(id));
-    (1..=3).for_each(|id| deployment.0.spawn(id));
+    for id in 1..=3 {
+        deployment.lose(id);
+    }
+    for id in 1..=3 {
+        deployment.0.spawn(id);
+    }
     until_all_report(advice);
 
     deployment.0.kill(3);
@@ -160,7 +172,9 @@ fn members_with_their_own_configuration_wait_for_init_at_the_first_start_and_aft
 #[test]
 fn an_init_with_a_missing_member_or_another_code_changes_nothing() {
     let mut deployment = Deployment::new();
-    (1..=2).for_each(|id| deployment.start(id));
+    for id in 1..=2 {
+        deployment.start(id);
+    }
     deployment.expect("init bootstrap-code --timeout 1s", 69, &deployment.0.endpoints[2].to_string());
     deployment.expect("init bootstrap-code --timeout 1s", 69, "run this command again");
     deployment.expect("init bootstrap-code --timeout 8s", 69, "waiting up to 8");
@@ -178,7 +192,9 @@ fn an_init_with_a_missing_member_or_another_code_changes_nothing() {
 #[test]
 fn the_consent_from_a_failed_init_expires() {
     let mut deployment = Deployment::new();
-    (1..=3).for_each(|id| deployment.start(id));
+    for id in 1..=3 {
+        deployment.start(id);
+    }
     deployment.wait_until_all_ask_for_init();
     let endpoints = &deployment.0.endpoints;
     for some in [format!("{},{}", endpoints[0], endpoints[1]), endpoints[2].to_string()] {
@@ -211,7 +227,9 @@ fn each_step_of_moving_a_prefix_shows_what_would_give_a_second_holder_or_run() {
     let mut holder = Process(holder.stdin(Stdio::piped()).spawn().expect("it starts"));
     until("it holds the lock", || old.lockctl("locks a/").1.contains("a/held"));
 
-    (1..=2).for_each(|id| set_rules(&old, id, "b/"));
+    for id in 1..=2 {
+        set_rules(&old, id, "b/");
+    }
     until("the status warns", || old.lockctl("status").1.contains("access rules differ"));
     until("the forgotten member grants the prefix", || {
         old.lockctl("members promote 3").0 == 0 && old.lockctl("run a/other -- true").0 == 0
@@ -347,7 +365,9 @@ fn a_new_member_without_the_rules_file_does_not_join_and_an_old_one_causes_a_war
 fn a_preferred_member_becomes_the_primary_and_lists_that_differ_are_reported() {
     let mut deployment = Deployment(Launcher::stopped(3));
     deployment.setup(3, &["--preferred-primaries", "3"]);
-    (1..=3).for_each(|id| deployment.start(id));
+    for id in 1..=3 {
+        deployment.start(id);
+    }
     deployment.expect("init bootstrap-code", 0, "in sync");
     // On a busy machine, this can take a second attempt.
     block_until(5 * TIMEOUT, "member 3 is the primary", || deployment.lockctl("status").1.contains("primary 3,"));
@@ -368,7 +388,9 @@ fn a_preferred_member_becomes_the_primary_and_lists_that_differ_are_reported() {
 fn a_list_of_removals_that_would_fail_halfway_removes_no_member() {
     let mut cluster = Launcher::stopped(5);
     cluster.witnesses.insert(5);
-    (1..=5).for_each(|id| cluster.spawn(id));
+    for id in 1..=5 {
+        cluster.spawn(id);
+    }
     let endpoint = cluster.endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     let mut server = Server { endpoint, cluster };
     let assert_refused = |server: &Server, ids: &[&str], reason: &str| {

@@ -48,8 +48,12 @@ fn after_a_failover_and_a_restart_of_all_members_the_history_shows_who_delayed_a
     let before = server.json(&["history", "--longest-waits"]);
     assert_eq!(before["unanswered"].as_array().map(Vec::len), Some(1));
 
-    (0..3).filter(|member| *member != primary).for_each(|member| server.kill(member));
-    (0..3).for_each(|member| server.restart(member));
+    for member in (0..3).filter(|member| *member != primary) {
+        server.kill(member);
+    }
+    for member in 0..3 {
+        server.restart(member);
+    }
     block_on(server.connect().close()).expect("the session ends");
     // The former primary missed the end, so the command has to find the other members.
     server.endpoint = server.cluster.endpoints[primary].to_string();
@@ -103,7 +107,9 @@ fn now_ms() -> u64 {
 }
 
 fn signal(server: &Server, members: &[usize], signal: Signal) {
-    members.iter().for_each(|member| test_cluster::signal(server.cluster.pid(member + 1), signal));
+    for member in members {
+        test_cluster::signal(server.cluster.pid(member + 1), signal);
+    }
 }
 
 /// Three members, a client with a lease of 2 s, and the index of the primary.

@@ -72,7 +72,9 @@ fn two_jobs_that_nest_locks_in_opposite_order_are_listed_as_a_deadlock() {
     let (server, _client) = Server::serving();
     let mut jobs = [("a", "b"), ("b", "a")]
         .map(|(first, second)| outer(&server, first, &format!(r#"cat; "$0" run {second} -- true"#)));
-    jobs.iter_mut().for_each(|(job, _)| drop(job.0.stdin.take()));
+    for (job, _) in &mut jobs {
+        drop(job.0.stdin.take());
+    }
     until("the cycle is listed", || server.json(&["deadlocks"])[0].is_object());
 }
 

@@ -64,8 +64,12 @@ fn one_of_many_hosts_runs_a_short_job_also_across_a_fail_over_and_a_restart() {
     let primary = usize::try_from(primary).expect("it is small") - 1;
     server.kill(primary);
     is_skipped(&server);
-    (0..3).filter(|member| *member != primary).for_each(|member| server.kill(member));
-    (0..3).for_each(|member| server.restart(member));
+    for member in (0..3).filter(|member| *member != primary) {
+        server.kill(member);
+    }
+    for member in 0..3 {
+        server.restart(member);
+    }
     is_skipped(&server);
 }
 

@@ -96,7 +96,9 @@ fn a_change_of_the_members_is_also_refused_if_the_address_answers_late() {
 #[test]
 fn without_a_primary_the_member_answers_itself_and_names_no_address() {
     let (mut server, direct) = start();
-    (1..=2).for_each(|id| server.cluster.kill(id));
+    for id in 1..=2 {
+        server.cluster.kill(id);
+    }
     let said = |endpoint: &str, line: &str| {
         let (exit, stdout, stderr) = output(endpoint, &line.split(' ').collect::<Vec<_>>());
         assert_eq!(exit, 69, "{line}: {stdout}{stderr}");

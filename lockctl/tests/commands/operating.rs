@@ -211,8 +211,12 @@ fn a_failed_run_without_a_mark_is_shown_with_its_schedule_and_does_not_look_done
 #[test]
 fn an_upgrade_is_refused_until_all_members_want_the_same_tokens() {
     let mut cluster = test_cluster::Launcher::<ThisProgram>::stopped(3);
-    cluster.extra.iter_mut().for_each(|flags| flags.push("--tokens=counter".into()));
-    (1..=3).for_each(|id| cluster.spawn(id));
+    for flags in cluster.extra.iter_mut() {
+        flags.push("--tokens=counter".into());
+    }
+    for id in 1..=3 {
+        cluster.spawn(id);
+    }
     let endpoint = cluster.endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     let is_in_sync = || output(&endpoint, &["status"]).1.contains("3 of 3 members in sync");
     until("the cluster serves", is_in_sync);

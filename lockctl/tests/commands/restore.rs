@@ -12,7 +12,9 @@ fn a_restore_on_the_only_living_host_needs_the_command_that_it_names_and_old_tic
     server.text(&["members", "wait"]);
     server.text(&["run", "--lease=2s", "--transfer", &ticket, "--within=10m", "a", "--", "true"]);
     server.text(&["members", "wait"]);
-    (0..3).for_each(|member| server.kill(member));
+    for member in 0..3 {
+        server.kill(member);
+    }
     let old = format!("--old-data-dir={}", server.cluster.data_dir(1).display());
     let flags = ["restore", "--max-lease=3s", &old].map(str::to_owned);
     let mut restore = server.cluster.program.command(1, &[&flags[..], &server.cluster.arguments(1)].concat());
@@ -56,7 +58,9 @@ fn a_restore_from_a_backup_alone_waits_for_the_members_that_the_configuration_la
     let restored = restore.output().expect("it runs");
     let said = String::from_utf8([restored.stdout, restored.stderr].concat()).expect("text");
     assert!(said.contains("lacks member 5") && said.contains("at the time of the backup"), "{said}");
-    (1..=2).for_each(|id| server.cluster.spawn(id));
+    for id in 1..=2 {
+        server.cluster.spawn(id);
+    }
     until("it waits", || output(&server.endpoint, &["--json", "status"]).1.contains("waiting for members 3, 4, 5"));
     assert_eq!(output(&server.endpoint, &["run", "--connect-timeout=2s", "a", "--", "true"]).0, 69);
     server.cluster.spawn(3);
@@ -159,7 +163,9 @@ fn the_members_in_the_backup_file_of_another_cluster_count_in_a_restore() {
     assert!(said.contains("lacks member 3") && said.contains("2 of the 3 members"), "{said}");
 
     // A list without an unknown address needs no action.
-    (2..=3).for_each(|id| grown.cluster.kill(id));
+    for id in 2..=3 {
+        grown.cluster.kill(id);
+    }
     std::fs::remove_dir_all(grown.cluster.data_dir(1)).expect("removed");
     grown.cluster.endpoints = all;
     let mut restore = grown.cluster.program.command(1, &[&flags[..], &grown.cluster.arguments(1)].concat());

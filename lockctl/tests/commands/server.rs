@@ -46,7 +46,9 @@ impl Server {
         let socket = |id| format!("unix:{}/socket-{id}", cluster.dir.path().display());
         let endpoints: Vec<String> = (1..=count).map(socket).collect();
         cluster.endpoints = endpoints.iter().map(|endpoint| endpoint.parse().expect("an address")).collect();
-        (1..=count).for_each(|id| cluster.spawn(id));
+        for id in 1..=count {
+            cluster.spawn(id);
+        }
         Server { endpoint: endpoints.join(","), cluster }
     }
 

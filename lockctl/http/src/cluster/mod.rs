@@ -159,7 +159,11 @@ impl Cluster {
     async fn use_until_lost(self: &Arc<Self>, reader: LockClient) {
         let set_answers = |answers| {
             let cluster = Arc::downgrade(self);
-            move || cluster.upgrade().iter().for_each(|cluster| cluster.answers.store(answers, Ordering::Relaxed))
+            move || {
+                if let Some(cluster) = cluster.upgrade() {
+                    cluster.answers.store(answers, Ordering::Relaxed);
+                }
+            }
         };
         let lost = Arc::new(Notify::new());
         let in_hook = Arc::clone(&lost);

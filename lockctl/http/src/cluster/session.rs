@@ -46,8 +46,10 @@ impl ClusterSession {
 
     /// Ends the session, and then drops the grants. An abandoned session has already ended when this returns.
     pub(crate) fn end(self, ending: Ending, grants: Vec<Held>) {
-        if ending == Ending::Abandoned {
-            self.link.current().iter().for_each(LockClient::abandon);
+        if ending == Ending::Abandoned
+            && let Ok(client) = self.link.current()
+        {
+            client.abandon();
         }
         drop(self.end.send((ending, grants)));
     }

@@ -237,7 +237,7 @@ impl Input<'_> {
         filter.within_rights = names.prefix().is_empty();
         filter.by_position = order.is_none();
         if let Some(after) = given.word("after")? {
-            let below = after.parse().ok().filter(|_| filter.by_position);
+            let below = if filter.by_position { after.parse().ok() } else { None };
             filter.below = Some(
                 below.ok_or("'after' requires order=number, and must be the 'next' value of the previous response")?,
             );

@@ -98,7 +98,9 @@ impl Service {
                 Effect::Over(id) => drop(self.acquiring.lock().remove(&id)),
                 Effect::Release(held) => held.give_up(),
                 Effect::End(key, ending, grants) => {
-                    grants.iter().for_each(Held::give_up);
+                    for held in &grants {
+                        held.give_up();
+                    }
                     if let Some(session) = self.cluster_sessions.lock().remove(&key) {
                         session.end(ending, grants);
                     }

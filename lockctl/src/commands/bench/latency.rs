@@ -58,8 +58,12 @@ mod tests {
     #[test]
     fn the_percentiles_of_several_clients_are_those_of_all_their_times() {
         let [mut fast, mut slow] = [(); 2].map(|()| Latencies::new().expect("valid limits"));
-        (0..90).for_each(|_| fast.record(Duration::from_nanos(120)));
-        (0..10).for_each(|_| slow.record(Duration::from_micros(2)));
+        for _ in 0..90 {
+            fast.record(Duration::from_nanos(120));
+        }
+        for _ in 0..10 {
+            slow.record(Duration::from_micros(2));
+        }
         let all = Latencies::merged(&[fast, slow]).expect("the same limits");
         assert_eq!(all.summary(), Latency { p50: 0.12, p99: 2.0, count: 100 });
     }

@@ -33,10 +33,10 @@ fn wall_clock(minutes: i64) -> [i64; 4] {
 /// The times at which cron starts a job, in seconds since 1970. All matches must be multiples of `step`.
 fn cron(zone: Zone, span: [i64; 2], step: usize, is_fixed: bool, matches: impl Fn([i64; 4]) -> bool) -> Vec<i64> {
     let (_, january, july, [first, second]) = zone;
-    let mut unseen = None;
+    let mut unseen: Option<i64> = None;
     let starts = (span[0]..span[1]).step_by(step).filter(|minute| {
         let wall = minute + if (first..second).contains(minute) { july } else { january };
-        let from = unseen.filter(|_| is_fixed).unwrap_or(wall);
+        let from = if is_fixed { unseen.unwrap_or(wall) } else { wall };
         unseen = unseen.max(Some(wall + i64::try_from(step).expect("it is small")));
         (from..=wall).step_by(step).any(|wall| matches(wall_clock(wall)))
     });

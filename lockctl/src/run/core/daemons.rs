@@ -79,7 +79,8 @@ mod tests {
     fn session(id: RawPid, is_detached: bool) -> Descendant {
         let mut it = Descendant::example(id, 1, id);
         it.process.session = Pid::from_raw(id);
-        Descendant { detached_with: it.process.session.filter(|_| is_detached), ..it }
+        let detached_with = if is_detached { it.process.session } else { None };
+        Descendant { detached_with, ..it }
     }
 
     #[test]

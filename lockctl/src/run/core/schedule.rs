@@ -99,9 +99,10 @@ impl Schedule {
     pub(crate) fn warning(&self) -> Option<String> {
         let spare = self.spare().unwrap_or_default();
         (spare < FAIL_OVER && !self.pauses).then(|| {
-            let remedy = match self.grace > self.lease / 5 {
-                true => "a longer --lease or a shorter --grace",
-                false => "a --lease of 8s or more",
+            let remedy = if self.grace > self.lease / 5 {
+                "a longer --lease or a shorter --grace"
+            } else {
+                "a --lease of 8s or more"
             };
             let lease = readable(self.lease);
             format!("with a lease of {lease}, the command could be terminated during a cluster failover; use {remedy}")

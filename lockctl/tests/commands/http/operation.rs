@@ -65,7 +65,9 @@ fn callers_keep_their_locks_when_the_stop_does_not_wait_for_them() {
         for number in 0..20 {
             service.acquire(&service.open("job", 60_000), &format!("{timeout}/{number}"));
         }
-        signals.iter().for_each(|sent| signal(&service.process.0, *sent));
+        for sent in signals {
+            signal(&service.process.0, *sent);
+        }
         assert_eq!(exit_of(&mut service.process.0), Some(0));
         let (locks, _) = block_on(server.connect().locks_page(timeout, None, 100)).expect("an answer");
         assert_eq!(locks.len(), 20, "the locks end with their leases");

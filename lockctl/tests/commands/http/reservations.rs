@@ -143,11 +143,15 @@ fn a_waiting_take_keeps_its_place_in_a_failover_and_in_an_outage_that_outlasts_i
         let clock = Service::start_with(&server.endpoint, "127.0.0.1:0", &["--lease", "9s"]);
         let is_ready = || clock.ask("GET", "/v1/locks", &[], "").0 == 200;
         until("the second service is connected", is_ready);
-        (0..3).for_each(|member| server.kill(member));
+        for member in 0..3 {
+            server.kill(member);
+        }
         until("its lease is over", || {
             agent().get(format!("{}/readyz", clock.url)).call().expect("it runs").status() == 503
         });
-        (0..3).for_each(|member| server.restart(member));
+        for member in 0..3 {
+            server.restart(member);
+        }
         assert_eq!(waiter(), session);
         free(&service, &first);
     });
@@ -265,7 +269,9 @@ fn the_page_shows_a_reservation_as_text_and_says_what_a_forced_release_does() {
     let _waits = wait_as_bob(&service);
     page.click("#rows .name");
     for part in ["#rows", ".reservation", "#details .chain"] {
-        ["<i>al", "<b>test", "2 days 11 h left"].iter().for_each(|text| page.shows(part, text));
+        for text in ["<i>al", "<b>test", "2 days 11 h left"] {
+            page.shows(part, text);
+        }
     }
     page.shows("#history", "reserved by <i>al: <b>test");
     let borrowed = borrow(&server, "a", "<i>al");

@@ -125,16 +125,17 @@ fn many_sessions_hold_locks_without_a_thread_each_and_leave_nothing_behind() {
     if count == 10_000 {
         assert_eq!(service.ask("POST", "/v1/session", &[], "").0, 429);
     }
-    sessions
-        .iter()
-        .enumerate()
-        .for_each(|(number, session)| assert!(service.acquire(session, &number.to_string()) > 0));
+    for (number, session) in sessions.iter().enumerate() {
+        assert!(service.acquire(session, &number.to_string()) > 0);
+    }
     for list in ["task", "fd"] {
         let used = std::fs::read_dir(format!("/proc/{}/{list}", service.process.0.id())).expect("it runs").count();
         assert!(used < 50, "{used} entries in {list}");
     }
     assert_eq!(service.get("/v1/search?list=sessions&text=job")["total"], count);
-    sessions.iter().for_each(|session| assert_eq!(service.of(session, "DELETE", "/v1/session").0, 200));
+    for session in &sessions {
+        assert_eq!(service.of(session, "DELETE", "/v1/session").0, 200);
+    }
     service.open("next", 600_000);
     until("only two sessions are left", || service.get("/v1/status")["sessions"] == 2);
 }

@@ -78,7 +78,9 @@ fn the_status_reports_the_wrong_files_of_a_member_and_a_gauge_those_of_the_servi
     let cluster = start_with_rules("", Some(&rules(&[])));
     let dir = cluster.dir.path();
     let service = Service::spawn(configured(dir, &["serve", "--trust-local", "--listen", "127.0.0.1:0"]));
-    ["rules.toml", "member.pem"].iter().for_each(|file| fs::write(dir.join(file), "").expect("written"));
+    for file in ["rules.toml", "member.pem"] {
+        fs::write(dir.join(file), "").expect("written");
+    }
     until("the status warns", || {
         let stderr = String::from_utf8(configured(dir, &["status"]).output().expect("it runs").stderr).expect("text");
         ["access rules", "TLS files"].iter().all(|what| stderr.contains(&format!("member 1 rejected its {what}")))

@@ -128,7 +128,9 @@ fn c6_a_call_that_begins_in_an_outage_waits_as_long_as_its_user_allows() {
     for mut run in impatient.map(|line| Run::spawn(&server, line)) {
         assert_eq!(run.exit(), Some(69));
     }
-    patient.iter().for_each(|run| run.says(&format!("{NO_ANSWER}: {}", server.endpoint)));
+    for run in &patient {
+        run.says(&format!("{NO_ANSWER}: {}", server.endpoint));
+    }
     server.restart(0);
     for run in &mut patient {
         run.started();
@@ -174,11 +176,17 @@ fn a_success_in_an_outage_is_reported_and_its_lock_released_when_the_cluster_is_
     let mut interrupted = Run::spawn(&server, "--lease 5m --retry-failed --once-per 366d interrupted --");
     let acquire = format!("--pid {} acquired", std::process::id());
     server.text(&words(&format!("acquire --lease 5m {acquire}")));
-    all.iter().chain([&interrupted]).for_each(|run| _ = run.started());
+    for run in all.iter().chain([&interrupted]) {
+        _ = run.started();
+    }
     server.kill(0);
-    all.iter().chain([&interrupted]).for_each(Run::end_work);
+    for run in all.iter().chain([&interrupted]) {
+        run.end_work();
+    }
     server.text(&words(&format!("release {acquire}")));
-    all.iter().chain([&interrupted]).for_each(|run| run.says(NO_ANSWER));
+    for run in all.iter().chain([&interrupted]) {
+        run.says(NO_ANSWER);
+    }
     interrupted.signal(Signal::TERM);
     interrupted.says("the job may run again");
     // It takes another 2.5 s, so the outage outlasts the timeout of each single request.
@@ -200,14 +208,18 @@ fn one_sigterm_ends_each_wait_for_the_cluster() {
     let mut in_transfer = Run::spawn(&server, "--lease 5m --transfer ticket --within 10m moving --");
     server.text(&words(&format!("acquire --lease 5m --pid {} acquired", std::process::id())));
     let holder = server.json(&["inspect", "acquired"])["holders"][0]["pid"].as_u64().expect("a holder");
-    all.iter().for_each(|run| _ = run.started());
+    for run in &all {
+        _ = run.started();
+    }
     let work = in_transfer.started();
     signal(server.cluster.pid(1), Signal::STOP);
     let mut waiting = Run::spawn(&server, "--outage-grace 1h waiting --");
     in_transfer.end_work();
     until("the command has ended", || !runs(work));
     waiting.says(NO_ANSWER);
-    all.iter().chain([&in_transfer, &waiting]).for_each(|run| run.signal(Signal::TERM));
+    for run in all.iter().chain([&in_transfer, &waiting]) {
+        run.signal(Signal::TERM);
+    }
     signal(holder.try_into().expect("a process id"), Signal::TERM);
     assert_eq!((all.each_mut().map(Run::exit), waiting.exit()), ([Some(9); 3], Some(143)));
     assert!(in_transfer.exit() == Some(69) && in_transfer.file("ticket").exists());
@@ -289,6 +301,8 @@ fn an_outage_that_ends_a_command_names_the_remedies() {
     let mut both = ["--lease 3s a --", "--lease 3s --outage-grace 1s b --"].map(|line| Run::spawn(&server, line));
     let work = both.each_ref().map(Run::started);
     signal(server.cluster.pid(1), Signal::STOP);
-    both.iter().for_each(|run| run.says("raise --outage-grace or --lease"));
+    for run in &both {
+        run.says("raise --outage-grace or --lease");
+    }
     assert_eq!((both.each_mut().map(Run::exit), work.map(runs)), ([Some(76); 2], [false; 2]));
 }

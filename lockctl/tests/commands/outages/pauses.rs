@@ -63,14 +63,20 @@ fn c14_commands_survive_the_loss_of_the_majority_with_their_tokens() {
     let lines = [format!("{JOB} --"), format!("--all a b -- {IN_OTHER_GROUP}"), "--limit 2 a --".to_owned()];
     let mut all = lines.map(|line| Run::spawn(&server, &format!("--lease 5s --outage-grace 1m {line}")));
     let work = all.each_ref().map(Run::started);
-    (0..2).for_each(|member| server.kill(member));
-    all.iter().for_each(|run| run.says(PAUSED));
+    for member in 0..2 {
+        server.kill(member);
+    }
+    for run in &all {
+        run.says(PAUSED);
+    }
     until("all are stopped", || work.into_iter().all(is_stopped));
     let before = all.each_ref().map(Run::work);
     // This outlasts the rest of the lease.
     sleep(Duration::from_secs(1));
     assert_eq!(all.each_ref().map(Run::work), before);
-    (0..2).for_each(|member| server.restart(member));
+    for member in 0..2 {
+        server.restart(member);
+    }
     for (run, before) in all.iter_mut().zip(before) {
         run.says(CONTINUED);
         until("it works again", || run.work() != before);
@@ -149,7 +155,9 @@ fn signals_wait_for_the_end_of_a_pause() {
     let mut run = Run::spawn(&server, &format!("{PAUSING} {JOB} --"));
     let work = run.started();
     let before = run.pause(&server, work);
-    [Signal::CONT, Signal::TERM].into_iter().for_each(|with| run.signal(with));
+    for with in [Signal::CONT, Signal::TERM] {
+        run.signal(with);
+    }
     run.says("will receive the signal when it resumes");
     run.signal(Signal::TSTP);
     run.says("cannot be suspended");

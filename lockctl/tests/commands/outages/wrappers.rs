@@ -115,10 +115,16 @@ fn l22_no_wrapped_worker_writes_beside_a_rival() {
     let mut all = start_all(&server, PAUSING);
     let before = pause(&server, &all);
     // To the cluster, a stopped `lockctl` looks like one that is cut off.
-    all.iter().for_each(|it| it.run.signal(Signal::STOP));
+    for it in &all {
+        it.run.signal(Signal::STOP);
+    }
     resume(&server);
-    all.iter().for_each(|it| drop(block_on(rival.acquire(&it.lock, Mode::Exclusive)).expect("the lock")));
-    all.iter().for_each(|it| it.run.signal(Signal::CONT));
+    for it in &all {
+        drop(block_on(rival.acquire(&it.lock, Mode::Exclusive)).expect("the lock"));
+    }
+    for it in &all {
+        it.run.signal(Signal::CONT);
+    }
     for (it, before) in all.iter_mut().zip(before) {
         assert_eq!((it.run.exit(), runs(it.worker), it.run.work()), (Some(76), false, before), "{}", it.line);
     }
@@ -152,7 +158,9 @@ fn l22_a_signal_to_lockctl_ends_each_wrapped_worker_before_the_release() {
             run.signal(Signal::TERM);
         }
     });
-    all.iter_mut().for_each(|it| assert!(it.run.exit().is_some(), "{}", it.line));
+    for it in &mut all {
+        assert!(it.run.exit().is_some(), "{}", it.line);
+    }
 }
 
 #[test]
@@ -180,7 +188,9 @@ fn p3_a_worker_ends_if_a_signal_reaches_its_wrapper_before_lockctl() {
     run.signal(Signal::STOP);
     signal(wrapper.unsigned_abs(), Signal::TERM);
     until("the wrapper has ended", || !runs(wrapper));
-    [Signal::TERM, Signal::CONT].into_iter().for_each(|with| run.signal(with));
+    for with in [Signal::TERM, Signal::CONT] {
+        run.signal(with);
+    }
     assert_eq!((run.exit(), runs(worker)), (Some(143), false));
 }
 
@@ -267,7 +277,9 @@ fn l22_one_sigterm_ends_each_paused_worker_without_a_continuation() {
     let server = serving();
     let mut all = start_all(&server, PAUSING);
     let before = pause(&server, &all);
-    all.iter().for_each(|it| it.run.signal(Signal::TERM));
+    for it in &all {
+        it.run.signal(Signal::TERM);
+    }
     for (it, before) in all.iter_mut().zip(before) {
         it.run.says("lockctl received SIGTERM");
         assert_eq!((it.run.exit(), runs(it.worker), it.run.work()), (Some(76), false, before), "{}", it.line);

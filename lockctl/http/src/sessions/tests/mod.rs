@@ -165,7 +165,9 @@ impl Script {
     }
 
     fn lose(&self, token: u64) {
-        self.held.iter().filter(|held| held.token == token).for_each(|held| held.valid.set(Duration::ZERO));
+        for held in self.held.iter().filter(|held| held.token == token) {
+            held.valid.set(Duration::ZERO);
+        }
     }
 }
 
