@@ -8,7 +8,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
 use super::crowd_process::{Order, Tally};
-use super::sessions::GIVES_WAY;
+use super::sessions::LOW_PRIORITY_NICE;
 use plumeria_tests::lab::{Checked, Cluster, Failure, wrong};
 use plumeria_tests::program;
 
@@ -36,7 +36,7 @@ pub(super) struct Clients {
     /// Outage grace of each session's first lock, or zero.
     pub(super) grace: Duration,
     /// Whether the processes have a low priority, because real clients run on other machines.
-    pub(super) gives_way: bool,
+    pub(super) has_low_priority: bool,
     /// Whether all clients connect at the same moment.
     pub(super) is_sudden: bool,
 }
@@ -45,7 +45,7 @@ impl Clients {
     /// Clients with a connection each and the priority of the members. They connect one after the other.
     pub(super) fn new(library: Library, connections: u64, lease: Duration) -> Clients {
         let grace = Duration::ZERO;
-        Clients { library, connections, sessions_each: 1, lease, grace, gives_way: false, is_sudden: false }
+        Clients { library, connections, sessions_each: 1, lease, grace, has_low_priority: false, is_sudden: false }
     }
 
     /// Time between two new connections, of all processes together.
@@ -53,14 +53,14 @@ impl Clients {
         match self.library {
             _ if self.is_sudden => 0,
             Library::Java => 10_000,
-            _ if self.gives_way => 1000,
+            _ if self.has_low_priority => 1000,
             _ => 2500,
         }
     }
 
     fn command(&self, cluster: &Cluster, connections: u64, spacing_us: u64) -> Checked<Command> {
         let mut command = Command::new("nice");
-        command.arg(format!("-n{}", if self.gives_way { GIVES_WAY } else { 0 }));
+        command.arg(format!("-n{}", if self.has_low_priority { LOW_PRIORITY_NICE } else { 0 }));
         let lease_ms = self.lease.as_millis();
         let grace_ms = self.grace.as_millis();
         let name = match self.library {

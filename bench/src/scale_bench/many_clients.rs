@@ -121,7 +121,7 @@ pub async fn run_many_clients(scale: &Scale, case: &ManyClients, report: &mut im
     cluster.agree(&anywhere()).await?;
     let began = Instant::now();
     let clients = Clients::new(case.library, case.connections, scale.lease);
-    let clients = Clients { sessions_each: case.sessions_each, gives_way: true, ..clients };
+    let clients = Clients { sessions_each: case.sessions_each, has_low_priority: true, ..clients };
     let (mut crowd, opened) = Crowd::open(&cluster, clients).await?;
     report(admission(case, &opened, began.elapsed()));
     let mut disturbed = Instant::now();

@@ -17,7 +17,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(120);
 /// Long enough that no cached lock is released for being idle.
 const IDLE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Priority (nice value) of the sessions' threads. The members normally have 0.
-pub(super) const GIVES_WAY: i32 = 15;
+pub(super) const LOW_PRIORITY_NICE: i32 = 15;
 /// Number of sessions that are opened concurrently.
 const OPENING: usize = 8;
 /// Number of sessions that acquire locks concurrently.
@@ -35,7 +35,7 @@ impl Sessions {
     /// Opens `count` sessions. Their threads have a low priority, because real clients run on other
     /// machines.
     pub(super) fn connect(endpoints: &[String], count: u64, lease: Duration) -> Checked<Sessions> {
-        let opened = std::thread::scope(|scope| scope.spawn(|| open_giving_way(endpoints, count, lease)).join());
+        let opened = std::thread::scope(|scope| scope.spawn(|| open_with_low_priority(endpoints, count, lease)).join());
         let sessions = opened.map_err(|_| Failure::Wrong("the thread that opens sessions panicked".into()))??;
         Ok(Sessions { sessions, rounds: 0 })
     }
@@ -75,8 +75,8 @@ impl Sessions {
 
 /// Opens `count` sessions whose threads have a low priority. Call it on a new thread, because it
 /// lowers the priority of the calling thread. On Linux, threads started from there inherit it.
-fn open_giving_way(endpoints: &[String], count: u64, lease: Duration) -> Checked<Vec<LockClient>> {
-    if let Err(error) = setpriority_process(None, GIVES_WAY) {
+fn open_with_low_priority(endpoints: &[String], count: u64, lease: Duration) -> Checked<Vec<LockClient>> {
+    if let Err(error) = setpriority_process(None, LOW_PRIORITY_NICE) {
         eprintln!("the sessions' threads do not give way: {error}");
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
