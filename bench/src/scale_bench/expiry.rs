@@ -15,8 +15,7 @@ use plumeria_tests::lab::{Checked, Cluster, Failure, wrong};
 const LEASE: Duration = Duration::from_secs(5);
 /// The session number used in its lock names. No other session uses it.
 const NUMBER: u64 = 9999;
-/// Polling interval.
-const LOOK: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Maximum time from the session's last renewal until its last lock is free.
 const EXPIRY_MAX: Duration = Duration::from_secs(120);
 const CALL_MAX: Duration = Duration::from_secs(10);
@@ -41,7 +40,7 @@ pub(super) async fn expiry(scale: &Scale, cluster: &Cluster, primary: u64) -> Ch
             _ if Instant::now() > deadline => {
                 return wrong(format!("before an expiry {before:?}, long after it {now:?}"));
             }
-            _ => tokio::time::sleep(LOOK).await,
+            _ => tokio::time::sleep(POLL_INTERVAL).await,
         }
     };
     let meanwhile = probe.since(mark).await?;
