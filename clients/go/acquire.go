@@ -56,15 +56,15 @@ type Option interface{ apply(options) options }
 
 type options struct {
 	maxWait, maxHold, grace time.Duration
-	// Monotonic time until which a try waits for an answer, if that is later than its usual limit.
+	// Monotonic time until which a try waits for a response, if that is later than its usual deadline.
 	triesUntil time.Duration
-	// Time until the end of a job's period, if it is positive. A longer wait could block the next period.
+	// If positive, the time left in a job's period. Waiting longer could block the next period's run.
 	periodLeft time.Duration
 	// Nil unless this is a job.
 	looks *looks
 	// Nil unless the call fails if a lock or semaphore is in use.
 	try *pendingTry
-	// Nil without the option.
+	// Nil unless the Ticket option was given.
 	ticket *Ticket
 	// Nil without a listener.
 	observation *observation
@@ -74,7 +74,7 @@ type options struct {
 	isTry       bool
 	// Whether maxHold applies.
 	hasMaxHold bool
-	// See the fields of hold.
+	// See the corresponding fields of hold.
 	isSection, isOfHook bool
 	// The call cancels a ticket, so it is not an acquisition.
 	isCancellation bool
@@ -82,7 +82,7 @@ type options struct {
 
 func (o options) isJob() bool { return o.looks != nil }
 
-// with applies the program's options and the client's defaults.
+// with applies the client's defaults, and then the caller's options.
 func (o options) with(c *Client, given []Option) options {
 	o.caching = c.config.Caching
 	for _, option := range given {
@@ -263,7 +263,7 @@ func (c *Client) acquireUncached(ctx context.Context, wanted []wantedLock, o opt
 	})
 }
 
-// acquireCached returns nil unless the cache serves the call at once.
+// acquireCached returns nil unless the call can be served immediately from the cache.
 func (s *session) acquireCached(ctx context.Context, wanted wantedLock, o *options) *Guard {
 	flushed := s.lockOfHook(ctx)
 	s.enter()
@@ -283,7 +283,7 @@ func (s *session) acquireCached(ctx context.Context, wanted wantedLock, o *optio
 	return guard
 }
 
-// servesAtOnce reports whether a user can start without a place in the queue of l, which can be nil.
+// servesAtOnce reports whether a user can start without joining the queue of l, which may be nil.
 func (s *session) servesAtOnce(l *lock, mode Mode, caching Caching) bool {
 	return l != nil && s.isLive && l.waiters.Len() == 0 && l.admits(mode, caching) && l.grant.demand == demandNothing
 }
@@ -295,7 +295,7 @@ func checkName(name string) error {
 	return checkPrefix("the name", name)
 }
 
-// checkPrefix checks the start of a name. The error calls it what.
+// checkPrefix validates a name or a name prefix. The error message refers to it as what.
 func checkPrefix(what, text string) error {
 	switch {
 	case len(text) > nameMaxBytes:
@@ -311,7 +311,8 @@ func checkPrefix(what, text string) error {
 
 // acquire claims the lock if secret is not nil. With the option [Ticket], it also waits for the lock.
 func (s *session) acquire(ctx context.Context, wanted []wantedLock, o options, g *gate, secret *wire.Secret) (*Guard, error) {
-	// A claim goes first, because only its outcome shows whether the ticket is valid. A job skips for other reasons.
+	// Claims skip this check, because only the claim's outcome shows whether the ticket is valid. Jobs have their own
+	// rules for skipping.
 	if o.isTry && secret == nil && !o.isJob() {
 		if err := s.askBeforeQueueing(ctx, wanted); err != nil {
 			return nil, err
@@ -350,7 +351,8 @@ func (s *session) acquire(ctx context.Context, wanted []wantedLock, o options, g
 	}
 }
 
-// take uses a cached lock, or waits in the local queues. flushed is the lock whose hook calls, or nil.
+// take uses a cached lock, or waits in the local queues. If the caller is a revoke hook, flushed is that hook's lock,
+// and otherwise nil.
 func (s *session) take(ctx context.Context, wanted []wantedLock, o options, flushed *lock, mayPass bool,
 	secret *wire.Secret) (*hold, error) {
 	if o.try.hasFailed() {
@@ -403,7 +405,7 @@ func (s *session) take(ctx context.Context, wanted []wantedLock, o options, flus
 	return w.hold, w.explain(w.err)
 }
 
-// refusalIn returns the error for an outcome that refuses an acquire, or nil.
+// refusalIn returns an error if the outcome rejects an acquire, and nil otherwise.
 func refusalIn(name string, outcome wire.Outcome) error {
 	switch outcome.Kind {
 	case wire.LimitReached:

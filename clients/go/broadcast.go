@@ -8,7 +8,7 @@ type broadcast struct {
 	channel chan struct{}
 }
 
-// next returns a channel that the next call of notify closes.
+// next returns a channel that is closed by the next call to notify.
 func (b *broadcast) next() <-chan struct{} {
 	b.mu.Lock()
 	defer b.mu.Unlock()

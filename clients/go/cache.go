@@ -23,7 +23,7 @@ const (
 	HotCache
 )
 
-// isExplicit reports whether uses may share a token, and an idle lock may stay for Config.CacheIdle.
+// isExplicit reports whether acquisitions may share a token, and an idle lock may stay cached for Config.CacheIdle.
 func (c Caching) isExplicit() bool { return c == AdaptiveCache || c == AlwaysCache }
 
 func (c Caching) apply(o options) options {
@@ -39,25 +39,25 @@ func (c Caching) check() error {
 }
 
 const (
-	// A trial makes up one part in this many of the score. So 17 lost trials halve it.
+	// Each trial has a weight of 1/scoreMemory in the score, so 17 lost trials halve it.
 	scoreMemory = 24
-	// While caching does not pay, the client still caches this share of the grants to notice a change.
+	// Even when caching does not pay off, the client caches this fraction of grants so that it notices a change.
 	leastTrials = 1.0 / 64
-	// Longest idle time of a cached lock while the cluster is near its limit.
+	// Maximum idle time for a cached lock while the cluster is near its lock limit.
 	nearLockLimitIdle = time.Second
 )
 
-// cache knows which of a session's locks are worth keeping.
+// cache tracks which of a session's locks are worth keeping.
 //
-// It learns that from trials. A trial begins when the client keeps a grant that is idle for the first time.
-// The trial is won if the grant is used again, and lost if the grant goes back before that.
+// It learns this from trials. A trial begins when a grant first becomes idle and the client keeps it. The trial is won
+// if the grant is reused, and lost if it is released first.
 type cache struct {
-	// Held locks, the least recently used first. The values are of type *lock.
+	// Held locks, least recently used first. The values are of type *lock.
 	explicit, hot list.List
 	heat          heat
-	// Locks whose last trial ended in a reuse, at most Config.CacheLocks.
+	// Locks that were reused in their last trial. Limited to Config.CacheLocks entries.
 	winners map[string]struct{}
-	// Share of the recent trials of the other locks that ended in a reuse, from 0 to 1.
+	// Fraction of recent trials of all other locks that ended in reuse, from 0 to 1.
 	score float64
 }
 
@@ -75,8 +75,8 @@ func (l *lock) beginTrial() bool {
 	_, hasWon := c.winners[l.name]
 	isLikelyToPay := hasWon || c.score > 0.5
 
-	// A sample of the other grants gets a trial, too, so that the score can recover. The token serves as a random
-	// number from 0 to 1. Tokens can have a regular step, so they are hashed first.
+	// A sample of the other grants also gets a trial, so that the score can recover. The token serves as a random number
+	// from 0 to 1, and is hashed first because tokens can be evenly spaced.
 	random := float64(uint32(g.token*0x9e3779b97f4a7c15>>32)) / (1 << 32)
 	isSampled := random < c.score*c.score || random < leastTrials
 
@@ -101,7 +101,7 @@ func (l *lock) endTrial(isReused bool) {
 	case !hasWon && isReused:
 		c.score += (1 - c.score) / scoreMemory
 		if len(c.winners) >= l.session.config.CacheLocks {
-			// An arbitrary winner makes room.
+			// Evict an arbitrary winner to make room.
 			for other := range c.winners {
 				delete(c.winners, other)
 				break
@@ -111,7 +111,7 @@ func (l *lock) endTrial(isReused bool) {
 	}
 }
 
-// onUsed notes that a user of the lock has stopped.
+// onUsed records that a user has finished with the lock.
 func (s *session) onUsed(l *lock) {
 	order := &s.cache.explicit
 	g := l.grant
@@ -140,8 +140,8 @@ func (s *session) evictIdle() {
 	s.evict(&s.cache.hot, hotIdle)
 }
 
-// evict gives back the least recently used locks, until the list is within its limit and none was idle
-// for longer than idle. A lock in use only leaves the list, and returns when its user stops.
+// evict releases the least recently used locks until the list is within its limit and no lock has been unused for
+// longer than idle. A lock that is in use is only removed from the list, and is added again when its user finishes.
 func (s *session) evict(order *list.List, idle time.Duration) {
 	for order.Len() > 0 {
 		l := order.Front().Value.(*lock)
@@ -152,8 +152,8 @@ func (s *session) evict(order *list.List, idle time.Duration) {
 		if g := l.grant; g != nil && l.users == 0 {
 			g.isSpent = true
 			if !g.isExplicit {
-				// The trial of a hot lock does not count as lost. A short rest does not show that a lock moves
-				// between clients.
+				// A hot lock's trial does not count as lost, because a short idle period does not show that the lock moves between
+				// clients.
 				g.isOnTrial = false
 			}
 			s.touch(l)

@@ -74,7 +74,7 @@ func TestTheCacheEvictsTheOldestAndTheIdleLocksButNoneInUse(t *testing.T) {
 
 func TestACrowdedClusterGetsIdleLocksBack(t *testing.T) {
 	n := network{filter: func(method byte, answer []byte) []byte {
-		// The flag follows the only session, which has a stamp and no notices, and a spread of 0.
+		// The is_crowded flag follows the only session (a stamp and no notices) and a spread of 0.
 		if method == renewCall && answer[0] == 0 {
 			_, sessionBytes := binary.Uvarint(answer[2:])
 			_, stampBytes := binary.Uvarint(answer[3+sessionBytes:])
@@ -89,14 +89,14 @@ func TestACrowdedClusterGetsIdleLocksBack(t *testing.T) {
 	equal(t, client.current.Load(), session)
 }
 
-// hookCall is a call of the revoke hook that waits for its result.
+// hookCall is a revoke hook call that is waiting for the test to supply its result.
 type hookCall struct {
 	*Revocation
 	ctx    context.Context
 	result chan error
 }
 
-// steppedHook returns a hook whose calls the test answers. After the test, it succeeds by itself.
+// steppedHook returns a hook whose results the test controls. Once the test is over, it always succeeds.
 func steppedHook(t *testing.T) (hook func(context.Context, *Revocation) error, next func() hookCall, stop func()) {
 	calls := make(chan hookCall)
 	stopped, stop := context.WithCancel(context.Background())

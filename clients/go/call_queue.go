@@ -5,20 +5,20 @@ import (
 	"time"
 )
 
-// Longest wait for the log, and for the listener.
+// Maximum time to wait for the log queue, or the listener queue, to drain.
 const drainWait = time.Second
 
-// callQueue calls the program in order, in a goroutine of its own. So a call that blocks stops no renewal.
+// callQueue runs application callbacks in order on its own goroutine, so a callback that blocks cannot delay renewals.
 type callQueue struct {
 	mu    sync.Mutex
 	calls []func()
-	// Whether a call was dropped since the queue was empty.
+	// Whether a call has been dropped since the queue was last empty.
 	hasDropped bool
-	// Whether the goroutine runs.
+	// Whether the goroutine is running.
 	isRunning bool
 }
 
-// add drops the call if limit calls are queued.
+// add queues the call, or drops it if limit calls are already queued.
 func (q *callQueue) add(call func(), limit int) (isFirstDrop bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -34,7 +34,7 @@ func (q *callQueue) add(call func(), limit int) (isFirstDrop bool) {
 	return false
 }
 
-// run continues in a new goroutine if a call ends this one, for example with t.Fatal (C12).
+// run continues on a new goroutine if a callback exits this one, for example through t.Fatal (C12).
 func (q *callQueue) run() {
 	call := q.next()
 	defer func() {
@@ -60,7 +60,7 @@ func (q *callQueue) next() (call func()) {
 	return call
 }
 
-// drain waits for the calls that are queued now.
+// drain waits for the calls that are currently queued.
 func (q *callQueue) drain() {
 	q.mu.Lock()
 	isRunning := q.isRunning
@@ -69,7 +69,7 @@ func (q *callQueue) drain() {
 	if !isRunning {
 		return
 	}
-	// A call that blocks forever must not let these markers pile up.
+	// The limit keeps these markers from piling up behind a call that blocks forever.
 	q.add(func() { close(done) }, 2*eventsMax)
 	select {
 	case <-done:

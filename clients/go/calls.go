@@ -8,28 +8,28 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// Pause before a call is repeated.
+// Delay before a call is retried.
 const callPause = 50 * time.Millisecond
 
 // callKind says whether a call may wait at the primary, and for what.
 type callKind uint8
 
 const (
-	// The answer is due at once, so a late one makes the link late.
+	// The response is due immediately, so a delay marks the link as late.
 	queryCall callKind = iota
-	// It waits for changes.
+	// The call waits for changes.
 	fetchCall
-	// It waits for the holders of a lock.
+	// The call waits for a lock's holders to respond.
 	questionCall
 )
 
-// call asks the primary until it answers, or until ctx or the session ends. The call must be safe to
-// repeat.
+// call retries a request until the primary responds, ctx is done or the session ends. The request must be safe to
+// retry.
 func call[T any](ctx context.Context, s *session, c wire.Call[T]) (T, error) {
 	return callWith(ctx, s, queryCall, func(bool) wire.Call[T] { return c })
 }
 
-// query is like call, but gives up if no primary answers for a while.
+// query is like call, but times out if no primary responds.
 func query[T any](ctx context.Context, s *session, c wire.Call[T]) (T, error) {
 	limited, cancel := context.WithTimeout(ctx, s.answerTimeout())
 	defer cancel()
@@ -40,15 +40,15 @@ func query[T any](ctx context.Context, s *session, c wire.Call[T]) (T, error) {
 	return answer, err
 }
 
-// answerTimeout takes the mutex.
+// answerTimeout locks the mutex.
 func (s *session) answerTimeout() time.Duration {
 	s.enter()
 	defer s.mu.Unlock()
 	return s.timeout(answerWait)
 }
 
-// callWith is like call. A fetch may wait at the server, and learns whether other fetches need its
-// place on the connection.
+// callWith is like call, but also supports calls that wait at the server. It tells build whether all of the
+// connection's slots for this kind of call are taken, so that a fetch can make way for others.
 func callWith[T any](ctx context.Context, s *session, kind callKind, build func(isFull bool) wire.Call[T]) (T, error) {
 	var nothing T
 	for {
@@ -76,14 +76,14 @@ func callWith[T any](ctx context.Context, s *session, kind callKind, build func(
 		} else if refusal, ok := errors.AsType[*wire.Refusal](err); ok && finalError(refusal) != nil {
 			return nothing, finalError(refusal)
 		} else if ok && refusal.IsLimit() && kind != fetchCall {
-			// A fetch is repeated, because an earlier connection of its watch may still have the place.
+			// Fetches are retried instead, because the watch's previous connection may still count towards the limit.
 			return nothing, &Error{Kind: ErrLimit, Reason: refusal.Text}
 		}
 		sleep(ctx, callPause)
 	}
 }
 
-// finalError returns the error for a refusal that every primary would repeat, or nil.
+// finalError returns an error if every primary would give the same refusal, and nil otherwise.
 func finalError(refusal *wire.Refusal) error {
 	switch refusal.Kind {
 	case wire.RefusedInvalid:
@@ -94,7 +94,7 @@ func finalError(refusal *wire.Refusal) error {
 	return nil
 }
 
-// refused returns an error that matches kind. If a limit is the cause, its own kind is ErrLimit.
+// refused returns an error that matches kind. If a limit caused the refusal, the error's Kind is ErrLimit.
 func refused(kind error, refusal *wire.Refusal) error {
 	if refusal.IsLimit() {
 		return &Error{Kind: ErrLimit, Reason: refusal.Text, inner: kind}
@@ -120,7 +120,7 @@ func callOnce[T any](ctx context.Context, k *link, kind callKind, build func(boo
 	}
 	s := k.session
 	s.enter()
-	// The connection may be a spare one by now.
+	// The connection may have become a spare in the meantime.
 	if s.link != k {
 		s.mu.Unlock()
 		return answer, errInterrupted
@@ -137,7 +137,8 @@ func (k *link) places(kind callKind) chan struct{} {
 	return k.queries
 }
 
-// sendIfPossible sends a query without waiting for a link or a place. Otherwise it returns nil. It needs the mutex.
+// sendIfPossible sends a query if there is a link with a free slot, and otherwise returns nil. The caller must hold the
+// mutex.
 func sendIfPossible[T any](s *session, c wire.Call[T]) *sentCall[T] {
 	if s.link == nil {
 		return nil
@@ -150,7 +151,7 @@ func sendIfPossible[T any](s *session, c wire.Call[T]) *sentCall[T] {
 	}
 }
 
-// sentCall is a call of the program that has a place on its link.
+// sentCall is an application call that occupies a slot on its link.
 type sentCall[T any] struct {
 	link *link
 	kind callKind
@@ -160,7 +161,7 @@ type sentCall[T any] struct {
 	results chan result[T]
 }
 
-// sendCall needs the mutex and a place.
+// sendCall sends a call. The caller must hold the mutex and a slot on the link.
 func sendCall[T any](k *link, kind callKind, call wire.Call[T]) *sentCall[T] {
 	c := &sentCall[T]{link: k, kind: kind, sent: k.session.now.mono, results: make(chan result[T], 1)}
 	if kind == queryCall {
@@ -181,7 +182,7 @@ func (c *sentCall[T]) leavePlace() {
 	c.link.calls = without(c.link.calls, &c.sent)
 }
 
-// await cancels the call if ctx ends (C7). It may take the mutex.
+// await waits for the response, and cancels the call if ctx is done first (C7). It may lock the mutex.
 func (c *sentCall[T]) await(ctx context.Context) (answer T, err error) {
 	k := c.link
 	s := c.link.session
@@ -197,7 +198,7 @@ func (c *sentCall[T]) await(ctx context.Context) (answer T, err error) {
 		if k.conn.Cancel(c.id) {
 			c.leavePlace()
 			if c.kind == queryCall && len(k.keepAlives) == 0 {
-				// The server may be silent. A keep-alive finds that out in place of the call.
+				// The server may be unresponsive. The cancelled call can no longer reveal that, so send a keep-alive.
 				s.pace.lastKeepAlive = 0
 			}
 		}
@@ -206,7 +207,7 @@ func (c *sentCall[T]) await(ctx context.Context) (answer T, err error) {
 	return answer, errInterrupted
 }
 
-// sleep returns early if ctx ends.
+// sleep returns early if ctx is done.
 func sleep(ctx context.Context, delay time.Duration) {
 	if delay <= 0 {
 		return

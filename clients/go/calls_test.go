@@ -15,7 +15,7 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// spiedSocket counts the writes that contain a name. They can be held up.
+// spiedSocket counts the writes that contain a given name, and lets the test block them.
 type spiedSocket struct {
 	net.Conn
 	name   string
@@ -44,7 +44,7 @@ func TestC2AReleaseIsWrittenBeforeItReturns(t *testing.T) {
 	client, spy := spiedClient(t)
 	ctx := limited(t)
 	for i := 0; i < shortOrLong(3, 20); i++ {
-		// More releases in a row than submissions that are normally in flight.
+		// Release more in a row than the number of submissions that can normally be in flight.
 		releases := []func() error{must(client.Semaphore(t.Name(), 1).Acquire(ctx))(t).Release}
 		for j := range 2 * submissionsMax {
 			releases = append(releases, must(client.Acquire(ctx, fmt.Sprint(t.Name(), i, "/", j)))(t).Release)
@@ -72,7 +72,7 @@ func TestC2ASlowWriteIsAwaitedAndABlockedSocketDelaysOnlyOneRelease(t *testing.T
 		}
 	}
 	close(gate)
-	// A stall of the host can delay another one.
+	// A stalled host can delay a second release.
 	equal(t, delayed == 1 || delayed == 2, true)
 
 	const slow = 100 * time.Millisecond
@@ -134,7 +134,7 @@ func TestC7CancelledWatchesFreeTheirPlacesAndLoseNoEvent(t *testing.T) {
 		expectEvents(t, watches[i], EventState)
 	}
 	until(t, "a link", client, func(s *session) bool { link = s.link; return link != nil })
-	// Without the cancels, the member would have more unanswered calls than it accepts.
+	// Without cancellation, these would exceed the member's limit on outstanding calls.
 	for range 3 {
 		for _, watch := range watches {
 			eventually(t, "a question", func() bool {
@@ -184,7 +184,7 @@ func (l *lines) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// This test is not parallel, because it changes the output of the package log.
+// This test is not parallel, because it redirects the standard logger's output.
 func TestC9ByDefaultOnlyFaultsGoToTheStandardLog(t *testing.T) {
 	var written lines
 	log.SetOutput(&written)
@@ -271,7 +271,7 @@ func TestAJobThatAnotherScheduleBlocksLogsAWarning(t *testing.T) {
 	var log lines
 	client, ctx := commonCluster(t).connect(t, Config{Logf: log.logf}), limited(t)
 	work := func(context.Context, Run) error { return nil }
-	// No boundary of these periods falls into the test.
+	// No period boundary falls within the test.
 	const day = 24 * time.Hour
 	now := time.Duration(time.Now().UnixNano())
 	daily, shifted := Schedule{Period: day, Offset: (now - time.Hour) % day}, Schedule{Period: day, Offset: (now + time.Hour) % day}

@@ -31,15 +31,15 @@ func (c *Client) DoClaim(ctx context.Context, ticket string, work func(context.C
 	return guard.do(ctx, func(ctx context.Context) error { return work(ctx, guard) })
 }
 
-// claim is a local user with a ticket. It is not among the lock's waiters, and starts only with a grant that
-// the cluster has made for its secret (C13).
+// claim is a local user with a ticket. It does not queue with the lock's waiters, and starts only once the cluster has
+// granted the lock for its secret (C13).
 type claim struct {
 	lock    *lock
 	secret  wire.Secret
 	options options
 	// The grant for this claim, or nil.
 	grant *grant
-	// Gets the result, or is nil.
+	// The waiter that receives the result, or nil.
 	waiter *waiter
 	wait
 }
@@ -56,7 +56,7 @@ func (c *Client) claim(ctx context.Context, text string, o options) (*Guard, err
 	return c.present(ctx, ticket, o)
 }
 
-// present is the common part of all calls with a ticket.
+// present is the shared implementation of all calls that present a ticket.
 func (c *Client) present(ctx context.Context, ticket wire.Ticket, o options) (*Guard, error) {
 	if err := o.check(); err != nil {
 		return nil, err
@@ -66,7 +66,7 @@ func (c *Client) present(ctx context.Context, ticket wire.Ticket, o options) (*G
 	g := gate{mayPass: !o.isSection}
 	o.beginTry(c)
 	wanted := []wantedLock{{ticket.Name, Exclusive}}
-	// A plain claim reports a spent ticket instead of a lock in use.
+	// A plain claim is not a try: it reports that the ticket is spent, rather than that the lock is in use.
 	if o.isTry && o.ticket != nil {
 		o.try = tryOfLocks(wanted, o)
 		defer c.lineage.addTry(o.try)()
@@ -84,7 +84,7 @@ func (c *Client) present(ctx context.Context, ticket wire.Ticket, o options) (*G
 				return nil, invalid("the ticket belongs to another cluster (%v), not this client's (%v)",
 					ticket.Cluster, s.cluster)
 			}
-			secret = nil // For an acquire, a ticket from before a restore is spent.
+			secret = nil // An acquire treats a ticket from before a restore as spent.
 		}
 		return s.acquire(ctx, wanted, o, &g, secret)
 	})
@@ -104,7 +104,7 @@ func (l *lock) addClaim(secret wire.Secret, o options) *claim {
 	return c
 }
 
-// finish answers the claim, unless it has an answer. The caller must settle the session.
+// finish completes the claim, unless it already has a result. The caller must settle the session.
 func (c *claim) finish(err error) {
 	if l, s := c.lock, c.lock.session; c.end(err) {
 		if s.claims[l] = without(s.claims[l], c); len(s.claims[l]) == 0 {
@@ -123,10 +123,11 @@ func (c *claim) refuse() {
 		Reason: "the ticket was already used, has expired, or was cancelled by an operator"})
 }
 
-// claims returns a copy, in the order of their arrival.
+// claims returns a copy of the lock's claims, in order of arrival.
 func (l *lock) claims() []*claim { return slices.Clone(l.session.claims[l]) }
 
-// serveClaims runs while the session holds the lock. The lock is not parked then, so all other tickets are spent.
+// serveClaims starts the claim that obtained the current grant. A lock that the session holds cannot be parked, so all
+// other tickets are spent.
 func (l *lock) serveClaims() {
 	for _, c := range l.claims() {
 		if c.grant != l.grant {
@@ -140,7 +141,8 @@ func (l *lock) serveClaims() {
 	}
 }
 
-// claim makes the request of the first claim. Only a grant ends the session's place in the server's queue.
+// claim builds the request for the first claim. The session keeps its place in the server's queue unless the claim is
+// granted.
 func (l *lock) claim() *request {
 	c := l.session.claims[l][0]
 	command := wire.Command{Kind: wire.Acquire, Mode: wire.Exclusive, Ticket: &wire.TicketUse{Secret: c.secret}}
@@ -152,7 +154,7 @@ func (l *lock) claim() *request {
 				heir.grant = l.grant
 			}
 		case wire.AlreadyHeld:
-			// The release confirms the end of a forced grant. The claim is then sent again.
+			// Releasing the grant confirms its forced release, after which the claim is resent.
 			l.toRelease = outcome.Token
 		case wire.Denied, wire.LimitReached:
 			c.finish(refusalIn(l.name, outcome))
@@ -164,14 +166,14 @@ func (l *lock) claim() *request {
 		if c.heir() != nil {
 			return r
 		}
-		// A repetition would spend the ticket for no user. A cancel ends the grant only if there is one.
+		// Resending would spend the ticket although nobody is waiting. A cancel only ends the grant if one was made.
 		r.isAnswered = true
 		return l.ask(wire.Command{Kind: wire.Cancel, Acquire: r.Number}, func(uint64, wire.Outcome) {})
 	}
 	return r
 }
 
-// heir returns this claim while it waits, and otherwise the next one with the same ticket, or nil.
+// heir returns this claim if it is still waiting, or else the next claim with the same ticket, or nil.
 func (c *claim) heir() *claim {
 	for _, other := range c.lock.session.claims[c.lock] {
 		if other.secret == c.secret {

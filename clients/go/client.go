@@ -22,13 +22,13 @@ type Client struct {
 	lineage      lineage
 	warned       warned
 	refusals     refusals
-	// Number of running calls of withHolder.
+	// Number of withHolder calls in progress.
 	holderLookups atomic.Int32
-	// Notified at each change of the session's state.
+	// Notified whenever the session's state changes.
 	changes broadcast
 	// Nil while the client has no session.
 	current atomic.Pointer[session]
-	// Ends when the client is closed.
+	// Cancelled when the client is closed.
 	context context.Context
 	cancel  context.CancelFunc
 
@@ -58,7 +58,7 @@ func Connect(ctx context.Context, config Config) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	// fmt calls no method of a value in an unexported field, so the client must not keep these copies of the key.
+	// fmt does not call String on unexported fields, so it could print these copies of the key if the client kept them.
 	config.Credentials = ""
 	config.line = credentials{}
 	c := &Client{config: config, certificates: certificates}
@@ -68,7 +68,7 @@ func Connect(ctx context.Context, config Config) (*Client, error) {
 	c.lineage.longWaits.logged = map[string]struct{}{}
 	c.context, c.cancel = context.WithCancel(context.Background())
 	if _, err := c.session(ctx, func() time.Duration { return untilDeadline(ctx, 0) }); err != nil {
-		// A session that has just been opened holds nothing, so the caller need not wait for its end.
+		// A newly opened session holds nothing, so the caller need not wait for it to close.
 		go c.Close()
 		if failure, ok := err.(*Error); ok && len(config.Endpoints) == 1 {
 			failure.Reason = wire.WithOwnPortRemedy(failure.Reason)
@@ -93,7 +93,7 @@ func Connect(ctx context.Context, config Config) (*Client, error) {
 // Close then waits for guards that have guaranteed a time through ValidFor, for the revoke hooks, and about 5 s for a
 // primary. If it returns an error, locks remain held until the lease expires. Later calls return the same result.
 func (c *Client) Close() error {
-	// First, because another call of Close may already wait for this caller.
+	// This comes first, because another Close call may already be waiting for this caller.
 	if s := c.current.Load(); s != nil {
 		s.stopOwnWork()
 	}
@@ -155,7 +155,7 @@ func (c *Client) open() error {
 	c.lineage.mu.Unlock()
 	ctx, cancel := context.WithTimeout(c.context, c.config.ConnectTimeout)
 	defer cancel()
-	// A short job needs only the connection to the primary.
+	// A short-lived job needs only the connection to the primary.
 	others := newPool(c)
 	opener := newOpener(c)
 	defer others.close()
@@ -172,7 +172,7 @@ func (c *Client) open() error {
 	s.cluster = conn.Cluster
 	c.inform("plumeria: session %d is open at %s", s.id, conn.Endpoint)
 	c.onChange(ChangeConnected)
-	// First, because the end of the session removes it again.
+	// Store the session before starting it, because a session clears this pointer when it ends.
 	c.current.Store(s)
 	go s.stayConnected(s.attach(conn, false))
 	return nil

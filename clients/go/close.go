@@ -11,13 +11,13 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// Longest time for which a close waits for running work, unless the lease is shorter (C5).
+// Maximum time that Close waits for running work, unless the lease is shorter (C5).
 const workWaitMax = 15 * time.Second
 
 var errClosed error = &Error{Kind: ErrClosed}
 
-// close flushes the used locks and ends the session at the server. After an error, locks stay taken
-// until the lease ends.
+// close flushes the used locks and ends the session on the server. If it fails, the locks remain held until the lease
+// expires.
 func (s *session) close() error {
 	s.enter()
 	s.refuseUsers(errClosed)
@@ -29,7 +29,7 @@ func (s *session) close() error {
 	s.stopUsers(limit)
 	err := s.flushAll()
 	if err == nil {
-		// Hooks can have started work that outlives them.
+		// Hooks may have started work that outlives them.
 		s.refusesHooks = true
 		s.refuseUsers(errClosed)
 		s.adoptUsersOfHooks()
@@ -54,14 +54,14 @@ func (s *session) close() error {
 	return err
 }
 
-// adoptUsersOfHooks makes ordinary users of the holds that have outlived their hooks.
+// adoptUsersOfHooks turns holds that have outlived their hooks into ordinary users.
 func (s *session) adoptUsersOfHooks() {
 	for h := range valuesOf[*hold](&s.holds) {
 		h.isHook = false
 	}
 }
 
-// isSection selects running work for which the session still has a lock or permit.
+// isSection reports whether h is a running critical section whose lock or permit the session still holds.
 func isSection(h *hold) bool {
 	if slices.ContainsFunc(h.locks, h.hasGrantOf) {
 		return h.isSection
@@ -89,7 +89,7 @@ func (s *session) firstUser(selects func(*hold) bool) *hold {
 	return nil
 }
 
-// waitUntil returns false if the session ends or the monotonic limit passes first.
+// waitUntil returns false if the session ends or the monotonic deadline limit passes before isDone returns true.
 func (s *session) waitUntil(limit time.Duration, isDone func() bool) bool {
 	for !isDone() {
 		if s.ended != nil || s.now.mono >= limit {
@@ -100,15 +100,15 @@ func (s *session) waitUntil(limit time.Duration, isDone func() bool) bool {
 	return true
 }
 
-// stopUsers makes all guards invalid, and waits for their users. Afterwards only critical sections that have not
-// stopped by the monotonic limit keep their locks.
+// stopUsers invalidates all guards and waits for their users. Afterwards, locks are kept only by critical sections that
+// were still running at the monotonic deadline limit.
 func (s *session) stopUsers(limit time.Duration) {
 	valid := s.users(func(h *hold) bool { return h.err == nil })
 	for _, h := range valid {
 		h.lose(ErrClosed, ErrClosed.Error())
 	}
 	s.settle()
-	// A critical section can use manual guards, so they count until the sections have ended.
+	// A critical section may use manual guards, so they count as users until all sections have ended.
 	s.waitUntil(limit, func() bool { return s.firstUser(isSection) == nil })
 	for _, h := range valid {
 		if !h.isSection {
@@ -116,7 +116,7 @@ func (s *session) stopUsers(limit time.Duration) {
 		}
 	}
 	s.spend(s.needsFlush())
-	// Invalid holds get no new guarantee, so the limit is not reached (L28).
+	// Invalid holds cannot extend their guarantees, so this deadline is never reached (L28).
 	s.waitUntil(s.now.mono+2*s.lease.length, func() bool {
 		return s.firstUser(func(h *hold) bool { return !h.isSection && h.guaranteed > s.now.mono }) == nil
 	})
@@ -140,7 +140,7 @@ func (s *session) needsFlush() map[*lock]*grant {
 	return used
 }
 
-// spend gives these grants back as soon as they have no user.
+// spend marks these grants to be released as soon as they have no users.
 func (s *session) spend(grants map[*lock]*grant) {
 	for l, g := range grants {
 		g.isSpent = true
@@ -149,7 +149,7 @@ func (s *session) spend(grants map[*lock]*grant) {
 	s.settle()
 }
 
-// flushAll waits for the hooks. They can use further locks, which then need a flush, too.
+// flushAll waits for the revoke hooks. Hooks may use other locks, which then need to be flushed too.
 func (s *session) flushAll() error {
 	limit := s.now.mono + max(s.lease.length, s.config.FlushTimeout)
 	for used := s.needsFlush(); len(used) > 0; used = s.needsFlush() {
@@ -169,7 +169,7 @@ func (s *session) flushAll() error {
 	return nil
 }
 
-// releaseUnused gives back all locks and permits that no critical section uses, while the session stays open.
+// releaseUnused releases all locks and permits that no critical section is using, but leaves the session open.
 func (s *session) releaseUnused() {
 	for _, h := range s.users(func(h *hold) bool { return !h.isSection }) {
 		h.release()
@@ -196,7 +196,7 @@ func init() {
 	}
 }
 
-// loseSession ends the guards as after an expiry, and then ends their session at the server.
+// loseSession invalidates the guards as if their session had expired, and then closes it on the server.
 func (c *Client) loseSession(ctx context.Context) error {
 	s := c.current.Load()
 	if s == nil {

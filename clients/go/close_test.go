@@ -52,7 +52,7 @@ func TestCloseEndsAGuardThatAnEarlierHookHasKept(t *testing.T) {
 	expect(t, guard.Err(), ErrClosed, "")
 }
 
-// Otherwise a release between the two steps leaves the token to the next acquisition (C3).
+// Otherwise, a release between the two steps would let the next acquisition reuse the token (C3).
 func TestFenceReadsTheTokenBeforeItChecksTheGuard(t *testing.T) {
 	client := commonCluster(t).connect(t, Config{})
 	guard := must(client.Acquire(limited(t), t.Name()))(t)

@@ -84,17 +84,17 @@ type Config struct {
 	// Dial opens connections, for example through a proxy. Default: the DialContext method of a [net.Dialer].
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 
-	// The content of Credentials or of its variable.
+	// The parsed value of Credentials or LOCK_CREDENTIALS.
 	line credentials
-	// Whether a call may search for longer than ConnectTimeout, because the program has not set it.
+	// Whether a call may search for longer than ConnectTimeout, because the application did not set it.
 	mayOutlastConnectTimeout bool
-	// Tests replace the clocks.
+	// Lets tests replace the clocks.
 	clock func() instant
-	// Tests add this time to the timeouts for answers, so that a slow host does not look like an outage.
+	// Tests add this to response timeouts, so that a slow host does not look like an outage.
 	extraTimeout time.Duration
-	// Tests move the backstop by this time, so that a slow election does not cause dials.
+	// Tests delay the backstop by this much, so that a slow election does not trigger dials.
 	backstopDelay time.Duration
-	// Tests replace the budget of the process.
+	// Lets tests replace the process-wide descriptor budget.
 	descriptors *descriptorBudget
 }
 
@@ -103,12 +103,12 @@ const (
 	leaseMin     = 500 * time.Millisecond
 	leaseMax     = time.Hour
 	lockDelayMax = time.Hour
-	// Longest name of a lock, client or host.
+	// Maximum length of a lock, client or host name.
 	nameMaxBytes = 255
 	devCluster   = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103"
 )
 
-// complete adds the variables and the defaults, and checks the result.
+// complete applies environment variables and defaults, and validates the result.
 func (c *Config) complete() error {
 	if err := c.completeCredentials(); err != nil {
 		return err
@@ -158,8 +158,8 @@ func (c *Config) complete() error {
 	return c.Caching.check()
 }
 
-// variable returns the value of a variable without what env files leave around it: a byte order
-// mark, white space and one pair of quotes.
+// variable returns an environment variable's value, stripped of what env files tend to leave around it: a byte order
+// mark, whitespace and one pair of quotes.
 func variable(name string) string {
 	value := strings.TrimSpace(strings.TrimPrefix(os.Getenv(name), "\ufeff"))
 	if n := len(value); n >= 2 && value[0] == value[n-1] && (value[0] == '"' || value[0] == '\'') {
@@ -168,7 +168,7 @@ func variable(name string) string {
 	return value
 }
 
-// variable ignores the environment if the program has given credentials.
+// variable ignores the environment if the application has set Credentials.
 func (c *Config) variable(name string) string {
 	if c.Credentials != "" {
 		return ""
@@ -204,7 +204,7 @@ func (c *Config) completeEndpoints() error {
 		c.Endpoints[i] = strings.TrimSpace(endpoint)
 		if problem := endpointProblem(c.Endpoints[i]); problem != "" {
 			shown := strconv.Quote(c.Endpoints[i])
-			// A comma can be part of a password, so the wrong item alone may look harmless.
+			// A password can contain commas, so the invalid item may look harmless on its own.
 			if canBeSecret(list) || canBeSecret(c.Endpoints[i]) {
 				shown, problem = hidden, "it looks like a key, a token or a password"
 			}
@@ -214,7 +214,7 @@ func (c *Config) completeEndpoints() error {
 	return nil
 }
 
-// endpointProblem returns why the text is not an address, or "".
+// endpointProblem explains why text is not a valid address, or returns "" if it is one.
 func endpointProblem(text string) string {
 	isStray := func(r rune) bool {
 		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("-._:[]%", r)
@@ -245,24 +245,24 @@ func endpointProblem(text string) string {
 	return ""
 }
 
-// certificates provides the TLS settings of each new connection.
+// certificates provides the TLS settings for each new connection.
 type certificates struct {
 	cert, key, ca, cluster string
-	// The certificate, the key and the CA, each if it comes from the credentials. Its path is then a description.
-	// They are functions, so that no printer finds the key by reflection.
+	// The certificate, key and CA, for those that come from the credentials. The corresponding path then holds a
+	// description. They are functions so that reflection-based printers cannot find the key.
 	texts [3]func() []byte
 
 	mu sync.Mutex
-	// Result of the last successful reading, and the state of the three files before it.
+	// Result of the last successful read, and the state of the three files just before it.
 	last   *tls.Config
 	stamps [3]os.FileInfo
-	// End of the validity of that certificate.
+	// When that certificate expires.
 	expiry time.Time
-	// The failure that was logged last.
+	// The most recently logged failure.
 	problem string
 }
 
-// opaque returns nil for an empty text.
+// opaque hides text inside a function. It returns nil if text is empty.
 func opaque(text string) func() []byte {
 	if text == "" {
 		return nil
@@ -275,7 +275,7 @@ func (c *Config) readCertificates() (*certificates, error) {
 	if c.TLSCert == "" && c.TLSKey == "" && c.TLSCA == "" && c.line == (credentials{}) {
 		return nil, nil
 	}
-	// The error of each handshake would repeat the name. A part of a DNS name has at most 63 bytes.
+	// Every handshake error would include the name. A DNS label is limited to 63 bytes.
 	if len(c.TLSCluster) > nameMaxBytes {
 		return nil, tooLong("TLSCluster (LOCK_TLS_CLUSTER)", c.TLSCluster, nameMaxBytes)
 	} else if canBeSecret(c.TLSCluster) && (len(c.TLSCluster) > 63 || strings.ContainsAny(c.TLSCluster, "+/=:")) {
@@ -301,7 +301,7 @@ func (c *Config) readCertificates() (*certificates, error) {
 		if _, err = os.Stat(*path); err != nil && canBeSecret(*path) {
 			return nil, invalid("%s is not an existing file; set it to the file's path, not its content", names[i])
 		}
-		// The program can change its working directory later.
+		// The application may change its working directory later.
 		if *path, err = filepath.Abs(*path); err != nil {
 			return nil, invalid("%s: %v", names[i], err)
 		}
@@ -313,7 +313,7 @@ func (c *Config) readCertificates() (*certificates, error) {
 	return files, nil
 }
 
-// current reads the files again if one has changed. Damaged, half-written or expired files never replace working ones.
+// current reloads the files if any has changed. Damaged, half-written or expired files never replace working ones.
 func (c *certificates) current(logf func(string, ...any)) *tls.Config {
 	if c == nil {
 		return nil
@@ -344,7 +344,7 @@ func (c *certificates) current(logf func(string, ...any)) *tls.Config {
 	return c.last
 }
 
-// stat returns nil for a file that it cannot find. The reading reports the cause.
+// stat returns nil for any file that it cannot find, and leaves it to read to report the cause.
 func (c *certificates) stat() (stamps [3]os.FileInfo) {
 	for i, path := range []string{c.cert, c.key, c.ca} {
 		stamps[i], _ = os.Stat(path)
@@ -392,7 +392,7 @@ func isKeyOf(key crypto.PrivateKey, certificate *x509.Certificate) bool {
 	if !canSign {
 		return false
 	}
-	// All public keys of the standard library have this method.
+	// Every public key type in the standard library has this method.
 	return signer.Public().(interface{ Equal(crypto.PublicKey) bool }).Equal(certificate.PublicKey)
 }
 
@@ -418,14 +418,14 @@ func (c *certificates) read() (*tls.Config, error) {
 	}
 	c.expiry = pair.Leaf.NotAfter
 	return &tls.Config{
-		// With Certificates, Go would show none to a member of another CA, which hides the cause.
+		// With the Certificates field, Go would send no certificate to a member that uses another CA, hiding the cause.
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil },
 		RootCAs:              roots,
-		// A member's certificate names its role, not its host.
+		// A member's certificate identifies its role, not its host.
 		ServerName: "member." + c.cluster,
 		MinVersion: tls.VersionTLS13,
-		// By default, each dial also computes a P-384 key share, which costs more than the rest of its first message.
-		// A member that lacks the first choice asks for that share.
+		// By default, each dial also computes a P-384 key share, which costs more than the rest of its first message. A
+		// member that does not support the first choice can still request that share.
 		CurvePreferences: []tls.CurveID{tls.X25519MLKEM768, tls.CurveP384},
 	}, nil
 }

@@ -58,7 +58,7 @@ func TestWrongSettingsAreRefusedWithTheirCause(t *testing.T) {
 	expect(t, refusal(Config{TLSCert: missing, TLSKey: missing, TLSCA: missing}), ErrInvalid, missing)
 }
 
-// answering returns the address of a server that sends this text to each caller.
+// answering returns the address of a server that sends text on every connection.
 func answering(t *testing.T, text string) string {
 	listener := must(net.Listen("tcp", "127.0.0.1:0"))(t)
 	t.Cleanup(func() { listener.Close() })
@@ -115,7 +115,7 @@ func TestAFailedSearchNamesTheAnswerOfEachServer(t *testing.T) {
 	expect(t, errorOf(Connect(within(t, 10*time.Millisecond), config)), context.DeadlineExceeded, "")
 }
 
-// lateContext has not ended although its deadline has passed, as on a busy machine.
+// lateContext is not done even though its deadline has passed, as can happen on a busy machine.
 type lateContext struct{ context.Context }
 
 func (lateContext) Deadline() (time.Time, bool) { return time.Unix(1, 0), true }
@@ -243,7 +243,7 @@ func TestALockOutlastsANewAddressUnderTheMembersName(t *testing.T) {
 	client := c.connect(t, Config{Endpoints: []string{"member.test:7101"}, Lease: time.Hour, Dial: resolve})
 	guard := must(client.Acquire(limited(t), "lock"))(t)
 	c.kill(0)
-	// A cluster has ten ports.
+	// Each cluster has a range of ten ports.
 	moved := strings.TrimSuffix(c.endpoints[0], "0") + "9"
 	c.flags = func(int) []string { return []string{"--listen", moved} }
 	check(t, c.start(0))

@@ -15,7 +15,7 @@ import (
 	"time"
 )
 
-// lines collects the log of a client.
+// lines collects a client's log output.
 type lines struct {
 	mu   sync.Mutex
 	text string
@@ -38,7 +38,7 @@ func (l *lines) await(t *testing.T, text string) {
 	eventually(t, "the line "+text, func() bool { return l.count(text) > 0 })
 }
 
-// readToken is an exclusive acquisition that reads its token before the release.
+// readToken acquires a lock exclusively, and reads its token before releasing it.
 func readToken(t *testing.T, client *Client, name string, options ...Option) uint64 {
 	t.Helper()
 	guard := must(client.Acquire(limited(t), name, options...))(t)
@@ -129,13 +129,13 @@ func TestC6AShortWaitWithoutAnAnswerIsNotReportedAsInUse(t *testing.T) {
 	untilState(t, client, "lock", 0, 0)
 	c.signal(0, syscall.SIGSTOP)
 	defer c.signal(0, syscall.SIGCONT)
-	// The signal stops the threads of the member one after the other.
+	// The signal stops the member's threads one by one.
 	eventually(t, "the pause", func() bool { return errorOf(client.Inspect(within(t, 100*time.Millisecond), "a")) != nil })
 	for _, acquire := range []func(context.Context) error{
 		func(ctx context.Context) error { return errorOf(client.Acquire(ctx, "lock")) },
 		func(ctx context.Context) error { return errorOf(client.Semaphore("pool", 1).Acquire(ctx)) },
 	} {
-		// On a busy machine, the context can end before the call begins.
+		// On a busy machine, the context can expire before the call begins.
 		eventually(t, "a wait that ends as unavailable", func() bool {
 			err := acquire(within(t, 20*time.Millisecond))
 			expect(t, err, context.DeadlineExceeded, "")
@@ -241,7 +241,7 @@ func TestHooksThatTakeAnotherLockFinishAfterRevokesAndAtAClose(t *testing.T) {
 				return nil, client.Close()
 			})
 			if way == "revoke" {
-				// The hook of the log waits behind those that need the log.
+				// The log's hook is queued behind the hooks that need the log.
 				until(t, "queued hooks", client, func(s *session) bool { return len(s.flushes) == 32 })
 				go other.Do(ctx, name+"/log", func(context.Context, *Guard) error { return nil })
 				until(t, "the hook of the log", client, func(s *session) bool { return len(s.flushes) == 33 })

@@ -9,14 +9,15 @@ import (
 	"strings"
 )
 
-// credentials is the content of the line that spec/credentials.txt defines.
+// credentials is the decoded form of the line defined in spec/credentials.txt.
 type credentials struct {
 	endpoints, cluster string
-	// In PEM.
+	// PEM-encoded.
 	ca, cert, key string
 }
 
-// parseCredentials returns an error that repeats no part of the text, and is worded to follow the setting's name.
+// parseCredentials decodes a credentials line. Its errors never quote the text, and are worded to follow the setting's
+// name.
 func parseCredentials(text string) (credentials, error) {
 	const (
 		prefix                     = "plc1_"

@@ -9,7 +9,7 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// budgetWithRoom returns a budget whose count stays valid.
+// budgetWithRoom returns a budget that is not recounted during the test.
 func budgetWithRoom(room int) *descriptorBudget {
 	return &descriptorBudget{room: room, expires: time.Now().Add(time.Hour)}
 }
@@ -30,7 +30,7 @@ func TestEachDescriptorIsTakenOrGivenBackOnlyOnce(t *testing.T) {
 func TestTheRoomIsHalfOfTheLimitLessTheOpenFiles(t *testing.T) {
 	var limit syscall.Rlimit
 	check(t, syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit))
-	// The standard streams are open, and the parallel tests have not begun.
+	// The standard streams are open, and the parallel tests have not started yet.
 	if open := int(limit.Cur/2) - countDescriptorRoom(); open < 3 || open > 1000 {
 		t.Fatalf("counted %d open files", open)
 	}

@@ -16,16 +16,16 @@ var errDialExited = errors.New("Config.Dial exited without returning")
 // dial opens one connection in the background.
 type dial struct {
 	endpoint string
-	// The members that may answer. It is zero unless the dial is for a spare connection.
+	// The members that may accept the connection. Zero unless the dial is for a spare connection.
 	wanted wire.MemberSet
-	// When its latest turn came, or nil while it waits for one.
+	// When the dial's latest turn began, or nil while it is waiting for one.
 	began  atomic.Pointer[time.Time]
 	cancel context.CancelFunc
 	// The result of a successful dial.
 	conn *wire.Conn
 }
 
-// welcomes has the time.Time at which each address last welcomed any client of this process.
+// welcomes maps each address to the time.Time at which it last welcomed any client in this process.
 var welcomes sync.Map
 
 // startDial dials a member, which must belong to the client's own cluster (C4). The timeout limits the TCP connect.
@@ -35,7 +35,7 @@ func (p *pool) startDial(endpoint string, wanted wire.MemberSet, timeout time.Du
 	p.dials = append(p.dials, d)
 	go func() {
 		err := errDialExited
-		// Config.Dial can end the goroutine (C12).
+		// Config.Dial may exit the goroutine (C12).
 		defer func() {
 			select {
 			case p.events <- event{dial: d, err: err}:
@@ -66,7 +66,7 @@ func (d *dial) run(ctx context.Context, p *pool, timeout time.Duration) (*wire.C
 	}
 	began := time.Now()
 	d.began.Store(&began)
-	// A connect without an answer has no place in a queue to lose, and the system repeats it ever more rarely.
+	// An unanswered TCP connect has no queue position to lose, and the OS retries it less and less often.
 	connect := func(ctx context.Context, network, address string) (net.Conn, error) {
 		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
@@ -83,13 +83,13 @@ func (d *dial) run(ctx context.Context, p *pool, timeout time.Duration) (*wire.C
 		return nil, err
 	}
 	welcomes.Store(d.endpoint, time.Now())
-	// A late welcome measures the member's queue, not the network.
+	// A late welcome reflects the member's backlog, not network latency.
 	c.route.onDialled(min(time.Since(began), timeout))
 	return conn, nil
 }
 
-// age returns how long the dial has waited for the member. A wait for a turn is the process's own delay, and another
-// dial would only add to it.
+// age returns how long the dial has waited for the member. It excludes waiting for a turn, because that delay is local
+// and another dial would only add to it.
 func (d *dial) age() time.Duration {
 	if began := d.began.Load(); began != nil {
 		return time.Since(*began)
@@ -105,7 +105,7 @@ func (d *dial) silence() time.Duration {
 	return d.age()
 }
 
-// discard closes the connection of a dial that has ended, if it has one.
+// discard closes a finished dial's connection, if it has one.
 func (d *dial) discard() {
 	if d.conn != nil {
 		d.conn.Close(errClosed)

@@ -5,14 +5,14 @@ import (
 	"runtime"
 )
 
-// handle is the Guard or Permit through which the program can release a hold.
+// handle is the Guard or Permit through which the application can release a hold.
 type handle interface{ warnIfDropped() }
 
 func (g *Guard) warnIfDropped()  { runtime.AddCleanup(g, (*hold).warnIfHeld, g.hold) }
 func (p *Permit) warnIfDropped() { runtime.AddCleanup(p, (*hold).warnIfHeld, p.hold) }
 
-// handOut notes the handle of a hold that the program must release itself. A cleanup would slow down each
-// acquisition of a cached lock, so only a handle that is still held at the next step of the timer gets one.
+// handOut records the handle of a hold that the application must release itself. Registering a cleanup would slow down
+// every acquisition of a cached lock, so only handles that are still held at the next timer step get one.
 func (h *hold) handOut(own handle) {
 	if !h.isSection && h.entry != nil {
 		h.handle = own
@@ -20,7 +20,8 @@ func (h *hold) handOut(own handle) {
 	}
 }
 
-// watchHandles leaves the new handles to the garbage collector. Their holds are first in the session's list.
+// watchHandles registers cleanups for the new handles, and lets the garbage collector have them. Their holds are at the
+// front of the session's list.
 func (s *session) watchHandles() {
 	for h := range valuesOf[*hold](&s.holds) {
 		if h.handle == nil {
@@ -31,7 +32,7 @@ func (s *session) watchHandles() {
 	}
 }
 
-// warnIfHeld does not release the hold, because the program may still rely on it.
+// warnIfHeld does not release the hold, because the application may still rely on it.
 func (h *hold) warnIfHeld() {
 	s := h.session
 	s.mu.Lock()
@@ -49,7 +50,7 @@ func (h *hold) warnIfHeld() {
 // The error matches [ErrLost] if the guard was already lost, is suspended, or has been seen suspended and not confirmed
 // since. Later calls do nothing and return the same result.
 func (g *Guard) Release() error {
-	// With a method of hold, a deferred Release would not keep the guard reachable.
+	// If Release were a method of hold, deferring it would not keep the guard reachable.
 	defer runtime.KeepAlive(g)
 	return g.releaseAndWrite()
 }

@@ -7,30 +7,31 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// Most callers of a job only learn that their period is done. So a caller looks at the job's latest run while it
-// requests the lock, and leaves the queue once it knows enough (L35). A look can only make a caller skip: the right to
-// run always comes from runRecord.begin.
+// Most callers of a job only find out that their period is already done. A caller therefore looks at the job's latest
+// run while requesting the lock, and leaves the queue once it knows enough (L35). Such a look can only make a caller
+// skip the job: permission to run always comes from runRecord.begin.
 //
 // A busy lock alone is no reason to skip. Its holder may be another caller that is about to find the period done, or a
-// program that is no run of the job, and the period would then lose its run.
+// process that is not running the job at all, so skipping could leave the period without a run.
 
 const (
 	// How long a job that is due waits for its lock, if the holder is not running the job.
 	jobWait = 5 * time.Second
-	// The pause between two looks doubles from the first of these to the second.
+	// The delay between looks starts at the minimum and doubles up to the maximum.
 	lookPauseMin, lookPauseMax = 10 * time.Millisecond, 500 * time.Millisecond
 )
 
-// looks are those of one call of a job.
+// looks polls a job's latest run on behalf of one call.
 type looks struct {
 	period Period
-	// Ends all looks. The caller of the job cancels it.
+	// Cancelled by the job's caller to stop all looks.
 	ctx context.Context
-	// Receives the answer to the first look of the call's latest waiter. Nil if the call has not had to wait.
+	// Receives the result of the first look by the call's latest waiter. Nil if the call has not had to wait.
 	first chan *wire.Job
 }
 
-// begin needs the mutex. It sends the first look at once, so that this shares a commit with the waiter's acquire.
+// begin sends the first look immediately, so that it shares a commit with the waiter's acquire. The caller must hold
+// the mutex.
 func (l *looks) begin(w *waiter) {
 	s := w.session
 	wanted := w.wanted()
@@ -41,7 +42,7 @@ func (l *looks) begin(w *waiter) {
 	w.queued = make(chan struct{})
 	w.holderWait = l.holderWait(s)
 	go func() {
-		// The acquire reports any error.
+		// Errors are ignored here, because the acquire reports them.
 		var latest *wire.Job
 		if sent != nil {
 			latest, _ = sent.await(l.ctx)
@@ -58,8 +59,9 @@ func (l *looks) begin(w *waiter) {
 	}()
 }
 
-// holderWait is how long a job waits for the lock's holder. The wait ends with the period, because a later run could
-// prevent the next period's run. A period that is already over was chosen on purpose, and has no known successor.
+// holderWait returns how long a job waits for the lock's holder. It stops waiting when the period ends, because a later
+// run could block the next period's run. If the period is already over, the caller chose it deliberately, and the next
+// period is unknown.
 func (l *looks) holderWait(s *session) time.Duration {
 	if left := l.period.End.Sub(time.Unix(0, int64(s.now.wall))); left > 0 {
 		return min(max(left, tryWait), jobWait)
@@ -81,8 +83,8 @@ func (l *looks) awaitSkip(w *waiter, wanted []wantedLock, latest *wire.Job) erro
 			return nil
 		}
 
-		// Only the holder knows whether it has finished. The cluster calls a run "running" until its release arrives,
-		// and cannot tell a cached lock from a used one.
+		// Only the holder knows whether it has finished. The cluster shows a run as "running" until its release arrives, and
+		// cannot tell a cached lock from one in use.
 		if s.isUsedElsewhere(l.ctx, wanted) && (latest != nil && latest.IsRunning || l.isHeldForLong(s, name)) {
 			return inUseElsewhere(wanted)
 		}
@@ -106,7 +108,7 @@ func (l *looks) isHeldForLong(s *session, name string) bool {
 	return len(holders) > 0 && holders[0].HeldFor >= jobWait
 }
 
-// awaitFirst returns the mark with which the first look has shown that the period is done, or nil.
+// awaitFirst returns the mark if the first look shows that the period is done, and nil otherwise.
 func (l *looks) awaitFirst(ctx context.Context) *Mark {
 	if l.first == nil {
 		return nil
@@ -120,8 +122,8 @@ func (l *looks) awaitFirst(ctx context.Context) *Mark {
 	return nil
 }
 
-// finishedRun returns nil for a mark of any other period. Only the cluster may judge that, because the job's schedule
-// can have changed.
+// finishedRun returns the mark of a finished run for exactly this period, or nil. Only the cluster may judge other
+// periods' marks, because the job's schedule may have changed.
 func (l *looks) finishedRun(latest *wire.Job) *Mark {
 	if latest == nil || !latest.IsMarked || latest.IsRunning {
 		return nil

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// readable returns a duration in the form that messages use, such as "30 ms", "1.5 s" or "2 min 30 s". It has at most
-// one decimal or two units, so it is not exact. spec/durations.txt has examples.
+// readable formats a duration for messages, such as "30 ms", "1.5 s" or "2 min 30 s". It shows at most one decimal
+// place or two units, so it is not exact. See spec/durations.txt for examples.
 func readable(duration time.Duration) string {
 	if duration == 0 {
 		return "0 s"
@@ -47,10 +47,10 @@ func twoUnits(count time.Duration, unit string, rest time.Duration, restUnit str
 	return fmt.Sprintf("%d %s %d %s", count, unit, rest, restUnit)
 }
 
-// outOfRange is the error for the argument what, whose value is not between least and most.
+// outOfRange returns the error for an argument, named by what, whose value is not between least and most.
 func outOfRange(what string, value, least, most time.Duration) error {
 	rule := fmt.Sprintf("%s must be between %s and %s", what, readable(least), readable(most))
-	// A value that rounds to a bound would seem to obey the rule.
+	// A value that rounds to a bound would appear to be in range, so it is left out.
 	if shown := readable(value); shown != readable(least) && shown != readable(most) {
 		return invalid("%s, not %s", rule, shown)
 	}

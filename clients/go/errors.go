@@ -61,19 +61,19 @@ type Error struct {
 	// a context deadline never reports one.
 	Holder *Process
 
-	// The names of a set, which replace Name in the text.
+	// The names in a lock set, which replace Name in the message.
 	set string
-	// The mark that shows that a job's period is done, or nil.
+	// The mark showing that a job's period is done, or nil.
 	done *Mark
-	// Error of the context that ended a search for the primary. It follows the kind in the text.
+	// The context error that stopped a search for the primary. It follows the kind in the message.
 	ended error
-	// Further error that this one matches.
+	// An additional error that this one matches.
 	also error
-	// Error of the program's work, or the details of a refusal. This one matches it, too.
+	// The error returned by the application's work, or the details of a refusal. This error matches it too.
 	inner error
-	// Whether the program had cancelled the work. Otherwise only the loss of the lock has done so.
+	// Whether the application cancelled the work. If not, any cancellation was caused by losing the lock.
 	isCancelled bool
-	// Whether a loss concerns a permit instead of a lock.
+	// Whether it was a permit, rather than a lock, that was lost.
 	isPermit bool
 	// Whether it matches ErrNotStarted.
 	isBeforeStart bool
@@ -115,7 +115,7 @@ func (e *Error) stateOfName() (state string, isState bool) {
 	return state, e.Kind == ErrInUse
 }
 
-// kindText gives the kind a subject, so that the reason can refer to it.
+// kindText describes the kind with a subject, such as "the lock", that the reason can refer to.
 func (e *Error) kindText() string {
 	switch {
 	case e.Kind == ErrLost && e.isPermit:
@@ -160,7 +160,7 @@ func (e *Error) Is(target error) bool {
 // As lets [errors.As] find the error returned by work that was interrupted by a lost lock.
 func (e *Error) As(target any) bool { return e.inner != nil && errors.As(e.inner, target) }
 
-// markNotStarted marks the error of a call whose work has not started, for [ErrNotStarted].
+// markNotStarted makes an error match [ErrNotStarted], for a call whose work never started.
 func markNotStarted(err error) error {
 	marked := Error{Kind: err}
 	if own, isOwn := err.(*Error); isOwn {
@@ -170,7 +170,7 @@ func markNotStarted(err error) error {
 	return &marked
 }
 
-// markStarted keeps the error of work from matching [ErrNotStarted], which it can have from a nested call.
+// markStarted stops an error returned by work from matching [ErrNotStarted], as it might if it came from a nested call.
 func markStarted(err error) error {
 	if err != nil && errors.Is(err, ErrNotStarted) {
 		return startedError{err}
@@ -178,7 +178,7 @@ func markStarted(err error) error {
 	return err
 }
 
-// startedError matches all that its cause matches, except ErrNotStarted.
+// startedError matches everything that its cause matches, except ErrNotStarted.
 type startedError struct{ error }
 
 func (e startedError) Is(target error) bool {
@@ -198,6 +198,6 @@ func tooLong(what, text string, maxBytes int) error {
 	return invalid("%s must be at most %d bytes long, not %d", what, maxBytes, len(text))
 }
 
-// errSessionGone ends a wait or call whose session the cluster has ended. The caller goes on with a
-// new session, or reports a loss.
+// errSessionGone aborts a wait or call whose session the cluster has ended. The caller either continues with a new
+// session or reports a loss.
 var errSessionGone = errors.New("its session expired or was terminated")

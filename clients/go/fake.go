@@ -9,7 +9,7 @@ import (
 
 func init() { testhook.FakeGuard = fakeGuard }
 
-// fakeGuard returns a guard whose session has no connection. Its clock stands still, so its lease never ends.
+// fakeGuard returns a guard whose session has no connection. Its clock is frozen, so its lease never expires.
 func fakeGuard(name string, token uint64) (guard any, lose func(), err error) {
 	if err := checkName(name); err != nil {
 		return nil, nil, err

@@ -33,13 +33,13 @@ func TestL10GuardsEndWhileTheServerIsPausedAndTheSessionResumesWithItsCache(t *t
 	expect(t, err, context.DeadlineExceeded, "")
 	expect(t, err, ErrUnavailable, "")
 	c.signal(0, syscall.SIGCONT)
-	// The answer to a renewal from the pause can give a lease that is almost over (L2).
+	// The response to a renewal sent during the pause can yield a lease that has almost expired (L2).
 	resumed := readClocks().mono
 	until(t, "a fresh lease", client, func(s *session) bool { return s.lease.start.mono > resumed })
 
 	equal(t, use(t, client, "cached"), cached)
 	expect(t, guard.Release(), ErrLost, "its lease expired")
-	// The first flush has not ended within the lease, so it does not count.
+	// The first flush did not finish within the lease, so it does not count.
 	first, second := next(), next()
 	equal(t, first.Token+second.Token, flush.Token+guard.Token())
 	stop()
@@ -48,7 +48,7 @@ func TestL10GuardsEndWhileTheServerIsPausedAndTheSessionResumesWithItsCache(t *t
 	}
 }
 
-// shiftedClock can make time pass for a client alone.
+// shiftedClock lets a test advance time for just one client.
 type shiftedClock struct{ mono, wall atomic.Int64 }
 
 func (c *shiftedClock) read() instant {
@@ -69,7 +69,7 @@ func TestL9AGuardIsInvalidDirectlyAfterASleepOfTheMachine(t *testing.T) {
 	_, err := client.Acquire(within(t, 100*time.Millisecond), t.Name())
 	equal(t, err != nil, true)
 	expect(t, guard.Release(), ErrLost, "")
-	// The lease resumes at once, and not with the next regular keep-alive.
+	// The lease resumes immediately, without waiting for the next regular keep-alive.
 	rises(t, guard.Token(), use(t, client, t.Name()))
 }
 

@@ -66,7 +66,7 @@ func (h *hold) Fence(ctx context.Context, tx *sql.Tx, dialect Dialect) error {
 		_, err = h.passFences(ctx, SQLTransaction(tx), dialect, presentations)
 	}
 	if err != nil {
-		// The first error says more than a failed rollback.
+		// The original error is more useful than a rollback error.
 		_ = tx.Rollback()
 	}
 	return err
@@ -87,12 +87,13 @@ type fenceRow struct {
 
 const lockSlot = -1
 
-// presentations returns what the holder presents. The order of the names keeps two sets from deadlocking.
+// presentations returns the rows that the holder presents to the fence. They are sorted by name, so two lock sets
+// cannot deadlock.
 func (h *hold) presentations() ([]fenceRow, error) {
 	if h == nil {
 		return nil, invalid("the guard was not acquired from a client; in a test, use plumeriatest.FakeGuard")
 	}
-	// The token comes first, so that a valid hold has read it before the release (C3).
+	// Read the token first, so that a successful check proves that it was read before the release (C3).
 	token := int64(h.Token())
 	if err := h.check(); err != nil {
 		return nil, err
@@ -114,8 +115,8 @@ func (h *hold) presentations() ([]fenceRow, error) {
 	return rows, nil
 }
 
-// passFences raises the row of each presentation. It returns an error if a conflicting holder with a greater token has
-// passed, or if the hold is invalid afterwards. The tag is the id of the transaction in PostgreSQL.
+// passFences raises the stored row for each presentation. It fails if a conflicting holder with a higher token has
+// passed the fence, or if the hold is invalid afterwards. In PostgreSQL, the tag is the transaction ID.
 func (h *hold) passFences(
 	ctx context.Context, tx Transaction, dialect Dialect, presentations []fenceRow,
 ) (tag string, err error) {
@@ -127,7 +128,7 @@ func (h *hold) passFences(
 	if err != nil {
 		return "", err
 	}
-	// A later holder can have passed the fence in a transaction that rolled back.
+	// A later holder may have passed the fence in a transaction that rolled back.
 	return tag, h.check()
 }
 
@@ -170,7 +171,7 @@ func (h *hold) passRowByRow(ctx context.Context, tx Transaction, dialect Dialect
 	return nil
 }
 
-// judge returns an error unless the stored row is the presentation's own, and has no higher token from a conflicting
+// judge returns an error if the stored row belongs to a different name, or contains a higher token from a conflicting
 // holder.
 func (h *hold) judge(presentation, stored fenceRow) error {
 	if stored.name != presentation.name {
@@ -191,7 +192,8 @@ func (h *hold) judge(presentation, stored fenceRow) error {
 	return nil
 }
 
-// refusal checks the hold after the fence has refused it. A later holder can exist only if it is invalid.
+// refusal builds the error for a hold that the fence has rejected. There can only be a later holder if the hold is
+// invalid.
 func (h *hold) refusal(name string, numbers *FenceError) error {
 	loss := h.check()
 	if errors.Is(loss, errSuspended) {
@@ -237,7 +239,7 @@ func raisePostgreSQLRows(ctx context.Context, tx Transaction, presentations []fe
 		return []raisedRow{row}, err
 	}
 
-	// An adapter scans only one row.
+	// An adapter can scan only one row.
 	var text string
 	err = tx.Query(ctx, "WITH raised AS ("+raise+") SELECT CAST(json_agg(raised) AS TEXT) FROM raised", values, &text)
 	if err == nil {
@@ -246,8 +248,8 @@ func raisePostgreSQLRows(ctx context.Context, tx Transaction, presentations []fe
 	return rows, err
 }
 
-// raise raises the row to the presentation in SQLite or MySQL. The row stays locked until the end of the transaction.
-// The result has the tokens of all earlier holders.
+// raise raises the stored tokens to the presented ones in SQLite or MySQL. The row stays locked until the transaction
+// ends. The result reflects the tokens of all earlier holders.
 func (d Dialect) raise(ctx context.Context, tx Transaction, presentation fenceRow) (stored fenceRow, err error) {
 	values := []any{presentation.name, presentation.slot, presentation.seen, presentation.written}
 	switch d {
@@ -263,8 +265,8 @@ func (d Dialect) raise(ctx context.Context, tx Transaction, presentation fenceRo
 	return stored, err
 }
 
-// raiseMySQLRow also finds a snapshot from an earlier read. A SELECT reads that snapshot, but an UPDATE
-// reads the latest row, so the two then disagree about the number of uses.
+// raiseMySQLRow also detects an outdated snapshot from an earlier read. A SELECT reads that snapshot while an UPDATE
+// reads the latest row, so the two disagree about the uses column.
 func raiseMySQLRow(ctx context.Context, tx Transaction, presentation fenceRow) (stored fenceRow, err error) {
 	oldSnapshot := &Error{Name: presentation.name, Kind: ErrUnsafeTransaction,
 		Reason: "the transaction's snapshot is missing the previous holder's writes; " +

@@ -39,8 +39,8 @@ type Transaction struct {
 	sql *sql.Tx
 }
 
-// fencedTransactions has each *sql.Tx in which Fenced is running work as a key. Only these accept a further fence,
-// because any other transaction could commit after the release.
+// fencedTransactions is the set of *sql.Tx values in which Fenced is running work. Only these accept an additional
+// fence, because any other transaction could commit after the lock is released.
 var fencedTransactions sync.Map
 
 func init() { testhook.CountAsFenced = func(tx *sql.Tx) { fencedTransactions.Store(tx, nil) } }
@@ -85,14 +85,14 @@ func (d Database[Tx]) Fenced(ctx context.Context, held Fenceable, work func(ctx 
 		if !errors.Is(err, errSuspended) {
 			return err
 		}
-		// The attempt has no open transaction, so this wait keeps no row of the fence locked.
+		// No transaction is open at this point, so waiting does not keep a fence row locked.
 		if err := h.confirm(ctx, false); err != nil {
 			return err
 		}
 	}
 }
 
-// attempt runs work only if the hold is valid before and after the statements of the fence.
+// attempt runs work only if the hold is valid both before and after the fence's statements.
 func (d Database[Tx]) attempt(ctx context.Context, h *hold, work func(context.Context, Tx) error) error {
 	presentations, err := h.presentations()
 	if err != nil {
@@ -101,8 +101,8 @@ func (d Database[Tx]) attempt(ctx context.Context, h *hold, work func(context.Co
 	return d.transact(ctx, h.name, func(ctx context.Context, handle Tx, tx Transaction) error {
 		tag, err := h.passFences(ctx, tx, d.Dialect, presentations)
 		if err == nil && d.Dialect != PostgreSQL {
-			// The tag shows later whether work has ended the transaction. In PostgreSQL, it is the id of the
-			// transaction. Elsewhere it is this savepoint.
+			// The tag later reveals whether work has ended the transaction. PostgreSQL uses the transaction ID as the tag, and
+			// the other databases use this savepoint.
 			_, err = tx.Exec(ctx, setSavepoint)
 		}
 		if err != nil {
@@ -116,7 +116,7 @@ func (d Database[Tx]) attempt(ctx context.Context, h *hold, work func(context.Co
 			fencedTransactions.Store(plain, nil)
 			defer fencedTransactions.Delete(plain)
 		}
-		// In PostgreSQL, the examination counts table locks, and a test's transaction can have them already.
+		// In PostgreSQL, the check counts table locks, which a test's enclosing transaction may already hold.
 		_, isOfTest := d.Pool.(testhook.Savepoints)
 		if (!isOfTest || d.Dialect != PostgreSQL) && h.examinesNextBlock(d.Dialect) {
 			return h.examine(ctx, tx, d.Dialect, tag, func() error { return work(ctx, handle) })
@@ -159,7 +159,7 @@ func (d Database[Tx]) CreateTableIn(ctx context.Context, schema string) error {
 	} else if strings.ContainsAny(schema, `"'\$`) {
 		return invalid("the schema name must not contain quotes, backslashes or $, but is %q", schema)
 	}
-	// IF NOT EXISTS alone needs the privilege CREATE, and fails in a race of two workers.
+	// IF NOT EXISTS alone requires the CREATE privilege, and fails if two workers race.
 	const create = "DO $$ BEGIN IF to_regclass('{schema}.plumeria_fences') IS NOT NULL THEN RETURN; END IF; " +
 		postgresqlCreateInSchema +
 		"; EXCEPTION WHEN unique_violation OR duplicate_table OR duplicate_object THEN NULL; END $$"
@@ -169,20 +169,22 @@ func (d Database[Tx]) CreateTableIn(ctx context.Context, schema string) error {
 	})
 }
 
-// openPool is a key of the context of a transaction. A nested one could wait forever for its caller's row.
+// openPool is a context key that marks a transaction on this pool. A nested transaction could wait forever for a row
+// that its caller has locked.
 type openPool struct{ pool any }
 
-// anyPool is like openPool, for the innermost transaction of all pools.
+// anyPool is like openPool, but marks the innermost transaction on any pool.
 type anyPool struct{}
 
-// hasOpen reports whether ctx belongs to a running transaction. A goroutine can keep it after the end of that.
+// hasOpen reports whether ctx belongs to a transaction that is still open. A goroutine may keep ctx after the
+// transaction has ended.
 func hasOpen(ctx context.Context, key any) bool {
 	lifetime, ok := ctx.Value(key).(context.Context)
 	return ok && lifetime.Err() == nil
 }
 
-// transact runs body in a new outermost transaction, and commits if body returns nil. Errors that show a misuse of
-// the transaction become [ErrUnsafeTransaction] for the lock with this name.
+// transact runs body in a new outermost transaction, and commits if body returns nil. Errors caused by misusing the
+// transaction are reported as [ErrUnsafeTransaction] for the named lock.
 func (d Database[Tx]) transact(ctx context.Context, name string, body func(context.Context, Tx, Transaction) error) error {
 	unsafe := func(reason string, cause error) error {
 		return &Error{Name: name, Kind: ErrUnsafeTransaction, Reason: reason, inner: cause}
@@ -198,7 +200,7 @@ func (d Database[Tx]) transact(ctx context.Context, name string, body func(conte
 	}
 	defer tx.Close()
 
-	// These values let nested calls detect the transaction, with hasOpen.
+	// These values let nested calls detect the transaction through hasOpen.
 	lifetime, end := context.WithCancel(context.Background())
 	defer end()
 	inner := context.WithValue(context.WithValue(ctx, openPool{d.Pool}, lifetime), anyPool{}, lifetime)
@@ -209,10 +211,10 @@ func (d Database[Tx]) transact(ctx context.Context, name string, body func(conte
 	case err == nil:
 		return nil
 	case errors.Is(err, tx.ErrDone) && ctx.Err() != nil:
-		// database/sql rolls back by itself when the context ends.
+		// database/sql rolls back automatically when the context is done.
 		return ctx.Err()
 	case errors.Is(err, tx.ErrDone) || err == errTagGone:
-		// A further statement shows whether the adapter's timeout has ended the transaction, and not the program.
+		// One more statement shows whether it was the adapter's timeout, not the application, that ended the transaction.
 		if _, cause := tx.Exec(ctx, "SELECT 1"); cause == context.DeadlineExceeded {
 			return &Error{Name: name, Kind: cause, inner: err,
 				Reason: "the transaction timed out; increase its timeout, or move slow work out of it"}
@@ -224,7 +226,7 @@ func (d Database[Tx]) transact(ctx context.Context, name string, body func(conte
 	return err
 }
 
-// checkTag returns errTagGone unless tx is still the transaction that has passed the fence.
+// checkTag returns errTagGone unless tx is still the transaction that passed the fence.
 func (d Dialect) checkTag(ctx context.Context, tx Transaction, tag string) error {
 	if d == PostgreSQL {
 		var current sql.NullString
@@ -234,7 +236,7 @@ func (d Dialect) checkTag(ctx context.Context, tx Transaction, tag string) error
 		}
 		return err
 	}
-	// The drivers have no common type for error codes. Both databases name a savepoint that is missing.
+	// The drivers have no common type for error codes, but both databases mention a missing savepoint by name.
 	_, err := tx.Exec(ctx, releaseSavepoint)
 	if err != nil && strings.Contains(err.Error(), "plumeria_fenced") {
 		return errTagGone

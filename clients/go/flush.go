@@ -11,9 +11,9 @@ import (
 )
 
 const (
-	// Hooks that run at the same time. Enough to overlap their waits without overloading a store.
+	// Number of hooks that run concurrently: enough to overlap their waits without overloading a data store.
 	flushesAtOnce = 32
-	// The pause after a failed hook doubles with each failure in a row.
+	// The delay after a failed hook doubles with each consecutive failure.
 	flushPauseMin = 50 * time.Millisecond
 	flushPauseMax = 5 * time.Second
 )
@@ -35,7 +35,7 @@ type Revocation struct {
 // ValidFor returns how long the hook may keep writing, like [Guard.ValidFor].
 func (r *Revocation) ValidFor() time.Duration { return r.hold.ValidFor() }
 
-// flush releases or downgrades the grant, after the hook has succeeded if the grant was used (L17).
+// flush releases or downgrades the grant. If the grant was used, the revoke hook must succeed first (L17).
 func (l *lock) flush(keepsShared bool) {
 	s := l.session
 	if s.config.OnRevoke == nil || !l.grant.isUsed() {
@@ -60,7 +60,7 @@ func (l *lock) onFlushed(keepsShared bool) {
 	}
 }
 
-// flush is a call of the hook that has not begun. A lock has at most one.
+// flush is a revoke hook call that has not started yet. A lock has at most one.
 type flush struct {
 	lock        *lock
 	grant       *grant
@@ -78,8 +78,8 @@ func (s *session) runFlushes() {
 	s.flushers--
 }
 
-// replaceWaitingFlushers starts further hooks if the running ones make no progress. They may wait for
-// locks whose own hooks are still queued, so each waiting goroutine raises the limit by one.
+// replaceWaitingFlushers starts more hooks if the running ones make no progress. They may be waiting for locks whose
+// own hooks are still queued, so each waiting goroutine raises the limit by one.
 func (s *session) replaceWaitingFlushers() {
 	for queued := len(s.flushes); !s.hasFlushed && queued > 0 && s.flushers < flushesAtOnce+s.waiting; queued-- {
 		s.flushers++
@@ -88,8 +88,8 @@ func (s *session) replaceWaitingFlushers() {
 	s.hasFlushed = false
 }
 
-// runFlush unlocks the session while the hook runs. The hook has a hold like any user, so the same
-// events end its context. Whatever stops a flush, settling the lock starts it again if it is still due.
+// runFlush unlocks the session while the hook runs. The hook has a hold like any other user, so the same events cancel
+// its context. However a flush is interrupted, settling the lock restarts it if it is still needed.
 func (s *session) runFlush(f flush) {
 	l := f.lock
 	g := f.grant
@@ -134,7 +134,7 @@ func (s *session) runFlush(f flush) {
 	s.after(doubled(flushPauseMin, g.failures-1, flushPauseMax), resume)
 }
 
-// callHook needs a goroutine of its own, because the hook can end it, for example with t.Fatal.
+// callHook needs its own goroutine, because the hook may exit it, for example through t.Fatal.
 func callHook(ctx context.Context, hook func(context.Context, *Revocation) error, r *Revocation, result chan<- error) {
 	err := errHookExited
 	defer func() {
@@ -148,10 +148,10 @@ func callHook(ctx context.Context, hook func(context.Context, *Revocation) error
 
 var errHookExited = errors.New("the hook exited without returning")
 
-// hookKey is the key under which the context of a hook has its lock.
+// hookKey is the context key for the lock that a revoke hook is flushing.
 type hookKey struct{ session *session }
 
-// lockOfHook returns the lock whose hook has this context, or nil. Call it without the mutex.
+// lockOfHook returns the lock whose hook ctx belongs to, or nil. The caller must not hold the mutex.
 func (s *session) lockOfHook(ctx context.Context) *lock {
 	if s.config.OnRevoke == nil {
 		return nil
@@ -160,8 +160,8 @@ func (s *session) lockOfHook(ctx context.Context) *lock {
 	return l
 }
 
-// isCallOfHook takes the result of lockOfHook. While the client closes, only hooks may acquire locks.
-// Then a hook that has made a context of its own is recognised by its stack.
+// isCallOfHook reports whether the caller is a revoke hook, given the result of lockOfHook. While the client is
+// closing, only hooks may acquire locks, so a hook that uses its own context is then recognised by its stack.
 func (s *session) isCallOfHook(flushed *lock) bool {
 	return flushed != nil || s.refusesUsers != nil && s.flushers > 0 && isInHook()
 }
@@ -176,7 +176,7 @@ func isInHook() bool {
 	}
 }
 
-// waitsForHookOf reports whether the lock cannot become free before the hook of flushed has returned.
+// waitsForHookOf reports whether the lock can only become free after the hook for flushed has returned.
 func (l *lock) waitsForHookOf(flushed *lock, visited map[*lock]bool) bool {
 	if !l.isFlushing || visited[l] {
 		return false
@@ -192,7 +192,7 @@ func (l *lock) waitsForHookOf(flushed *lock, visited map[*lock]bool) bool {
 	return l == flushed
 }
 
-// doubled returns first, doubled this many times, but at most limit.
+// doubled doubles first the given number of times, and caps the result at limit.
 func doubled(first time.Duration, times int, limit time.Duration) time.Duration {
 	for ; times > 0 && first < limit; times-- {
 		first *= 2

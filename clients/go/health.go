@@ -44,7 +44,7 @@ func (c *Client) State() State {
 	return StateDisconnected
 }
 
-// warn logs a fault or the end of one. It does not block.
+// warn logs a fault, or the recovery from one. It does not block.
 func (c *Client) warn(format string, arguments ...any) {
 	logf := c.config.Logf
 	if logf == nil {
@@ -53,17 +53,17 @@ func (c *Client) warn(format string, arguments ...any) {
 	c.log.add(func() { logf(format, arguments...) }, logLinesMax)
 }
 
-// inform logs a normal event. The package log has no levels, so only the program's Logf gets it.
+// inform logs a routine event. The log package has no levels, so it is only sent to the application's Logf.
 func (c *Client) inform(format string, arguments ...any) {
 	if c.config.Logf != nil {
 		c.warn(format, arguments...)
 	}
 }
 
-// Further lines are dropped while the log blocks.
+// Maximum number of queued log lines. Any more are dropped while the logger is blocked.
 const logLinesMax = 256
 
-// mayWarn allows one warning in each interval. last has the time of the latest one.
+// mayWarn allows one warning per interval. last holds the time of the previous warning.
 func mayWarn(last *atomic.Pointer[time.Time], interval time.Duration) bool {
 	before := last.Load()
 	now := time.Now()

@@ -3,30 +3,30 @@ package plumeria
 import "time"
 
 const (
-	// A client becomes hot when it repeats this many uses within hotWindow (C1).
+	// A client becomes hot when it reacquires locks this many times within hotWindow (C1).
 	hotRepeats = 100
 	hotWindow  = time.Second
-	// A hot lock goes back after this time without an acquisition.
+	// A hot lock is released after being idle for this long.
 	hotIdle = 200 * time.Millisecond
-	// Most names that the client stores for each window.
+	// Maximum number of names that the client remembers per window.
 	recentNamesMax = 16_384
 )
 
-// heat decides whether caching saves so many requests that the client does it by default. A process
-// that dies keeps its cached locks for a lease, so a small saving is not enough. spec/hot-locks.txt has the rule.
+// heat decides whether caching would save enough requests to be worth doing by default. A crashed process keeps its
+// cached locks until its lease expires, so a small saving is not enough. See spec/hot-locks.txt for the rule.
 type heat struct {
-	// Number of the current window of the monotonic clock.
+	// Index of the current window on the monotonic clock.
 	window int64
-	// Names that were used in that window and in the one before it.
+	// Names used in the current and previous windows.
 	current, previous map[string]struct{}
-	// Number of repeats in the current series, and the time for which all but the first have waited.
+	// Number of reacquisitions in the current series, and the total wait time of all but the first.
 	repeats int
 	waited  time.Duration
 	// Monotonic times.
 	seriesBegan, hotUntil time.Duration
 }
 
-// onAcquisition counts an acquisition that has waited for a new grant, and reports whether the lock is hot.
+// onAcquisition records an acquisition that had to wait for a new grant, and reports whether the lock is hot.
 func (h *heat) onAcquisition(name string, now, waited time.Duration) bool {
 	h.onTime(now)
 	if !h.remember(name) {
@@ -51,7 +51,7 @@ func (h *heat) onAcquisition(name string, now, waited time.Duration) bool {
 	return now < h.hotUntil
 }
 
-// remember stores a name, and reports whether it was stored before.
+// remember stores a name, and reports whether it was already known.
 func (h *heat) remember(name string) bool {
 	if _, isKnown := h.current[name]; isKnown {
 		return true

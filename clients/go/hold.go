@@ -17,43 +17,43 @@ type hold struct {
 	token   uint64
 	locks   []*lock
 	permit  *permit
-	// The grant of each lock.
+	// The grant for each lock.
 	grants []grantAcquisition
-	// Memory of locks and grants, so that a single lock needs no further allocation.
+	// Inline storage for locks and grants, so that a single lock needs no extra allocation.
 	firstLock  [1]*lock
 	firstGrant [1]grantAcquisition
-	// Bit i is set if locks[i] is used as a shared lock.
+	// Bit i is set if locks[i] is held in shared mode.
 	shared  uint64
 	caching Caching
-	// The user is a revoke hook, or has been started by one.
+	// The user is a revoke hook, or was started by one.
 	isHook bool
-	// The user is a function that the library calls, so its end is known (C5).
+	// The user is a function that the library calls, so the library knows when it finishes (C5).
 	isSection bool
-	// The user is a run-once job, which needs the grant to record its end.
+	// The user is a run-once job, which needs the grant to record its outcome.
 	isJob bool
-	// Only the library has the hold, for example before and after the work of a critical section. The lock is not in
-	// use (L45).
+	// Only the library has the hold, for example just before and after a critical section runs, so the lock does not count
+	// as in use (L45).
 	isUnused bool
-	// The program may never get the hold, because it cancels a ticket, or its job is not yet known to be due.
+	// The hold may never reach the application, because it only cancels a ticket, or its job is not yet known to be due.
 	isTentative bool
-	// A ticket has obtained the grant.
+	// The grant was claimed with a ticket.
 	isClaimed bool
-	// The program has read the token.
+	// The application has read the token.
 	isSeen bool
-	// A later acquisition had the same grant before that read.
+	// A later acquisition reused the grant before the token was read.
 	isTokenReused bool
-	// The hold does not count as a user of its locks any more.
+	// The hold no longer counts as a user of its locks.
 	isRetired bool
-	// The program has seen the hold suspended, and has not confirmed it since (C14).
+	// The application has seen the hold suspended, and has not confirmed it since (C14).
 	wasSeenInvalid bool
 	allowed        allowed
-	// Number of fenced transactions whose work runs. Only a hold with a grace period counts them.
+	// Number of fenced transactions whose work is running. Only counted for holds with a grace period.
 	transactions int32
-	// Outage grace, or 0. It never changes, so it needs no mutex.
+	// Grace period for outages, or 0. It never changes, so it can be read without the mutex.
 	grace time.Duration
-	// Length of the maximum hold, for the error.
+	// Maximum hold time, for the error message.
 	maxHold time.Duration
-	// Monotonic time at which the maximum hold ends, and the timer for it. The timer is nil without one.
+	// Monotonic time at which the maximum hold time expires, and its timer. The timer is nil if there is no maximum.
 	expires time.Duration
 	expiry  *time.Timer
 
@@ -61,17 +61,17 @@ type hold struct {
 	err error
 	// Entry in the session's list of holds. Nil when the hold is neither a user nor a stale critical section.
 	entry *list.Element
-	// Nil unless the hold is a stale critical section. It is closed when that ends.
+	// Nil unless the hold is a stale critical section. Closed when that section ends.
 	stopped chan struct{}
-	// The program's handle, until it has a cleanup.
+	// The application's handle, until a cleanup is registered for it.
 	handle handle
 	// Monotonic time until which the user may rely on the grant, even if the hold is invalid (L28).
 	guaranteed time.Duration
-	// Nil without a listener, and after the acquisition is reported.
+	// Nil without a listener, or once the acquisition has been reported.
 	observation *observation
-	// Made at the first call of Context. As a pointer, it keeps the hold in the size class of 256 bytes.
+	// Created by the first call to Context. It is a pointer so that hold fits in the 256-byte size class.
 	context *leaseContext
-	// Cancel the contexts that end with the hold.
+	// Cancel functions for the contexts that end with the hold.
 	cancels []*context.CancelFunc
 }
 
@@ -83,7 +83,7 @@ func (h *hold) Name() string {
 	return h.name
 }
 
-// enter is like session.enter, and also ends the hold if its maximum has passed.
+// enter is like session.enter, but also invalidates the hold if its maximum hold time has expired.
 func (h *hold) enter() {
 	h.session.enter()
 	if h.expiry != nil {
@@ -104,8 +104,8 @@ func (h *hold) Context() context.Context {
 	return h.context
 }
 
-// leaseContext reads the clocks when it is checked. After a pause of the process, the user's
-// goroutine can run before the timer that ends the lease.
+// leaseContext reads the clocks whenever Err is called, because after a process pause, the user's goroutine may run
+// before the lease's expiry timer fires.
 type leaseContext struct {
 	context.Context
 	hold *hold
@@ -133,7 +133,8 @@ func (h *hold) Err() error {
 	return h.err
 }
 
-// timeLeft returns the rest of the lease, without a guarantee, and why the hold has ended. It takes the mutex.
+// timeLeft returns the time left on the lease without guaranteeing it, or the reason why the hold has ended. It locks
+// the mutex.
 func (h *hold) timeLeft() (time.Duration, error) {
 	s := h.session
 	h.enter()
@@ -181,7 +182,7 @@ func (h *hold) releaseAndWrite() error {
 	s.settle()
 	err := h.err
 
-	// The process may exit right after this call, so the releases must leave it first (C2).
+	// The process may exit right after this call, so the releases must be written to the socket first (C2).
 	var writes []chan struct{}
 	if wasUser && s.link != nil && !s.link.isStalled {
 		for _, l := range h.locks {
@@ -196,7 +197,7 @@ func (h *hold) releaseAndWrite() error {
 	if writes == nil {
 		s.mu.Unlock()
 	} else {
-		s.outbox.awaitWrites(writes) // It unlocks the mutex.
+		s.outbox.awaitWrites(writes) // This unlocks the mutex.
 	}
 	if err == errReleased || err == errTransferred {
 		return nil
@@ -206,7 +207,7 @@ func (h *hold) releaseAndWrite() error {
 
 var errReleased error = &Error{Kind: ErrReleased}
 
-// use adds another lock to the hold. The first one gives the hold its name and token.
+// use adds a lock to the hold. The first lock determines the hold's name and token.
 func (h *hold) use(l *lock, mode Mode, caching Caching) {
 	l.startAcquisition(mode, caching)
 	l.latestUser = h
@@ -292,7 +293,7 @@ func (h *hold) retire() {
 		}
 	}
 	s.touched = append(s.touched, h.locks...)
-	// A stale critical section stays in the list of holds until openGate ends its time as one.
+	// A stale critical section stays in the list of holds until openGate is called for it.
 	if h.stopped != nil {
 		return
 	}
@@ -300,7 +301,7 @@ func (h *hold) retire() {
 	h.entry = nil
 	if h.expiry != nil {
 		h.expiry.Stop()
-		// A program that relies on the maximum hold may never release.
+		// An application that relies on the maximum hold time may never call Release.
 		if h.observation != nil {
 			h.reportEnd()
 		}
@@ -310,8 +311,8 @@ func (h *hold) retire() {
 	}
 }
 
-// lose invalidates the selected holds. Their grants serve no further user, and go back when each user
-// has released its hold or its guarantee has ended (L10, L28). A permit goes back only by its release.
+// lose invalidates the selected holds. Their grants accept no new users, and are released once every user has released
+// its hold or outlived its guarantee (L10, L28). A permit is given back only when it is released.
 func (s *session) lose(reason string, selects func(*hold) bool) {
 	for h := range valuesOf[*hold](&s.holds) {
 		if h.err != nil || !selects(h) {
@@ -322,7 +323,7 @@ func (s *session) lose(reason string, selects func(*hold) bool) {
 	}
 }
 
-// lose makes the hold invalid, and its grants serve no further user. It still counts as a user.
+// lose invalidates the hold, and stops its grants from accepting new users. The hold still counts as a user.
 func (h *hold) lose(cause error, reason string) {
 	h.invalidate(&Error{Name: h.name, Kind: ErrLost, isPermit: h.permit != nil, Reason: reason, also: cause})
 	for _, l := range h.locks {
@@ -330,11 +331,11 @@ func (h *hold) lose(cause error, reason string) {
 	}
 }
 
-// dismiss stops counting an invalid hold as a user when its guarantee ends.
+// dismiss stops counting an invalid hold as a user once its guarantee expires.
 func (h *hold) dismiss() {
 	switch s := h.session; {
 	case h.permit != nil:
-		// A permit goes back only when its user releases it (L34), or after its maximum hold.
+		// A permit is given back only when its user releases it (L34), or its maximum hold time expires.
 	case h.guaranteed <= s.now.mono:
 		h.retire()
 	default:
@@ -342,8 +343,8 @@ func (h *hold) dismiss() {
 	}
 }
 
-// force invalidates holds that an operator has ended. The server blocks their locks for the current
-// lease, so their users get that time to stop (L23).
+// force invalidates holds that an operator has forcibly released. The server keeps their locks blocked for the current
+// lease, so their users get that long to stop (L23).
 func (s *session) force(selects func(*hold) bool) {
 	s.lose("an operator released it by force", func(h *hold) bool {
 		isForced := selects(h)
@@ -367,20 +368,21 @@ func (h *hold) cancelAtEnd(cancel *context.CancelFunc) {
 type workKind uint8
 
 const (
-	// The program has the critical section's lock from the start of this work to its end.
+	// The application holds the critical section's lock for the duration of this work.
 	sectionWork workKind = iota
 	otherWork
 )
 
-// run calls work with a context that ends with ctx or with the hold.
+// run calls work with a context that is cancelled when ctx is done or the hold ends.
 func (h *hold) run(ctx context.Context, kind workKind, work func(context.Context) error) error {
 	if ctx != context.Background() {
-		// A loss cancels with the mutex, and that calls methods of the parent. They must not be the program's (C12).
+		// A loss cancels the context while holding the mutex, and cancelling calls methods on the parent context. This extra
+		// layer ensures that those are not application code (C12).
 		parent, stop := context.WithCancel(ctx)
 		defer stop()
 		ctx = parent
 	}
-	// Before the mutex, because ctx can be the context of another guard.
+	// Derive the context before locking the mutex, because ctx may be another guard's context.
 	ctx, cancel := context.WithCancel(ctx)
 	s := h.session
 	s.enter()
@@ -395,14 +397,15 @@ func (h *hold) run(ctx context.Context, kind workKind, work func(context.Context
 		if kind == sectionWork {
 			h.isUnused = true
 		}
-		// With the mutex, so that no question gets a yes after the program has seen the context end.
+		// Cancel while holding the mutex, so that the lock is never reported as in use after the application has seen the
+		// context end.
 		cancel()
 		h.cancels = without(h.cancels, &cancel)
 	}()
 	return markStarted(callWork(h, leaseContext{ctx, h}, work))
 }
 
-// do calls work and releases the hold, also after a panic.
+// do calls work and releases the hold, even if work panics.
 func (h *hold) do(ctx context.Context, work func(context.Context) error) (err error) {
 	hasResult := false
 	defer func() {
@@ -417,8 +420,8 @@ func (h *hold) do(ctx context.Context, work func(context.Context) error) (err er
 	return err
 }
 
-// withLoss returns an error that matches both the error of some work and the loss of its lock. ctx is the
-// context that the program gave to the work.
+// withLoss returns an error that matches both the work's error and the loss of its lock. ctx is the context that the
+// application passed in for the work.
 func withLoss(ctx context.Context, err, loss error) error {
 	if loss == nil {
 		return err
@@ -434,7 +437,7 @@ func withLoss(ctx context.Context, err, loss error) error {
 	return &both
 }
 
-// ask makes a call about the grant. It ends with ctx or with the hold.
+// ask makes a call about the grant, and gives up when ctx is done or the hold ends.
 func ask[T any](ctx context.Context, h *hold, c wire.Call[T]) (answer T, err error) {
 	err = h.run(ctx, otherWork, func(ctx context.Context) error {
 		answer, err = call(ctx, h.session, c)

@@ -11,27 +11,29 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// The error of an expired MaxWait names the holder. The wait has left its queues by then (C7). The lookup is only a
-// courtesy, so any failure leaves the error unchanged.
+// When MaxWait expires, the error identifies the holder. By then, the waiter has already left its queues (C7). The
+// lookup is best effort, so any failure leaves the error unchanged.
 
 const (
-	// Shortest MaxWait that gets a lookup. Each costs an op, and a caller with a shorter one is polling or shedding load.
+	// Minimum MaxWait that triggers a lookup. Each lookup costs an op, and a caller with a shorter wait is polling or
+	// shedding load.
 	lookupWaitMin = 50 * time.Millisecond
-	// Longest time by which a lookup delays the error. A shorter MaxWait limits it, too.
+	// Maximum time that a lookup may delay the error. It is also capped at MaxWait.
 	lookupMax = 250 * time.Millisecond
-	// Most simultaneous lookups of one client. Each reads a whole queue, and thousands of waits can time out together.
+	// Maximum number of concurrent lookups per client. Each reads a whole queue, and thousands of waits can time out
+	// together.
 	lookupsMax = 16
 )
 
 // blockers are the other sessions that keep a lock or semaphore from the caller, oldest first. The caller's own session
-// is left out, because it can still be listed with a grant that crossed the cancellation, or that it merely caches.
+// is omitted, because it may still be listed with a grant that raced with the cancellation, or is merely cached.
 type blockers struct {
 	holders []wire.Process
-	// The name of their lock, if the caller wants several.
+	// The name of the lock they hold, if the caller requested a lock set.
 	lockOfSet string
 }
 
-// withHolder adds the holder to the error of an expired MaxWait. ctx is the caller's own context.
+// withHolder adds the holder to the error if MaxWait has expired. ctx is the caller's own context.
 func (c *Client) withHolder(ctx context.Context, o options, err error,
 	find func(context.Context, *session) (blockers, error)) error {
 	own, isOwn := err.(*Error)
@@ -74,7 +76,7 @@ func (b blockers) String() string {
 	return fmt.Sprintf("%s %s (host %s, pid %d)", subject, oneLine(first.Client), oneLine(first.Host), first.PID)
 }
 
-// oneLine replaces the control characters in a name that another client has chosen.
+// oneLine replaces control characters in a name chosen by another client.
 func oneLine(text string) string {
 	return strings.Map(func(r rune) rune {
 		if unicode.IsControl(r) {

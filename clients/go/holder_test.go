@@ -29,7 +29,7 @@ func TestAnExpiredMaxWaitNamesTheHolder(t *testing.T) {
 	}
 	for subject, acquire := range waits {
 		var err *Error
-		// A loaded host can miss the time limit of the lookup.
+		// On a busy host, the lookup can time out.
 		eventually(t, "a holder", func() bool { return errors.As(acquire(), &err) && err.Holder != nil })
 		equal(t, err.Holder.PID, os.Getpid())
 		expect(t, err, ErrInUse, "; "+subject+" the?holder (host ")

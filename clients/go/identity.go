@@ -8,10 +8,10 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// A client stays with the cluster of its first session. Another cluster at a retired address would grant
-// locks that are held in the client's own one (C4).
+// A client stays with the cluster of its first session. A different cluster at a reassigned address would grant locks
+// that are already held in the client's own cluster (C4).
 
-// checkCluster returns an error unless the client may believe a member of this cluster.
+// checkCluster returns an error unless the client may trust a member of this cluster.
 func (r *route) checkCluster(cluster wire.Cluster) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -34,14 +34,15 @@ func (r *route) hasCluster() bool {
 	return r.cluster != wire.Cluster{}
 }
 
-// errSmallerTokens marks an error that the library must not retry, because each new session raises the counter.
+// errSmallerTokens marks an error that the library must not retry, because each new session raises the cluster's token
+// counter.
 var errSmallerTokens = errors.New("the cluster has lost data")
 
-// refuseSmallerTokens closes a new session whose id shows that the cluster would repeat tokens.
+// refuseSmallerTokens closes a new session whose ID shows that the cluster would reissue tokens.
 func refuseSmallerTokens(ctx context.Context, conn *wire.Conn, session, seen uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, answerWait)
 	defer cancel()
-	// The session holds nothing, so it may expire if this call fails.
+	// The session holds nothing, so it can be left to expire if this call fails.
 	wire.Do(ctx, conn, wire.Close(session))
 	conn.Close(errClosed)
 	return &Error{Kind: ErrUnavailable, also: errSmallerTokens, Reason: fmt.Sprintf("%v: its latest fencing token "+
@@ -50,11 +51,11 @@ func refuseSmallerTokens(ctx context.Context, conn *wire.Conn, session, seen uin
 		errSmallerTokens, session, seen, seen)}
 }
 
-// census has the cluster that each address has named in one round over all known addresses. It is nil if
-// the round began within the lease.
+// census records which cluster each address reported during one round over all known addresses. It is nil if the lease
+// was still valid when the round began.
 type census map[string]wire.Cluster
 
-// newCensus takes the client's session, or nil.
+// newCensus starts a census for the client's session s, which may be nil.
 func newCensus(s *session) census {
 	if s != nil {
 		s.enter()
@@ -66,7 +67,7 @@ func newCensus(s *session) census {
 	return census{}
 }
 
-// note takes the connection to an address, or else the error of its dial.
+// note records the cluster at an address, from either its connection or its dial error.
 func (c census) note(endpoint string, conn *wire.Conn, err error) {
 	unwelcome, isUnwelcome := errors.AsType[*wire.Unwelcome](err)
 	switch {
@@ -78,8 +79,8 @@ func (c census) note(endpoint string, conn *wire.Conn, err error) {
 	}
 }
 
-// successor returns the cluster that more than half of the configured addresses have named, unless an
-// address has named the old one.
+// successor returns the cluster reported by more than half of the configured addresses, unless any address reported the
+// old one.
 func (c census) successor(old wire.Cluster, configured []string) (wire.Cluster, bool) {
 	for _, cluster := range c {
 		if cluster == old {
@@ -102,7 +103,8 @@ func (c census) successor(old wire.Cluster, configured []string) (wire.Cluster, 
 	return old, false
 }
 
-// moveIfReplaced takes a complete round, and reports whether the client has moved to a new cluster.
+// moveIfReplaced switches to a new cluster if a complete round shows that it has replaced the old one, and reports
+// whether it did.
 func (c *Client) moveIfReplaced(round census) bool {
 	r := &c.route
 	r.mu.Lock()

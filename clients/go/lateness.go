@@ -7,27 +7,27 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// A process that hangs keeps its connections open, so a late answer is the only sign of it. A client that waits for a
-// lock or caches one has no request that could be late. So it sends a status call, a probe, if nothing was answered for
-// some time.
+// A hung process keeps its connections open, so a late response is the only sign of trouble. A client that is waiting
+// for a lock or caching one has no request that could be late, so it probes the server with a status call if it has had
+// no response for a while.
 
 // health is the state of a link.
 type health uint8
 
 const (
 	prompt health = iota
-	// An answer is overdue. The client searches for another primary, but does not dial this one again.
+	// A response is overdue. The client searches for another primary, but does not redial this one.
 	late
 	// See silence.go.
 	silent
-	// The connection has failed, or its member has refused a call.
+	// The connection has failed, or its member has rejected a call.
 	ended
 )
 
 const (
-	// Each answer has a weight of one divided by this number in the usual answer time.
+	// Each sample has a weight of 1/averagedAnswers in the average response time.
 	averagedAnswers = 8
-	// A longer wait counts only as this long. Otherwise one stall would delay the next failover by seconds.
+	// Samples are capped at this value, or a single stall would delay the next failover by seconds.
 	usualAnswerMax = time.Second
 	never          = time.Duration(math.MaxInt64)
 )
@@ -54,7 +54,7 @@ func (k *link) nextStatus() time.Duration {
 		return 0
 	}
 	next := never
-	// A status call needs no commit, so it tells a slow server from a silent one.
+	// A status call needs no commit, so it distinguishes a slow server from a silent one.
 	if since := k.awaitedSince(); since != never {
 		next = since + s.silenceTimeout()/2
 	}
@@ -80,8 +80,8 @@ func (k *link) sendStatus() {
 	})
 }
 
-// untilSuspect returns the time after which the link is late if no answer arrives. All clients of a
-// member that hangs notice it at the same time, so each waits for its own part of the spread (L32).
+// untilSuspect returns how long until the link counts as late if no response arrives. All clients of a hung member
+// notice at the same time, so each adds a random fraction of the spread (L32).
 func (k *link) untilSuspect() time.Duration {
 	s := k.session
 	due := never
@@ -104,7 +104,7 @@ func (k *link) partOf(spread time.Duration) time.Duration {
 	return time.Duration(k.lot * float64(spread))
 }
 
-// checkHealth updates the link's health, and tells the keeper of a change.
+// checkHealth updates the link's health, and notifies the keeper if it has changed.
 func (k *link) checkHealth() {
 	if received := k.conn.Received(); received != k.received {
 		k.received = received

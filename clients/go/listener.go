@@ -112,13 +112,13 @@ const (
 )
 
 const (
-	// Further events are dropped while the listener blocks.
+	// Maximum number of queued events. Any more are dropped while the listener is blocked.
 	eventsMax = 10_000
-	// Shortest time between two log lines about panics of the listener.
+	// Minimum interval between log lines about listener panics.
 	panicInterval = time.Minute
 )
 
-// events are the calls of a client's listener.
+// events queues the calls to a client's listener.
 type events struct {
 	callQueue
 	lastPanic atomic.Pointer[time.Time]
@@ -136,7 +136,7 @@ func (c *Client) onChange(change Change) {
 	}
 }
 
-// onLinkChange reports nothing after the end of the session. It takes the mutex.
+// onLinkChange reports a change unless the session has ended. It locks the mutex.
 func (s *session) onLinkChange(change Change) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -145,7 +145,7 @@ func (s *session) onLinkChange(change Change) {
 	}
 }
 
-// onUse needs a listener.
+// onUse must only be called if the client has a listener.
 func (c *Client) onUse(use Use) {
 	c.emit(func() {
 		defer c.recoverListener()
@@ -153,7 +153,7 @@ func (c *Client) onUse(use Use) {
 	})
 }
 
-// emit does not block.
+// emit queues a listener call without blocking.
 func (c *Client) emit(call func()) {
 	if isFirstDrop := c.events.add(call, eventsMax); isFirstDrop {
 		c.warn("plumeria: the listener is too slow, so the client is dropping events (%d are queued); "+

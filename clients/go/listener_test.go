@@ -13,9 +13,9 @@ import (
 // recorder is a listener that writes one line for each event.
 type recorder struct {
 	lines
-	// Has the latest Use of each name and outcome.
+	// The latest Use for each name and outcome.
 	uses sync.Map
-	// Runs before each event is recorded, or is nil.
+	// If not nil, runs before each event is recorded.
 	before func()
 }
 
@@ -31,7 +31,7 @@ func (r *recorder) OnChange(change Change) {
 	r.logf("%s", change)
 }
 
-// expect waits until exactly these events have followed the last call.
+// expect waits until exactly these events have been recorded since it was last called.
 func (r *recorder) expect(t *testing.T, events ...string) {
 	t.Helper()
 	eventually(t, fmt.Sprint(events), func() bool { return r.count("\n") >= len(events) })

@@ -13,37 +13,38 @@ const (
 	yieldTime      = 5 * time.Millisecond
 )
 
-// lock is a session's state of one name. The session's mutex guards it.
+// lock is a session's state for one lock name. The session's mutex guards it.
 //
-// Users, answers and notices only record facts. Then settle decides what follows from all facts, and
-// nextRequest what the server must be asked. A lock has at most one pending request (L13), and
-// notices take effect only while it has none. So the order in which answers and notices arrive does
-// not matter. The only exception is a forced release, which ends the guards at once (L23).
+// Users, responses and notices only record facts. settle then works out what follows from those facts, and nextRequest
+// decides what to ask the server. A lock has at most one pending request (L13), and notices take effect only while it
+// has none, so the order in which responses and notices arrive does not matter. The only exception is a forced release,
+// which invalidates the guards immediately (L23).
 //
-// A plain release does not count as pending, and an acquire may follow it at once. If that acquire
-// overtakes it, the server reports the old grant as already held, and the client never uses such a grant.
+// A plain release does not count as pending, so an acquire may follow it immediately. If the acquire overtakes the
+// release, the server reports the old grant as already held, and the client never uses such a grant.
 //
-// To flush is to run the revoke hook, if there is one, and then to release or downgrade the grant.
+// Flushing a lock means running the revoke hook, if there is one, and then releasing or downgrading the grant.
 type lock struct {
 	session *session
 	name    string
-	// Local waiters in the order of their arrival. The values are of type *waiter.
+	// Local waiters, in order of arrival. The values are of type *waiter.
 	waiters list.List
-	// Tries that have not learned yet that the lock is in use.
+	// Tries that have not yet learned that the lock is in use.
 	tries []*waiter
-	// The waiters up to this arrival have seen the lock in use.
+	// Waiters up to this arrival number have seen the lock in use.
 	inUseUpTo uint64
 	// Number of holds that rely on the grant, including invalid ones with a guarantee (L28).
 	users int
-	// The user that started last, or nil once any user has stopped. With it, most questions need no search of all holds.
+	// The most recently started user, or nil once any user has stopped. It lets most questions be answered without
+	// searching all holds.
 	latestUser *hold
 	// Whether one of the users is exclusive.
 	isExclusive bool
-	// Whether the revoke hook runs, or pauses after a failure.
+	// Whether the revoke hook is running, or waiting to be retried after a failure.
 	isFlushing bool
 	// Whether the session has claims for this lock.
 	hasClaims bool
-	// Acquires for which the hook waits.
+	// Acquires that this lock's hook is waiting for.
 	hookWaiters []*waiter
 
 	grant *grant
@@ -51,35 +52,35 @@ type lock struct {
 	place place
 	// Token of a grant that the client has stopped using and must release, or 0.
 	toRelease uint64
-	// Greatest token that the server has confirmed as released, or whose plain release was sent.
+	// Highest token that the server has confirmed as released, or whose plain release has been sent.
 	released  uint64
 	isPending bool
-	// Whether a plain release has no answer.
+	// Whether a plain release is still unanswered.
 	isReleasing bool
 	sending     outboxEntry
 
-	// Latest notices that have not taken effect. Their tokens are 0 if there are none.
+	// The latest notices that have not taken effect yet. A token of 0 means that there is none.
 	granted, revoked, unconfirmed wire.Notice
-	// Greatest token that an operator ended by force.
+	// Highest token that an operator has forcibly released.
 	forced uint64
 
-	// Entry in one of the session's lists of cached locks, and that list. Both can be nil.
+	// The lock's entry in one of the session's cache lists, and that list. Both are nil if it is not listed.
 	cached   *list.Element
 	cachedIn *list.List
 	// Monotonic time at which the last user stopped.
 	lastUsed time.Duration
 }
 
-// place is an acquire that waits in the server's queue.
+// place is an acquire that is waiting in the server's queue.
 type place struct {
 	number uint64
 	mode   Mode
 	isSet  bool
-	// The client must repeat the acquire to learn its state (L11).
+	// The client must resend the acquire to learn its state (L11).
 	isStale bool
 }
 
-// grant is one period in which the session holds the lock.
+// grant is one period during which the session holds the lock.
 type grant struct {
 	token uint64
 	mode  Mode
@@ -87,27 +88,27 @@ type grant struct {
 	acquire uint64
 	// Number of acquisitions so far. After the first one, the grant may need a flush.
 	acquisitions uint64
-	// The grant is released when it has no user any more (L27).
+	// The grant is released as soon as it has no users (L27).
 	isSingleAcquisition bool
-	// The program has read the token (C3).
+	// The application has read the token (C3).
 	isSeen bool
 	// A user has asked for explicit caching.
 	isExplicit bool
-	// Whether the rule for hot locks has seen the grant, and its decision (C1).
+	// Whether the hot lock rule has counted this grant, and what it decided (C1).
 	isCounted, isHot bool
-	// Time for which the first user has waited.
+	// How long the first user waited.
 	waited time.Duration
-	// The grant serves no further user.
+	// The grant accepts no new users.
 	isSpent bool
-	// The client has logged that the grant goes back under a stale critical section.
+	// The client has warned that it is releasing the grant while a stale critical section is still running.
 	hasWarned bool
-	// The hook has succeeded, and the grant must become shared.
+	// The hook has succeeded, and the grant must be downgraded to shared.
 	mustDowngrade bool
-	// Number of failed calls of the hook in a row.
+	// Number of consecutive hook failures.
 	failures int
 	// The client has decided whether to cache the grant, or must cache it.
 	isDecided bool
-	// The grant is cached, and its next acquisition or its release shows whether that paid.
+	// The grant is cached, and its next acquisition or its release will show whether that paid off.
 	isOnTrial bool
 
 	// What other sessions need, and which local waiters are served before them.
@@ -136,13 +137,13 @@ func (l *lock) front() *waiter {
 	return nil
 }
 
-// settle does everything that the facts allow. Only session.settle calls it.
+// settle acts on the recorded facts. Only session.settle calls it.
 func (l *lock) settle() {
 	s := l.session
 	if !l.isPending {
 		l.takeNotices()
 		if g := l.grant; g != nil && g.token <= l.forced {
-			// The release confirms the forced end, so it must wait until all users have stopped (L23).
+			// Releasing the grant confirms the forced release, so it must wait until all users have stopped (L23).
 			if l.users == 0 {
 				l.grant = nil
 				l.toRelease = g.token
@@ -155,7 +156,7 @@ func (l *lock) settle() {
 			l.giveBack()
 		}
 
-		// A lock set whose request has lost its place or grant at this lock must ask again for all its locks.
+		// If a lock set has lost its queue position or grant for this lock, it must request all its locks again.
 		if w := l.front(); w != nil && w.number != 0 && !l.isAssembling(w) {
 			w.dissolve()
 		}
@@ -182,7 +183,7 @@ func (l *lock) settle() {
 	}
 }
 
-// isBusy reports whether a local user has the lock, or the server has queued the session.
+// isBusy reports whether a local user holds the lock, or the server has queued the session.
 func (l *lock) isBusy() bool { return l.users > 0 || l.isFlushing || l.place.number != 0 }
 
 // isLeaving reports whether a release is due.
@@ -206,7 +207,7 @@ func (l *lock) onNotice(notice wire.Notice) {
 		if notice.Token > l.revoked.Token || notice.Token == l.revoked.Token && !notice.KeepsShared {
 			l.revoked = notice
 		}
-		// The server may have granted the acquire, and the notice of that is lost or late.
+		// The server may have granted the acquire, and that notice may be lost or late.
 		l.place.isStale = l.place.isStale || l.place.number != 0 && notice.Token > l.released
 	case wire.NoticeForced:
 		l.unconfirmed = notice
@@ -214,8 +215,8 @@ func (l *lock) onNotice(notice wire.Notice) {
 	}
 }
 
-// onForced ends the guards of a grant that an operator took. The release that confirms the end waits
-// until their users have stopped, at most until the end of the current lease (L23).
+// onForced invalidates the guards of a grant that an operator has forcibly released. The confirming release waits until
+// their users have stopped, but not beyond the end of the current lease (L23).
 func (l *lock) onForced(token uint64) {
 	if token <= l.forced {
 		return
@@ -234,10 +235,10 @@ func (l *lock) takeNotices() {
 	}
 	l.granted = wire.Notice{}
 
-	// A release confirms a forced end (L23). If the client still has that grant, settle releases it.
+	// The client confirms a forced release by releasing the grant (L23). If it still has that grant, settle does so.
 	if token := l.unconfirmed.Token; token != 0 && l.toRelease == 0 {
 		if l.grant == nil || l.grant.token > token {
-			// The ended grant may belong to the queued acquire, which has then lost its place.
+			// The forcibly released grant may belong to the queued acquire, which has then lost its place.
 			l.toRelease = token
 			l.place.isStale = l.place.number != 0
 		}
@@ -256,12 +257,12 @@ func (l *lock) takeNotices() {
 			l.yield(demandShare)
 		}
 	case g != nil:
-		// The revoke concerns another grant than the current one.
+		// The revoke is not for the current grant.
 	case l.place.number != 0 || l.toRelease != 0:
-		// The revoke may concern a grant that is on its way.
+		// The revoke may be for a grant that is still on its way.
 		return
 	default:
-		// The client does not know this grant, which blocks other sessions until its release (L12).
+		// The client does not know about this grant, which blocks other sessions until it is released (L12).
 		l.toRelease = revoked.Token
 	}
 	l.revoked = wire.Notice{}
@@ -275,7 +276,7 @@ func (l *lock) onGranted(asked place, token uint64, othersWaiting bool) {
 	}
 }
 
-// yield limits the local users that are served before other sessions (L14).
+// yield limits how many local users are served before other sessions get the lock (L14).
 func (l *lock) yield(wanted demand) {
 	s := l.session
 	g := l.grant
@@ -291,8 +292,8 @@ func (l *lock) yield(wanted demand) {
 	}
 }
 
-// endRevokes lets readers join again if the session that demanded their lock has given up. It takes the
-// monotonic time at which a renewal was sent whose answer has listed all revokes that are still due.
+// endRevokes admits new readers again if the session that demanded their lock has given up. It is called when a
+// renewal's response lists all pending revokes, and sent is the monotonic time at which that renewal was sent.
 func (s *session) endRevokes(sent time.Duration) {
 	for l := range s.yielding {
 		if g := l.grant; g == nil || g.demand == demandNothing {
@@ -305,7 +306,7 @@ func (s *session) endRevokes(sent time.Duration) {
 	s.settle()
 }
 
-// admits reports whether the grant and its users allow a further user.
+// admits reports whether the grant and its current users allow another user.
 func (l *lock) admits(mode Mode, caching Caching) bool {
 	g := l.grant
 	switch {
@@ -314,14 +315,14 @@ func (l *lock) admits(mode Mode, caching Caching) bool {
 	case l.users > 0:
 		return mode == Shared && !l.isExclusive
 	case mode == Exclusive && g.isSeen && !caching.isExplicit():
-		// The program has read this token, and the next exclusive acquisition needs one of its own (C3).
+		// The application has read this token, so the next exclusive acquisition needs a new one (C3).
 		return false
 	default:
 		return (mode == Shared || g.mode == Exclusive) && !(g.isSingleAcquisition && g.isUsed())
 	}
 }
 
-// isUsedAgainst reports whether a local user has the lock in a mode that conflicts with this one.
+// isUsedAgainst reports whether a local user holds the lock in a mode that conflicts with mode.
 func (l *lock) isUsedAgainst(mode Mode) bool {
 	return l.users > 0 && !l.isFlushing && (l.isExclusive || mode == Exclusive)
 }
@@ -338,8 +339,8 @@ func (l *lock) startAcquisition(mode Mode, caching Caching) {
 	l.endTrial(true)
 }
 
-// serve starts waiters in their order. The first user of a grant is served even if other sessions
-// wait, so that each hand-over is useful.
+// serve starts waiters in order. A grant's first user is served even if other sessions are waiting, so that every grant
+// makes progress.
 func (l *lock) serve() {
 	g := l.grant
 	for w := l.front(); w != nil && w.canStart(); w = l.front() {
@@ -351,14 +352,15 @@ func (l *lock) serve() {
 	}
 }
 
-// giveBack begins to release or downgrade the grant if that is due.
+// giveBack starts releasing or downgrading the grant, if that is due.
 func (l *lock) giveBack() {
 	g := l.grant
 	w := l.front()
 	if l.isFlushing || g.mustDowngrade {
 		return
 	}
-	// A stale critical section still runs under the grant (C11), or a lock set needs it and waits for its other locks.
+	// A stale critical section is still running under the grant (C11), or a lock set needs it while waiting for its other
+	// locks.
 	if l.isKept() || w != nil && l.isAssembling(w) {
 		return
 	}
@@ -375,7 +377,7 @@ func (l *lock) giveBack() {
 		// The other sessions only want to read, so a downgrade is enough, and local readers can continue.
 		l.flush(true)
 	case l.users == 0:
-		// Nothing needs the idle grant, so the rules of the cache decide (C1).
+		// Nothing needs the idle grant, so the caching rules decide (C1).
 		staysCached := g.isExplicit || g.isHot
 		if staysCached && !g.isDecided {
 			staysCached = l.beginTrial()
@@ -387,7 +389,7 @@ func (l *lock) giveBack() {
 	}
 }
 
-// isAssembling reports whether the request of this set has a place or a usable grant at this lock.
+// isAssembling reports whether the lock set's request has a queue position or a usable grant for this lock.
 func (l *lock) isAssembling(w *waiter) bool {
 	g := l.grant
 	return w.number != 0 && (l.place.number == w.number || g != nil && g.acquire == w.number && g.token > l.forced)

@@ -48,7 +48,7 @@ func TestL12AWaiterThatGivesUpLeavesTheQueue(t *testing.T) {
 
 func TestL14AfterARevokeOnlySomeEarlierLocalWaitersAreServed(t *testing.T) {
 	c, name := commonCluster(t), t.Name()
-	// The clocks stand still, so only the number of waiters limits the turn.
+	// The clocks are frozen, so only the number of waiters limits the turn.
 	now := readClocks()
 	one := c.connect(t, Config{Lease: time.Hour, Caching: AdaptiveCache, clock: func() instant { return now }})
 	other := c.connect(t, Config{})

@@ -3,19 +3,20 @@ package plumeria
 import "time"
 
 const (
-	// The client logs a call that has waited for this time.
+	// The client logs a warning once a call has waited this long.
 	longWait = 5 * time.Second
-	// Shortest time between two such lines.
+	// Minimum interval between such warnings.
 	longWaitInterval = 10 * time.Second
-	// The client forgets an arbitrary logged name to stay within this number.
+	// Maximum number of logged names to remember. Beyond that, an arbitrary one is forgotten.
 	longWaitNamesMax = 1000
 )
 
-// longWaits limits the warnings, so that a candidate for leadership does not fill the log. The session's mutex guards it.
+// longWaits rate-limits the warnings, so that a candidate in a leader election does not flood the log. The session's
+// mutex guards it.
 type longWaits struct {
-	// Names that the client has logged, and has not obtained since.
+	// Names that the client has warned about, and has not acquired since.
 	logged map[string]struct{}
-	// Monotonic time before which the client logs no further line.
+	// Monotonic time before which no more warnings are logged.
 	quietUntil time.Duration
 }
 
@@ -37,7 +38,8 @@ func (c *Client) warnOfLongWait(kind UseKind, names []string) {
 	c.warn("plumeria: '%s': still waiting after %s; %s", name, readable(longWait), cause)
 }
 
-// causeOfWait chooses the first name that another user of this client holds, or else the first one. It needs the mutex.
+// causeOfWait explains a wait. It picks the first name held elsewhere in this client, or else the first name. The
+// caller must hold the mutex.
 func (c *Client) causeOfWait(kind UseKind, names []string) (name, cause string) {
 	s := c.current.Load()
 	if s != nil {
@@ -54,7 +56,7 @@ func (c *Client) causeOfWait(kind UseKind, names []string) (name, cause string) 
 	return names[0], "another client holds it or is ahead in the queue"
 }
 
-// isHeld reports whether a user of this client has the lock or a permit with this name.
+// isHeld reports whether a user of this client holds a lock or permit with this name.
 func (s *session) isHeld(kind UseKind, name string) bool {
 	if kind == KindPermit {
 		return s.firstUser(func(h *hold) bool { return h.permit != nil && h.name == name }) != nil
@@ -63,7 +65,7 @@ func (s *session) isHeld(kind UseKind, name string) bool {
 	return l != nil && l.users > 0 || len(s.staleSections[name]) > 0
 }
 
-// onObtained allows a further warning for the names of this hold.
+// onObtained re-enables the warning for this hold's names.
 func (w *longWaits) onObtained(h *hold) {
 	if len(w.logged) > 0 {
 		delete(w.logged, h.name)

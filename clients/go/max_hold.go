@@ -13,7 +13,7 @@ func (m MaxHold) apply(o options) options {
 	return o
 }
 
-// A longer maximum hold counts as this one, so that sums of times do not overflow.
+// The maximum hold time is capped at this value, so that time arithmetic cannot overflow.
 const maxHoldMax = 100 * 365 * 24 * time.Hour
 
 func (o options) checkMaxHold() error {
@@ -23,7 +23,7 @@ func (o options) checkMaxHold() error {
 	return nil
 }
 
-// limit starts the maximum hold.
+// limit starts the timer for the maximum hold time.
 func (h *hold) limit(maxHold time.Duration) {
 	s := h.session
 	maxHold = min(maxHold, maxHoldMax)
@@ -31,7 +31,7 @@ func (h *hold) limit(maxHold time.Duration) {
 	h.maxHold = maxHold
 	h.expiry = s.after(maxHold, func() {
 		h.checkMaxHold()
-		// The user gets this time to stop.
+		// Give the user this long to stop.
 		h.expiry = s.after(s.lease.margin(), h.release)
 	})
 }

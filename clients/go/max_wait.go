@@ -19,7 +19,7 @@ func (m MaxWait) apply(o options) options {
 	return o
 }
 
-// limitWait returns the context of a wait.
+// limitWait applies MaxWait to ctx.
 func (o *options) limitWait(ctx context.Context) (context.Context, context.CancelFunc) {
 	if o.maxWait == 0 {
 		return ctx, func() {}
@@ -27,7 +27,7 @@ func (o *options) limitWait(ctx context.Context) (context.Context, context.Cance
 	return context.WithTimeout(ctx, o.maxWait)
 }
 
-// nameMaxWait completes the error of a wait whose time is over. That can happen before its first request.
+// nameMaxWait adds MaxWait to the error of a wait that has timed out, which can happen even before its first request.
 func (o *options) nameMaxWait(name string, err error) error {
 	own, isOwn := err.(*Error)
 	if !isOwn || o.maxWait == 0 || !errors.Is(err, context.DeadlineExceeded) {

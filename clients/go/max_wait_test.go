@@ -49,7 +49,7 @@ func TestMaxWaitLimitsTheWaitAndNotTheWork(t *testing.T) {
 			check(t, block(deadline, func(ctx context.Context) error {
 				_, hasDeadline := ctx.Deadline()
 				equal(t, hasDeadline, false)
-				// A slow host can miss the primary's first answer.
+				// On a slow host, the wait can time out before the primary's first response.
 				eventually(t, "a refusal", func() bool {
 					err := block(limit, nil)
 					expect(t, err, ErrNotStarted, "")

@@ -31,7 +31,7 @@ func (a allowed) and(warnings []Warning) allowed {
 	for _, warning := range warnings {
 		if warning == NoTable {
 			a |= allowsNoTable
-		} else if warning != "release-before-commit" { // Only the libraries of other languages can detect this one.
+		} else if warning != "release-before-commit" { // Only other languages' libraries can detect this one.
 			a |= allowsUnknown
 		}
 	}
@@ -43,7 +43,8 @@ func (a allowed) apply(o options) options {
 	return o
 }
 
-// Without Config.Strict, the process examines its first blocks, and then one in each interval. See spec/fence.sql.
+// Without Config.Strict, the process examines its first fenced transactions, and then one per interval. See
+// spec/fence.sql.
 const examinedFirst, examinedInterval = 100, 101
 
 var fencedBlocks atomic.Uint64
@@ -52,16 +53,16 @@ const unusedTransaction = "the fenced transaction did not access any table, so t
 	"run its statements on tx, and not on the pool or another connection; " +
 	"if this is intended, give the lock the option plumeria.Allow(plumeria.NoTable)"
 
-// Shortest time between two warnings about one lock, and the greatest number of names that a client remembers.
+// Minimum interval between warnings about the same lock, and the maximum number of names that a client remembers.
 const warningInterval, warnedNamesMax = time.Minute, 1000
 
-// warned has the time of the last warning about each lock.
+// warned records when the client last warned about each lock.
 type warned struct {
 	mu    sync.Mutex
 	times map[string]time.Time
 }
 
-// mayWarn forgets another name at the limit, so it can repeat a warning early, but never hides one.
+// mayWarn evicts another name when it reaches the limit, so it may repeat a warning early, but never hides one.
 func (w *warned) mayWarn(name string) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -93,7 +94,7 @@ func (h *hold) examinesNextBlock(dialect Dialect) bool {
 	return h.session.config.Strict || number <= examinedFirst || number%examinedInterval == 0
 }
 
-// examine runs the program's work and the check of the tag. It reports work that has not used the transaction.
+// examine runs the application's work and checks the tag. It warns or fails if the work did not use the transaction.
 func (h *hold) examine(ctx context.Context, tx Transaction, dialect Dialect, tag string, work func() error) error {
 	examine := examineInMySQL
 	if dialect == PostgreSQL {
@@ -135,7 +136,7 @@ func examineInMySQL(ctx context.Context, tx Transaction, tag string, work func()
 		return false, err
 	}
 	after, err := activityInMySQL(ctx, tx)
-	// MySQL also counts the check of the tag and the second query of the activity.
+	// MySQL also counts the tag check and the second activity query.
 	return after != before+2, err
 }
 

@@ -12,19 +12,19 @@ import (
 	"time"
 )
 
-// Calls whose answers the tests disturb.
+// Calls whose responses the tests tamper with.
 const submitCall, openCall, renewCall, waitsCall = 1, 9, 27, 38
 const beginRunCall, endRunCall, inUseCall, mailCall = 28, 29, 39, 40
 
-// Length of a welcome that accepts.
+// Length of a welcome that accepts the client.
 const welcomeBytes = 41
 
-// network lies between one client and the members. Its method dial fits Config.Dial.
+// network sits between one client and the members. Use its dial method as Config.Dial.
 type network struct {
 	mu      sync.Mutex
 	isCut   bool
 	sockets []net.Conn
-	// Can change the answer to a call, which begins after the number of the call. Nil ends the connection.
+	// May modify a call's response, starting after the method number. Returning nil closes the connection.
 	filter func(method byte, answer []byte) []byte
 }
 
@@ -43,7 +43,7 @@ func (n *network) dial(ctx context.Context, kind, address string) (net.Conn, err
 	return &filteredSocket{Conn: socket, network: n, next: io.LimitReader(socket, welcomeBytes)}, nil
 }
 
-// reset ends all connections. With isCut, new ones fail.
+// reset closes all connections. If isCut is true, new ones fail.
 func (n *network) reset(isCut bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -59,7 +59,7 @@ func (n *network) setFilter(filter func(byte, []byte) []byte) {
 	n.filter = filter
 }
 
-// loseOnce ends the connection in place of the next answer to this call.
+// loseOnce closes the connection instead of delivering the next response to this call.
 func (n *network) loseOnce(call byte) {
 	var once sync.Once
 	n.setFilter(func(method byte, answer []byte) []byte {
@@ -126,7 +126,7 @@ func appendVarints(bytes []byte, numbers ...uint64) []byte {
 	return bytes
 }
 
-// rawCall makes one call without the library, and returns the answer from the number of the call on.
+// rawCall makes one call without using the library, and returns the response starting at the method number.
 func rawCall(t *testing.T, endpoint string, call []byte) []byte {
 	t.Helper()
 	socket := must(net.Dial("tcp", endpoint))(t)

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// observation follows one call for the listener, until its acquisition ends. From the grant on, the session's mutex
-// guards it.
+// observation tracks one call for the listener, until its acquisition ends. Once the call is granted, the session's
+// mutex guards it.
 type observation struct {
 	kind  UseKind
 	names []string
@@ -16,7 +16,7 @@ type observation struct {
 	isGranted      bool
 }
 
-// observeWait is [withSession] for an acquire that the cache has not served. It sets o.observation first.
+// observeWait wraps [withSession] for an acquire that was not served from the cache. It sets o.observation first.
 func observeWait[T any](ctx context.Context, c *Client, o *options, kind UseKind, names []string,
 	searchTimeout searchTimeout, use func(*session) (T, error)) (result T, err error) {
 	acquire := func() (T, error) {
@@ -34,7 +34,7 @@ func observeWait[T any](ctx context.Context, c *Client, o *options, kind UseKind
 	o.observation = own
 	defer c.countWait(own)()
 	end := c.beginSpan(ctx, names[0], kind)
-	// It stays if a method of ctx panics.
+	// This is the error that is reported if one of ctx's methods panics.
 	err = errInterrupted
 	defer func() {
 		failure := err
@@ -52,7 +52,7 @@ func observeWait[T any](ctx context.Context, c *Client, o *options, kind UseKind
 	return acquire()
 }
 
-// countWait returns the function that ends the wait.
+// countWait registers a waiting call, and returns a function that unregisters it.
 func (c *Client) countWait(o *observation) func() {
 	c.lineage.mu.Lock()
 	defer c.lineage.mu.Unlock()
@@ -64,7 +64,7 @@ func (c *Client) countWait(o *observation) func() {
 	}
 }
 
-// currentUses is the argument of [UseCounter.BeginCounting].
+// currentUses is the function passed to [UseCounter.BeginCounting].
 func (c *Client) currentUses() (uses []CurrentUse) {
 	c.events.drain()
 	c.lineage.mu.Lock()
@@ -85,7 +85,7 @@ func (c *Client) currentUses() (uses []CurrentUse) {
 	return uses
 }
 
-// beginSpan can return nil.
+// beginSpan may return nil.
 func (c *Client) beginSpan(ctx context.Context, name string, kind UseKind) (end func(error)) {
 	if tracer, traces := c.config.Listener.(WaitTracer); traces {
 		defer c.recoverListener()
@@ -94,7 +94,8 @@ func (c *Client) beginSpan(ctx context.Context, name string, kind UseKind) (end 
 	return end
 }
 
-// outcomeOfFailure takes the error of a call without a grant. It is nil for a job whose period has a mark.
+// outcomeOfFailure classifies the error from a call that was not granted. err is nil for a job whose period is already
+// marked.
 func outcomeOfFailure(kind UseKind, err error) Outcome {
 	switch {
 	case kind == KindRun && (err == nil || errors.Is(err, ErrInUse) && !errors.Is(err, context.DeadlineExceeded)):
@@ -121,7 +122,7 @@ func (o *observation) report(c *Client, outcome Outcome, wait, hold time.Duratio
 	}
 }
 
-// reportEnd reports an invalid hold that has an observation.
+// reportEnd tells the listener how a hold ended. The hold must be invalid, and must have an observation.
 func (h *hold) reportEnd() {
 	o := h.observation
 	outcome := OutcomeLost
@@ -134,7 +135,8 @@ func (h *hold) reportEnd() {
 	o.report(h.session.client, outcome, o.granted-o.began, h.session.now.mono-o.granted)
 }
 
-// reportUnstartedJob reports a job that got its lock but has not run as a call without a grant. It takes the mutex.
+// reportUnstartedJob handles a job that acquired its lock but never ran, and reports it as a call that was not granted.
+// It locks the mutex.
 func (h *hold) reportUnstartedJob(err error) {
 	h.session.mu.Lock()
 	defer h.session.mu.Unlock()

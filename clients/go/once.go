@@ -48,8 +48,8 @@ type Once struct {
 	Ran bool
 	// Period is the period that the call counts towards.
 	Period Period
-	// Done describes the run that marked this period or a later one. If the job was skipped and Done is nil, another
-	// run is still active, or something else keeps the job's lock.
+	// Done describes the run that marked this period or a later one. If the job was skipped and Done is nil, another run
+	// is still active, or something else is holding the job's lock.
 	Done *Mark
 }
 
@@ -73,7 +73,7 @@ type Mark struct {
 
 // RunOnce runs job unless another caller has already started it in the current period, or is still running it. At most
 // one caller starts the job in each period. Skipping the job is not an error. The call never waits for another run, but
-// up to 5 s for any other holder of the job's lock.
+// waits up to 5 s for any other holder of the job's lock.
 //
 // Schedulers can tick slightly early, so a call in the last second of a period (or its last tenth, if that is shorter)
 // waits for the next period and counts towards it.
@@ -98,7 +98,7 @@ func (c *Client) RunOnceWith(ctx context.Context, name string, schedule Schedule
 		return Once{Period: period}, markNotStarted(err)
 	}
 	once, err := c.runJob(ctx, Job{Name: name, Period: period, RetryAfterFailure: schedule.RetryAfterFailure}, job, given)
-	// Two periods of one schedule are equal or do not overlap.
+	// Two periods from the same schedule are either equal or disjoint.
 	if mark := once.Done; mark != nil && mark.Period.Start.Before(period.End) &&
 		!(mark.Period.Start.Equal(period.Start) && mark.Period.End.Equal(period.End)) {
 		c.warn("plumeria: the job %q was skipped, because a run with another period or offset already covers the "+
@@ -108,10 +108,10 @@ func (c *Client) RunOnceWith(ctx context.Context, name string, schedule Schedule
 	return once, err
 }
 
-// Longest time by which a call can precede the period that it counts towards.
+// Maximum time by which a call may precede the period that it counts towards.
 const earlyCallMax = time.Second
 
-// awaitPeriod delays a call that has come this long before its period.
+// awaitPeriod delays a call that has arrived early until its period starts.
 func (c *Client) awaitPeriod(ctx context.Context, name string, early time.Duration) error {
 	if early <= 0 {
 		return nil
@@ -199,7 +199,7 @@ func (c *Client) runJob(ctx context.Context, job Job, work func(context.Context,
 	// This also reports a panic as a failure.
 	defer record.fail()
 	if guard.grace > 0 {
-		// After an outage, the answer can arrive before the renewal.
+		// After an outage, the response may arrive before the lease is renewed.
 		if err = guard.confirm(ctx, false); err != nil {
 			return once, err
 		}
@@ -249,17 +249,17 @@ func (s Schedule) PeriodAt(now time.Time) (Period, error) {
 	return Period{time.UnixMilli(start), time.UnixMilli(start + length)}, nil
 }
 
-// runRecord stores a run in the cluster.
+// runRecord records a run in the cluster.
 type runRecord struct {
 	guard   *Guard
 	job     Job
 	started time.Time
 	write   wire.Write
-	// Whether the cluster waits for the outcome.
+	// Whether the cluster is still waiting for the outcome.
 	isOpen bool
 }
 
-// begin returns the mark of another run, or nil if the period belongs to this one (L35).
+// begin returns another run's mark, or nil if the period belongs to this run (L35).
 func (r *runRecord) begin(ctx context.Context) (done *Mark, err error) {
 	if r.write, err = r.guard.beginWrite(); err != nil {
 		return nil, err
@@ -280,8 +280,8 @@ func (r *runRecord) begin(ctx context.Context) (done *Mark, err error) {
 	return nil, r.guard.writeError(*answer)
 }
 
-// succeed fails if the work may be incomplete, or if the period still needs its mark. A success counts even if
-// the caller's context has ended.
+// succeed reports a successful run. It fails if the work may be incomplete, or if the period could not be marked. A
+// success is reported even if the caller's context is done.
 func (r *runRecord) succeed(caller context.Context) (err error) {
 	if err := r.guard.confirmWork(caller); err != nil {
 		r.isOpen = false
@@ -290,7 +290,7 @@ func (r *runRecord) succeed(caller context.Context) (err error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	if r.guard.grace > 0 {
-		// A cancelled call waits as long as it would without a grace period.
+		// A cancelled call waits only as long as it would without a grace period.
 		go func(cancelled <-chan struct{}) {
 			select {
 			case <-cancelled:
@@ -315,8 +315,8 @@ func (r *runRecord) succeed(caller context.Context) (err error) {
 	return r.guard.writeError(answer)
 }
 
-// fail reports a failure, unless the run has an outcome. The wait ends before the lease. Otherwise the release
-// would report a loss for finished work.
+// fail reports a failure, unless the run already has an outcome. It stops waiting before the lease expires, because the
+// release would otherwise report finished work as lost.
 func (r *runRecord) fail() {
 	left, _ := r.guard.timeLeft()
 	ctx, cancel := context.WithTimeout(context.Background(), min(r.guard.session.answerTimeout(), left/2))
@@ -324,7 +324,8 @@ func (r *runRecord) fail() {
 	r.report(ctx, false)
 }
 
-// report sends the first outcome, and returns whether the cluster has stored it. Without one, the run is lost.
+// report sends the run's outcome, only once, and returns whether the cluster stored it. A run without an outcome counts
+// as lost.
 func (r *runRecord) report(ctx context.Context, hasSucceeded bool) bool {
 	if !r.isOpen {
 		return false

@@ -6,12 +6,12 @@ import (
 	"time"
 )
 
-// clientBeforeBoundary returns a client whose wall clock is this long before the start of an hour. The hour has
-// already begun on the real clock.
+// clientBeforeBoundary returns a client whose wall clock is the given time before the start of an hour. On the real
+// clock, that hour has already begun.
 func clientBeforeBoundary(t *testing.T, early time.Duration) (client *Client, boundary time.Time) {
 	clock := new(shiftedClock)
 	boundary = time.Now().Truncate(time.Hour)
-	// The second step is short, so it does not look like a sleep of the machine.
+	// The second adjustment is small, so it does not look as if the machine had slept.
 	clock.wall.Store(int64(time.Until(boundary) - early))
 	client = commonCluster(t).connect(t, Config{Lease: time.Hour, clock: clock.read})
 	clock.wall.Store(int64(time.Until(boundary) - early))

@@ -13,18 +13,18 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// opener asks members for a new session, possibly several at a time. It sends the same nonce to each, so that a lost
-// answer opens no second session. The lease counts from the first transmission of that nonce (L3).
+// opener requests a new session, possibly from several members at once. It sends the same nonce to each, so that a lost
+// response does not open a second session. The lease is measured from when that nonce was first sent (L3).
 type opener struct {
 	client *Client
 
 	mu      sync.Mutex
 	request wire.Session
-	// When the nonce was first sent. It is nil if the next request needs a new nonce.
+	// When the nonce was first sent, or nil if the next request needs a new nonce.
 	first *instant
-	// The requests that were sent with a hello, until a greeting takes them.
+	// Requests that were sent along with a hello, and that no greeting has picked up yet.
 	early map[*wire.Conn]sentOpen
-	// The results of the greetings that have succeeded.
+	// Results of the successful greetings.
 	results map[*wire.Conn]opened
 }
 
@@ -43,7 +43,7 @@ func newOpener(c *Client) *opener {
 	}}
 }
 
-// nextRequest takes a new nonce when half of the lease has passed.
+// nextRequest switches to a new nonce once half the lease has passed.
 func (o *opener) nextRequest() (request wire.Session, first instant) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -56,7 +56,7 @@ func (o *opener) nextRequest() (request wire.Session, first instant) {
 	return o.request, *o.first
 }
 
-// sentOpen is a request for a session that is under way.
+// sentOpen is an in-flight request to open a session.
 type sentOpen struct {
 	nonce wire.Uint128
 	first instant
@@ -68,8 +68,8 @@ func (o *opener) send(conn *wire.Conn) sentOpen {
 	return sentOpen{request.Nonce, first, wire.Start(conn, wire.Open(request))}
 }
 
-// sendEarly saves the round trip of the welcome. A client that has a cluster must see the welcome first, so that it
-// opens no session in another one (C4).
+// sendEarly saves a round trip by not waiting for the welcome. A client that already belongs to a cluster must see the
+// welcome first, so that it never opens a session in another one (C4).
 func (o *opener) sendEarly(conn *wire.Conn) {
 	if o.client.route.hasCluster() {
 		return
@@ -80,7 +80,7 @@ func (o *opener) sendEarly(conn *wire.Conn) {
 	o.early[conn] = sent
 }
 
-// takeEarlyOrSend returns the request whose answer the next greeting on this connection awaits.
+// takeEarlyOrSend returns the request that was sent with this connection's hello, or else sends a new one.
 func (o *opener) takeEarlyOrSend(conn *wire.Conn) sentOpen {
 	o.mu.Lock()
 	sent, isSent := o.early[conn]
@@ -92,7 +92,7 @@ func (o *opener) takeEarlyOrSend(conn *wire.Conn) sentOpen {
 	return o.send(conn)
 }
 
-// greet succeeds on a connection to the primary.
+// greet opens the session, which succeeds only if conn is connected to the primary.
 func (o *opener) greet(conn *wire.Conn) error {
 	own, err := o.open(context.Background(), conn)
 	if err == nil {
@@ -126,8 +126,8 @@ func (o *opener) open(ctx context.Context, conn *wire.Conn) (opened, error) {
 	return own, err
 }
 
-// renewIfLate gives a new session a fresh lease if a renewal is due already. The session holds nothing, so the
-// answer has no notices.
+// renewIfLate renews a new session's lease if a renewal is already due. The session holds nothing, so the response
+// contains no notices.
 func (c *Client) renewIfLate(ctx context.Context, conn *wire.Conn, session uint64, own *lease) error {
 	sent := c.config.clock()
 	if own.elapsed(sent) <= own.length/5 {
@@ -143,7 +143,7 @@ func (c *Client) renewIfLate(ctx context.Context, conn *wire.Conn, session uint6
 	return nil
 }
 
-// cut makes a text acceptable as the name of a client or host.
+// cut turns text into a valid client or host name.
 func cut(text string) string {
 	text = strings.ToValidUTF8(text, "\ufffd")
 	if len(text) > nameMaxBytes {

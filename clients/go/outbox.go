@@ -9,13 +9,13 @@ import (
 )
 
 const (
-	// More than one submission in flight hides the round trip. A small number lets batches grow.
+	// Having several submissions in flight hides round-trip latency, while keeping the number small lets batches grow.
 	submissionsMax = 4
-	// The same limit while a user waits for the write of its release.
+	// The same limit while a user is waiting for its release to be written.
 	urgentSubmissionsMax = 32
-	// Longest wait for that write (C2). It is far above the scheduling delays of a busy host.
+	// Maximum wait for that write (C2). It is far longer than the scheduling delays on a busy host.
 	writeWait = time.Second
-	// Pause after a server said that it is busy.
+	// Delay after a server reports that it is busy.
 	busyPause = 20 * time.Millisecond
 )
 
@@ -30,7 +30,7 @@ const (
 	asking
 )
 
-// A submission is filled in this order. Each kind has a share, so that none starves under load.
+// A submission is filled in this order. Each kind of request gets a share, so that none is starved under load.
 var shares = [...]struct {
 	priority priority
 	most     int
@@ -38,17 +38,17 @@ var shares = [...]struct {
 
 // requester is a lock or a permit.
 type requester interface {
-	// nextRequest returns nil if no request is needed any more.
+	// nextRequest returns nil if a request is no longer needed.
 	nextRequest() *request
 }
 
-// outboxEntry is the place of a requester in the outbox.
+// outboxEntry is a requester's position in the outbox.
 type outboxEntry struct {
 	owner requester
 	// Nil unless a request is due.
 	entry    *list.Element
 	priority priority
-	// Closed when the next request is written. Nil if no user waits for that.
+	// Closed when the next request has been written. Nil if no user is waiting for that.
 	written chan struct{}
 }
 
@@ -59,27 +59,27 @@ func (t *outboxEntry) whenWritten() chan struct{} {
 	return t.written
 }
 
-// request keeps its number until it has an outcome, so the cluster executes it once (L20).
+// request keeps its number until it has an outcome, so the cluster executes it only once (L20).
 type request struct {
 	wire.Request
 	answered func(number uint64, outcome wire.Outcome)
-	// Returns the request to send in place of a repetition. Nil if that is always the request itself.
+	// Returns the request to send when this one must be resent. If nil, the request itself is resent.
 	repeated   func() *request
 	isAnswered bool
 	written    chan struct{}
 }
 
-// outbox has the requests of a session. The session's mutex guards it.
+// outbox holds a session's outgoing requests. The session's mutex guards it.
 type outbox struct {
 	session *session
-	// By priority. The values are of type *outboxEntry.
+	// Indexed by priority. The values are of type *outboxEntry.
 	due [asking + 1]list.List
-	// Requests whose submission was refused or whose connection has ended.
+	// Requests to resend, because their submission was rejected or their connection closed.
 	again []*request
-	// Numbered requests from the floor on, in the order of their numbers.
+	// Requests from the floor onwards, sorted by number.
 	window []*request
 	last   uint64
-	// Number of users that wait for a write.
+	// Number of users waiting for a write.
 	awaited atomic.Int32
 }
 
@@ -101,8 +101,8 @@ func (o *outbox) hasDue() bool {
 	return o.due[freeing].Len()+o.due[repeating].Len()+o.due[asking].Len() > 0
 }
 
-// awaitWrites unlocks the session. It returns when these requests have left the process, the connection
-// has ended, or writeWait has passed. In the last case, it marks the link as stalled.
+// awaitWrites unlocks the session, and waits until these requests have been written, the connection closes, or
+// writeWait passes. In the last case, it marks the link as stalled.
 func (o *outbox) awaitWrites(writes []chan struct{}) {
 	k := o.session.link
 	o.awaited.Add(1)
@@ -138,7 +138,7 @@ func (o *outbox) floor() uint64 {
 	return o.last + 1 - uint64(len(o.window))
 }
 
-// take returns the requests of the next submission.
+// take returns the requests for the next submission.
 func (o *outbox) take(onlyFrees bool) []*request {
 	var batch []*request
 	for len(batch) < wire.SubmissionMax && len(o.again) > 0 {
@@ -171,7 +171,7 @@ func (k *link) submit() (written []chan struct{}) {
 	s := k.session
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	// The write of a keep-alive does not end the rest of the timer.
+	// Return before onEntered, so that writing a keep-alive does not wake a resting timer.
 	if !s.outbox.hasDue() && len(s.outbox.again) == 0 {
 		return nil
 	}
@@ -238,7 +238,8 @@ func (k *link) onSubmitted(sent *submission, outcomes []wire.Outcome, refusal *w
 			return
 		}
 		if outcomes[i].Kind == wire.LimitReached && r.Command.OnlyFrees() {
-			// A full cluster has a small window. The request holds the floor, so the window reaches it.
+			// A full cluster shrinks the request window. This request holds back the floor, so the window will eventually reach
+			// it.
 			s.outbox.again = append(s.outbox.again, r)
 			continue
 		}

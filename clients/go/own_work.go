@@ -9,20 +9,21 @@ import (
 	"strings"
 )
 
-// callWork calls the work. Its frame shows the address of the hold in the goroutine's stack trace.
+// callWork calls work. Its frame makes the hold's address appear in the goroutine's stack trace.
 //
 //go:noinline
 func callWork(h *hold, ctx context.Context, work func(context.Context) error) error {
 	err := work(ctx)
-	// A trace has the exact value only of an argument that is still in use.
+	// A stack trace shows an argument's exact value only while that argument is live.
 	runtime.KeepAlive(h)
 	return err
 }
 
-// ownStack is the stack trace of the calling goroutine. Its first use reads it.
+// ownStack is the calling goroutine's stack trace, captured on first use.
 type ownStack struct{ trace string }
 
-// runs reports whether the caller is inside the work of this hold. The trace of a deep stack omits frames.
+// runs reports whether the caller is inside this hold's work. It can miss that in a deep stack, whose trace omits
+// frames.
 func (o *ownStack) runs(h *hold) bool {
 	if o.trace == "" {
 		o.trace = string(debug.Stack())
@@ -31,8 +32,8 @@ func (o *ownStack) runs(h *hold) bool {
 	return strings.Contains(o.trace, fmt.Sprintf("\n%s(%p, ", function, h))
 }
 
-// stopOwnWork makes manual guards of the critical sections that run on the calling goroutine, because a close cannot
-// wait for its own caller (C5). If the trace omits a frame, the close waits for that section as for any other.
+// stopOwnWork turns the critical sections running on the calling goroutine into manual guards, because Close cannot
+// wait for its own caller (C5). If the trace omits a section's frame, Close waits for it like any other.
 func (s *session) stopOwnWork() {
 	var stack ownStack
 	s.enter()

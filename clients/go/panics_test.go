@@ -15,7 +15,7 @@ import (
 	"time"
 )
 
-// injector makes the program's code fail, and counts the failures.
+// injector injects failures into application code, and counts them.
 type injector struct {
 	t     *testing.T
 	count atomic.Int64
@@ -27,7 +27,7 @@ const failureKinds = 5
 
 var errInjected = errors.New("injected")
 
-// fail panics, ends the goroutine, or cancels and returns an error.
+// fail panics, exits the goroutine, or cancels and returns an error.
 func (i *injector) fail(kind int, cancel func()) error {
 	i.count.Add(1)
 	switch kind {
@@ -45,7 +45,7 @@ func (i *injector) fail(kind int, cancel func()) error {
 	return context.Canceled
 }
 
-// failingContext fails in one call of its methods.
+// failingContext injects a failure into one of its method calls.
 type failingContext struct {
 	context.Context
 	callsLeft atomic.Int32
@@ -62,7 +62,7 @@ func (c *failingContext) Done() <-chan struct{} { c.onCall(); return c.Context.D
 func (c *failingContext) Err() error            { c.onCall(); return c.Context.Err() }
 func (c *failingContext) Value(key any) any     { c.onCall(); return c.Context.Value(key) }
 
-// step makes one random call that fails in its context or in its work. It can end the goroutine.
+// step makes one random call whose context or work fails. It may exit the goroutine.
 func (i *injector) step(parent context.Context, random *rand.Rand, client *Client) {
 	defer func() {
 		if cause := recover(); cause != nil && cause != errInjected && !strings.Contains(fmt.Sprint(cause), "makeslice") {
@@ -100,7 +100,7 @@ func (i *injector) step(parent context.Context, random *rand.Rand, client *Clien
 	}
 }
 
-// This test is not parallel, because its load would delay the answers of other tests.
+// This test is not parallel, because its load would delay responses in other tests.
 func TestC12SeededPanicsExitsAndCancellationsLeaveNoLockAndNoValidGuard(t *testing.T) {
 	failures := shortOrLong[int64](1000, 10_000)
 	c, ctx, i := must(newCluster(1, nil))(t), within(t, 5*deadline), &injector{t: t}

@@ -15,8 +15,8 @@ import (
 	"unicode"
 )
 
-// All clients accept and reject the files in spec/pem.txt. The package encoding/pem does not, because it silently
-// skips every section that is indented or damaged.
+// All clients must accept and reject the same files, as listed in spec/pem.txt. encoding/pem cannot do that, because it
+// silently skips any section that is indented or damaged.
 
 const (
 	pemBegin  = "-----BEGIN "
@@ -29,13 +29,13 @@ const (
 // pemSection is the part of a file between a BEGIN line and its END line.
 type pemSection struct {
 	label string
-	// Number of the BEGIN line.
+	// Line number of the BEGIN line.
 	line int
-	// Without white space.
+	// With whitespace removed.
 	body string
 }
 
-// parseCertificates returns all certificates of a file, which may also have other sections.
+// parseCertificates returns all certificates in a file, which may also contain other sections.
 func parseCertificates(file []byte) (found []*x509.Certificate, err error) {
 	sections, err := pemSections(file)
 	if err != nil {
@@ -65,7 +65,7 @@ func parseCertificates(file []byte) (found []*x509.Certificate, err error) {
 	return found, nil
 }
 
-// parsePrivateKey returns the first private key of a file.
+// parsePrivateKey returns the first private key in a file.
 func parsePrivateKey(file []byte) (key crypto.PrivateKey, err error) {
 	sections, err := pemSections(file)
 	if err != nil {
@@ -105,7 +105,8 @@ func parsePrivateKey(file []byte) (key crypto.PrivateKey, err error) {
 	return key, nil
 }
 
-// isTooWeak reports whether Go would use a key that members reject, which would only show as a failed handshake.
+// isTooWeak reports whether a key is one that Go accepts but members reject, which would otherwise show up only as a
+// failed handshake.
 func isTooWeak(key crypto.PrivateKey) bool {
 	switch key := key.(type) {
 	case *rsa.PrivateKey:
@@ -127,13 +128,13 @@ func (s pemSection) decode() ([]byte, error) {
 
 // pemSections splits a file into its sections, and ignores the comments between them.
 func pemSections(file []byte) (sections []pemSection, err error) {
-	// The beginning of a binary file: an ASN.1 sequence whose length field has at least two bytes.
+	// A binary file starts with an ASN.1 sequence whose length field is at least two bytes long.
 	if len(file) >= 2 && file[0] == 0x30 && file[1] >= 0x80 {
 		return nil, errors.New("the file is binary (DER or PKCS #12); convert it to PEM with openssl")
 	}
-	// Without its zero bytes, a section in UTF-16 is ASCII, even if the rest of the file has another encoding.
+	// Removing zero bytes turns a UTF-16 section into ASCII, even if the rest of the file uses another encoding.
 	text := strings.ReplaceAll(string(file), "\x00", "")
-	// In secrets that come from JSON or a variable, a line end can be the two characters `\n`.
+	// Secrets that come from JSON or an environment variable may contain a literal `\n` instead of a newline.
 	text = strings.NewReplacer(`\r`, "", `\n`, "\n").Replace(text)
 
 	for line := 1; ; {
@@ -154,9 +155,9 @@ func pemSections(file []byte) (sections []pemSection, err error) {
 	}
 }
 
-// cutPEMSection takes a text that starts with the label of a BEGIN line, and the number of that line.
+// cutPEMSection parses one section. text starts at the label of its BEGIN line, and line is that line's number.
 func cutPEMSection(text string, line int) (section pemSection, after string, err error) {
-	// Errors repeat the label. Without its dashes, it would include the key of a file that has only one line.
+	// Errors quote the label. If the closing dashes are missing in a single-line file, the label would include the key.
 	label, rest, hasDashes := strings.Cut(text, pemDashes)
 	if !hasDashes || strings.Contains(label, "\n") || canBeSecret(label) {
 		return section, "", fmt.Errorf("line %d: the BEGIN line does not end with %q", line, pemDashes)
@@ -174,7 +175,7 @@ func cutPEMSection(text string, line int) (section pemSection, after string, err
 // The first line of a certificate's body. "MII" encodes the start of an ASN.1 sequence of at least 256 bytes.
 var strayCertificate = regexp.MustCompile(`(?m)^[ \t]*MII[A-Za-z0-9+/]{61}`)
 
-// checkPEMComment rejects the remains of a section in a text between sections, which starts on this line.
+// checkPEMComment rejects fragments of a section in the text between sections. line is where that text starts.
 func checkPEMComment(text string, line int) error {
 	if before, _, hasEnd := strings.Cut(text, pemEnd); hasEnd {
 		return fmt.Errorf("line %d: this END line has no matching BEGIN line; copy the whole file",

@@ -6,15 +6,15 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// permits are the permits that a session holds, waits for or releases.
+// permits tracks the permits that a session is holding, waiting for or releasing.
 type permits struct {
 	all map[*permit]struct{}
-	// A try must not fail because of the session's own releases, so it waits for the earlier ones. A semaphore's line
-	// has the abandoned permits whose release has no answer yet, and the tries behind them. The values are of type
-	// *permit, and no line is empty.
+	// A try must not fail because of the session's own pending releases, so it waits for earlier ones. Each semaphore's
+	// line contains the abandoned permits whose releases are unanswered, and the tries queued behind them. The values are
+	// of type *permit, and no line is empty.
 	lines    map[string]*list.List
 	byNumber map[uint64]*permit
-	// Total weight of each semaphore's permits that have a valid hold. No value is 0.
+	// Total weight of the validly held permits of each semaphore. Zero entries are removed.
 	taken map[string]int64
 }
 
@@ -40,14 +40,14 @@ type permit struct {
 	wait
 	options options
 
-	// Number of the acquire, or 0 if the server has nothing of this permit.
+	// Request number of the acquire, or 0 if the server has no record of this permit.
 	number uint64
 	// Token of the grant, or 0.
 	token uint64
 	slot  uint32
-	// The client must repeat the queued acquire (L11).
+	// The client must resend the queued acquire (L11).
 	isStale bool
-	// The request must be released. Unless the wait is over, a new one follows.
+	// The request must be released. If the caller is still waiting, a new one follows.
 	mustRelease bool
 	isPending   bool
 	sending     outboxEntry
@@ -67,14 +67,14 @@ func (p *permit) join() {
 	p.settle()
 }
 
-// finish ends the wait without a permit, unless it is over.
+// finish ends the wait without a permit, unless it has already ended.
 func (p *permit) finish(err error) {
 	if p.end(err) {
 		p.abandon()
 	}
 }
 
-// abandon releases the permit, whether it was granted or not (L34).
+// abandon releases the permit, whether or not it was granted (L34).
 func (p *permit) abandon() {
 	p.mustRelease = true
 	p.enterLine()
@@ -91,7 +91,7 @@ func (p *permit) enterLine() {
 	}
 }
 
-// leaveLine also starts the tries that have no release ahead of them any more.
+// leaveLine also starts any tries that no longer have a release ahead of them.
 func (p *permit) leaveLine() {
 	if p.place == nil {
 		return
@@ -153,7 +153,7 @@ func (p *permit) nextRequest() *request {
 	return step(p)
 }
 
-// ask sends the acquire, or repeats it under its number.
+// ask sends the acquire, or resends it under the same number.
 func (p *permit) ask() *request {
 	command := wire.Command{
 		Kind: wire.AcquirePermit, Name: p.name, Limit: uint32(p.limit), Weight: uint32(p.weight), Waits: p.inUse == nil,
@@ -181,7 +181,7 @@ func (p *permit) onAcquire(_ uint64, outcome wire.Outcome) {
 	case wire.LimitReached, wire.Denied:
 		p.finish(refusalIn(p.name, outcome))
 	default:
-		// An operator took the permit before the client learned of its grant.
+		// An operator forcibly released the permit before the client learned that it was granted.
 		p.mustRelease = true
 	}
 	p.settle()
@@ -196,7 +196,7 @@ func (p *permit) release() *request {
 	})
 }
 
-// forget notes that the server has nothing of this permit.
+// forget records that the server no longer knows about this permit.
 func (p *permit) forget() {
 	delete(p.session.permits.byNumber, p.number)
 	p.number = 0
@@ -208,7 +208,7 @@ func (s *session) onPermitNotice(notice wire.Notice) {
 	p := s.permits.byNumber[notice.Acquire]
 	switch {
 	case p == nil:
-		// The client forgets a permit only after its release, which also confirms a forced end.
+		// The client forgets a permit only after releasing it, which also confirms a forced release.
 		return
 	case notice.Kind == wire.NoticePermitGranted:
 		p.token, p.slot = notice.Token, notice.Slot

@@ -7,25 +7,27 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// Only the holder of a lock knows whether it uses the lock or merely caches it, so a try asks the holder through the
-// primary (L45). A yes ends the try. A no also stands for "unknown", so the try then acquires the lock as usual.
+// Only a lock's holder knows whether it is using the lock or merely caching it, so a try asks the holder through the
+// primary (L45). If the answer is yes, the try fails. No can also mean "unknown", so the try then acquires the lock as
+// usual.
 
 const (
-	// Longest time for which the first question delays the acquire. Only the acquire can show that the primary hangs,
-	// and a silent holder must not double the time of a try.
+	// Maximum time that the first question may delay the acquire. Only the acquire can reveal a hung primary, and an
+	// unresponsive holder must not make a try take twice as long.
 	firstQuestionMax = 10 * time.Millisecond
-	// First pause between the questions of a queued try. It doubles after each no, up to tryWait.
+	// Initial delay between a queued try's questions. It doubles after each "no", up to tryWait.
 	questionPause = time.Millisecond
-	// The first question only delays a try that succeeds, so a session skips it after this many successes in a row.
+	// For a try that succeeds, the first question only adds latency, so a session skips it after this many consecutive
+	// successes.
 	successesToSkip = 8
 )
 
-// askBeforeQueueing returns an error if another session uses one of the locks. It takes the mutex.
+// askBeforeQueueing returns an error if another session is using one of the locks. It locks the mutex.
 func (s *session) askBeforeQueueing(ctx context.Context, wanted []wantedLock) error {
 	if ctx.Err() != nil || s.skipsFirstQuestion(wanted) {
 		return nil
 	}
-	// With ctx as the parent, the timer's goroutine would call its methods, and a panic there would be fatal (C12).
+	// If ctx were the parent, the timer's goroutine would call its methods, and a panic there would be fatal (C12).
 	limited, cancel := context.WithTimeout(s.context, firstQuestionMax)
 	defer cancel()
 	if s.isUsedElsewhere(limited, wanted) {
@@ -35,8 +37,8 @@ func (s *session) askBeforeQueueing(ctx context.Context, wanted []wantedLock) er
 	return nil
 }
 
-// skipsFirstQuestion reports whether a question would save no request, because the session is closing, already has
-// or wants one of the locks, or expects the try to succeed. It takes the mutex.
+// skipsFirstQuestion reports whether asking would not save a request, because the session is closing, already holds or
+// is waiting for one of the locks, or expects the try to succeed. It locks the mutex.
 func (s *session) skipsFirstQuestion(wanted []wantedLock) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -57,11 +59,11 @@ func (s *session) countTry(hasSucceeded bool) {
 	}
 }
 
-// beginAsking makes a queued try ask until its wait is over, because the lock can pass to an earlier waiter, and a
-// holder can begin to use it. Each lock of a set can call it.
+// beginAsking makes a queued try keep asking until its wait ends, because the lock may pass to an earlier waiter, or a
+// holder may start using it. It may be called once for each lock in a set.
 func (w *waiter) beginAsking() {
 	if w.options.isJob() {
-		// Its looks ask the questions.
+		// For a job, the looks ask the questions.
 		close(w.queued)
 		return
 	} else if w.stopAsking != nil {
@@ -84,7 +86,7 @@ func (w *waiter) beginAsking() {
 	}()
 }
 
-// isUsedElsewhere asks the primary once. Every failure counts as no. It takes the mutex.
+// isUsedElsewhere asks the primary once, and treats any failure as "no". It locks the mutex.
 func (s *session) isUsedElsewhere(ctx context.Context, wanted []wantedLock) bool {
 	s.mu.Lock()
 	k := s.link
@@ -100,9 +102,9 @@ func (s *session) isUsedElsewhere(ctx context.Context, wanted []wantedLock) bool
 	return err == nil && isInUse
 }
 
-// answer returns the numbers of the questions whose locks the program uses. An acquisition ends under the mutex, before
-// the program can notice. So if the program releases a lock and then tells another client, that client's try gets no
-// yes.
+// answer returns the numbers of the questions whose locks the application is using. An acquisition ends under the
+// mutex, before the application can notice, so if it releases a lock and then tells another client, that client's try
+// is never told that the lock is in use.
 func (s *session) answer(questions []wire.Question) (inUse []uint64) {
 	for _, q := range questions {
 		l := s.locks[q.Name]
@@ -113,7 +115,7 @@ func (s *session) answer(questions []wire.Question) (inUse []uint64) {
 	return inUse
 }
 
-// isUsedByProgram reports whether the program has a valid guard of the lock.
+// isUsedByProgram reports whether the application has a valid guard for the lock.
 func (l *lock) isUsedByProgram() bool {
 	if l.latestUser != nil && l.latestUser.isUsedByProgram() {
 		return true
@@ -121,7 +123,7 @@ func (l *lock) isUsedByProgram() bool {
 	return l.session.firstUser(func(h *hold) bool { return h.uses(l) && h.isUsedByProgram() }) != nil
 }
 
-// isUsedByProgram reports whether the program has the hold, and the hold is valid.
+// isUsedByProgram reports whether the hold is valid and in the application's hands.
 func (h *hold) isUsedByProgram() bool {
 	return h.err == nil && !h.isUnused && h.session.isLive && h.left() > 0
 }

@@ -12,7 +12,7 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// saysYes returns the client's answer to a try of this mode.
+// saysYes reports whether the client would tell a try in this mode that the lock is in use.
 func saysYes(client *Client, name string, mode Mode) bool {
 	s := client.current.Load()
 	s.enter()
@@ -25,7 +25,7 @@ func TestL45ATryOfALockInUseMakesNoRequest(t *testing.T) {
 	must(c.connect(t, Config{}).Acquire(limited(t), name))(t)
 	for _, locks := range []map[string]Mode{{name: Shared}, {name: Exclusive, name + "/free": Exclusive}} {
 		client, counts := c.connect(t, Config{Dial: n.dial}), counted(n)
-		// On a busy machine, the answer can take longer than the try waits for it.
+		// On a busy machine, the answer can arrive after the try has stopped waiting for it.
 		eventually(t, "a try without a request", func() bool {
 			submissions := counts[submitCall].Load()
 			expect(t, errorOf(client.TryAcquireAll(limited(t), locks)), ErrInUse, name)
@@ -80,7 +80,7 @@ func TestL45OnlyAValidGuardThatConflictsIsInUse(t *testing.T) {
 	equal(t, saysYes(client, name, Exclusive), true)
 	equal(t, saysYes(client, name, Shared), false)
 
-	// The timer of the maximum hold has not fired.
+	// The timer for the maximum hold time has not fired yet.
 	clock.mono.Add(int64(time.Minute))
 	equal(t, saysYes(client, name, Exclusive), false)
 	expect(t, first.Release(), ErrLost, "maximum hold")
@@ -135,7 +135,7 @@ func TestL45ATryAfterAReleaseGetsNoYes(t *testing.T) {
 	})
 	for _, caching := range []Caching{AlwaysCache, NeverCache} {
 		holder := c.connect(t, Config{Caching: caching})
-		// On a busy machine, the hand-over can take longer than the try waits for it.
+		// On a busy machine, the try can give up before the lock has changed hands.
 		eventually(t, "a try that succeeds", func() bool {
 			check(t, holder.Do(limited(t), name, func(context.Context, *Guard) error { return nil }))
 			guard, err := client.TryAcquire(limited(t), name)

@@ -2,12 +2,12 @@ package plumeria
 
 import "example.org/plumeria/clients/go/internal/wire"
 
-// waitCheck compares the session's queued acquires with those of the primary, so that a lost notice does
-// no harm (L11). It belongs to one link.
+// waitCheck compares the session's queued acquires with the primary's list, so that a lost notice does no harm (L11).
+// Each link has its own.
 type waitCheck struct {
-	// A version whose list had all queued acquires, or nil.
+	// A version whose list contained all queued acquires, or nil.
 	checked *uint64
-	// Whether a list is needed, and whether a call for one is unanswered.
+	// Whether the list needs to be fetched, and whether a request for it is outstanding.
 	isDue, isAsked bool
 }
 
@@ -27,7 +27,7 @@ func (p *permit) askAgain() {
 	p.settle()
 }
 
-// queued returns the acquires that wait in the primary's queues, in any order.
+// queued returns the acquires that are waiting in the primary's queues, in no particular order.
 func (s *session) queued() (all []queuedAcquire) {
 	if s.waiting == 0 {
 		return nil
@@ -45,14 +45,14 @@ func (s *session) queued() (all []queuedAcquire) {
 	return all
 }
 
-// onWaitsVersion takes the version from a renewal.
+// onWaitsVersion schedules a check if a renewal reports a version that has not been checked.
 func (k *link) onWaitsVersion(version *uint64) {
 	if c := &k.waits; version != nil && !c.isAsked && (c.checked == nil || *c.checked != *version) {
 		c.isDue = true
 	}
 }
 
-// checkWaits does the check if it is due.
+// checkWaits runs the check if it is due.
 func (k *link) checkWaits() {
 	s := k.session
 	c := &k.waits

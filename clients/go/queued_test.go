@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// counted counts the answers to each call.
+// counted counts the responses to each method.
 func counted(n *network) *[256]atomic.Int64 {
 	var counts [256]atomic.Int64
 	n.setFilter(func(method byte, answer []byte) []byte {
@@ -53,7 +53,7 @@ func TestAReleaseOvertakesTheAcquiresOfItsClient(t *testing.T) {
 	client, count := c.connect(t, Config{Dial: n.dial, Lease: time.Hour}), 5000
 	permit := must(client.Semaphore(name, 1).Acquire(limited(t)))(t)
 	guard := must(client.Acquire(limited(t), name))(t)
-	// No acquire gets an answer, so the floor stays.
+	// No acquire gets a response, so the floor does not advance.
 	var answers sync.WaitGroup
 	answers.Add(1)
 	defer answers.Done()

@@ -5,17 +5,17 @@ import (
 	"time"
 )
 
-// Every try asks the primary and the holder (L45), so a loop that tries a busy lock without a pause would cost both of
-// them much CPU time.
+// Every try queries the primary and the holder (L45), so retrying a busy lock in a tight loop would cost both of them a
+// lot of CPU time.
 
 const (
-	// A refusal that comes this soon after the previous one of its lock is returned this much later.
+	// A refusal that comes within this time of the previous one for the same lock is delayed by this much.
 	refusalPause = time.Millisecond
-	// Number of names at which all are forgotten. That only saves a loop one pause.
+	// Once this many names are recorded, they are all forgotten. At worst, a loop skips one pause.
 	refusedNamesMax = 256
 )
 
-// refusals records when the latest refusal of each lock reached its caller, or will reach it.
+// refusals records when each lock's latest refusal was, or will be, returned to its caller.
 type refusals struct {
 	mu       sync.Mutex
 	returned map[string]time.Time

@@ -2,9 +2,8 @@ package plumeria
 
 import "example.org/plumeria/clients/go/internal/wire"
 
-// nextRequest makes the request that the lock needs at the moment of sending. So a release and the
-// acquire of a local waiter become one request, and a waiter that gives up early
-// costs nothing.
+// nextRequest builds the lock's next request just before it is sent. That way, a release and a local waiter's acquire
+// are merged into one request, and a waiter that gives up early costs nothing.
 func (l *lock) nextRequest() *request {
 	step, _ := l.nextStep()
 	if step == nil {
@@ -14,12 +13,13 @@ func (l *lock) nextRequest() *request {
 	return step(l)
 }
 
-// nextStep returns the method that makes the next request, or nil if none is needed.
+// nextStep returns the method that builds the next request, or nil if none is needed.
 func (l *lock) nextStep() (func(*lock) *request, priority) {
 	switch w := l.front(); {
 	case l.isPending:
 	case l.isReleasing:
-		// A lock set could overtake the release and end its grant, and the other requests are too rare to hurry.
+		// Only a single acquire may follow an unanswered release. A lock set could overtake the release and end its grant,
+		// and other requests are too rare to be worth hurrying.
 		isIdle := l.toRelease == 0 && l.grant == nil && l.place.number == 0 && !l.hasClaims
 		if isIdle && w != nil && !w.isSet() {
 			return (*lock).acquire, asking
@@ -61,7 +61,7 @@ func (l *lock) isPlaceUseful() bool {
 	}
 }
 
-// ask numbers a command. The lock settles after its outcome was handled.
+// ask assigns a request number to a command. The lock is settled once the outcome has been handled.
 func (l *lock) ask(command wire.Command, handle func(number uint64, outcome wire.Outcome)) *request {
 	command.Name = l.name
 	return l.session.outbox.number(command, func(number uint64, outcome wire.Outcome) {
@@ -101,14 +101,14 @@ func (l *lock) acquireAll() *request {
 	return r
 }
 
-// repeat asks for the state of a queued acquire, under its old number (L11).
+// repeat resends a queued acquire under its original number, to learn its state (L11).
 func (l *lock) repeat() *request {
 	l.place.isStale = false
 	asked := l.place
 	command := wire.Command{Kind: wire.Acquire, Name: l.name, Mode: asked.mode.wire()}
 	answered := func(_ uint64, outcome wire.Outcome) {
 		l.isPending = false
-		// After a refusal, the acquire may still have its place or a grant. A cancel ends both.
+		// After a refusal, the acquire may still be queued or granted. A cancel takes care of either.
 		if refusalIn(l.name, outcome) == nil {
 			l.onAcquire(asked, outcome)
 		}
@@ -118,8 +118,8 @@ func (l *lock) repeat() *request {
 	return &request{Number: asked.number, Command: command, answered: answered}
 }
 
-// onAcquire handles the outcome of an acquire. After any other outcome than these, the session has
-// no place, and the waiters ask again.
+// onAcquire handles the outcome of an acquire. Any outcome not listed here leaves the session out of the queue, and the
+// waiters request the lock again.
 func (l *lock) onAcquire(asked place, outcome wire.Outcome) {
 	l.place = place{}
 	switch outcome.Kind {
@@ -128,7 +128,7 @@ func (l *lock) onAcquire(asked place, outcome wire.Outcome) {
 	case wire.Queued:
 		l.place = asked
 	case wire.AlreadyHeld:
-		// The client does not know this grant, so it does not use it.
+		// The client does not know about this grant, so it releases it unused.
 		l.toRelease = outcome.Token
 	}
 }
@@ -142,14 +142,14 @@ func (l *lock) refuseWaiters(outcome wire.Outcome) {
 	}
 }
 
-// cancel also ends the grant if the server has made it meanwhile (L12).
+// cancel leaves the server's queue, or ends the grant if the lock was granted in the meantime (L12).
 func (l *lock) cancel() *request {
 	asked := l.place
 	l.place = place{}
 	return l.ask(wire.Command{Kind: wire.Cancel, Acquire: asked.number}, func(uint64, wire.Outcome) {})
 }
 
-// release joins the queue again in the same request if a local user waits.
+// release gives up the grant, and rejoins the queue in the same request if a local user is waiting.
 func (l *lock) release() *request {
 	if t := l.session.transfers[l]; t != nil && t.token == l.toRelease {
 		return l.transfer(t)
@@ -176,7 +176,8 @@ func (l *lock) release() *request {
 	})
 }
 
-// releasePlainly lets the next acquire follow without waiting for the answer, which cannot be a refusal (L13).
+// releasePlainly lets the next acquire follow without waiting for the response, since a plain release cannot be
+// rejected (L13).
 func (l *lock) releasePlainly(command wire.Command) *request {
 	command.Name = l.name
 	l.isPending = false
@@ -184,7 +185,7 @@ func (l *lock) releasePlainly(command wire.Command) *request {
 	l.onReleased(command.Token)
 	return l.session.outbox.number(command, func(uint64, wire.Outcome) {
 		l.isReleasing = false
-		// An acquire that has overtaken the release may have reported the grant again.
+		// An acquire that overtook the release may have reported the grant again.
 		l.onReleased(command.Token)
 		l.session.settle(l)
 	})
@@ -210,7 +211,7 @@ func (l *lock) downgrade() *request {
 				g.demand = demandNothing
 			}
 		default:
-			// The server does not know the grant, so an operator has ended it.
+			// The server does not know about the grant, so an operator must have forcibly released it.
 			l.onForced(g.token)
 		}
 	})

@@ -9,13 +9,14 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// A call's search timeout is the time for which it searches for a primary while the client has no session (C6).
-// With 0, the call waits for one attempt to open a session, which lasts for the connect timeout.
+// A call's search timeout is how long it searches for a primary while the client has no session (C6). If it is 0, the
+// call waits for a single attempt to open a session, which is limited by the connect timeout.
 
-// searchTimeout returns that time. The client calls it only if it has no session. Nil stands for 0.
+// searchTimeout returns that timeout. The client calls it only if it has no session. A nil function means 0.
 type searchTimeout func() time.Duration
 
-// untilDeadline returns the search timeout of a wait: all the time until the deadline of ctx, or else this time.
+// untilDeadline returns the search timeout for a wait: unlimited if ctx has a deadline to end it, or else the given
+// fallback.
 func untilDeadline(ctx context.Context, otherwise time.Duration) time.Duration {
 	if _, hasDeadline := ctx.Deadline(); hasDeadline {
 		return math.MaxInt64
@@ -23,7 +24,7 @@ func untilDeadline(ctx context.Context, otherwise time.Duration) time.Duration {
 	return otherwise
 }
 
-// beginTry notes the end of a try's grace, which counts from the start of the call.
+// beginTry records when a try's grace period ends, measured from the start of the call.
 func (o *options) beginTry(c *Client) {
 	if o.isTry && o.grace > 0 {
 		wait := o.grace
@@ -34,7 +35,7 @@ func (o *options) beginTry(c *Client) {
 	}
 }
 
-// searchTimeout of an acquire. A deadline does not make a try wait longer.
+// searchTimeout returns the search timeout for an acquire. A deadline does not make a try wait longer.
 func (o *options) searchTimeout(ctx context.Context, c *Client) time.Duration {
 	if o.isTry {
 		return o.triesUntil - c.config.clock().mono
@@ -84,13 +85,13 @@ func (c *Client) session(ctx context.Context, searchTimeout searchTimeout) (*ses
 	}
 }
 
-// isOutage reports whether an attempt to open a session has failed only because no primary answers.
+// isOutage reports whether an attempt to open a session failed only because no primary responded.
 func (c *Client) isOutage(err error) bool {
 	return errors.Is(err, ErrUnavailable) && !errors.Is(err, ErrLimit) && !errors.Is(err, errSmallerTokens) &&
 		!c.route.anyFailedWith(wire.ErrTLS)
 }
 
-// withSession calls use with the current session, and again with a new one if that is lost meanwhile.
+// withSession calls use with the current session, and retries with a new one if that session is lost during the call.
 func withSession[T any](ctx context.Context, c *Client, searchTimeout searchTimeout,
 	use func(*session) (T, error)) (T, error) {
 	for {

@@ -9,7 +9,7 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// Stands for the default connect timeout.
+// Stands in for the default connect timeout.
 const shortConnectTimeout = 300 * time.Millisecond
 
 func TestC6ACallWithoutASessionSearchesAsLongAsItsUserSaid(t *testing.T) {
@@ -89,7 +89,7 @@ func TestC6AJobRepeatsTheReportOfItsSuccessUntilItsGuardIsLost(t *testing.T) {
 	marked, unmarked := openJob(ctx, t, one.Client, name+"/1", 0, false), openJob(ctx, t, one.Client, name+"/2", 0, true)
 	one.cut(t)
 	for _, job := range []*openWork{stored, marked, unmarked} {
-		// The report has a context of its own.
+		// Reporting the outcome uses its own context.
 		ofWork := job.cancels[0]
 		job.end(nil)
 		until(t, "the report", one.Client, func(*session) bool { return len(job.cancels) == 1 && job.cancels[0] != ofWork })

@@ -7,9 +7,9 @@ import (
 	"strings"
 )
 
-// No message repeats a setting that has the form of a secret. spec/secrets.txt defines the forms.
+// Messages never include a setting that looks like a secret. The patterns are defined in spec/secrets.txt.
 
-// hidden stands for a text that a message must not repeat.
+// hidden replaces text that must not appear in a message.
 const hidden = "<not shown: it can be a secret>"
 
 var (
@@ -20,7 +20,7 @@ var (
 	extension   = regexp.MustCompile(`\.[[:alnum:]]{1,5}$`)
 )
 
-// canBeSecret reports whether the text has the form of a key, a token, a ticket or an address with a password.
+// canBeSecret reports whether text looks like a key, a token, a ticket or an address with a password.
 func canBeSecret(text string) bool {
 	for _, word := range longWord.FindAllString(text, -1) {
 		if 5*len(capital.FindAllString(word, -1)) >= len(word) && mixedCase.MatchString(word) && !extension.MatchString(word) {

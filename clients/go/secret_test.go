@@ -34,7 +34,7 @@ func TestAnErrorRepeatsAMistypedPathButNoSecret(t *testing.T) {
 				}
 				continue
 			}
-			// Only a text that is also a DNS name passes as that of a cluster.
+			// A secret is accepted as a cluster name only if it is also a valid DNS name.
 			if name != "LOCK_TLS_CLUSTER" || len(text) > 63 {
 				expect(t, err, ErrInvalid, name)
 			}
@@ -77,7 +77,7 @@ func TestNoPrintedValueShowsASecret(t *testing.T) {
 		slog.New(slog.NewJSONHandler(&printed, nil)).Info("", "value", value)
 	}
 	log(Ticket(line))
-	// The last value is what a printer finds in the client by reflection.
+	// The last value is what a reflection-based printer would find inside the client.
 	inside := struct {
 		config Config
 		texts  any

@@ -12,7 +12,7 @@ type Semaphore struct {
 	client        *Client
 	name          string
 	limit, weight int
-	// Only the fields that the methods below set.
+	// Contains only the fields that the methods below set.
 	given options
 }
 

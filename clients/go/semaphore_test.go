@@ -34,7 +34,7 @@ func TestPermitsAndWaitsThatHaveEndedLeaveNoState(t *testing.T) {
 	must(pool.WithWeight(3).TryAcquire(ctx))(t)
 }
 
-// joinTry starts a try. The caller has the session's mutex.
+// joinTry starts a try. The caller must hold the session's mutex.
 func joinTry(s *session, pool Semaphore) *permit {
 	try := &permit{session: s, Semaphore: pool, wait: newWait(true)}
 	try.join()
@@ -50,7 +50,7 @@ func TestTriesSucceedAfterTheirOwnReleasesAndNeedOnePlaceEach(t *testing.T) {
 		held = append(held, must(pool.Acquire(ctx))(t))
 	}
 
-	// The mutex keeps all requests in the outbox.
+	// Holding the mutex keeps all requests in the outbox.
 	s := client.current.Load()
 	s.enter()
 	for _, permit := range held {
@@ -78,7 +78,7 @@ func TestATryWaitsOnlyForEarlierReleasesOfItsSemaphore(t *testing.T) {
 	pool := client.Semaphore(t.Name(), 3)
 	acquire := func() *Permit { return must(pool.Acquire(ctx))(t) }
 	first, second, later := acquire(), acquire(), acquire()
-	// The mutex keeps real answers away.
+	// Holding the mutex blocks the real responses.
 	s := client.current.Load()
 	s.enter()
 	answer := func(released *Permit) {
@@ -140,7 +140,7 @@ func TestOneCallerStartsTheJobOfAPeriodEvenIfItFails(t *testing.T) {
 	once, err := one.RunOnce(ctx, name, schedule, func(_ context.Context, run Run) error {
 		token = run.Guard.Token()
 		for _, client := range []*Client{one, other} {
-			// Programs can use a literal without keys, so Once cannot get another field.
+			// Applications may use an unkeyed literal, so adding a field to Once would break them.
 			equal(t, must(client.RunOnce(ctx, name, schedule, never))(t), Once{false, run.Period, nil})
 			skip := must(client.RunJob(ctx, Job{Name: name, Period: run.Period}, never))(t)
 			equal(t, fmt.Sprint(skip.Active.Client, skip.Active.Token), fmt.Sprint("one", token))

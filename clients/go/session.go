@@ -11,52 +11,51 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// session is one registration with the cluster, with its lease and everything that it holds. It
-// survives changes of the connection. One mutex guards it, and no code blocks or calls the program
-// while it has this mutex.
+// session is one registration with the cluster, including its lease and everything it holds. It survives reconnects.
+// One mutex guards it, and no code may block or call into the application while holding that mutex.
 type session struct {
 	client  *Client
 	config  *Config
 	id      uint64
 	nonce   wire.Uint128
 	cluster wire.Cluster
-	// The session belongs to a fake guard of a test, and has no cluster.
+	// The session belongs to a test's fake guard, and has no cluster.
 	isFake bool
-	// No fence refuses that guard.
+	// Every fence accepts that guard.
 	hasAnyToken bool
-	// Ends with the session, and stops its goroutines.
+	// Cancelled when the session ends, which stops its goroutines.
 	context context.Context
 	cancel  context.CancelFunc
 
 	*lineage
-	// Signals each step of the session while it closes.
+	// Signalled after each step while the session is closing.
 	stepped sync.Cond
-	// The clocks when the mutex was locked.
+	// Clock readings from when the mutex was locked.
 	now   instant
 	lease lease
-	// Whether the lease is in force. If not, no user starts and no hook runs.
+	// Whether the lease is valid. If not, no users start and no hooks run.
 	isLive bool
 	// Nil unless the lease has run out.
 	outage *outage
-	// Error for new users while the session closes and after its end, or nil.
+	// Error for new users once the session is closing or has ended, or nil.
 	refusesUsers error
-	// Whether that error also applies to callers with the context of a hook.
+	// Whether that error also applies to calls from revoke hooks.
 	refusesHooks bool
 	// Why the session has ended, or nil.
 	ended error
 
 	locks   map[string]*lock
 	permits permits
-	// Transfers that are not sent yet, and claims without a result. They are rare, so a lock has no field for them.
+	// Unsent transfers and unresolved claims. They are too rare to justify fields in lock.
 	transfers map[*lock]*transfer
 	claims    map[*lock][]*claim
 	// Holds that count as users, and stale critical sections. The values are of type *hold.
 	holds list.List
-	// Number of waiters so far, and of values and marks.
+	// Number of waiters so far, and of values and marks written.
 	waiters, writes uint64
-	// Number of tries that have succeeded since the last one failed, apart from those of cached locks.
+	// Number of successful tries since the last failed one, not counting tries of cached locks.
 	successfulTries atomic.Int64
-	// Whether a lookup of a holder was denied. Further ones would fill the member's log with denials.
+	// Whether a holder lookup was denied. More lookups would fill the member's log with denials.
 	isListingDenied atomic.Bool
 	// Locks whose grants other sessions have demanded.
 	yielding map[*lock]struct{}
@@ -66,20 +65,20 @@ type session struct {
 	outbox  outbox
 
 	flushes []flush
-	// Number of goroutines that run hooks.
+	// Number of goroutines running hooks.
 	flushers int
 	// Whether a hook has returned since the last tick.
 	hasFlushed bool
-	// Number of goroutines that wait for a lock or permit.
+	// Number of goroutines waiting for a lock or permit.
 	waiting int
-	// Last error of a hook.
+	// The last error returned by a hook.
 	flushError error
 
 	// Calls keepTime.
 	timer *time.Timer
 	// Whether the timer is set for longer than its usual interval.
 	isResting bool
-	// Whether a hold may have a context, which must end without a call by the program.
+	// Whether any hold may have a context, which must be cancelled even if the application makes no calls.
 	hasContexts bool
 
 	// Connection to the primary, or nil.
@@ -89,17 +88,17 @@ type session struct {
 	pace   pace
 }
 
-// lineage has what the successive sessions of one client share.
+// lineage holds the state shared by a client's successive sessions.
 type lineage struct {
-	// The mutex of each session.
+	// Serves as the mutex for every session.
 	mu sync.Mutex
-	// Stale critical sections by the name of each of their locks (C11).
+	// Stale critical sections, indexed by the name of each lock they held (C11).
 	staleSections map[string][]*hold
 	tries         pendingTries
-	// Greatest token or session id so far. The cluster takes both from one counter.
+	// Highest token or session ID seen so far. The cluster draws both from one counter.
 	greatestToken uint64
 	longWaits     longWaits
-	// Calls that wait, if the client has a listener. The values are of type *observation.
+	// Waiting calls, if the client has a listener. The values are of type *observation.
 	waits list.List
 }
 
@@ -127,8 +126,8 @@ func newSession(c *Client, id uint64, nonce wire.Uint128, opened lease) *session
 	return s
 }
 
-// enter locks the mutex and ends the lease if its time is over. So no step depends on a timer, and a
-// renewal that arrives too late revives no lost guard (L10).
+// enter locks the mutex, and expires the lease if its time is up. That way, no step depends on a timer firing, and a
+// late renewal cannot revive a lost guard (L10).
 func (s *session) enter() {
 	s.mu.Lock()
 	s.onEntered()
@@ -152,7 +151,7 @@ func (s *session) onEntered() {
 	}
 }
 
-// after calls step with the mutex after this time.
+// after calls step after a delay, with the mutex held.
 func (s *session) after(delay time.Duration, step func()) *time.Timer {
 	return time.AfterFunc(delay, func() {
 		s.enter()
@@ -162,7 +161,7 @@ func (s *session) after(delay time.Duration, step func()) *time.Timer {
 	})
 }
 
-// lock returns the state of a name. Settling removes it again when it is not needed.
+// lock returns the state for a name, creating it if necessary. Settling removes it once it is no longer needed.
 func (s *session) lock(name string) *lock {
 	l := s.locks[name]
 	if l == nil {
@@ -173,13 +172,13 @@ func (s *session) lock(name string) *lock {
 	return l
 }
 
-// touch records that facts of the lock have changed. The next call of settle acts on them.
+// touch records that the lock's facts have changed, so that the next call to settle acts on them.
 func (s *session) touch(l *lock) { s.touched = append(s.touched, l) }
 
 // settle settles these locks and all touched ones.
 func (s *session) settle(locks ...*lock) {
 	s.touched = append(s.touched, locks...)
-	// Settling a lock can touch further ones, so the list can grow during this loop.
+	// Settling a lock can touch others, so the list may grow during this loop.
 	for i := 0; i < len(s.touched); i++ {
 		if s.ended == nil {
 			s.touched[i].settle()
@@ -192,19 +191,19 @@ func (s *session) settle(locks ...*lock) {
 	}
 }
 
-// wake makes the connection ask for the requests that are due.
+// wake makes the connection send the requests that are due.
 func (s *session) wake() {
 	if s.link != nil {
 		s.link.conn.Wake()
 	}
 }
 
-// isServed reports whether a primary answers, as far as the client knows.
+// isServed reports whether a primary is responding, as far as the client knows.
 func (s *session) isServed() bool {
 	return s.isLive && s.link != nil && s.link.isAnswering()
 }
 
-// onNotices passes each notice to its lock or permit. It returns whether a revoke was new to the client.
+// onNotices passes each notice to its lock or permit. It reports whether any revoke was new to the client.
 func (s *session) onNotices(notices []wire.Notice) (isNews bool) {
 	for _, notice := range notices {
 		switch notice.Kind {
@@ -229,7 +228,7 @@ func (s *session) onNotices(notices []wire.Notice) (isNews bool) {
 	return isNews
 }
 
-// renew starts the lease anew from the time at which an answered keep-alive was sent (L2).
+// renew restarts the lease from the time when the answered keep-alive was sent (L2).
 func (s *session) renew(sent instant) {
 	if sent.mono < s.lease.start.mono {
 		return
@@ -284,7 +283,7 @@ func (s *session) refuses(o options) bool {
 	return s.refusesUsers != nil && (s.refusesHooks || !o.isOfHook)
 }
 
-// end ends the session on this side.
+// end ends the session on the client side.
 func (s *session) end(cause error) {
 	if s.ended != nil {
 		return

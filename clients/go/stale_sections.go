@@ -7,23 +7,24 @@ import (
 	"time"
 )
 
-// A critical section is stale if it still runs after its lease or session has ended (C11). Two invariants apply:
+// A critical section is stale if it is still running after its lease or session has ended (C11). Two invariants apply:
 //
 //   - The session keeps the section's grant while the lock has no local waiter.
 //   - Only waiters that may pass the section are in the lock's queue. All others wait outside, at a gate.
 //
-// A manual acquire and a nested section may pass, because the stale critical section can be waiting for them.
-// Nesting goes by goroutine rather than by context, because applications pass contexts to background work.
+// A manual acquire and a nested section may pass, because the stale critical section may be waiting for them. Nesting
+// is detected by goroutine rather than by context, because applications pass contexts to background work.
 
-// gate has the state of one call that stale critical sections can delay. It outlasts a session.
+// gate holds the state of one call that stale critical sections may delay. It carries over from one session to the
+// next.
 type gate struct {
-	// Whether the call has met a stale critical section.
+	// Whether the call has encountered a stale critical section.
 	isMet bool
 	// Monotonic time at which a call without a deadline fails. Go cannot tell whether the stale work is waiting for
 	// the caller's goroutine, which would be a deadlock.
 	givesUp time.Duration
-	// Whether the call already conflicted with the critical section before the loss. Then the section does not wait for
-	// it.
+	// Whether the call already conflicted with the critical section before the loss, in which case the section cannot be
+	// waiting for it.
 	isUnrelated bool
 	mayPass     bool
 }
@@ -40,8 +41,8 @@ const stuckReason = "gave up waiting for a critical section in this client that 
 	"(possible deadlock). Make that critical section stop when its context is cancelled, and retry from outside " +
 	"it, or set MaxWait to wait longer"
 
-// loseAll invalidates the selected holds at the end of the lease, of their grace period or of the session. Their users
-// can rely on the grants until the monotonic time guaranteed.
+// loseAll invalidates the selected holds when the lease, their grace period or the session ends. Their users can rely
+// on the grants until guaranteed, which is a monotonic time.
 func (s *session) loseAll(reason string, guaranteed time.Duration, selects func(*hold) bool) {
 	s.lose(reason, func(h *hold) bool {
 		if !selects(h) {
@@ -77,7 +78,8 @@ func (h *hold) closeGate() {
 	}
 }
 
-// openGate ends the hold's time as a stale critical section, if it is one. The caller must retire or dismiss the hold.
+// openGate stops treating the hold as a stale critical section, if it is one. The caller must retire or dismiss the
+// hold.
 func (h *hold) openGate() {
 	if h.stopped == nil {
 		return
@@ -102,12 +104,12 @@ func (h *hold) conflictsWith(wanted wantedLock) bool {
 	return false
 }
 
-// hasGrantOf reports whether the hold has used the current grant of this lock, which can be nil.
+// hasGrantOf reports whether the hold has used the current grant of l, which may be nil.
 func (h *hold) hasGrantOf(l *lock) bool {
 	return h.uses(l) && l.grant != nil && l.grant.token == h.token
 }
 
-// isKept reports whether the grant must stay for a stale critical section.
+// isKept reports whether the grant must be kept for a stale critical section.
 func (l *lock) isKept() bool { return l.waiters.Len() == 0 && l.isUnderStaleSection() }
 
 func (l *lock) isUnderStaleSection() bool {
@@ -119,7 +121,8 @@ func (l *lock) isUnderStaleSection() bool {
 	return false
 }
 
-// warnIfUnderStaleSection runs when the grant begins to go back. A failed hook repeats that step.
+// warnIfUnderStaleSection is called when the client starts releasing the grant. It warns only once, because a failed
+// hook repeats that step.
 func (l *lock) warnIfUnderStaleSection() {
 	if !l.grant.hasWarned && l.isUnderStaleSection() {
 		l.grant.hasWarned = true
@@ -129,7 +132,7 @@ func (l *lock) warnIfUnderStaleSection() {
 	}
 }
 
-// forceStaleSections ends the stale critical sections of a grant that an operator took.
+// forceStaleSections dismisses the stale critical sections of a grant that an operator has forcibly released.
 func (l *lock) forceStaleSections(token uint64) {
 	for _, h := range slices.Clone(l.session.staleSections[l.name]) {
 		if h.session == l.session && h.token == token {
@@ -139,7 +142,7 @@ func (l *lock) forceStaleSections(token uint64) {
 	}
 }
 
-// staleSectionBefore returns a stale critical section for which the caller must wait, and the name of the lock, or nil.
+// staleSectionBefore returns a stale critical section that the caller must wait for, or nil, and the lock's name.
 func (s *session) staleSectionBefore(wanted []wantedLock, g *gate) (blocker *hold, name string) {
 	if g.mayPass {
 		return nil, ""
@@ -147,12 +150,12 @@ func (s *session) staleSectionBefore(wanted []wantedLock, g *gate) (blocker *hol
 	var stack ownStack
 	for _, one := range wanted {
 		for _, h := range s.staleSections[one.name] {
-			// A call inside the work of the stale critical section would wait for itself.
+			// A call from inside the stale critical section would wait for itself.
 			if !g.isMet && stack.runs(h) {
 				g.mayPass = true
 				return nil, ""
 			}
-			// Even a waiter without a conflict would make the session give back the stale critical section's grant.
+			// Even a non-conflicting waiter would make the session release the stale critical section's grant.
 			if h.conflictsWith(one) || h.hasGrantOf(s.locks[one.name]) {
 				blocker = h
 				name = one.name

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Time for which a test checks that something does not happen.
+// How long a test waits to check that something does not happen.
 const quietTime = 200 * time.Millisecond
 
 // outageClient can lose its lease while the server keeps its session.
@@ -23,7 +23,7 @@ func (c *cluster) connectForOutage(t *testing.T, config Config) *outageClient {
 	return client
 }
 
-// outage returns when the lease is in force again.
+// outage expires the lease on the client side, and waits until it is valid again.
 func (c *outageClient) outage(t *testing.T) {
 	until(t, "all answers", c.Client, func(s *session) bool { return s.link != nil && len(s.link.keepAlives) == 0 })
 	c.clock.mono.Add(int64(time.Hour))
@@ -67,7 +67,7 @@ func TestC11APossiblyNestedBlockWithoutADeadlineFailsAfterALease(t *testing.T) {
 	_, stop := blocked(t, client, name)
 	earlier := doing(context.Background(), client, name)
 	untilLocalWaiters(t, client, name, 1)
-	// The lease ends now, and the client counts a shorter one from here on.
+	// Expire the lease now, and make the client use a shorter one from here on.
 	const lease = 3 * time.Second
 	s := client.current.Load()
 	s.enter()
@@ -83,7 +83,7 @@ func TestC11APossiblyNestedBlockWithoutADeadlineFailsAfterALease(t *testing.T) {
 	patient.isPendingFor(t, quietTime)
 	expect(t, stop(), ErrLost, "")
 	for _, waiting := range []*future[uint64]{earlier, patient} {
-		// On a busy machine, the short lease can end again during a critical section.
+		// On a busy machine, the short lease can expire again during a critical section.
 		token, _ = waiting.get()
 		rises(t, 0, token)
 	}

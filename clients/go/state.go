@@ -61,7 +61,7 @@ func (c *Client) Inspect(ctx context.Context, name string) (LockState, error) {
 }
 
 func (s *session) readLock(ctx context.Context, name string) (wire.Lock, error) {
-	// A name comes before all longer names that begin with it.
+	// A name sorts before all longer names that start with it.
 	page, err := query(ctx, s, wire.ReadLocks(name, "", 1, false))
 	if err != nil || len(page.Locks) == 0 || page.Locks[0].Name != name {
 		return wire.Lock{Name: name}, err
@@ -75,7 +75,7 @@ type SemaphoreState struct {
 	Holders, Waiters []PermitState
 }
 
-// PermitState is a permit that is held or awaited.
+// PermitState describes a holder of a semaphore, or a waiter for it.
 type PermitState struct {
 	Process
 	Weight int
@@ -98,7 +98,7 @@ func (c *Client) InspectSemaphore(ctx context.Context, name string) (SemaphoreSt
 				return SemaphoreState{Name: name}, err
 			}
 			for _, permit := range page.Permits {
-				// The permits of longer names follow.
+				// The remaining permits belong to longer names.
 				if permit.Name != name {
 					return state, nil
 				}
@@ -142,7 +142,7 @@ func (l *LockState) clone() LockState {
 	return LockState{l.Name, append([]Holder(nil), l.Holders...), append([]Waiter(nil), l.Waiters...)}
 }
 
-// apply makes a change that is later than this state.
+// apply updates the state with a later change.
 func (l *LockState) apply(event wire.Event) {
 	party := event.Party
 	switch event.Kind {

@@ -14,14 +14,14 @@ import (
 
 const stressLocks, stressLimit = 4, 3
 
-// ledger is the resource that the locks protect. Each client adds to counters in a cache of its own,
-// and only its revoke hook writes them back.
+// ledger is the resource that the locks protect. Each client increments counters in its own cache, and only its revoke
+// hook writes them back.
 type ledger struct {
 	t  *testing.T
 	mu sync.Mutex
 	// By name: the stored counter, the number of additions, and the token of the last writer.
 	stored, added, tokens map[string]uint64
-	// Current users by name, or -1 for an exclusive one.
+	// Number of current users by name, or -1 for an exclusive user.
 	users map[string]int
 	slots map[int]bool
 	units int
@@ -42,7 +42,7 @@ func (l *ledger) hook(cache map[string]uint64) func(context.Context, *Revocation
 	}
 }
 
-// use reads the counters, and adds to those whose locks are exclusive. cache is nil without a hook.
+// use reads the counters, and increments those whose locks are exclusive. cache is nil if the client has no hook.
 func (l *ledger) use(locks map[string]Mode, token uint64, cache map[string]uint64, work time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -90,7 +90,7 @@ func (l *ledger) pause(work time.Duration) {
 	l.mu.Lock()
 }
 
-// step makes one random call. Half of the calls wait without a limit, so a lost wake-up stops the test.
+// step makes one random call. Half of the calls have no timeout, so a lost wake-up hangs the test.
 func (l *ledger) step(ctx context.Context, random *rand.Rand, client *Client, cache map[string]uint64) (err error) {
 	if random.IntN(2) == 0 {
 		var cancel context.CancelFunc

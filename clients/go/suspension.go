@@ -7,13 +7,13 @@ import (
 	"time"
 )
 
-// A hold is suspended while it has no error and the lease is not in force (C14). It has no state of its own
-// for that, and these invariants apply:
+// A hold is suspended while it has no error but the lease is not valid (C14). There is no separate state for this, and
+// these invariants apply:
 //
 //   - A suspended hold counts as a user, so the client keeps its grant.
-//   - Only a renewal puts the lease in force again. Its answer lists each forced grant of the session, and
-//     those holds are lost before that. So a hold is valid again only if its grant has never ended.
-//   - Each step first loses the holds whose grace period is over, so a late renewal does not save them.
+//   - Only a renewal makes the lease valid again. Its response lists all of the session's forcibly released grants,
+//     whose holds are invalidated first, so a hold becomes valid again only if its grant never ended.
+//   - Each step first invalidates the holds whose grace period has expired, so a late renewal cannot save them.
 
 // OutageGrace is an [Option] that sets a grace period: how long an acquisition may wait for an outage to end after its
 // lease has run out. In the meantime, the guard is suspended: Err returns an error and ValidFor returns 0, but its
@@ -51,20 +51,20 @@ const (
 		"protected; next time, call Confirm before releasing it"
 )
 
-// errSuspended marks the error of a call that needs a valid hold and has not waited for it.
+// errSuspended marks the error from a call that needs a valid hold, but did not wait for a suspension to end.
 var errSuspended = errors.New(suspendedReason)
 
-// outage is a time in which a session's lease is not in force.
+// outage is a period during which a session's lease is not valid.
 type outage struct {
-	// The lease that has run out. The grace periods count from its end.
+	// The lease that has run out. Grace periods are measured from its expiry.
 	lease lease
 	// Lower bound for the grace periods of the suspended holds.
 	shortestGrace time.Duration
-	// Closed when the lease is in force again.
+	// Closed when the lease is valid again.
 	ended chan struct{}
 }
 
-// endGraces loses the holds whose grace period is over, and those without one.
+// endGraces invalidates the holds whose grace period has expired, and those that have none.
 func (s *session) endGraces() {
 	o := s.outage
 	overdue := o.lease.overdue(s.now)
@@ -84,10 +84,10 @@ func (s *session) endGraces() {
 		}
 	}
 	refusal := s.client.route.lastRefusal()
-	// After a step of the wall clock, users get the rest of the lease to stop.
+	// After a wall-clock jump, users get the rest of the lease to stop.
 	s.loseAll(leaseEndedReason+refusal, o.lease.deadline(), func(h *hold) bool { return h.grace == 0 })
 	s.loseAll(graceEndedReason+refusal, o.lease.deadline(), func(h *hold) bool { return h.grace <= overdue })
-	// Shared users may join a hold that becomes valid again, even if its grant has had a lost user.
+	// Shared users may join a hold that becomes valid again, even if another user of its grant was lost.
 	for _, g := range kept {
 		g.isSingleAcquisition, g.isSpent = g.isSingleAcquisition || g.isSpent, false
 	}
@@ -112,12 +112,14 @@ func (l *lock) hasSuspendedUser() bool {
 // lease.
 func (h *hold) Confirm(ctx context.Context) error { return h.confirm(ctx, true) }
 
-// confirm waits while the hold is suspended. isExplicit is false if the library confirms for the program.
+// confirm waits while the hold is suspended. isExplicit is false if the library is confirming on the application's
+// behalf.
 func (h *hold) confirm(ctx context.Context, isExplicit bool) error {
 	return h.awaitValid(ctx, isExplicit, isExplicit)
 }
 
-// awaitValid is like confirm. mayBeFenced says that work of [Database.Fenced] can be the caller with any context.
+// awaitValid is like confirm. mayBeFenced means that the caller may be inside [Database.Fenced], even if ctx does not
+// show it.
 func (h *hold) awaitValid(ctx context.Context, isExplicit, mayBeFenced bool) error {
 	s := h.session
 	var ended error
@@ -141,13 +143,13 @@ func (h *hold) awaitValid(ctx context.Context, isExplicit, mayBeFenced bool) err
 			hasWaitedALease = true
 		case <-h.Context().Done():
 		case <-ctx.Done():
-			// A loss also ends the context of the work, so the hold is checked once more.
+			// A loss also cancels the work's context, so check the hold once more.
 			ended = ctx.Err()
 		}
 	}
 }
 
-// usability is a confirmation that does not wait. It needs the mutex.
+// usability is like confirm, but does not wait. The caller must hold the mutex.
 func (h *hold) usability(isExplicit bool) error {
 	switch {
 	case h.err != nil:
@@ -161,7 +163,7 @@ func (h *hold) usability(isExplicit bool) error {
 	return nil
 }
 
-// check is the library's form of Err. It takes the mutex.
+// check is the library's internal version of Err. It locks the mutex.
 func (h *hold) check() error {
 	h.enter()
 	defer h.session.mu.Unlock()
@@ -183,7 +185,8 @@ func (h *hold) confirmWork(ctx context.Context) error {
 	}
 }
 
-// loseIfUnconfirmed runs at the end of an acquisition. The grants serve no user after the current ones.
+// loseIfUnconfirmed runs at the end of an acquisition, and marks it as lost if a suspension is ongoing or unconfirmed.
+// Its grants are then released once their current users finish.
 func (h *hold) loseIfUnconfirmed() {
 	err := h.usability(false)
 	if err == nil || h.err != nil {

@@ -9,7 +9,7 @@ import (
 
 const longGrace = OutageGrace(24 * time.Hour)
 
-// cutClient has an outage of its own, while the server keeps its session.
+// cutClient simulates an outage on the client side, while the server keeps its session.
 type cutClient struct {
 	*outageClient
 	network network
@@ -29,7 +29,7 @@ func (c *cutClient) cut(t *testing.T) {
 	until(t, "the end of the link", c.Client, func(s *session) bool { return s.link == nil })
 }
 
-// suspend returns from 6 to 7 minutes after the end of the lease.
+// suspend cuts the network, and advances the clock to between 6 and 7 minutes after the lease expires.
 func (c *cutClient) suspend(t *testing.T) {
 	c.cut(t)
 	c.clock.mono.Add(int64(time.Hour))
@@ -50,7 +50,7 @@ func calling(call func() error) *future[any] {
 	return start(func() (any, error) { return nil, call() })
 }
 
-// openWork is work that has begun, and ends when the test says so.
+// openWork is work that has started, and runs until the test ends it.
 type openWork struct {
 	*hold
 	ctx     context.Context
@@ -124,14 +124,14 @@ func TestC14TheGraceBeginsAnewForEachOutageAndCountsSleep(t *testing.T) {
 	check(t, work.ctx.Err())
 	// The wall-clock time catches up with the monotonic clock, and then the machine sleeps for 5 minutes.
 	one.clock.wall.Add(int64(time.Hour + 5*time.Minute))
-	// No call of the program reads the clocks.
+	// The context must be cancelled even though no application call reads the clocks.
 	untilDone(t, work.ctx)
 	expect(t, work.Confirm(ctx), ErrLost, "within its outage grace")
 	check(t, late.Context().Err())
 	one.clock.mono.Add(int64(grace))
 	one.resume(t)
 	expect(t, late.Confirm(ctx), ErrLost, "within its outage grace")
-	// C11 applies from the loss on.
+	// C11 applies from the moment of the loss.
 	expect(t, errorOf(c.connect(t, Config{}).TryAcquire(ctx, name)), ErrInUse, "")
 	expect(t, errorOf(work.end(nil).get()), ErrLost, "within its outage grace")
 }
@@ -244,7 +244,7 @@ func TestC14ARunWithoutRetriesStaysASuccessIfItsReportOutlastsTheGrace(t *testin
 	must(call.get())(t)
 }
 
-// Programs can write these types without field names, so a further field would break them.
+// Applications may use unkeyed literals for these types, so adding a field would break them.
 var _, _ = Schedule{0, 0, false}, Job{"", Period{}, false, 0}
 
 func TestC14AGraceOutOfRangeIsInvalid(t *testing.T) {

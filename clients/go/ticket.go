@@ -39,7 +39,7 @@ func (c *Client) CancelTicket(ctx context.Context, ticket string) (bool, error) 
 	} else if err != nil {
 		return false, err
 	}
-	// A loss has freed the lock, too.
+	// The error does not matter, because losing the lock also frees it.
 	_ = guard.Release()
 	return true, nil
 }
@@ -61,13 +61,13 @@ func (c *Client) acquireWithTicket(ctx context.Context, name string, o options) 
 	return guard, c.withHolder(ctx, o, err, find)
 }
 
-// beginClaim adds a claim beside the wait. The caller must settle the lock.
+// beginClaim starts a claim alongside the wait. The caller must settle the lock.
 func (w *waiter) beginClaim(secret wire.Secret) {
 	w.claim = w.wants[0].lock.addClaim(secret, w.options)
 	w.claim.waiter = w
 }
 
-// onClaimEnded repeats a refused claim as often as a renewal, because its transfer can still be on its way (C13).
+// onClaimEnded retries a rejected claim at the renewal interval, because its transfer may still be in flight (C13).
 func (w *waiter) onClaimEnded() {
 	s := w.session
 	c := w.claim

@@ -9,7 +9,7 @@ func (s *session) onTimer() {
 	s.replaceWaitingFlushers()
 }
 
-// keepTime does what depends only on time, and plans its next step. It needs the mutex.
+// keepTime does all time-driven work, and schedules its next step. The caller must hold the mutex.
 func (s *session) keepTime() {
 	if s.ended != nil {
 		return
@@ -25,7 +25,7 @@ func (s *session) keepTime() {
 	s.setTimer(s.rest())
 }
 
-// setTimer plans the next step of keepTime, after the usual interval or after a longer rest.
+// setTimer schedules the next step of keepTime, after the usual interval or after a longer rest.
 func (s *session) setTimer(rest time.Duration) {
 	interval := min(s.config.Lease/20, 100*time.Millisecond)
 	next := max(interval, rest)
@@ -38,13 +38,13 @@ func (s *session) setTimer(rest time.Duration) {
 	s.timer.Reset(next)
 }
 
-// rest returns a time in which nothing urgent becomes due, unless another goroutine enters the session.
+// rest returns how long the timer can sleep before anything urgent is due, unless another goroutine enters the session.
 func (s *session) rest() time.Duration {
-	// Timers stand still while the machine sleeps. A context ends soon after that only if the clocks are read often.
+	// Timers stop while the machine sleeps, so cancelling a context soon after it wakes requires reading the clocks often.
 	if s.hasContexts || s.flushers > 0 || s.cache.hot.Len() > 0 {
 		return 0
 	}
-	// waitUntil sees its limit only in a step.
+	// waitUntil only checks its deadline after each step.
 	if s.refusesUsers != nil {
 		return 0
 	}

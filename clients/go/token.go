@@ -14,7 +14,7 @@ type grantAcquisition struct {
 // if a later acquisition has reused the grant by the time of your first call, Token returns 0, which every fence
 // rejects. With explicit caching, all acquisitions under one grant share its token.
 func (h *hold) Token() uint64 {
-	// Tests of a program can use the zero value of a Guard.
+	// An application's tests may use a zero Guard.
 	if h == nil {
 		return 0
 	}
@@ -29,7 +29,7 @@ func (h *hold) Token() uint64 {
 	return h.token
 }
 
-// readTokenLate handles a first read after the end of the acquisition (C3).
+// readTokenLate handles a token that is first read after its acquisition has ended (C3).
 func (h *hold) readTokenLate() {
 	s := h.session
 	isExclusive := false
@@ -49,7 +49,7 @@ func (h *hold) readTokenLate() {
 	}
 }
 
-// reserveToken keeps the hold's grants from later acquisitions that must not share its token (C3).
+// reserveToken stops the hold's grants from being reused by later acquisitions that must not share its token (C3).
 func (h *hold) reserveToken() {
 	for i, acquisition := range h.grants {
 		g := acquisition.grant

@@ -41,7 +41,7 @@ func TestTheZeroValueOfAGuardHasNoNameAndNoToken(t *testing.T) {
 	equal(t, new(Guard).Token(), 0)
 }
 
-// restore replaces a cluster of one member with an empty one.
+// restore replaces a single-member cluster with an empty one.
 func (c *cluster) restore(t *testing.T, tokenFloor uint64) {
 	t.Helper()
 	c.kill(0)

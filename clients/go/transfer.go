@@ -10,12 +10,13 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// Longest time for which the cluster parks a lock.
+// Maximum time for which the cluster parks a lock.
 const transferMax = time.Hour
 
 var errTransferred error = &Error{Kind: ErrReleased, Reason: "it was handed over with a transfer ticket"}
 
-// transfer replaces the release of one grant. So the guard has ended and the hook has run before it is sent (C13).
+// transfer takes the place of a grant's release, so by the time it is sent, the guard is invalid and the hook has run
+// (C13).
 type transfer struct {
 	wire.TicketUse
 	token  uint64
@@ -48,7 +49,7 @@ func (g *Guard) Transfer(within time.Duration) (ticket string, err error) {
 	defer s.mu.Unlock()
 	for err = g.checkTransfer(within); errors.Is(err, errSuspended) && g.transactions == 0; err = g.checkTransfer(within) {
 		s.mu.Unlock()
-		// The next check has the result.
+		// The next checkTransfer call reports any error.
 		_ = g.confirm(context.Background(), false)
 		g.enter()
 	}
@@ -56,8 +57,8 @@ func (g *Guard) Transfer(within time.Duration) (ticket string, err error) {
 		return "", err
 	}
 	if g.isSection && len(g.cancels) > 0 {
-		// In a critical section, cancels[0] cancels the context of the program's function. A successful transfer must
-		// not call it, because the function may still have to commit a transaction and to enqueue the ticket.
+		// In a critical section, cancels[0] cancels the context of the application's function. A successful transfer must not
+		// call it, because the function may still need to commit a transaction and enqueue the ticket.
 		stopWork := *g.cancels[0]
 		g.cancels = g.cancels[1:]
 		defer func() {
@@ -73,7 +74,7 @@ func (g *Guard) Transfer(within time.Duration) (ticket string, err error) {
 	g.release()
 	s.settle()
 	if s.awaitTransfer(t); s.transfers[l] == t {
-		// The grant goes back by a plain release.
+		// The transfer was never sent, so the grant is released normally.
 		delete(s.transfers, l)
 	}
 	switch {
@@ -121,7 +122,7 @@ func (s *session) awaitTransfer(t *transfer) {
 	s.waiting--
 }
 
-// transfer makes the request. After a refusal, the release is still due.
+// transfer builds the transfer request. If it is rejected, the grant must still be released.
 func (l *lock) transfer(t *transfer) *request {
 	delete(l.session.transfers, l)
 	t.isSent = true

@@ -33,7 +33,8 @@ func untilEmpty(t *testing.T, client *Client) {
 	untilState(t, client, t.Name(), 0, 0)
 }
 
-// delayTickets holds back the answers to transfers and claims until resume. arrived ends with the first one.
+// delayTickets holds back the responses to transfers and claims until resume is called. arrived is cancelled when the
+// first one arrives.
 func (n *network) delayTickets(t *testing.T) (arrived context.Context, resume func()) {
 	arrived, arrive := context.WithCancel(context.Background())
 	resumed, resume := context.WithCancel(limited(t))
@@ -145,7 +146,7 @@ func TestACancelledClaimIsNotRepeatedOnTheNextConnection(t *testing.T) {
 	n.reset(false)
 	until(t, "the cancel", client, func(s *session) bool { return len(s.locks) == 0 })
 
-	// This time the cluster executes the claim, and its answer gets lost.
+	// This time the cluster executes the claim, but the response is lost.
 	untilState(t, client, t.Name(), 1, 0)
 	executed, execute := context.WithCancel(limited(t))
 	returned, hasReturned := context.WithCancel(limited(t))

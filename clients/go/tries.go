@@ -1,16 +1,16 @@
 package plumeria
 
 // A pending try fails as soon as its own client gives out a conflicting guard, however briefly the winner holds it.
-// Otherwise simultaneous tries would win in turn, and a double click would do its work twice.
+// Otherwise, simultaneous tries would succeed one after another, and a double click would do its work twice.
 
-// pendingTry is a try from the start of its call until its result. That includes its wait for a session and its first
-// question, when it is in no queue yet. The lineage's mutex guards it.
+// pendingTry tracks a try from the start of its call until it has a result. That includes waiting for a session and
+// asking the first question, before it has joined any queue. The lineage's mutex guards it.
 type pendingTry struct {
 	targets []tryTarget
 	isJob   bool
-	// Why the try has failed, or nil.
+	// Why the try failed, or nil.
 	err error
-	// Ends the try's wait in a session. Nil until it has begun one.
+	// Ends the try's wait in a session. Nil until it starts waiting.
 	finish func(error)
 }
 
@@ -19,16 +19,16 @@ type tryTarget struct {
 	tryKind
 }
 
-// tryKind is a mode of a lock, or a permit of a semaphore.
+// tryKind is what a try wants: a lock in a given mode, or a semaphore permit.
 type tryKind struct {
 	mode     Mode
 	isPermit bool
-	// For a permit, the total weight of other permits beside which it still fits.
+	// For a permit, the maximum total weight of other permits that still leaves room for it.
 	room int
 }
 
-// pendingTries groups the tries by name and kind, so that a winner visits only the tries that it conflicts with. It
-// contains no empty map.
+// pendingTries groups tries by name and kind, so that a winner visits only those it conflicts with. Empty maps are
+// removed.
 type pendingTries map[string]map[tryKind]trySet
 
 type trySet map[*pendingTry]struct{}
@@ -45,7 +45,7 @@ func tryOfPermit(m Semaphore) *pendingTry {
 	return &pendingTry{targets: []tryTarget{{m.name, tryKind{isPermit: true, room: m.limit - m.weight}}}}
 }
 
-// addTry returns the function that the call must defer. Both take the mutex.
+// addTry registers a try, and returns a function that the caller must defer to remove it. Both lock the mutex.
 func (l *lineage) addTry(try *pendingTry) (remove func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -79,7 +79,7 @@ func (all pendingTries) remove(try *pendingTry) {
 	}
 }
 
-// fail ends a try. The caller must settle the session.
+// fail ends a try with an error. The caller must settle the session.
 func (all pendingTries) fail(try *pendingTry, err error) {
 	all.remove(try)
 	try.err = err
@@ -88,10 +88,10 @@ func (all pendingTries) fail(try *pendingTry, err error) {
 	}
 }
 
-// hasFailed reports whether this is a try that its own client has ended. The receiver can be nil.
+// hasFailed reports whether the try's own client has made it fail. The receiver may be nil.
 func (try *pendingTry) hasFailed() bool { return try != nil && try.err != nil }
 
-// beginAcquisition begins the hold of an acquire call. If any waiters are queued, the caller must settle the session.
+// beginAcquisition starts the hold for an acquire call. If any waiters are queued, the caller must settle the session.
 func (s *session) beginAcquisition(h *hold, o options) {
 	s.begin(h, o)
 	if o.try != nil {
@@ -118,7 +118,8 @@ func (s *session) failTriesAgainst(h *hold) {
 	}
 }
 
-// failTriesOfLock spares a pending job unless the winner is a run, because its period could otherwise have no run.
+// failTriesOfLock leaves pending jobs alone unless the winner is a job run, because their period could otherwise end up
+// without a run.
 func (s *session) failTriesOfLock(winner *hold, name string, mode Mode) {
 	for try := range s.tries[name][tryKind{mode: mode}] {
 		if winner.isJob || !try.isJob {
@@ -131,7 +132,7 @@ func heldInThisClient(name string) error {
 	return &Error{Name: name, Kind: ErrInUse, Reason: "it is held elsewhere in this client"}
 }
 
-// failTriesOfSemaphore ends the tries that do not fit beside the session's valid permits.
+// failTriesOfSemaphore fails the tries that do not fit alongside the session's valid permits.
 func (s *session) failTriesOfSemaphore(name string) {
 	taken := s.permits.taken[name]
 	for wanted, tries := range s.tries[name] {
@@ -143,15 +144,16 @@ func (s *session) failTriesOfSemaphore(name string) {
 	}
 }
 
-// isHeldTentatively reports whether the lock's only user may never reach the program, so that tries must wait for it.
+// isHeldTentatively reports whether the lock's only hold may never reach the application, in which case tries must wait
+// for it.
 func (l *lock) isHeldTentatively() bool { return l.latestUser != nil && l.latestUser.isTentative }
 
-// isHeldByRun reports whether the lock's user is a run of its job, which the cluster has confirmed.
+// isHeldByRun reports whether the lock is held by a job run that the cluster has confirmed.
 func (l *lock) isHeldByRun() bool {
 	return l.latestUser != nil && l.latestUser.isJob && !l.latestUser.isTentative
 }
 
-// onRunConfirmed gives a job's guard to the program. It takes the mutex.
+// onRunConfirmed hands a job's guard over to the application. It locks the mutex.
 func (h *hold) onRunConfirmed() {
 	s := h.session
 	s.enter()

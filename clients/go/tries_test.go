@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// holdBack delays the answers to a call until the returned function is called. The channel closes at the first one.
+// holdBack delays the responses to a method until resume is called. The channel is closed when the first one arrives.
 func holdBack(t *testing.T, n *network, call byte) (arrived <-chan struct{}, resume func()) {
 	first, resumed := make(chan struct{}), make(chan struct{})
 	onArrival := sync.OnceFunc(func() { close(first) })
@@ -25,7 +25,7 @@ func holdBack(t *testing.T, n *network, call byte) (arrived <-chan struct{}, res
 	return first, resume
 }
 
-// simultaneously makes ten calls, which all wait for the test's lock before the first one can get it.
+// simultaneously makes ten calls, and ensures that all are waiting for the test's lock before any can acquire it.
 func simultaneously[T any](t *testing.T, c *cluster, call func(*Client) (T, error)) (calls []*future[T]) {
 	n := new(network)
 	client := c.connect(t, Config{Dial: n.dial})
@@ -38,7 +38,7 @@ func simultaneously[T any](t *testing.T, c *cluster, call func(*Client) (T, erro
 	return calls
 }
 
-// winnersOfTries returns how many simultaneous tries succeed. Each winner releases at once, and so does a last try.
+// winnersOfTries returns how many simultaneous tries succeed. Each winner releases immediately, as does one final try.
 func winnersOfTries(t *testing.T, try func(*Client) (*Guard, error)) (winners int) {
 	var used atomic.Pointer[Client]
 	for _, call := range simultaneously(t, commonCluster(t), func(client *Client) (*Guard, error) {

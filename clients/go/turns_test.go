@@ -33,7 +33,7 @@ func TestL32ADialThatIsCancelledLeavesTheQueueOfTurns(t *testing.T) {
 	equal(t, all.free, 1)
 }
 
-// A slow link and a member that hangs look the same here: the first message is sent, and no answer arrives.
+// A slow link and a hung member look the same here: the first message is sent, and no response arrives.
 func TestL32HandshakesThatWaitForTheNetworkHoldNoTurn(t *testing.T) {
 	_, q := queuedClient(t, time.Hour)
 	all := &turns{free: 1}

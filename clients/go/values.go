@@ -38,7 +38,8 @@ func (g *Guard) Publish(ctx context.Context, value string) error {
 	return g.writeError(answer)
 }
 
-// askForProgram is like ask, but stops when a confirmation fails. So it does not keep a fenced transaction open.
+// askForProgram is like ask, but gives up if the guard cannot be confirmed, so that it does not keep a fenced
+// transaction open.
 func (g *Guard) askForProgram(ctx context.Context, c wire.Call[wire.Written]) (wire.Written, error) {
 	if g.grace == 0 {
 		return ask(ctx, g.hold, c)
@@ -62,7 +63,7 @@ func (g *Guard) askForProgram(ctx context.Context, c wire.Call[wire.Written]) (w
 	return answer, err
 }
 
-// beginWrite numbers a value or mark. The grant is released after its last acquisition ends.
+// beginWrite assigns a number to a new value or mark. The grant will be released after its last acquisition ends.
 func (g *Guard) beginWrite() (wire.Write, error) {
 	s := g.session
 	s.enter()
@@ -80,7 +81,7 @@ func (g *Guard) writeError(answer wire.Written) error {
 	case answer.Limit != "":
 		return &Error{Name: g.name, Kind: ErrLimit, Reason: answer.Limit}
 	case answer.IsNotHeld:
-		// Unless the guard has ended meanwhile, the notice of a forced release is on its way.
+		// Unless the guard has ended in the meantime, a forced release notice is on its way.
 		s := g.session
 		s.enter()
 		defer s.mu.Unlock()

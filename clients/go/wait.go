@@ -6,10 +6,10 @@ import (
 )
 
 const (
-	// Wait of a try after the server has queued it, unless a holder says that it uses the lock. A lock that is
-	// only cached arrives in this time.
+	// How long a try waits once the server has queued it, unless a holder reports that the lock is in use. That is long
+	// enough to obtain a lock that is merely cached.
 	tryWait = 100 * time.Millisecond
-	// Longest wait of a try or query for a primary. It grows in a slow cluster.
+	// How long a try or query waits for a primary. The timeout is extended if the cluster is slow.
 	answerWait = 5 * time.Second
 )
 
@@ -35,7 +35,7 @@ func newWait(isTry bool) wait {
 	return w
 }
 
-// onInUse starts the last wait of a try. Each lock of a set can call it.
+// onInUse starts a try's final wait. It may be called once for each lock in a set.
 func (w *wait) onInUse() {
 	select {
 	case w.inUse <- struct{}{}:
@@ -43,7 +43,7 @@ func (w *wait) onInUse() {
 	}
 }
 
-// end returns false if the wait has ended before.
+// end completes the wait, and returns false if it had already ended.
 func (w *wait) end(err error) bool {
 	if w.isOver {
 		return false
@@ -54,13 +54,13 @@ func (w *wait) end(err error) bool {
 	return true
 }
 
-// await unlocks the session while it waits. Afterwards the wait is over, and finish has left the queues.
-// triesUntil is as in options.
+// await unlocks the session while it waits. When it returns, the wait is over, and finish has removed it from the
+// queues. See options for triesUntil.
 func (s *session) await(ctx context.Context, name string, w *wait, triesUntil time.Duration, hasSeenUse func() bool,
 	finish func(error)) {
 	reason := errInterrupted
 	s.waiting++
-	// A method of ctx can panic or end the goroutine. The caller then gets nothing (C12).
+	// One of ctx's methods may panic or exit the goroutine, in which case the caller must end up holding nothing (C12).
 	defer func() {
 		s.waiting--
 		if finish(reason); reason == errInterrupted && w.hold != nil {
@@ -68,7 +68,7 @@ func (s *session) await(ctx context.Context, name string, w *wait, triesUntil ti
 		}
 		s.settle()
 	}()
-	// Only a try has a deadline. Until then, it repeats its last wait unless a primary has answered throughout.
+	// Only a try has a deadline. Until then, it repeats its final wait unless a primary was responding throughout.
 	deadline := max(s.now.mono+s.timeout(answerWait), triesUntil)
 	ended := s.block(ctx, w, deadline)
 	for wasServed := true; ended == nil && !w.isOver && s.now.mono < deadline && !(wasServed && s.isServed()); {
@@ -80,7 +80,8 @@ func (s *session) await(ctx context.Context, name string, w *wait, triesUntil ti
 	reason = s.reasonToGiveUp(name, w, hasSeenUse, ended)
 }
 
-// reasonToGiveUp takes the result of block. It reports "in use" only if a server or a local user has said so (L18, C6).
+// reasonToGiveUp turns the result of block into an error. It reports "in use" only if a server or a local user has said
+// so (L18, C6).
 func (s *session) reasonToGiveUp(name string, w *wait, hasSeenUse func() bool, ended error) error {
 	switch {
 	case w.isOver:
@@ -97,7 +98,7 @@ func (s *session) reasonToGiveUp(name string, w *wait, hasSeenUse func() bool, e
 	return s.client.unavailable(name, ended)
 }
 
-// endedInUse is the error of a wait whose context has ended while another user had the lock.
+// endedInUse returns the error for a wait whose context ended while another user held the lock.
 func endedInUse(name string, ended error, reason string) error {
 	err := &Error{Name: name, Kind: ended, Reason: reason}
 	if ended == context.DeadlineExceeded {
@@ -106,7 +107,7 @@ func endedInUse(name string, ended error, reason string) error {
 	return err
 }
 
-// block returns the error of ctx, or nil. The monotonic deadline applies only to a try.
+// block waits with the session unlocked, and returns ctx.Err(). The monotonic deadline applies only to a try.
 func (s *session) block(ctx context.Context, w *wait, deadline time.Duration) error {
 	began := s.now.mono
 	inUse := w.inUse
@@ -121,7 +122,7 @@ func (s *session) block(ctx context.Context, w *wait, deadline time.Duration) er
 	for {
 		select {
 		case <-inUse:
-			// The other client's release takes as long as this client's request.
+			// Assume that the other client's release takes as long as this client's request did.
 			timeout = time.After(w.holderWait + min(s.config.clock().mono-began, roundTripMax))
 			inUse = nil
 			continue
@@ -129,7 +130,7 @@ func (s *session) block(ctx context.Context, w *wait, deadline time.Duration) er
 		case <-ctx.Done():
 		case <-timeout:
 		}
-		// Before the mutex, because the context of a guard takes it, too.
+		// Call this before relocking the mutex, because a guard's context locks it too.
 		return ctx.Err()
 	}
 }

@@ -11,25 +11,25 @@ import (
 
 // waiter is a local user that waits for one lock or for a lock set.
 //
-// A set joins the local queues of all its locks in one step, so two sets have the same order in every
-// queue. When it is first in all of them and the session has given back their grants, one request
-// asks for all locks (L19).
+// A lock set joins the local queues of all its locks in one step, so any two sets are in the same order in every queue.
+// Once it is first in all of them, and the session has released their grants, it asks for all the locks in a single
+// request (L19).
 type waiter struct {
 	session *session
 	// Ordered by name.
 	wants   []want
 	options options
-	// Position among all waiters of the session.
+	// Arrival order among all of the session's waiters.
 	arrival uint64
-	// Monotonic time of the arrival.
+	// Monotonic time of arrival.
 	arrived time.Duration
-	// Number of the request for the whole set, or 0.
+	// Request number for the whole set, or 0.
 	number uint64
-	// Whether the waiter may start beside a stale critical section (C11).
+	// Whether the waiter may start while a stale critical section is still running (C11).
 	mayPass bool
 	// The latest claim of a waiter with a [Ticket], or nil.
 	claim *claim
-	// Ends the questions of a queued try. Nil until they begin.
+	// Stops a queued try's questions. Nil until they begin.
 	stopAsking context.CancelFunc
 	// Closed when the lock is known to be in use. Nil unless this is a job.
 	queued chan struct{}
@@ -79,7 +79,8 @@ func (w *waiter) hasSeenUse() bool {
 	return false
 }
 
-// explain lets an "in use" name the lock that is known to be in use. A member does not report that for a set.
+// explain makes an "in use" error identify the lock that is known to be in use. For a lock set, the member does not say
+// which one it is.
 func (w *waiter) explain(err error) error {
 	own, isOwn := err.(*Error)
 	if !isOwn || !errors.Is(err, ErrInUse) {
@@ -97,14 +98,14 @@ func (w *waiter) explain(err error) error {
 	return &explained
 }
 
-// inUseElsewhere is the error for a holder's yes.
+// inUseElsewhere returns the error for a holder's answer that it is using the lock.
 func inUseElsewhere(wanted []wantedLock) error {
 	err := &Error{Name: wanted[0].name, Kind: ErrInUse}
 	err.nameSet(wanted)
 	return err
 }
 
-// nameSet makes an "in use" list all locks, if there are several.
+// nameSet makes an "in use" error list all the locks, if there are several.
 func (e *Error) nameSet(wanted []wantedLock) {
 	if len(wanted) == 1 {
 		return
@@ -127,8 +128,8 @@ func (w *waiter) isGathered() bool {
 	return true
 }
 
-// dissolve gives up the request for a set of which one lock has lost its place or grant. The other
-// locks give back theirs, and the set asks again.
+// dissolve abandons a lock set's request after one of its locks has lost its queue position or grant. The other locks
+// give up theirs too, and the set is requested again.
 func (w *waiter) dissolve() {
 	w.number = 0
 	for _, want := range w.wants {
@@ -136,7 +137,7 @@ func (w *waiter) dissolve() {
 	}
 }
 
-// canStart reports whether the grants allow the waiter. It must be first in one of its queues.
+// canStart reports whether the grants allow the waiter to start. It must be first in one of its queues.
 func (w *waiter) canStart() bool {
 	for _, want := range w.wants {
 		if !want.lock.admits(want.mode, w.options.caching) || w.isSet() && want.lock.grant.acquire != w.number {
@@ -158,7 +159,7 @@ func (w *waiter) start() {
 	w.finish(nil)
 }
 
-// finish answers the waiter, unless it has an answer. The caller must settle the session.
+// finish completes the wait, unless it already has a result. The caller must settle the session.
 func (w *waiter) finish(err error) {
 	if !w.end(err) {
 		return

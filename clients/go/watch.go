@@ -35,7 +35,7 @@ const (
 	EventLeft EventKind = "left"
 )
 
-// By the number of the variant on the wire.
+// Indexed by the variant number on the wire.
 var changeKinds = [...]EventKind{
 	EventGranted, EventDowngraded, EventPublished, EventReleased, EventLost, EventWaiting, EventLeft,
 }
@@ -51,14 +51,14 @@ type Event struct {
 	Session uint64
 }
 
-// How long the server may wait for a change, and the same while watches take turns.
+// How long the server may wait for a change, normally and while watches must take turns on a connection.
 const (
 	watchWait       = 10 * time.Second
 	watchWaitInTurn = 250 * time.Millisecond
 )
 
-// A question outlasts the call of Next by this time, so that a program can poll with short timeouts.
-// Reading the whole state can need many pages.
+// A request outlives its Next call by this long, so that an application can poll with short timeouts. Reading the full
+// state is given more time, because it can take many pages.
 const (
 	fetchGrace = 250 * time.Millisecond
 	readGrace  = 5 * time.Second
@@ -73,17 +73,17 @@ type Watch struct {
 
 	locks    locksByName
 	position *position
-	// Changes that were fetched and not reported yet.
+	// Changes that have been fetched but not yet reported.
 	changes []wire.Event
-	// Nil if none is under way.
+	// The request in progress, or nil.
 	question *question
 	isSilent atomic.Bool
 	resumes  bool
-	// When the current outage is reported, or zero. It outlasts a call of Next, whose timeout can be shorter.
+	// When to report the current outage, or zero. It persists across calls to Next, whose timeouts may be shorter.
 	silentFrom time.Time
 }
 
-// position is a place in the changes of one cluster.
+// position is a position in one cluster's history of changes.
 type position struct {
 	wire.Position
 	cluster wire.Cluster
@@ -99,7 +99,7 @@ func (s *session) positionAt(p *wire.Position) *position {
 type question struct {
 	answers chan watchAnswer
 	cancel  context.CancelFunc
-	// Cancels the question unless Next is called again (C7). It can be nil.
+	// Cancels the request unless Next is called again (C7). May be nil.
 	giveUp *time.Timer
 }
 
@@ -112,7 +112,7 @@ type watchAnswer struct {
 	changes  []wire.Event
 	position *position
 	err      error
-	// The question was cancelled. Only the position counts.
+	// The request was cancelled, so only position is meaningful.
 	isCancelled bool
 }
 
@@ -162,7 +162,7 @@ func (w *Watch) Next(ctx context.Context) (Event, error) {
 		}
 		q := w.currentQuestion()
 		changed := w.client.changes.next()
-		// It is nil outside of an outage, so that thousands of idle watches cost no wake-ups.
+		// Nil except during an outage, so that thousands of idle watches cause no wake-ups.
 		var outageLasts <-chan time.Time
 		if left, isCutOff := w.untilSilence(); isCutOff && left <= 0 {
 			w.isSilent.Store(true)
@@ -196,7 +196,7 @@ func (w *Watch) Next(ctx context.Context) (Event, error) {
 	}
 }
 
-// untilSilence returns how long the watch still waits before it reports the current outage, if it has one to report.
+// untilSilence returns how long until the watch reports the current outage, if there is one to report.
 func (w *Watch) untilSilence() (left time.Duration, isCutOff bool) {
 	if w.isSilent.Load() || !w.client.isCutOff() {
 		w.silentFrom = time.Time{}
@@ -209,7 +209,7 @@ func (w *Watch) untilSilence() (left time.Duration, isCutOff bool) {
 	return time.Until(w.silentFrom), true
 }
 
-// currentQuestion starts a question, or keeps the one that is under way.
+// currentQuestion returns the request in progress, starting one if necessary.
 func (w *Watch) currentQuestion() *question {
 	if w.question == nil {
 		ctx, cancel := context.WithCancel(context.Background())
@@ -226,7 +226,7 @@ func (w *Watch) currentQuestion() *question {
 	return w.question
 }
 
-// isCutOff reports whether the client is open and has no lease.
+// isCutOff reports whether the client is open but has no valid lease.
 func (c *Client) isCutOff() bool {
 	s := c.current.Load()
 	if s == nil {
@@ -237,7 +237,7 @@ func (c *Client) isCutOff() bool {
 	return !s.isLive && s.refusesUsers == nil
 }
 
-// ask fetches the next changes. Without a position, or if changes are lost, it reads the state.
+// ask fetches the next changes. If there is no position, or changes were lost, it reads the full state instead.
 func (w *Watch) ask(ctx context.Context, from *position) watchAnswer {
 	for {
 		answer, err := withSession(ctx, w.client, nil, func(s *session) (watchAnswer, error) {
@@ -276,8 +276,8 @@ func (w *Watch) fetch(ctx context.Context, s *session, from wire.Position, wait 
 	return changes, err
 }
 
-// read returns the state after the op of the last page. Earlier pages show earlier ops, so it applies
-// the changes that they lack. The answer has no position if those changes are lost.
+// read returns the state as of the last page's op. Earlier pages reflect earlier ops, so it applies the changes that
+// they are missing. If those changes were lost, the result has no position.
 func (w *Watch) read(ctx context.Context, s *session) (watchAnswer, error) {
 	answer := watchAnswer{locks: locksByName{}}
 	limit := uint32(wire.PageMax)
@@ -295,7 +295,7 @@ func (w *Watch) read(ctx context.Context, s *session) (watchAnswer, error) {
 		if answer.op = page.Op; answer.position == nil {
 			answer.position = s.positionAt(page.Position)
 		} else if page.Position.Watch != answer.position.Watch {
-			// A deposed primary can still answer for the first page's watch, but lacks the changes of its successor.
+			// A deposed primary can still answer for the first page's watch, but does not have its successor's changes.
 			return watchAnswer{}, nil
 		}
 		for _, lock := range page.Locks {

@@ -50,7 +50,7 @@ const (
 	fetchChangesCall = 16
 )
 
-// holderOfTwoPages returns a client that holds 20*64 locks, whose names continue the prefix with "m".
+// holderOfTwoPages returns a client that holds 20*64 locks, whose names start with prefix followed by "m".
 func holderOfTwoPages(t *testing.T, c *cluster, prefix string) *Client {
 	holder := c.connect(t, Config{Caching: NeverCache})
 	for set := range 20 {

@@ -11,16 +11,16 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// gate keeps a goroutine that outlasts its block away from the connection. Unlike a sql.Tx, a pgx.Tx has no mutex, so
-// a statement that races with the rollback could commit without a fence.
+// gate stops a goroutine that outlives its fenced transaction from using the connection. Unlike a sql.Tx, a pgx.Tx has
+// no mutex, so a statement that races with the rollback could commit without a fence.
 type gate struct {
-	// Calls of the program share it. The statements of the fence and the end of the transaction wait for them.
+	// Application calls take the read lock. The fence's statements, and the commit or rollback, wait for them.
 	sync.RWMutex
 	conn   *pgconn.PgConn
 	isOver atomic.Bool
 }
 
-// use makes a call of the program, unless the transaction has ended in the client or on the server.
+// use runs an application call, unless the transaction has ended on the client or the server.
 func use[T any](g *gate, call func() (T, error)) (nothing T, _ error) {
 	g.RLock()
 	defer g.RUnlock()
@@ -30,15 +30,16 @@ func use[T any](g *gate, call func() (T, error)) (nothing T, _ error) {
 	return call()
 }
 
-// read gets results. Open results make the end of the transaction close the connection, so later reads are harmless.
+// read fetches results. If results are still open when the transaction ends, the connection is closed, so later reads
+// are harmless.
 func read[T any](g *gate, call func() T) T {
 	g.RLock()
 	defer g.RUnlock()
 	return call()
 }
 
-// rollBack cancels the calls that are under way. If they continue, it closes the socket, so that they cannot write.
-// It cannot wait for them, because the source of a CopyFrom may never return.
+// rollBack cancels any calls in progress. If they keep running, it closes the socket so that they cannot write. It
+// cannot wait for them, because a CopyFrom source may never return.
 func (g *gate) rollBack(ctx context.Context, tx pgx.Tx) error {
 	if g.isOver.Swap(true) {
 		return pgx.ErrTxClosed
@@ -64,7 +65,7 @@ func (g *gate) rollBack(ctx context.Context, tx pgx.Tx) error {
 	return tx.Rollback(ctx)
 }
 
-// lockWithin locks the gate once no call is under way. It returns false if that takes longer than limit.
+// lockWithin locks the gate once no call is in progress. It returns false if that takes longer than limit.
 func (g *gate) lockWithin(limit time.Duration) bool {
 	for start := time.Now(); !g.TryLock(); time.Sleep(time.Millisecond) {
 		if time.Since(start) > limit {

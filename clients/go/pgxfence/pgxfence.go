@@ -11,10 +11,10 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// Longest time for a rollback. Then pgx closes the connection.
+// Timeout for a rollback, after which pgx closes the connection.
 const rollbackTimeout = 5 * time.Second
 
-// Waits of a rollback for running calls, before and after it cancels them. A cancellation needs a new connection.
+// How long a rollback waits for running calls, before and after cancelling them. Cancelling requires a new connection.
 const cancelDelay, closeDelay = 100 * time.Millisecond, time.Second
 
 // DB is a *pgxpool.Pool, a *pgxpool.Conn or a *pgx.Conn.
@@ -49,7 +49,7 @@ func hasTransaction(db DB) bool {
 	case interface{ Conn() *pgx.Conn }:
 		return hasTransaction(db.Conn())
 	}
-	// A pool closes a connection that comes back with a transaction.
+	// A pool closes any connection that is returned with an open transaction.
 	return false
 }
 

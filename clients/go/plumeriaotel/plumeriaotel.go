@@ -35,13 +35,13 @@ type Options struct {
 }
 
 type listener struct {
-	// The longest one is first.
+	// Sorted by length, longest first.
 	prefixes         []string
 	tracer           trace.Tracer
 	wait, hold       metric.Float64Histogram
 	changes          metric.Int64Counter
 	waiters, holders metric.Int64ObservableUpDownCounter
-	// Has a key of type *func() []plumeria.CurrentUse for each open client.
+	// Contains one key of type *func() []plumeria.CurrentUse for each open client.
 	clients sync.Map
 }
 
@@ -95,8 +95,8 @@ func (l *listener) BeginCounting(current func() []plumeria.CurrentUse) func() {
 	return func() { l.clients.Delete(&current) }
 }
 
-// observe runs before the SDK collects the histograms, so each export has all uses that have ended. It also reports
-// zeros, because Prometheus keeps the last value of a pushed series for minutes.
+// observe runs before the SDK collects the histograms, so each export includes all finished acquisitions. It also
+// reports zeros, because Prometheus keeps the last value of a pushed series for minutes.
 func (l *listener) observe(_ context.Context, observer metric.Observer) error {
 	counts := map[plumeria.CurrentUse]int64{}
 	for current := range l.clients.Range {

@@ -66,7 +66,7 @@ func TestOneLineGivesMetricsAndSpansInTheCallersTrace(t *testing.T) {
 		"plumeria.client.wait.duration s kind=permit,outcome=granted,prefix=other 1")
 }
 
-// slow makes the events of a listener late.
+// slow delays a listener's events.
 type slow struct {
 	plumeria.Listener
 	plumeria.UseCounter

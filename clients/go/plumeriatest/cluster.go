@@ -26,7 +26,7 @@ import (
 	"example.org/plumeria/clients/go/internal/testhook"
 )
 
-// Longest wait of LoseLocks for a primary.
+// Maximum time that LoseLocks waits for a primary.
 const loseTimeout = 30 * time.Second
 
 // Cluster is a test cluster of real members that listen on free local ports.
@@ -40,7 +40,7 @@ type Cluster struct {
 	// Guards the pipes.
 	mu    sync.Mutex
 	input io.WriteCloser
-	// Nil if the server cannot stop single members.
+	// Nil if the server cannot stop individual members.
 	answers *bufio.Reader
 }
 

@@ -38,7 +38,7 @@ func RolledBack[Tx any](t testing.TB, database plumeria.Database[Tx]) (plumeria.
 	return database, handle
 }
 
-// savepoint calls onEnd when the savepoint is closed, or after an error.
+// savepoint begins a savepoint, and calls onEnd when it is closed or fails to begin.
 func savepoint(ctx context.Context, outer plumeria.Transaction, onEnd func()) (plumeria.Transaction, error) {
 	const name = "SAVEPOINT plumeria_test"
 	if _, err := outer.Exec(ctx, name); err != nil {
@@ -55,7 +55,7 @@ func savepoint(ctx context.Context, outer plumeria.Transaction, onEnd func()) (p
 	inner.Close = func() {
 		defer onEnd()
 		if !isReleased {
-			// These fail only if the test's transaction has ended, which its next statement reports.
+			// These fail only if the test's transaction has ended, which the test's next statement will report.
 			_, _ = outer.Exec(context.Background(), "ROLLBACK TO "+name)
 			_ = inner.Commit(context.Background())
 		}

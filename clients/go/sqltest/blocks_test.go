@@ -57,7 +57,7 @@ func lateStatements(s stage) {
 	}
 }
 
-// outlast fails blocks in which a goroutine writes until the transaction refuses it.
+// outlast fails fenced transactions while a goroutine keeps writing to them until its writes are rejected.
 func outlast[Tx any](s stage, database plumeria.Database[Tx], write func(Tx) error) {
 	guard, thrown := s.acquire(s.one), errors.New("thrown")
 	defer guard.Release()
@@ -88,13 +88,13 @@ func timeoutOfGORM(s stage) {
 		return tx.Exec(increment).Error
 	}
 	var err error
-	// On a slow host, the timeout can pass before the block.
+	// On a slow host, the timeout can expire before the callback starts.
 	for ; !hasBegun && s.ctx.Err() == nil; db.DefaultTransactionTimeout += 10 * time.Millisecond {
 		err = gormfence.New(db, nil).Fenced(context.Background(), guard, slow)
 	}
 	s.expect(err, context.DeadlineExceeded)
 	s.expectItems(0)
-	// As in GORM, the deadline of the context replaces the default.
+	// As in GORM, the context's deadline overrides the default timeout.
 	check(s.T, gormfence.New(db, nil).Fenced(s.ctx, guard, slow))
 	s.expectItems(1)
 }

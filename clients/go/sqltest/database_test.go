@@ -13,7 +13,7 @@ import (
 
 func nothing(context.Context, *sql.Tx) error { return nil }
 
-// The rollback of the next holder removes its token, so only the second check of the lock can refuse.
+// The next holder's rollback removes its token, so only the second check of the guard can reject the earlier holder.
 func laterHolderRollsBack(s stage) {
 	calls := []func(context.Context, *plumeria.Guard) error{
 		func(ctx context.Context, guard *plumeria.Guard) error { return guard.Fence(ctx, s.begin(), s.dialect) },
@@ -22,7 +22,7 @@ func laterHolderRollsBack(s stage) {
 		},
 	}
 	for _, call := range calls {
-		// database/sql holds the mutex of its pool during the pause, so this transaction outlasts it.
+		// database/sql holds its pool's mutex during the pause, so this transaction must begin before it and end after it.
 		tx := s.begin()
 		s.expect(call(pausing{s.ctx, new(sync.Once), func() {
 			s.cluster.LoseLocks(s, s.one)
@@ -60,7 +60,7 @@ func secondLock(s stage) {
 	}
 	expectRejection(s.ctx)
 	check(s.T, plumeria.SQL(s.db, s.dialect, nil).Fenced(s.ctx, first, func(ctx context.Context, tx *sql.Tx) error {
-		// Only the transaction decides, and not the context.
+		// Only the transaction matters, not the context.
 		expectRejection(ctx)
 		return second.Fence(s.ctx, tx, s.dialect)
 	}))

@@ -15,7 +15,7 @@ import (
 	"example.org/plumeria/clients/go/plumeriatest"
 )
 
-// stage has a database with one counter, and two clients.
+// stage is a test fixture with two clients, and a database that contains one counter.
 type stage struct {
 	*testing.T
 	ctx        context.Context
@@ -107,7 +107,7 @@ func (s stage) acquire(client *plumeria.Client, options ...plumeria.Option) *plu
 	return guard
 }
 
-// begin returns a transaction that accepts Fence, although the test commits it.
+// begin returns a transaction that Fence accepts, even though the test commits it itself.
 func (s stage) begin() *sql.Tx {
 	s.Helper()
 	tx, err := s.db.BeginTx(s.ctx, nil)
@@ -164,8 +164,8 @@ func (s stage) expect(err error, kinds ...error) {
 	}
 }
 
-// pausing runs pause when database/sql first looks at the context. That is after Fence has found the
-// guard valid, and before its first statement.
+// pausing runs pause when database/sql first checks the context, which is after Fence has found the guard valid, but
+// before its first statement.
 type pausing struct {
 	context.Context
 	once  *sync.Once
@@ -177,7 +177,7 @@ func (p pausing) Done() <-chan struct{} {
 	return p.Context.Done()
 }
 
-// expectRefusalAfter lets client one lose its locks during a pause in Fence.
+// expectRefusalAfter makes s.one lose its locks during a pause in Fence, and expects the fence to reject it.
 func (s stage) expectRefusalAfter(h holder, meanwhile func()) *plumeria.FenceError {
 	s.Helper()
 	tx := s.begin()
@@ -209,7 +209,7 @@ func pausedBeforeTheRead(s stage) {
 	s.expectItems(2)
 }
 
-// The next holder has only read when the paused one wants to write.
+// By the time the paused holder tries to write, the next holder has only read.
 func pausedBetweenReadAndWrite(s stage) {
 	readAlone := func(h holder) int {
 		tx := s.fenced(h)
@@ -256,7 +256,7 @@ func withoutTheFence(s stage) {
 }
 
 func afterTheLossOfTheCluster(s stage) {
-	// Tokens follow the clock, so the cluster that starts later stands for the lost one.
+	// Tokens are derived from the clock, so the cluster that starts later stands in for the lost one.
 	fresh := s.acquire(s.one)
 	old := s.acquire(s.connect(plumeriatest.Start(s, 1)))
 	s.increment(old)
@@ -315,7 +315,7 @@ func revokeHook(s stage) {
 }
 
 func earlierRead(s stage) {
-	// In the first round, the snapshot lacks the row of the fence. In the second, it has an old one.
+	// In the first round, the fence row is missing from the snapshot. In the second, it is outdated.
 	for round := 1; round <= 2; round++ {
 		tx := s.begin()
 		s.read(tx)
@@ -325,12 +325,12 @@ func earlierRead(s stage) {
 		guard := s.acquire(s.one)
 		switch err := guard.Fence(s.ctx, tx, s.dialect); {
 		case s.dialect == plumeria.PostgreSQL:
-			// Each statement has a new snapshot.
+			// Each statement takes a new snapshot.
 			if check(s.T, err); s.read(tx) != round {
 				s.Fatal("the transaction reads old data")
 			}
 		case s.dialect == plumeria.MySQL && !strings.Contains(fmt.Sprint(err), "Record has changed"):
-			// MariaDB can find the old snapshot itself.
+			// MariaDB may detect the outdated snapshot itself.
 			s.expect(err, plumeria.ErrUnsafeTransaction)
 		case err == nil:
 			s.Fatal("the old snapshot is accepted")
@@ -352,7 +352,7 @@ func wrongSetup(s stage) {
 		s.expect(guard.Fence(s.ctx, s.begin(), s.dialect), plumeria.ErrUnsafeTransaction)
 		s.exec("DROP TABLE plumeria_fences")
 	}
-	// The column pads or folds the names.
+	// The column pads the names or ignores their case.
 	s.exec(strings.NewReplacer("VARBINARY", "VARCHAR", "TEXT", map[plumeria.Dialect]string{
 		plumeria.PostgreSQL: "CHAR(20)", plumeria.SQLite: "TEXT COLLATE NOCASE"}[s.dialect]).Replace(s.dialect.FenceTable()),
 		"INSERT INTO plumeria_fences VALUES ('ORDERS/42', -1, 0, 0"+map[bool]string{true: ", 0"}[s.dialect == plumeria.MySQL]+")")

@@ -35,7 +35,7 @@ func skip(t *testing.T, reason string) {
 	t.Skip(reason)
 }
 
-// find returns a program from PATH, or else from the places of Debian's packages.
+// find looks for a binary in PATH, and then in the directories that Debian's packages use.
 func find(t *testing.T, name string) string {
 	if path, err := exec.LookPath(name); err == nil {
 		return path
@@ -49,12 +49,12 @@ func find(t *testing.T, name string) string {
 	return ""
 }
 
-// server runs the programs of one database in a directory of its own.
+// server runs one database's binaries in a dedicated directory.
 type server struct {
 	t    *testing.T
 	dir  string
 	port int
-	// Nil for the user of the test.
+	// Nil to run as the same user as the test.
 	user *syscall.Credential
 }
 
@@ -81,7 +81,7 @@ func (s *server) prepare(words ...string) {
 	}
 }
 
-// serve starts the server, and returns when db answers.
+// serve starts the server, and waits until db responds.
 func (s *server) serve(db *sql.DB, stop syscall.Signal, words ...string) {
 	command, ended := s.command(words...), make(chan struct{})
 	var log bytes.Buffer

@@ -19,7 +19,7 @@ import (
 	"gorm.io/gorm"
 )
 
-// cutClient has outages of its own, while the server keeps its session.
+// cutClient simulates outages on the client side, while the server keeps its session.
 type cutClient struct {
 	*plumeria.Client
 	mu     sync.Mutex
@@ -108,7 +108,7 @@ func withSuspensions[Tx any](s stage, database plumeria.Database[Tx], add func(T
 	guard := s.acquire(client.Client, plumeria.OutageGrace(time.Hour))
 	work := func(_ context.Context, tx Tx) error { return add(tx) }
 
-	// A suspension during the work does not prevent the commit, and no call waits in the transaction.
+	// A suspension during the work does not prevent the commit, and no call waits inside the transaction.
 	check(s.T, database.Fenced(s.ctx, guard, func(ctx context.Context, tx Tx) error {
 		client.suspend()
 		_, err := guard.Transfer(time.Minute)
@@ -132,7 +132,7 @@ func withSuspensions[Tx any](s stage, database plumeria.Database[Tx], add func(T
 		s.Fatal("transactions: ", begun)
 	}
 
-	// The fence refuses a suspended guard, and the call does not wait for the cluster.
+	// The fence rejects a suspended guard, and the call does not wait for the cluster.
 	s.exec("UPDATE plumeria_fences SET seen = seen + 1")
 	err := observed(database, client.suspend, func() {}).Fenced(s.ctx, guard, work)
 	s.expect(err, plumeria.ErrLost)
@@ -140,7 +140,7 @@ func withSuspensions[Tx any](s stage, database plumeria.Database[Tx], add func(T
 	s.exec("UPDATE plumeria_fences SET seen = seen - 1")
 	client.reconnect()
 
-	// The next holder passes after the rollback, and the call makes no write.
+	// The next holder passes the fence after the rollback, and the call writes nothing.
 	s.expect(observed(database, client.suspend, func() {
 		client.reconnect()
 		s.cluster.LoseLocks(s, client.Client)
@@ -149,7 +149,7 @@ func withSuspensions[Tx any](s stage, database plumeria.Database[Tx], add func(T
 	s.expectItems(3)
 }
 
-// observed calls began after the start of each transaction, and closed after its end.
+// observed wraps database to call began after each transaction starts, and closed after it ends.
 func observed[Tx any](database plumeria.Database[Tx], began, closed func()) plumeria.Database[Tx] {
 	begin := database.Begin
 	database.Begin = func(ctx context.Context) (Tx, plumeria.Transaction, error) {

@@ -18,7 +18,7 @@ func New(db *sqlx.DB, dialect plumeria.Dialect, options *sql.TxOptions) plumeria
 		if dialect == plumeria.MySQL {
 			return beginWithoutAutocommit(ctx, db, options)
 		}
-		// Only sqlx can make a transaction that knows the placeholders of its driver.
+		// Only sqlx can create a transaction that knows its driver's placeholder syntax.
 		tx, err := db.BeginTxx(ctx, options)
 		if err != nil {
 			return nil, plumeria.Transaction{}, err
@@ -28,8 +28,8 @@ func New(db *sqlx.DB, dialect plumeria.Dialect, options *sql.TxOptions) plumeria
 	return plumeria.Database[*sqlx.Tx]{Dialect: dialect, Pool: db.DB, Begin: begin}
 }
 
-// beginWithoutAutocommit begins a transaction of MySQL on a reserved connection, with autocommit off. A deadlock or a
-// DDL statement ends the transaction on the server, and later statements would otherwise commit without a fence.
+// beginWithoutAutocommit begins a MySQL transaction on a reserved connection, with autocommit off. A deadlock or a DDL
+// statement ends the transaction on the server, and later statements would otherwise commit without a fence.
 // adapted.Close restores the mode and frees the connection.
 func beginWithoutAutocommit(ctx context.Context, db *sqlx.DB, options *sql.TxOptions) (tx *sqlx.Tx, adapted plumeria.Transaction, _ error) {
 	conn, err := db.Connx(ctx)

@@ -1,5 +1,5 @@
-// Package autocommit keeps the autocommit mode of MySQL off during a transaction. A deadlock or a DDL statement ends
-// the transaction on the server, and the statements after it would otherwise commit without a fence.
+// Package autocommit keeps MySQL's autocommit mode off during a transaction. A deadlock or a DDL statement ends the
+// transaction on the server, and later statements would otherwise commit without a fence.
 package autocommit
 
 import (
@@ -9,12 +9,13 @@ import (
 	"time"
 )
 
-// Longest time for resetting a connection after its transaction. Then the connection is closed instead.
+// Timeout for resetting a connection after its transaction. If it expires, the connection is closed instead.
 const resetTimeout = 5 * time.Second
 
-// Off turns the mode off and calls begin. The result rolls back, restores the mode, and frees the connection.
+// Off disables autocommit and calls begin. The returned function rolls back, restores the mode, and frees the
+// connection.
 func Off(ctx context.Context, conn *sql.Conn, begin func() (driver.Tx, error)) (end func(), err error) {
-	// The pool closes such a connection instead of keeping it.
+	// ErrBadConn makes the pool close the connection instead of reusing it.
 	discard := func() { _ = conn.Raw(func(any) error { return driver.ErrBadConn }) }
 	var tx driver.Tx
 	if _, err = conn.ExecContext(ctx, "SET @plumeria_autocommit = @@autocommit, autocommit = 0"); err == nil {
@@ -26,7 +27,8 @@ func Off(ctx context.Context, conn *sql.Conn, begin func() (driver.Tx, error)) (
 	}
 	return func() {
 		defer conn.Close()
-		// Turning autocommit on commits. After a cancellation, the rollback runs in another goroutine, maybe later.
+		// Enabling autocommit commits any open transaction. After a cancellation, the rollback runs on another goroutine, and
+		// may not have happened yet.
 		if err := tx.Rollback(); ctx.Err() != nil || err != nil && err != sql.ErrTxDone {
 			discard()
 			return

@@ -10,19 +10,19 @@ import (
 	plumeria "example.org/plumeria/clients/go"
 )
 
-// openBlock is work that ignores a loss, and runs until its release.
+// openBlock is a critical section that keeps running until it is released, even if its lock is lost.
 type openBlock struct {
 	*plumeria.Guard
-	// Functions that the work calls on its goroutine. Nil ends the work.
+	// Functions to run on the section's goroutine. A nil function ends the section.
 	steps chan func()
-	// Whether the end of the block can wait for the end of an outage.
+	// Whether ending the section may have to wait out an outage.
 	mayWait bool
 	// Closed when the library's call has returned err.
 	left chan struct{}
 	err  error
 }
 
-// Longest wait of a release for a block that may wait for the cluster.
+// Maximum time that Release waits for a section that may be waiting for the cluster.
 const releaseWait = time.Second
 
 func newOpenBlock(mayWait bool) *openBlock {
@@ -54,7 +54,7 @@ func (b *openBlock) stop() {
 	}
 }
 
-// work is the work of an open block.
+// work is the body of an open section.
 func (d *driver) work(id string, block *openBlock, guard *plumeria.Guard) error {
 	block.Guard = guard
 	d.held.Store(id, block)
@@ -65,8 +65,8 @@ func (d *driver) work(id string, block *openBlock, guard *plumeria.Guard) error 
 	return nil
 }
 
-// waitContext has a deadline that applies only until its timer is stopped. So a timeout limits the wait of Do,
-// but not the end of its block.
+// waitContext has a deadline that applies only until its timer is stopped, so that a timeout limits how long Do waits
+// for the lock, but not when its critical section ends.
 type waitContext struct {
 	context.Context
 	deadline time.Time
@@ -81,7 +81,7 @@ func (c waitContext) Err() error {
 	return nil
 }
 
-// enter takes a name, a mode, a timeout and an optional maximum hold.
+// enter starts an open section. Its arguments are a name, a mode, a timeout and an optional maximum hold time.
 func (d *driver) enter(id string, arguments []string) error {
 	timeout := arguments[2]
 	options := d.options(modes[arguments[1]])

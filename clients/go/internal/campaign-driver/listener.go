@@ -8,9 +8,9 @@ import (
 	plumeria "example.org/plumeria/clients/go"
 )
 
-// recorder is the listener of the key "listener".
+// recorder is the listener that the "listener" setting installs.
 type recorder struct {
-	// A faulty listener panics at its first event, records the second one, and then blocks.
+	// A faulty listener panics on its first event, records the second, and then blocks.
 	isFaulty, hasPanicked bool
 
 	mu    sync.Mutex
@@ -36,7 +36,7 @@ func (r *recorder) record(word string) {
 	}
 }
 
-// events answers the command "events".
+// events returns the response to the "events" command.
 func (r *recorder) events() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -1,5 +1,5 @@
-// Command campaign-driver lets the fault campaign and the conformance suite use the Go library. It executes
-// the commands on its standard input concurrently. tests/conformance/README.md describes them.
+// Command campaign-driver lets the fault campaign and the conformance suite use the Go library. It reads commands from
+// standard input and executes them concurrently. See tests/conformance/README.md for the commands.
 //
 // Usage: campaign-driver ENDPOINTS NAME LEASE_MS [KEY=VALUE...]
 package main
@@ -30,11 +30,11 @@ type held interface {
 
 type driver struct {
 	client *plumeria.Client
-	// The values are of type held, by the id of their command.
+	// Maps command IDs to values of type held.
 	held sync.Map
 	// Number of lost sessions.
 	losses atomic.Int32
-	// Outage grace of later uses, in ns.
+	// Grace period for subsequent acquisitions, in nanoseconds.
 	graceNs  atomic.Int64
 	recorder recorder
 }
@@ -63,7 +63,7 @@ func main() {
 	}
 	select {
 	case <-connected:
-		// The campaign has stopped using them, and Close would wait for their guarantees.
+		// The campaign has finished with these guards, and Close would otherwise wait for their guarantees to expire.
 		d.held.Range(func(_, guard any) bool {
 			guard.(held).Release()
 			return true
@@ -104,7 +104,7 @@ func (d *driver) configure(arguments []string) plumeria.Config {
 
 func (d *driver) grace() time.Duration { return time.Duration(d.graceNs.Load()) }
 
-// options adds the outage grace, if there is one.
+// options adds the OutageGrace option if a grace period is set.
 func (d *driver) options(given ...plumeria.Option) []plumeria.Option {
 	if grace := d.grace(); grace != 0 {
 		return append(given, plumeria.OutageGrace(grace))
@@ -137,7 +137,7 @@ func connect(config plumeria.Config) *plumeria.Client {
 	}
 }
 
-// execute returns the last answer to a command, or "".
+// execute runs a command and returns its final response, or "".
 func (d *driver) execute(command, id string, arguments []string) (string, error) {
 	switch command {
 	case "acquire":

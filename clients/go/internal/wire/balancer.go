@@ -2,7 +2,7 @@ package wire
 
 import "strings"
 
-// Remedies for the errors that a load balancer with a wrong configuration causes.
+// Remedies for errors caused by a misconfigured load balancer.
 const (
 	noProxy = "if you use a load balancer, disable the PROXY protocol on it"
 	noHTTP  = "use a member's port (usually 7101, not the metrics port 7111), " +
@@ -15,7 +15,8 @@ const (
 		"(forward-listen)"
 )
 
-// WithOwnPortRemedy completes the answers of a failed search at one address, if that address has named a primary.
+// WithOwnPortRemedy appends advice to the responses from a failed search of a single address, if that address
+// redirected the client to a primary.
 func WithOwnPortRemedy(answers string) string {
 	if strings.Count(answers, "not the primary (ask ") == 1 {
 		return answers + "; " + noOwnPort

@@ -1,21 +1,21 @@
 package wire
 
-// Limits of the protocol.
+// Protocol limits.
 const (
-	// RequestWindow is the number of request numbers that a session may use from its floor on.
+	// RequestWindow is how many request numbers a session may use, starting at its floor.
 	RequestWindow = 4096
-	// SubmissionMax is the greatest number of requests in one submission.
+	// SubmissionMax is the maximum number of requests in one submission.
 	SubmissionMax = 256
-	// SetMax is the greatest number of locks in a set.
+	// SetMax is the maximum number of locks in a set.
 	SetMax = 64
-	// PageMax is the greatest number of locks in a page, and of holders or waiters of a listed lock.
+	// PageMax is the maximum number of locks in a page, and of holders or waiters listed for each lock.
 	PageMax = 1000
 )
 
-// Mode is the mode of a lock.
+// Mode specifies whether a lock is shared or exclusive.
 type Mode uint8
 
-// The modes.
+// The lock modes.
 const (
 	Shared Mode = iota
 	Exclusive
@@ -23,10 +23,10 @@ const (
 
 func readMode(d *decoder) Mode { return Mode(d.variant("Mode", 2)) }
 
-// CommandKind is the variant of a Command.
+// CommandKind identifies the variant of a Command.
 type CommandKind uint8
 
-// The commands.
+// The kinds of command.
 const (
 	Acquire CommandKind = iota
 	Cancel
@@ -38,14 +38,14 @@ const (
 	ReleasePermit
 )
 
-// Command has the fields of all variants.
+// Command is an operation on a lock or permit. It combines the fields of all variants.
 type Command struct {
 	Name string
 	Kind CommandKind
-	// Mode of an acquire, or of the requeue of a release.
+	// Mode for an acquire, or for a release that requeues.
 	Mode     Mode
 	Requeues bool
-	// Number of the request that a Cancel or ReleasePermit ends.
+	// Number of the acquire request that a Cancel or ReleasePermit refers to.
 	Acquire uint64
 	Token   uint64
 	// Ordered by name.
@@ -56,13 +56,14 @@ type Command struct {
 	Ticket *TicketUse
 }
 
-// OnlyFrees reports whether the command asks for nothing, so that no limit but the window applies.
+// OnlyFrees reports whether the command only gives something up, in which case the request window is the only limit
+// that applies.
 func (c Command) OnlyFrees() bool {
 	return c.Kind == Cancel || c.Kind == Downgrade || c.Kind == ReleasePermit ||
 		c.Kind == Release && !c.Requeues && c.Ticket == nil
 }
 
-// Wanted is one lock of a set.
+// Wanted is one lock in a requested set.
 type Wanted struct {
 	Name string
 	Mode Mode
@@ -108,10 +109,10 @@ func (c *Command) write(e *encoder) {
 	}
 }
 
-// OutcomeKind is the variant of an Outcome.
+// OutcomeKind identifies the variant of an Outcome.
 type OutcomeKind uint8
 
-// The outcomes.
+// The kinds of outcome.
 const (
 	Granted OutcomeKind = iota
 	Queued
@@ -132,15 +133,15 @@ const (
 	outcomeCount
 )
 
-// Outcome has the fields of all variants.
+// Outcome is the result of a request. It combines the fields of all variants.
 type Outcome struct {
 	Kind          OutcomeKind
 	Token         uint64
 	OthersWaiting bool
 	Slot          uint32
-	// Result of the requeue of a release: Granted or Queued. Nil without a requeue.
+	// For a release that requeues, the result of requeueing: Granted or Queued. Otherwise nil.
 	Requeued *Outcome
-	// The limit, or the reason of a denial.
+	// The limit that was reached, or the reason for a denial.
 	Text string
 }
 
@@ -170,7 +171,7 @@ func readOutcome(d *decoder) Outcome {
 	return o
 }
 
-// Submit executes requests. The outcomes have the order of the requests.
+// Submit executes requests, and returns their outcomes in the same order.
 func Submit(session, floor uint64, requests []Request) Call[[]Outcome] {
 	encode := func(e *encoder) {
 		e.uint(session)
@@ -186,10 +187,10 @@ func Submit(session, floor uint64, requests []Request) Call[[]Outcome] {
 
 func readOutcomes(d *decoder) []Outcome { return list(d, readOutcome) }
 
-// NoticeKind is the variant of a Notice.
+// NoticeKind identifies the variant of a Notice.
 type NoticeKind uint8
 
-// The notices.
+// The kinds of notice.
 const (
 	NoticeRevoke NoticeKind = iota
 	NoticeGranted
@@ -200,13 +201,13 @@ const (
 	noticeCount
 )
 
-// Notice has the fields of all variants, except those of a recovery.
+// Notice is a notification from the primary. It combines the fields of all variants except NoticeRecover.
 type Notice struct {
 	Kind           NoticeKind
 	Name           string
 	Token, Acquire uint64
 	Slot           uint32
-	// The holder of a revoked lock may keep it as a shared one.
+	// Whether the holder of a revoked lock may keep it in shared mode.
 	KeepsShared   bool
 	OthersWaiting bool
 }

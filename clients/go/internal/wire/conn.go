@@ -1,5 +1,5 @@
-// Package wire implements the connection between a client and a member, and its messages.
-// docs/internals/client-protocol.md specifies the bytes.
+// Package wire implements the connection between a client and a member, and its messages. The wire format is specified
+// in docs/internals/client-protocol.md.
 package wire
 
 import (
@@ -19,12 +19,12 @@ const (
 	deadlineSeconds = 3600
 )
 
-// Call is a request whose answer has the type T.
+// Call is a request whose response has type T.
 type Call[T any] struct {
 	method uint64
 	encode func(*encoder)
 	decode func(*decoder) T
-	// The answer is T itself, not a Result with a refusal.
+	// The response is a plain T, not a Result that may contain a refusal.
 	neverRefused bool
 }
 
@@ -34,7 +34,7 @@ type Conn struct {
 	Endpoint string
 	Welcome
 
-	// The socket, and the stream on it, which differs with TLS.
+	// The raw socket, and the stream on top of it. They differ only with TLS.
 	socket, stream net.Conn
 	reader         *bufio.Reader
 	done           chan struct{}
@@ -46,11 +46,11 @@ type Conn struct {
 	unanswered  map[uint64]func(*decoder)
 	beforeWrite func() []chan struct{}
 	err         error
-	// Whether a goroutine runs write. An idle connection has none.
+	// Whether a goroutine is running write. An idle connection has none.
 	isWriting bool
-	// Whether Wake was called since the last call of beforeWrite began.
+	// Whether Wake has been called since beforeWrite last started.
 	isWoken bool
-	// Buffer of the previous write, for reuse.
+	// The previous write's buffer, kept for reuse.
 	spare []byte
 }
 
@@ -61,8 +61,8 @@ func newConn(endpoint string, socket net.Conn) *Conn {
 
 func (c *Conn) start() { go func() { c.Close(c.read()) }() }
 
-// Send starts a call and does not block. The connection's goroutine calls answered, unless the
-// connection ends or the call is cancelled first.
+// Send starts a call without blocking. The connection's goroutine calls answered, unless the connection closes or the
+// call is cancelled first.
 func Send[T any](c *Conn, call Call[T], answered func(T, *Refusal)) (id uint64) {
 	c.mu.Lock()
 	c.lastID++
@@ -78,7 +78,7 @@ func Send[T any](c *Conn, call Call[T], answered func(T, *Refusal)) (id uint64) 
 	return id
 }
 
-// Cancel makes the member drop a call. It returns false if the answer has arrived.
+// Cancel tells the member to drop a call. It returns false if the response has already arrived.
 func (c *Conn) Cancel(id uint64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -94,7 +94,7 @@ func (c *Conn) Cancel(id uint64) bool {
 	return true
 }
 
-// CancelAll cancels all calls, and removes the function of BeforeWrite.
+// CancelAll cancels all calls, and removes the BeforeWrite callback.
 func (c *Conn) CancelAll() {
 	c.mu.Lock()
 	c.beforeWrite = nil
@@ -108,10 +108,10 @@ func (c *Conn) CancelAll() {
 	}
 }
 
-// Do makes a call and waits for its answer. A refusal is an error of the type *Refusal.
+// Do makes a call and waits for its response. A refusal is returned as a *Refusal error.
 func Do[T any](ctx context.Context, c *Conn, call Call[T]) (T, error) { return Start(c, call)(ctx) }
 
-// Start is like Do, but returns the function that waits.
+// Start is like Do, but returns a function that waits for the response.
 func Start[T any](c *Conn, call Call[T]) func(context.Context) (T, error) {
 	var result, nothing T
 	errs := make(chan error, 1)
@@ -129,7 +129,7 @@ func Start[T any](c *Conn, call Call[T]) func(context.Context) (T, error) {
 			return nothing, ctx.Err()
 		case <-c.done:
 		}
-		// A member can close the connection directly after its answer.
+		// A member may close the connection right after responding.
 		select {
 		case err := <-errs:
 			return result, err
@@ -139,15 +139,15 @@ func Start[T any](c *Conn, call Call[T]) func(context.Context) (T, error) {
 	}
 }
 
-// BeforeWrite sets a function that can add calls before each write. Calls that are made as late as
-// possible form larger batches. The connection closes the returned channels after that write.
+// BeforeWrite sets a callback that can add calls before each write. Making calls as late as possible produces larger
+// batches. The connection closes the returned channels after that write.
 func (c *Conn) BeforeWrite(add func() []chan struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.beforeWrite = add
 }
 
-// Wake causes a call of the function of BeforeWrite.
+// Wake schedules a call to the BeforeWrite callback.
 func (c *Conn) Wake() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -155,7 +155,7 @@ func (c *Conn) Wake() {
 	c.startWriter()
 }
 
-// startWriter needs the mutex.
+// startWriter must be called with the mutex held.
 func (c *Conn) startWriter() {
 	if !c.isWriting {
 		c.isWriting = true
@@ -163,25 +163,26 @@ func (c *Conn) startWriter() {
 	}
 }
 
-// Close ends the connection and does not block. The first cause counts.
+// Close closes the connection without blocking. Only the first cause is recorded.
 func (c *Conn) Close(cause error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.err == nil {
 		c.err = cause
 		close(c.done)
-		// Closing a TLS stream would wait for a member that hangs.
+		// Closing the TLS stream instead would block if the member hangs.
 		c.socket.Close()
 	}
 }
 
-// Done is closed when the connection has ended.
+// Done returns a channel that is closed when the connection closes.
 func (c *Conn) Done() <-chan struct{} { return c.done }
 
-// Received returns the number of bytes that have arrived. It also grows during a long answer on a slow link.
+// Received returns the number of bytes received so far. It keeps growing while a long response arrives over a slow
+// link.
 func (c *Conn) Received() uint64 { return c.received.Load() }
 
-// countedStream reads the stream of a connection.
+// countedStream reads from a connection's stream, and counts the bytes.
 type countedStream struct{ conn *Conn }
 
 func (s countedStream) Read(buffer []byte) (int, error) {
@@ -190,7 +191,7 @@ func (s countedStream) Read(buffer []byte) (int, error) {
 	return n, err
 }
 
-// Err returns why the connection has ended.
+// Err returns the reason why the connection was closed.
 func (c *Conn) Err() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -249,7 +250,7 @@ func (c *Conn) read() error {
 		if !wasUsed {
 			d.fail("a response has the unknown request ID %d", id)
 		} else if answered == nil {
-			// The answer has crossed the cancel of its call.
+			// The response arrived after its call was cancelled.
 			continue
 		} else if d.err == nil {
 			answered(d)
@@ -286,7 +287,7 @@ func appendFrame(frames []byte, encode func(*encoder)) []byte {
 
 func (call Call[T]) appendFrame(frames []byte, id uint64) []byte {
 	return appendFrame(frames, func(e *encoder) {
-		// A request and not a cancel, with a deadline in seconds and nanoseconds.
+		// The variant is Call rather than Cancel, followed by the deadline in seconds and nanoseconds.
 		e.uint(0)
 		e.uint(deadlineSeconds)
 		e.uint(0)
@@ -298,7 +299,7 @@ func (call Call[T]) appendFrame(frames []byte, id uint64) []byte {
 	})
 }
 
-// untraced writes no trace id, no span id, "not sampled", and the id of a call.
+// untraced writes zero trace and span IDs, the "not sampled" flag, and the call's ID.
 func (e *encoder) untraced(id uint64) {
 	e.bytes = append(e.bytes, make([]byte, 16)...)
 	e.uint(0)
@@ -306,7 +307,7 @@ func (e *encoder) untraced(id uint64) {
 	e.uint(id)
 }
 
-// readEnvelope returns the id of the call that a frame answers.
+// readEnvelope returns the ID of the call that a frame responds to.
 func readEnvelope(d *decoder) uint64 {
 	id := d.uint()
 	if d.bool() {

@@ -46,7 +46,7 @@ func mutated(random *rand.Rand, original []byte) []byte {
 		case 2:
 			bytes = slices.Delete(bytes, at, at+1)
 		default:
-			// A number of any size, such as a huge length.
+			// Insert a number of arbitrary size, such as a huge length.
 			e := &encoder{bytes[:at:at]}
 			e.uint128(Uint128{random.Uint64() >> random.IntN(64), uint64(random.IntN(5) / 4)})
 			bytes = append(e.bytes, bytes[at+1:]...)
@@ -55,7 +55,7 @@ func mutated(random *rand.Rand, original []byte) []byte {
 	return bytes
 }
 
-// readAnyAnswer checks what must hold for every input, apart from the absence of a panic.
+// readAnyAnswer checks the invariants that must hold for any input, besides not panicking.
 func readAnyAnswer(t *testing.T, call anyCall, body []byte) (isAccepted bool) {
 	answer, err := call.read(body)
 	if err != nil && !errors.Is(err, ErrMalformed) && !strings.HasPrefix(err.Error(), "the member dropped a call") {
@@ -159,7 +159,7 @@ func TestOnlyTheByte1AfterTheRevisionAllowsSpares(t *testing.T) {
 
 func TestOnlyAVotingReplicaThatIsInSyncCanBeThePrimary(t *testing.T) {
 	const roleLearner = 5
-	// Id, cluster, role, whether it serves, no reason, and a view with its number, primary and members in sync.
+	// Member ID, cluster, role, the serving flag, no reason, and a view with its number, primary and in-sync members.
 	e := &encoder{[]byte{1, 1, 0, 1, 0, 1, 7, 1, 4, 1, 2, 4, 5, 5}}
 	for i, role := range []uint64{rolePrimary, roleBackup, roleBackup, roleWitness, roleLearner} {
 		e.uint(uint64(i + 1))

@@ -18,39 +18,39 @@ import (
 const (
 	magic   = "PLUMERIA"
 	version = 1
-	// The revision of version 0.2.0.
+	// The protocol revision used by version 0.2.0.
 	revisionMin = 11
 	roleClient  = 2
-	// Length of the revision in a welcome that accepts.
+	// Length of the revision field in a welcome that accepts the client.
 	revisionBytes = 4
-	// Most answers fit into this buffer. The rest of a larger frame is read without it.
+	// Most responses fit in this buffer. The rest of a larger frame bypasses it.
 	readBufferBytes = 1024
 )
 
 var (
 	// ErrTooOld means that the member's revision is too low.
 	ErrTooOld = errors.New("upgrade the cluster to 0.2.0 first")
-	// ErrTLS means that the TLS settings of the two sides do not fit.
+	// ErrTLS means that the client's and the member's TLS settings do not match.
 	ErrTLS = errors.New("TLS error")
 )
 
-// Cluster is the id of a cluster. It is zero while a member has not joined one.
+// Cluster is a cluster ID. It is zero until a member has joined a cluster.
 type Cluster struct{ high, low uint64 }
 
 func (c Cluster) String() string { return fmt.Sprintf("%016x%016x", c.high, c.low) }
 
-// HasNameOf reports whether both clusters have the same name. The lower half of an id is a hash of that name.
+// HasNameOf reports whether both clusters have the same name. The lower half of an ID is a hash of that name.
 func (c Cluster) HasNameOf(other Cluster) bool { return c.low == other.low }
 
-// Welcome says which member has answered.
+// Welcome identifies the member that accepted the connection.
 type Welcome struct {
 	Cluster Cluster
 	Member  uint64
-	// Whether the client may keep spare connections although it has come through a forwarding port.
+	// Whether the client may keep spare connections even though it connected through a forwarding port.
 	AllowsSpares bool
 }
 
-// Unwelcome is the error of a member that has named its cluster, but does not serve this client.
+// Unwelcome is the error for a member that has identified its cluster, but cannot serve this client.
 type Unwelcome struct {
 	Cluster Cluster
 	Cause   error
@@ -59,8 +59,8 @@ type Unwelcome struct {
 func (u *Unwelcome) Error() string { return u.Cause.Error() }
 func (u *Unwelcome) Unwrap() error { return u.Cause }
 
-// Dial connects to HOST:PORT or unix:PATH and exchanges the first frames. config is nil without TLS. Unless early is
-// nil, it can start calls, which are then written together with the hello.
+// Dial connects to HOST:PORT or unix:PATH and exchanges the first frames. config is nil without TLS. If early is not
+// nil, it may start calls, which are written together with the hello.
 func Dial(ctx context.Context, dial func(context.Context, string, string) (net.Conn, error), endpoint string,
 	wanted MemberSet, config *tls.Config, early func(*Conn)) (*Conn, error) {
 	network, address := "tcp", endpoint
@@ -71,7 +71,7 @@ func Dial(ctx context.Context, dial func(context.Context, string, string) (net.C
 	if failed, ok := errors.AsType[*net.OpError](err); ok && failed.Timeout() {
 		return nil, context.DeadlineExceeded
 	} else if ok {
-		// The caller names the address.
+		// The caller adds the address to the message.
 		return nil, failed.Err
 	} else if err != nil {
 		return nil, err
@@ -104,7 +104,7 @@ func (c *Conn) greet(wanted MemberSet, config *tls.Config, early func(*Conn)) (e
 	if _, err = c.stream.Write(append(hello(wanted), c.earlyFrames(early)...)); err == nil {
 		c.Welcome, err = readWelcome(c.reader)
 	}
-	// In TLS 1.3, a refusal of the client's certificate arrives with the first read.
+	// In TLS 1.3, the client only learns that its certificate was rejected on the first read.
 	if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" {
 		return fmt.Errorf("%w: the member rejected the client's certificate (%v); check that the certificate "+
 			"is current, and was issued by this cluster's CA", ErrTLS, alert.Err)
@@ -116,7 +116,7 @@ func (c *Conn) greet(wanted MemberSet, config *tls.Config, early func(*Conn)) (e
 	return err
 }
 
-// earlyFrames returns the calls that early starts. No other goroutine uses the connection yet.
+// earlyFrames returns the encoded calls that early starts. No other goroutine is using the connection yet.
 func (c *Conn) earlyFrames(early func(*Conn)) (frames []byte) {
 	if early != nil {
 		c.isWriting = true
@@ -126,9 +126,9 @@ func (c *Conn) earlyFrames(early func(*Conn)) (frames []byte) {
 	return frames
 }
 
-// readError is a failed read. It replaces "EOF" by what that means for a connection.
+// readError is a failed read. Its message says that the connection was closed, instead of just "EOF".
 type readError struct {
-	// What follows "the connection" in the text.
+	// Text that follows "the connection" in the message.
 	detail string
 	cause  error
 }
@@ -151,13 +151,13 @@ func handshakeError(err error) error {
 	case isDecline(err):
 		return errDeclined
 	case errors.As(err, new(tls.RecordHeaderError)):
-		// A member without TLS does not answer at all.
+		// A member without TLS would not respond at all.
 		return fmt.Errorf("%w: the server does not speak TLS; %s", ErrTLS, noHTTP)
 	case isEnd(err):
 		return errors.New("the connection closed during the TLS handshake; check that the member is running " +
 			"with TLS (a load balancer may be full, or have no healthy member)")
 	case strings.HasSuffix(err.Error(), "error decoding message"):
-		// The member has read other bytes before those of the client. The type of alerts is not exported.
+		// The member received other bytes ahead of the client's. The alert type is not exported, so match on the text.
 		return fmt.Errorf("%w: the member could not decode the handshake; %s", ErrTLS, noProxy)
 	case errors.As(err, new(x509.UnknownAuthorityError)):
 		return fmt.Errorf("%w: %v; %s", ErrTLS, err, otherCA)
@@ -169,7 +169,7 @@ func handshakeError(err error) error {
 	return fmt.Errorf("%w: %v; %s", ErrTLS, err, noTermination)
 }
 
-// hello has no cluster and no sender.
+// hello encodes the client's first message, leaving the cluster and sender fields zero.
 func hello(wanted MemberSet) []byte {
 	head := append(append([]byte(magic), version, 0, roleClient), make([]byte, 16+8)...)
 	return append(binary.LittleEndian.AppendUint64(head, uint64(wanted)), make([]byte, 8)...)
@@ -177,7 +177,7 @@ func hello(wanted MemberSet) []byte {
 
 func readWelcome(reader io.Reader) (Welcome, error) {
 	var head [len(magic) + 2 + 1 + 16 + 8 + 2]byte
-	// Another protocol may send fewer bytes and then wait, so the start is checked first.
+	// Another protocol may send fewer bytes and then wait, so check the first bytes before reading the rest.
 	_, err := io.ReadFull(reader, head[:2])
 	switch {
 	case err == nil && (head[0] == 0x15 || head[0] == 0x16) && head[1] == 3:

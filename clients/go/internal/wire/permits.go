@@ -1,12 +1,12 @@
 package wire
 
-// Permit is a permit that is held or awaited.
+// Permit is a granted or queued semaphore request.
 type Permit struct {
 	Name  string
 	Token uint64
 	Process
 	Limit, Weight uint32
-	// Nil while the request waits.
+	// Nil while the request is queued.
 	Slot *uint32
 }
 
@@ -23,7 +23,7 @@ func readPermit(d *decoder) Permit {
 	return permit
 }
 
-// PermitsPage lists permits by name and token. The holders of a semaphore come before its waiters.
+// PermitsPage lists permits, sorted by name and token. A semaphore's holders come before its waiters.
 type PermitsPage struct {
 	Permits []Permit
 	HasMore bool

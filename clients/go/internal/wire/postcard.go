@@ -8,10 +8,10 @@ import (
 	"unicode/utf8"
 )
 
-// ErrMalformed is the cause of every error that a message from a member can cause.
+// ErrMalformed is wrapped by every error that results from a bad message from a member.
 var ErrMalformed = errors.New("the server sent a malformed message")
 
-// Malformed returns an [ErrMalformed] with its detail and a remedy.
+// Malformed returns an [ErrMalformed] with details and a remedy.
 func Malformed(format string, arguments ...any) error {
 	return fmt.Errorf("%w (%s); check that the address belongs to a Plumeria member, and report a bug if it does",
 		ErrMalformed, fmt.Sprintf(format, arguments...))
@@ -43,7 +43,7 @@ func (e *encoder) uint128(n Uint128) {
 	e.uint(n.Low)
 }
 
-// Uint128 is an unsigned number of 128 bits.
+// Uint128 is an unsigned 128-bit integer.
 type Uint128 struct{ Low, High uint64 }
 
 // decoder reads values in the postcard format. After the first error, it returns only zero values.
@@ -78,7 +78,7 @@ func (d *decoder) uint32() uint32 {
 	return uint32(n)
 }
 
-// skipUint128 reads a number of 128 bits that the client does not need.
+// skipUint128 skips a 128-bit integer that the client does not need.
 func (d *decoder) skipUint128() {
 	const longest = 19
 	for i := 0; i < longest && i < len(d.bytes); i++ {
@@ -100,7 +100,7 @@ func (d *decoder) variant(enum string, count uint8) uint8 {
 	return uint8(tag)
 }
 
-// bool also reads the tag of an option.
+// bool reads a boolean, or the tag of an optional value.
 func (d *decoder) bool() bool { return d.variant("a boolean", 2) == 1 }
 
 // length reads the length of a string or list. Each element takes at least one byte.
@@ -132,7 +132,7 @@ func (d *decoder) optionalString() string {
 	return ""
 }
 
-// list allocates only for elements that it has read, so a wrong length costs no memory.
+// list allocates only for elements that it has actually read, so a bogus length cannot waste memory.
 func list[T any](d *decoder, element func(*decoder) T) []T {
 	var elements []T
 	for n := d.length(); n > 0 && d.err == nil; n-- {

@@ -1,6 +1,7 @@
 package wire
 
-// IsInUse asks whether another session uses one of the locks, which are ordered by name. False also means "unknown".
+// IsInUse asks whether another session is using any of the locks, which must be sorted by name. False can also mean
+// "unknown".
 func IsInUse(session uint64, locks []Wanted) Call[bool] {
 	encode := func(e *encoder) {
 		e.uint(session)
@@ -9,20 +10,20 @@ func IsInUse(session uint64, locks []Wanted) Call[bool] {
 	return Call[bool]{method: methodIsInUse, encode: encode, decode: (*decoder).bool}
 }
 
-// Question asks whether the application of a session uses a lock in a mode that conflicts with Mode.
+// Question asks whether a session's application is using a lock in a mode that conflicts with Mode.
 type Question struct {
 	Number, Session uint64
 	Name            string
 	Mode            Mode
 }
 
-// Mail is what the primary has for the attached sessions.
+// Mail contains the primary's notices and questions for the attached sessions.
 type Mail struct {
 	Notices   []SessionNotices
 	Questions []Question
 }
 
-// FetchMail answers the questions of the previous fetch on this connection, and waits for more mail. inUse has the
+// FetchMail answers the questions from the previous fetch on this connection, and waits for more mail. inUse lists the
 // numbers of the questions whose answer is yes.
 func FetchMail(inUse []uint64) Call[Mail] {
 	encode := func(e *encoder) {

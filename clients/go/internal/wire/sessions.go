@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Numbers of the calls that this client makes.
+// Method numbers of the calls that this client makes.
 const (
 	methodSubmit       = 1
 	methodClose        = 3
@@ -27,10 +27,10 @@ const (
 	methodAuxiliary    = 100
 )
 
-// RefusalKind is the variant of a Refusal.
+// RefusalKind identifies the variant of a Refusal.
 type RefusalKind uint8
 
-// The refusals.
+// The kinds of refusal.
 const (
 	RefusedNotPrimary RefusalKind = iota
 	RefusedViewChanging
@@ -42,15 +42,15 @@ const (
 	refusalCount
 )
 
-// Refusal says why a member refused a call.
+// Refusal explains why a member rejected a call.
 type Refusal struct {
 	Kind RefusalKind
-	// The address of the primary, or the reason. It can be empty.
+	// The primary's address, or the reason. May be empty.
 	Text string
 }
 
-// IsLimit reports whether a quota or a limit on connections, sessions or watches is the cause.
-// spec/errors.txt has the phrases.
+// IsLimit reports whether the refusal was caused by a quota, or by a limit on connections, sessions or watches. The
+// phrases are listed in spec/errors.txt.
 func (r *Refusal) IsLimit() bool {
 	begins := func(text string) bool { return strings.HasPrefix(r.Text, text) }
 	return r.Kind == RefusedInvalid && (begins("the quota ") || begins("the primary has reached its limit ") ||
@@ -88,7 +88,7 @@ func readRefusal(d *decoder) *Refusal {
 	return r
 }
 
-// Session describes the session that a client wants.
+// Session describes the session that a client wants to open.
 type Session struct {
 	Nonce            Uint128
 	Lease, LockDelay time.Duration
@@ -96,7 +96,7 @@ type Session struct {
 	PID              uint32
 }
 
-// Opened is an open session.
+// Opened describes a newly opened session.
 type Opened struct {
 	Session uint64
 	Lease   time.Duration
@@ -132,14 +132,14 @@ func Close(session uint64) Call[struct{}] {
 	return Call[struct{}]{method: methodClose, encode: func(e *encoder) { e.uint(session) }}
 }
 
-// one reads a list that must have one element, because the client has asked about one session.
+// one reads the length of a list that must have exactly one element, because the client asked about one session.
 func (d *decoder) one() {
 	if n := d.length(); n != 1 {
 		d.fail("a request for one session got %d responses", n)
 	}
 }
 
-// Attach moves a session to this connection. The answer is false if the session has ended.
+// Attach moves a session to this connection. The response is false if the session has ended.
 func Attach(session uint64, nonce Uint128) Call[bool] {
 	encode := func(e *encoder) {
 		e.uint(1)
@@ -153,18 +153,18 @@ func Attach(session uint64, nonce Uint128) Call[bool] {
 	return Call[bool]{method: methodAttach, encode: encode, decode: decode}
 }
 
-// Renewed answers the keep-alive of one session.
+// Renewed is the response to one session's keep-alive.
 type Renewed struct {
 	Session uint64
-	// If it is not nil, the lease was not renewed.
+	// If not nil, the lease was not renewed.
 	Refusal *Refusal
 	Stamp   uint64
 	Notices []Notice
-	// Whether further notices are due that did not fit into this answer.
+	// Whether there are more notices that did not fit in this response.
 	HasMore   bool
 	Spread    time.Duration
 	IsCrowded bool
-	// Changes with the answer to ListWaits. It can be nil.
+	// Changes whenever the result of ListWaits does. May be nil.
 	WaitsVersion *uint64
 }
 
@@ -209,15 +209,15 @@ func readSessionNotices(d *decoder) SessionNotices {
 // Status is the part of a member's status that a client needs.
 type Status struct {
 	IsServing bool
-	// Number of the member's view and id of its primary. Both are 0 before the bootstrap.
+	// The member's view number, and the ID of that view's primary. Both are 0 until the cluster is bootstrapped.
 	View, Primary uint64
-	// The members of the view by their ids.
+	// The view's members, by ID.
 	Members map[uint64]Member
 }
 
 // Member is one member of a view.
 type Member struct {
-	// It is empty if the connection came through the port forward-listen.
+	// Empty if the client connected through the forward-listen port.
 	Address   string
 	IsWitness bool
 	// Whether it is a voting replica that is in sync.

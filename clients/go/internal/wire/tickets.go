@@ -12,21 +12,21 @@ import (
 const (
 	ticketPrefix                             = "plt1_"
 	clusterBytes, secretBytes, checksumBytes = 16, 16, 4
-	// Variants of the call methodAuxiliary and of its answer.
+	// Request and response variants of methodAuxiliary.
 	addedSubmit, addedOutcomes = 3, 2
 )
 
-// Secret proves that a claim has the ticket.
+// Secret proves that the claiming client has the ticket.
 type Secret [secretBytes]byte
 
-// Ticket names a parked lock.
+// Ticket identifies a parked lock.
 type Ticket struct {
 	Cluster Cluster
 	Secret  Secret
 	Name    string
 }
 
-// Text returns the form that programs pass on.
+// Text returns the string form that applications pass around.
 func (t Ticket) Text() string {
 	body := binary.LittleEndian.AppendUint64(nil, t.Cluster.low)
 	body = binary.LittleEndian.AppendUint64(body, t.Cluster.high)
@@ -35,7 +35,7 @@ func (t Ticket) Text() string {
 	return ticketPrefix + base64.RawURLEncoding.EncodeToString(append(body, sum[:checksumBytes]...))
 }
 
-// ParseTicket ignores spaces and line ends around the text. Its errors never quote the text.
+// ParseTicket ignores whitespace around the text. Its errors never quote the text.
 func ParseTicket(text string, checkName func(string) error) (t Ticket, err error) {
 	if text = strings.Trim(text, " \t\r\n"); text == "" {
 		return t, errors.New("the ticket is empty")
@@ -47,7 +47,7 @@ func ParseTicket(text string, checkName func(string) error) (t Ticket, err error
 		t.Cluster = Cluster{low: binary.LittleEndian.Uint64(body), high: binary.LittleEndian.Uint64(body[8:])}
 		copy(t.Secret[:], body[clusterBytes:])
 		t.Name = string(body[clusterBytes+secretBytes : len(body)-checksumBytes])
-		// This checks the sum and the spelling.
+		// Re-encoding verifies both the checksum and the exact encoding.
 		if t.Text() == text && checkName(t.Name) == nil {
 			return t, nil
 		}
@@ -56,14 +56,14 @@ func ParseTicket(text string, checkName func(string) error) (t Ticket, err error
 		"transfer returned it")
 }
 
-// TicketUse makes a transfer of a Release, or a claim of an exclusive Acquire.
+// TicketUse turns a Release into a transfer, or an exclusive Acquire into a claim.
 type TicketUse struct {
 	Secret Secret
-	// Time for which a transfer parks the lock.
+	// How long a transfer parks the lock.
 	Within time.Duration
 }
 
-// withTickets extends a submission by the tickets of its requests, if they have any.
+// withTickets adds the requests' tickets, if any, to a submission.
 func withTickets(plain Call[[]Outcome], requests []Request) Call[[]Outcome] {
 	var found []*Request
 	for i := range requests {

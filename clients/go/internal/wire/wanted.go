@@ -9,7 +9,7 @@ import (
 
 var errDeclined = errors.New("the member declined the spare connection")
 
-// MemberSet names the members that a dial wants. The zero value accepts any member, and allows forwarding.
+// MemberSet is the set of members that a dial wants to reach. The zero value accepts any member, and allows forwarding.
 type MemberSet uint64
 
 // NewMemberSet returns a set with at least these members.
@@ -20,7 +20,7 @@ func NewMemberSet(ids []uint64) (set MemberSet) {
 	return set
 }
 
-// offerIn puts the set into the TLS hello, where a member reads it before any cryptography.
+// offerIn adds the set to the TLS hello, where a member can read it before doing any cryptography.
 func (set MemberSet) offerIn(config *tls.Config) *tls.Config {
 	if set == 0 {
 		return config
@@ -30,7 +30,8 @@ func (set MemberSet) offerIn(config *tls.Config) *tls.Config {
 	return config
 }
 
-// isDecline takes the error of a TLS handshake. The type of alerts is not exported.
+// isDecline reports whether a TLS handshake failed because the member declined the dial. The alert type is not
+// exported, so it matches on the text.
 func isDecline(err error) bool {
 	alert, ok := errors.AsType[*net.OpError](err)
 	return ok && alert.Op == "remote error" && alert.Err.Error() == "tls: no application protocol"

@@ -2,7 +2,7 @@ package wire
 
 import "time"
 
-// Process is a session with the identity of its client.
+// Process identifies a session and the client that owns it.
 type Process struct {
 	Session      uint64
 	Client, Host string
@@ -19,7 +19,7 @@ type Party struct {
 	Mode  Mode
 	Token uint64
 	Value string
-	// Time since a holder's grant.
+	// Time since the holder was granted the lock.
 	HeldFor time.Duration
 }
 
@@ -48,19 +48,19 @@ func readLock(d *decoder) Lock {
 	return Lock{d.string(), list(d, withValue), list(d, readWaiter)}
 }
 
-// Position is a position in the changes that a primary keeps.
+// Position is a position in a primary's history of changes.
 type Position struct{ Watch, Next uint64 }
 
-// Page shows locks after an op.
+// Page lists the state of locks as of a given op.
 type Page struct {
 	Op      uint64
 	Locks   []Lock
 	HasMore bool
-	// Nil unless the client goes on to watch.
+	// Nil unless the client asked to watch for changes.
 	Position *Position
 }
 
-// ReadLocks reads locks in the order of their names. after is the last name of the previous page, or "".
+// ReadLocks reads locks in name order. after is the last name on the previous page, or "".
 func ReadLocks(prefix, after string, limit uint32, watches bool) Call[Page] {
 	encode := func(e *encoder) {
 		e.string(prefix)
@@ -80,10 +80,10 @@ func ReadLocks(prefix, after string, limit uint32, watches bool) Call[Page] {
 	return Call[Page]{method: methodReadLocks, encode: encode, decode: decode}
 }
 
-// ChangeKind is the variant of a change.
+// ChangeKind identifies the variant of a change.
 type ChangeKind uint8
 
-// The changes.
+// The kinds of change.
 const (
 	ChangeGranted ChangeKind = iota
 	ChangeDowngraded
@@ -95,7 +95,7 @@ const (
 	changeCount
 )
 
-// Event is a change of one lock. Its party has only the fields that the variant carries.
+// Event is a change to one lock. In Party, only the fields that the variant carries are set.
 type Event struct {
 	Op    uint64
 	Name  string
@@ -123,14 +123,14 @@ func readEvent(d *decoder) Event {
 	return event
 }
 
-// Changes are the next changes of a watch.
+// Changes is a watch's next batch of changes.
 type Changes struct {
 	Events []Event
-	// Position after these changes. Nil if changes are lost.
+	// Position after these changes, or nil if changes were lost.
 	Position *Position
 }
 
-// FetchChanges waits at most this time for changes after a position.
+// FetchChanges returns the changes after a position, waiting for at most the given time.
 func FetchChanges(prefix string, position Position, wait time.Duration) Call[Changes] {
 	encode := func(e *encoder) {
 		e.string(prefix)
@@ -147,5 +147,5 @@ func FetchChanges(prefix string, position Position, wait time.Duration) Call[Cha
 	return Call[Changes]{method: methodFetchChanges, encode: encode, decode: decode}
 }
 
-// FetchesMax is how many calls of FetchChanges may be under way on a connection.
+// FetchesMax is the maximum number of outstanding FetchChanges calls per connection.
 const FetchesMax = 16384

@@ -2,12 +2,12 @@ package wire
 
 import "time"
 
-// Write names the grant with which a holder stores a value or a mark.
+// Write identifies the grant under which a holder stores a value or a mark.
 type Write struct {
 	Session uint64
 	Name    string
 	Token   uint64
-	// Greater for each later write of the session.
+	// Increases with each of the session's writes.
 	Number uint64
 }
 
@@ -18,12 +18,12 @@ func (w Write) write(e *encoder) {
 	e.uint(w.Number)
 }
 
-// Written answers a write. The zero value is a success.
+// Written is the response to a write. The zero value means success.
 type Written struct {
 	IsNotHeld bool
-	// Description of a limit that is reached, or "".
+	// Description of the limit that was reached, or "".
 	Limit string
-	// Mark of another run, or nil.
+	// Another run's mark, or nil.
 	Taken *Mark
 }
 
@@ -34,7 +34,7 @@ type Mark struct {
 	Token                uint64
 }
 
-// Publish stores a value with a grant.
+// Publish attaches a value to a grant.
 func Publish(w Write, value string) Call[Written] {
 	encode := func(e *encoder) {
 		w.write(e)
@@ -66,7 +66,7 @@ func SetMark(w Write, from, until, started time.Time) Call[Written] {
 		e.uint(uint64(from.UnixMilli()))
 		e.uint(uint64(until.UnixMilli()))
 		e.uint(uint64(started.UnixMilli()))
-		e.bool(false) // It stores the mark, and does not only check it.
+		e.bool(false) // Store the mark, rather than just checking it.
 	}
 	return Call[Written]{method: methodSetMark, encode: encode, decode: readMarked}
 }
@@ -88,15 +88,15 @@ func readMark(d *decoder) *Mark {
 	return &Mark{From: d.time(), Until: d.time(), Started: d.time(), Process: readProcess(d), Token: d.uint()}
 }
 
-// BeginRun is like SetMark, for a run that ends with EndRun. The answer is nil if the cluster has a member that
-// is too old to store outcomes.
+// BeginRun is like SetMark, but for a run that ends with EndRun. The response is nil if any member is too old to store
+// outcomes.
 func BeginRun(w Write, from, until, started time.Time, marksOnSuccess bool) Call[*Written] {
 	mark := SetMark(w, from, until, started)
 	encode := func(e *encoder) {
 		mark.encode(e)
-		e.bool(false) // It has no schedule.
+		e.bool(false) // No schedule.
 		e.bool(marksOnSuccess)
-		e.bool(true) // It reports its end.
+		e.bool(true) // The run will report its outcome.
 	}
 	decode := func(d *decoder) *Written {
 		written, _ := readBegun(d)
@@ -112,7 +112,7 @@ type Job struct {
 	IsMarked, IsRunning bool
 }
 
-// LatestRun is a BeginRun without a grant, which stores nothing. The answer is nil if the job has no run.
+// LatestRun is a BeginRun without a grant, which stores nothing. The response is nil if the job has no recorded run.
 func LatestRun(session uint64, name string) Call[*Job] {
 	attempt := BeginRun(Write{Session: session, Name: name}, time.UnixMilli(0), time.UnixMilli(1), time.UnixMilli(0), false)
 	decode := func(d *decoder) *Job {
@@ -133,7 +133,7 @@ func readBegun(d *decoder) (written *Written, latest *Job) {
 	return written, latest
 }
 
-// Variants of the outcome of a run, and their number.
+// Variants of a run's outcome, and the total number of variants.
 const runRunning, runSucceeded, runFailed, runOutcomeCount = 0, 1, 2, 5
 
 func readJob(d *decoder) *Job {
@@ -152,7 +152,7 @@ func readJob(d *decoder) *Job {
 	return job
 }
 
-// EndRun reports the outcome of the run that began with this write. The answer says whether it is stored.
+// EndRun reports the outcome of the run that began with this write. The response says whether it was stored.
 func EndRun(w Write, hasSucceeded bool, ended time.Time) Call[bool] {
 	encode := func(e *encoder) {
 		e.uint(w.Session)
@@ -162,7 +162,7 @@ func EndRun(w Write, hasSucceeded bool, ended time.Time) Call[bool] {
 			e.uint(runSucceeded)
 		} else {
 			e.uint(runFailed)
-			e.bool(false) // It has no exit status.
+			e.bool(false) // No exit status.
 		}
 		e.uint(uint64(ended.UnixMilli()))
 	}

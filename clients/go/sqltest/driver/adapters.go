@@ -39,7 +39,7 @@ var levels = map[string]*sql.TxOptions{
 	"serializable":     {Isolation: sql.LevelSerializable},
 }
 
-// connect also returns the function that disconnects.
+// connect opens the database with the given adapter, and also returns a function that closes it.
 func connect(adapter string) (handle, func()) {
 	address := must(url.Parse(os.Getenv("DATABASE_URL")))
 	canPrepare := os.Getenv("PGBOUNCER") == ""
@@ -177,7 +177,7 @@ func (h pgxHandle) database(level string) database {
 	}
 }
 
-// Guard.Fence needs a transaction of database/sql.
+// Guard.Fence requires a database/sql transaction.
 func (h pgxHandle) fence() error { return errors.ErrUnsupported }
 
 type gormHandle struct{ db *gorm.DB }
@@ -195,7 +195,7 @@ func (h gormHandle) write(balance string) error {
 }
 
 func (h gormHandle) exec(statement string) error {
-	// Exec would prepare these statements, which MySQL refuses.
+	// Exec would prepare these statements, which MySQL does not allow.
 	if name, ok := strings.CutPrefix(statement, "SAVEPOINT "); ok {
 		return h.db.SavePoint(name).Error
 	}

@@ -9,11 +9,11 @@ import (
 	"example.org/plumeria/clients/go/plumeriatest"
 )
 
-// database is a plumeria.Database without the type of its transactions.
+// database is a plumeria.Database with its transaction type erased.
 type database interface {
 	CreateTable(context.Context) error
 	CreateTableIn(ctx context.Context, schema string) error
-	// fenced runs the lines of a block.
+	// fenced runs the following input lines in a fenced transaction.
 	fenced(held plumeria.Fenceable) error
 	rolledBack() handle
 }
@@ -33,7 +33,7 @@ func (a adapted[Tx]) rolledBack() handle {
 	return testHandle{a.handleOf(tx), adapted[Tx]{inner, a.handleOf}, t}
 }
 
-// testHandle is the transaction of a test.
+// testHandle is a test's enclosing transaction.
 type testHandle struct {
 	handle
 	inner database
@@ -47,7 +47,7 @@ func (h testHandle) finish(bool) error {
 	return nil
 }
 
-// test has the methods that plumeriatest.RolledBack calls.
+// test implements the methods that plumeriatest.RolledBack calls.
 type test struct {
 	testing.TB
 	cleanup func()

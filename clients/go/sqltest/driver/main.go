@@ -1,4 +1,4 @@
-// Driver runs the lines of the scenarios in tests/fencing. Its argument names the adapter.
+// Driver executes the scenarios in tests/fencing, line by line. Its argument selects the adapter.
 package main
 
 import (
@@ -42,9 +42,9 @@ var (
 	input = bufio.NewScanner(os.Stdin)
 	// The pool or connection.
 	root handle
-	// Goroutines that outlast their block.
+	// Goroutines that outlive their transaction.
 	abandoned sync.WaitGroup
-	// The line "cancel" ends this context. A new one follows the block.
+	// The "cancel" line cancels this context. It is replaced after the fenced transaction ends.
 	ctx, cancel = context.WithCancel(context.Background())
 )
 

@@ -1,5 +1,6 @@
-// Observed loses one lock, keeps another one from five waiters, and uses a third one, for tests/fencing/test_alert.py.
-// Its arguments are the exporter and the prefix of the names. Each exporter has its default settings.
+// Observed generates metrics for tests/fencing/test_alert.py. It loses one lock, holds a second while five waiters
+// queue for it, and repeatedly acquires a third. Its arguments are the exporter and the lock name prefix. Each exporter
+// uses its default settings.
 package main
 
 import (

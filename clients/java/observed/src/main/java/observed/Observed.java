@@ -7,8 +7,8 @@ import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
 import org.springframework.boot.builder.SpringApplicationBuilder;
 
 /**
- * Loses one lock, keeps another one from five waiters, and uses a third one. The arguments are the registry and the
- * prefix of the names. Only the addresses and the interval of a registry differ from its defaults.
+ * Loses one lock, holds a second while five waiters queue for it, and repeatedly acquires a third. The arguments are
+ * the registry and the lock name prefix. Each registry uses its defaults, except for its addresses and interval.
  */
 @EnableAutoConfiguration
 class Observed {

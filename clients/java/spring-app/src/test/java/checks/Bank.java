@@ -13,9 +13,9 @@ import org.springframework.stereotype.Component;
 import org.springframework.transaction.annotation.EnableTransactionManagement;
 import org.springframework.transaction.annotation.Transactional;
 
-/** The application of the tests. */
+/** The application under test. */
 @SpringBootApplication
-@EnableTransactionManagement // It comes first, so without the starter it would enclose ShedLock's locks.
+@EnableTransactionManagement // Comes first, so without the starter, transactions would enclose ShedLock's locks.
 @EnableSchedulerLock(defaultLockAtMostFor = "1h")
 class Bank {
     @Entity

@@ -15,7 +15,7 @@ import org.junit.jupiter.api.extension.ExtendWith;
 import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.boot.test.context.SpringBootTest;
 
-/** Two classes with one cached context. */
+/** Two test classes that share one cached context. */
 @SpringBootTest(classes = Bank.class)
 @ExtendWith(PlumeriaCluster.class)
 class CachedContextTest {

@@ -22,7 +22,7 @@ import org.springframework.boot.test.context.SpringBootTest;
 import org.springframework.test.context.DynamicPropertyRegistry;
 import org.springframework.test.context.DynamicPropertySource;
 
-/** Classes share a cluster exactly if they share a context. */
+/** Test classes share a cluster if and only if they share a context. */
 @TestClassOrder(ClassOrderer.OrderAnnotation.class)
 class ContextCacheTest {
     private static Plumeria earlierBean;

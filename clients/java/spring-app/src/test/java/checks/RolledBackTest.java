@@ -22,7 +22,7 @@ import org.springframework.transaction.IllegalTransactionStateException;
 import org.springframework.transaction.UnexpectedRollbackException;
 import org.springframework.transaction.annotation.Transactional;
 
-/** Fenced JPA in a test that Spring rolls back. */
+/** Fenced JPA transactions inside a test that Spring rolls back. */
 @SpringBootTest(classes = Bank.class)
 @ExtendWith(PlumeriaCluster.class)
 @Transactional

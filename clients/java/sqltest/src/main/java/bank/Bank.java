@@ -20,7 +20,7 @@ import org.springframework.web.bind.annotation.PathVariable;
 import org.springframework.web.bind.annotation.PostMapping;
 import org.springframework.web.bind.annotation.RestController;
 
-/** The application of tests/fencing/test_applications.py. It keeps Spring's defaults, such as open-in-view. */
+/** The application for tests/fencing/test_applications.py. It keeps Spring's defaults, such as open-in-view. */
 @SpringBootApplication
 @RestController
 class Bank {
@@ -57,7 +57,7 @@ class Bank {
 
     @PostMapping("/deposits/{id}")
     void deposit(@PathVariable int id) throws InterruptedException {
-        // The persistence context keeps this entity, which is stale when the lock arrives.
+        // The persistence context caches this entity, which is stale by the time the lock is acquired.
         Objects.requireNonNull(entities.find(Account.class, 7));
         try (var guard = client.acquire("accounts/7")) {
             long balance = fenced.call(guard, () -> entities.find(Account.class, 7).balance);
@@ -86,7 +86,7 @@ class Bank {
         }
     }
 
-    /** Loses the connection, and perhaps the lock. Then it tries again, and returns the first error. */
+    /** Loses the connection, and optionally the lock, then retries and returns the first error. */
     @PostMapping("/retries/{losesLock}")
     String retry(@PathVariable boolean losesLock) throws InterruptedException {
         var guard = client.acquire("accounts/7");
@@ -106,7 +106,7 @@ class Bank {
         }
     }
 
-    /** Changes an entity of the first block in later ones, and saves it between them. */
+    /** Loads an entity before a series of fenced transactions, and changes and saves it between them. */
     @PostMapping("/progress")
     void progress() throws InterruptedException {
         try (var guard = client.acquire("accounts/7")) {
@@ -119,7 +119,7 @@ class Bank {
         }
     }
 
-    /** Runs two fenced transactions after the commit of another one, as a transactional event listener does. */
+    /** Runs two fenced transactions after another transaction commits, as a transactional event listener would. */
     @PostMapping("/listener")
     void listen() throws InterruptedException {
         try (var guard = client.acquire("accounts/7")) {
@@ -135,7 +135,7 @@ class Bank {
         }
     }
 
-    /** Waits for the row of the fence, which the test has locked. */
+    /** Waits for the fence row, which the test has locked. */
     @PostMapping("/timeout")
     String timeout() throws InterruptedException {
         var definition = new DefaultTransactionDefinition();
@@ -160,7 +160,7 @@ class Bank {
         }
     }
 
-    /** Merges an entity from before the lock, or changes it before a fenced transaction or in it. */
+    /** Merges an entity loaded before the lock was acquired, or changes it before or inside a fenced transaction. */
     @PostMapping("/mistakes/{when}")
     String mistake(@PathVariable String when) throws InterruptedException {
         Account early = entities.find(Account.class, 7);

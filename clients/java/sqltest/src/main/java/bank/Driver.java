@@ -21,7 +21,7 @@ import org.example.plumeria.Plumeria;
 import org.example.plumeria.junit.RolledBackTransaction;
 import org.springframework.transaction.IllegalTransactionStateException;
 
-/** Runs the lines of the scenarios in tests/fencing. The argument names the adapter. */
+/** Executes the scenarios in tests/fencing, line by line. The argument selects the adapter. */
 final class Driver {
     private static final Scanner INPUT = new Scanner(System.in, UTF_8);
     private static final PrintStream OUTPUT = System.out;
@@ -44,7 +44,7 @@ final class Driver {
 
         void finish(boolean commits) throws SQLException;
 
-        /** The level -1 is the default one. */
+        /** Runs a fenced transaction. A level of -1 selects the default isolation level. */
         void fenced(Hold hold, int level, Runnable block) throws SQLException;
 
         /** Runs the action on a connection without a transaction. */
@@ -55,7 +55,7 @@ final class Driver {
         /** Runs a plain or nested transaction. */
         void transact(Runnable block) throws SQLException;
 
-        /** The connection of the open transaction. */
+        /** Returns the open transaction's connection. */
         Connection connection();
 
         long read() throws SQLException;
@@ -63,7 +63,7 @@ final class Driver {
         /** Uses the pool outside the transaction. */
         default void traffic() {}
 
-        /** Starts a thread that outlasts the block and uses its connection, if the block gets one. */
+        /** Starts a thread that outlives the callback and uses its connection, if the callback is given one. */
         default void abandon(String sql) {}
 
         default void write(long balance) throws SQLException {
@@ -83,7 +83,7 @@ final class Driver {
     }
 
     public static void main(String[] arguments) throws InterruptedException {
-        // The libraries log to the standard output.
+        // The libraries log to standard output, which is needed for the responses.
         System.setOut(System.err);
         try (Plumeria client = Plumeria.builder().lease(Duration.ofHours(1)).build()) {
             Driver driver = new Driver(client, arguments[0]);
@@ -97,7 +97,7 @@ final class Driver {
         }
     }
 
-    /** Converts DATABASE_URL. The argument chooses one of the two drivers for MySQL. */
+    /** Converts DATABASE_URL to a JDBC URL. The argument selects one of the two MySQL drivers. */
     static String url(String mysqlDriver) {
         URI url = URI.create(System.getenv("DATABASE_URL"));
         String rest = "://" + url.getHost() + ":" + url.getPort() + url.getPath() + "?user=" + url.getUserInfo();

@@ -27,7 +27,7 @@ import org.springframework.transaction.support.DefaultTransactionDefinition;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionTemplate;
 
-/** Uses a transaction manager. With JPA, one persistence context lasts for a scenario, as with open-in-view. */
+/** Uses a transaction manager. With JPA, one persistence context lasts for a whole scenario, as with open-in-view. */
 final class SpringAdapter implements Driver.Adapter {
     private final HikariDataSource pool = new HikariDataSource();
     private final JdbcTemplate jdbc = new JdbcTemplate(pool);
@@ -39,7 +39,7 @@ final class SpringAdapter implements Driver.Adapter {
     SpringAdapter(String url, boolean usesJpa) {
         ((Logger) LoggerFactory.getLogger(Logger.ROOT_LOGGER_NAME)).setLevel(Level.ERROR);
         pool.setJdbcUrl(url);
-        // The pool opens no connection in the background, whose round trips would count as steps.
+        // Stop the pool from opening connections in the background, because their round trips would count as steps.
         pool.setMinimumIdle(0);
         pool.setMaximumPoolSize(1);
         if (usesJpa) {
