@@ -36,7 +36,7 @@ func TestTheErrorOfABlockSaysWhetherItsWorkHasStarted(t *testing.T) {
 func TestMaxWaitLimitsTheWaitAndNotTheWork(t *testing.T) {
 	client, name := commonCluster(t).connect(t, Config{}), t.Name()
 	for _, limit := range []time.Duration{0, 500 * time.Millisecond} {
-		blocks := []func(time.Duration, func(context.Context) error) error{
+		sections := []func(time.Duration, func(context.Context) error) error{
 			func(limit time.Duration, work func(context.Context) error) error {
 				return client.Do(context.Background(), name, func(ctx context.Context, _ *Guard) error { return work(ctx) }, MaxWait(limit))
 			},
@@ -45,22 +45,22 @@ func TestMaxWaitLimitsTheWaitAndNotTheWork(t *testing.T) {
 				return semaphore.Do(context.Background(), func(ctx context.Context, _ *Permit) error { return work(ctx) })
 			},
 		}
-		for _, block := range blocks {
-			check(t, block(deadline, func(ctx context.Context) error {
+		for _, section := range sections {
+			check(t, section(deadline, func(ctx context.Context) error {
 				_, hasDeadline := ctx.Deadline()
 				equal(t, hasDeadline, false)
 				// On a slow host, the wait can time out before the primary's first response.
 				eventually(t, "a refusal", func() bool {
-					err := block(limit, nil)
+					err := section(limit, nil)
 					expect(t, err, ErrNotStarted, "")
 					return errors.Is(err, ErrInUse)
 				})
-				tiny := block(5, nil)
+				tiny := section(5, nil)
 				expect(t, tiny, context.DeadlineExceeded, "MaxWait is 5 ns")
 				equal(t, errors.Is(tiny, ErrInUse) != errors.Is(tiny, ErrUnavailable), true)
 				return ctx.Err()
 			}))
-			expect(t, block(-1, nil), ErrInvalid, "MaxWait")
+			expect(t, section(-1, nil), ErrInvalid, "MaxWait")
 		}
 	}
 }

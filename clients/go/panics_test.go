@@ -78,13 +78,13 @@ func (i *injector) step(parent context.Context, random *rand.Rand, client *Clien
 		i.holds.Store(h, nil)
 		return i.fail(inWork, cancel)
 	}
-	block := func(_ context.Context, guard *Guard) error { return work(guard.hold) }
+	section := func(_ context.Context, guard *Guard) error { return work(guard.hold) }
 	name, mode, caching := fmt.Sprint(random.IntN(64)), Mode(random.IntN(2)), Caching(1+random.IntN(4))
 	switch random.IntN(8) {
 	case 0:
 		client.Semaphore(name, 1).Do(ctx, func(_ context.Context, permit *Permit) error { return work(permit.hold) })
 	case 1:
-		client.DoAll(ctx, map[string]Mode{name: mode, name + "/second": Exclusive}, block)
+		client.DoAll(ctx, map[string]Mode{name: mode, name + "/second": Exclusive}, section)
 	case 2:
 		client.RunOnce(ctx, name, Schedule{Period: time.Hour, RetryAfterFailure: true},
 			func(_ context.Context, run Run) error { return work(run.Guard.hold) })
@@ -94,9 +94,9 @@ func (i *injector) step(parent context.Context, random *rand.Rand, client *Clien
 			work(guard.hold)
 		}
 	case 4:
-		client.Do(ctx, "outer/"+name, func(ctx context.Context, _ *Guard) error { return client.Do(ctx, name, block) })
+		client.Do(ctx, "outer/"+name, func(ctx context.Context, _ *Guard) error { return client.Do(ctx, name, section) })
 	default:
-		client.Do(ctx, name, block, mode, caching)
+		client.Do(ctx, name, section, mode, caching)
 	}
 }
 

@@ -83,7 +83,7 @@ func (w *openWork) end(err error) *future[any] {
 	return w.call
 }
 
-func openBlock(ctx context.Context, t *testing.T, client *Client, name string, options ...Option) *openWork {
+func openSection(ctx context.Context, t *testing.T, client *Client, name string, options ...Option) *openWork {
 	return beginWork(t, func(work workOf) error {
 		return client.Do(ctx, name, func(ctx context.Context, g *Guard) error { return work(ctx, g.hold) }, options...)
 	})
@@ -114,7 +114,7 @@ func TestC14TheGraceBeginsAnewForEachOutageAndCountsSleep(t *testing.T) {
 	c, name, ctx := commonCluster(t), t.Name(), limited(t)
 	one := c.connectForCut(t, Config{})
 	const grace = OutageGrace(10 * time.Minute)
-	work, late := openBlock(ctx, t, one.Client, name, grace), must(one.Acquire(ctx, name+"/late", 2*grace))(t)
+	work, late := openSection(ctx, t, one.Client, name, grace), must(one.Acquire(ctx, name+"/late", 2*grace))(t)
 	bounded := must(one.Acquire(ctx, name+"/limited", longGrace, MaxHold(2*time.Hour)))(t)
 	one.suspend(t)
 	one.resume(t)
@@ -139,12 +139,12 @@ func TestC14TheGraceBeginsAnewForEachOutageAndCountsSleep(t *testing.T) {
 func TestC14HalfAJobIsNoSuccess(t *testing.T) {
 	c, name, ctx := commonCluster(t), t.Name(), limited(t)
 	one := c.connectForCut(t, Config{})
-	block, confirmed := openBlock(ctx, t, one.Client, name, longGrace), openBlock(ctx, t, one.Client, name+"/confirmed", longGrace)
+	section, confirmed := openSection(ctx, t, one.Client, name, longGrace), openSection(ctx, t, one.Client, name+"/confirmed", longGrace)
 	job := openJob(ctx, t, one.Client, name+"/job", longGrace, true)
 	manual := must(one.Acquire(ctx, name+"/bare", longGrace))(t)
 	one.suspend(t)
-	equal(t, block.Err() != nil && confirmed.Err() != nil && job.ValidFor() == 0 && manual.ValidFor() == 0, true)
-	expect(t, errorOf(block.end(nil).get()), ErrLost, "may be incomplete")
+	equal(t, section.Err() != nil && confirmed.Err() != nil && job.ValidFor() == 0 && manual.ValidFor() == 0, true)
+	expect(t, errorOf(section.end(nil).get()), ErrLost, "may be incomplete")
 	one.resume(t)
 	check(t, manual.Err())
 	for _, err := range []error{
@@ -163,17 +163,17 @@ func TestC14TheLibraryConfirmsASuccessButNotAFailure(t *testing.T) {
 	c, name, ctx := commonCluster(t), t.Name(), limited(t)
 	one := c.connectForCut(t, Config{})
 	cancelled, cancel := context.WithCancel(ctx)
-	block, job := openBlock(ctx, t, one.Client, name, longGrace), openJob(ctx, t, one.Client, name+"/job", longGrace, false)
+	section, job := openSection(ctx, t, one.Client, name, longGrace), openJob(ctx, t, one.Client, name+"/job", longGrace, false)
 	failing := []*openWork{
-		openBlock(ctx, t, one.Client, name+"/1", longGrace), openJob(ctx, t, one.Client, name+"/2", longGrace, true),
+		openSection(ctx, t, one.Client, name+"/1", longGrace), openJob(ctx, t, one.Client, name+"/2", longGrace, true),
 	}
 	stopped := []*openWork{
-		openBlock(cancelled, t, one.Client, name+"/3", longGrace), openJob(cancelled, t, one.Client, name+"/4", longGrace, true),
+		openSection(cancelled, t, one.Client, name+"/3", longGrace), openJob(cancelled, t, one.Client, name+"/4", longGrace, true),
 	}
 	leader, sender := must(one.Acquire(ctx, name+"/leader", longGrace))(t), must(one.Acquire(ctx, name+"/sender", longGrace))(t)
 	one.suspend(t)
 	waiting := []*future[any]{
-		block.end(nil), job.end(nil),
+		section.end(nil), job.end(nil),
 		calling(func() error { return leader.Publish(ctx, "value") }),
 		calling(func() error { return errorOf(sender.Transfer(time.Minute)) }),
 	}

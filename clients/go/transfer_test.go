@@ -206,8 +206,8 @@ func TestTheBlockOfAClaimWaitsForALostBlock(t *testing.T) {
 		check(t, client.loseSession(limited(t)))
 		ticket = park(t, client)
 		ctx := within(t, 200*time.Millisecond)
-		block := start(func() (any, error) { return nil, client.DoClaim(ctx, ticket, work) })
-		expect(t, errorOf(block.get()), context.DeadlineExceeded, "")
+		section := start(func() (any, error) { return nil, client.DoClaim(ctx, ticket, work) })
+		expect(t, errorOf(section.get()), context.DeadlineExceeded, "")
 		return nil
 	}), ErrLost, "")
 	check(t, client.DoClaim(limited(t), ticket, work))

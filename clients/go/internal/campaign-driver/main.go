@@ -182,7 +182,7 @@ func (d *driver) execute(command, id string, arguments []string) (string, error)
 	case "last":
 		return "", d.useAndDie(arguments[0], number(arguments[1]))
 	case "block":
-		return "", d.block(id, arguments[0], milliseconds(arguments[1]))
+		return "", d.runSection(id, arguments[0], milliseconds(arguments[1]))
 	case "enter":
 		return "", d.enter(id, arguments)
 	case "nest":
@@ -215,8 +215,8 @@ func (d *driver) executeOnUse(command, id string) (string, error) {
 		return "confirmed", use.Confirm(context.Background())
 	}
 	defer d.held.Delete(id)
-	if block, isBlock := use.(*openBlock); isBlock {
-		return "finished", block.finish()
+	if section, isSection := use.(*openSection); isSection {
+		return "finished", section.finish()
 	}
 	return "finished", use.Release()
 }
@@ -313,7 +313,7 @@ func (d *driver) useAndDie(name string, count int) error {
 	return self.Kill()
 }
 
-func (d *driver) block(id, name string, stop time.Duration) error {
+func (d *driver) runSection(id, name string, stop time.Duration) error {
 	hasEntered := false
 	err := d.client.Do(context.Background(), name, func(ctx context.Context, _ *plumeria.Guard) error {
 		hasEntered = true

@@ -10,8 +10,8 @@ import (
 	plumeria "example.org/plumeria/clients/go"
 )
 
-// openBlock is a critical section that keeps running until it is released, even if its lock is lost.
-type openBlock struct {
+// openSection is a critical section that keeps running until it is released, even if its lock is lost.
+type openSection struct {
 	*plumeria.Guard
 	// Functions to run on the section's goroutine. A nil function ends the section.
 	steps chan func()
@@ -25,41 +25,41 @@ type openBlock struct {
 // Maximum time that Release waits for a section that may be waiting for the cluster.
 const releaseWait = time.Second
 
-func newOpenBlock(mayWait bool) *openBlock {
-	return &openBlock{steps: make(chan func()), mayWait: mayWait, left: make(chan struct{})}
+func newOpenSection(mayWait bool) *openSection {
+	return &openSection{steps: make(chan func()), mayWait: mayWait, left: make(chan struct{})}
 }
 
-func (b *openBlock) Release() error {
+func (s *openSection) Release() error {
 	var timeout <-chan time.Time
-	if b.stop(); b.mayWait {
+	if s.stop(); s.mayWait {
 		timeout = time.After(releaseWait)
 	}
 	select {
-	case <-b.left:
+	case <-s.left:
 	case <-timeout:
 	}
 	return nil
 }
 
-func (b *openBlock) finish() error {
-	b.stop()
-	<-b.left
-	return b.err
+func (s *openSection) finish() error {
+	s.stop()
+	<-s.left
+	return s.err
 }
 
-func (b *openBlock) stop() {
+func (s *openSection) stop() {
 	select {
-	case b.steps <- nil:
-	case <-b.left:
+	case s.steps <- nil:
+	case <-s.left:
 	}
 }
 
 // work is the body of an open section.
-func (d *driver) work(id string, block *openBlock, guard *plumeria.Guard) error {
-	block.Guard = guard
-	d.held.Store(id, block)
+func (d *driver) work(id string, section *openSection, guard *plumeria.Guard) error {
+	section.Guard = guard
+	d.held.Store(id, section)
 	fmt.Println(id, "granted", guard.Token())
-	for step := <-block.steps; step != nil; step = <-block.steps {
+	for step := <-section.steps; step != nil; step = <-section.steps {
 		step()
 	}
 	return nil
@@ -97,41 +97,41 @@ func (d *driver) enter(id string, arguments []string) error {
 	if len(arguments) > 3 {
 		options = append(options, plumeria.MaxHold(milliseconds(arguments[3])))
 	}
-	block := newOpenBlock(d.grace() != 0)
-	defer close(block.left)
-	block.err = d.client.Do(ctx, arguments[0], func(_ context.Context, guard *plumeria.Guard) error {
+	section := newOpenSection(d.grace() != 0)
+	defer close(section.left)
+	section.err = d.client.Do(ctx, arguments[0], func(_ context.Context, guard *plumeria.Guard) error {
 		stopTimer()
-		return d.work(id, block, guard)
+		return d.work(id, section, guard)
 	}, options...)
-	if block.Guard != nil {
+	if section.Guard != nil {
 		return nil
 	}
-	return block.err
+	return section.err
 }
 
 func (d *driver) job(id, name string, period time.Duration) (string, error) {
-	block := newOpenBlock(true)
-	defer close(block.left)
+	section := newOpenSection(true)
+	defer close(section.left)
 	schedule := plumeria.Schedule{Period: period, RetryAfterFailure: true}
-	_, block.err = d.run(name, schedule, func(_ context.Context, run plumeria.Run) error {
-		return d.work(id, block, run.Guard)
+	_, section.err = d.run(name, schedule, func(_ context.Context, run plumeria.Run) error {
+		return d.work(id, section, run.Guard)
 	})
-	if block.Guard != nil {
+	if section.Guard != nil {
 		return "", nil
 	}
-	return "skipped", block.err
+	return "skipped", section.err
 }
 
 func (d *driver) nest(id string) (answer string, err error) {
 	value, _ := d.held.Load(id)
-	block, isBlock := value.(*openBlock)
-	if !isBlock {
+	section, isSection := value.(*openSection)
+	if !isSection {
 		return "", errors.New("no block has the id " + id)
 	}
 	done := make(chan struct{})
-	block.steps <- func() {
+	section.steps <- func() {
 		defer close(done)
-		answer, err = d.use(block.Name(), 1, true)
+		answer, err = d.use(section.Name(), 1, true)
 	}
 	<-done
 	return "nested" + strings.TrimPrefix(answer, "used"), err
