@@ -118,7 +118,7 @@ func (d Database[Tx]) attempt(ctx context.Context, h *hold, work func(context.Co
 		}
 		// In PostgreSQL, the check counts table locks, which a test's enclosing transaction may already hold.
 		_, isOfTest := d.Pool.(testhook.Savepoints)
-		if (!isOfTest || d.Dialect != PostgreSQL) && h.examinesNextBlock(d.Dialect) {
+		if (!isOfTest || d.Dialect != PostgreSQL) && h.examinesNextTransaction(d.Dialect) {
 			return h.examine(ctx, tx, d.Dialect, tag, func() error { return work(ctx, handle) })
 		} else if err := work(ctx, handle); err != nil {
 			return err

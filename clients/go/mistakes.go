@@ -47,7 +47,7 @@ func (a allowed) apply(o options) options {
 // spec/fence.sql.
 const examinedFirst, examinedInterval = 100, 101
 
-var fencedBlocks atomic.Uint64
+var fencedTransactionCount atomic.Uint64
 
 const unusedTransaction = "the fenced transaction did not access any table, so the fence protected nothing; " +
 	"run its statements on tx, and not on the pool or another connection; " +
@@ -86,11 +86,11 @@ func makeRoom[T any](names map[string]T, limit int) {
 	}
 }
 
-func (h *hold) examinesNextBlock(dialect Dialect) bool {
+func (h *hold) examinesNextTransaction(dialect Dialect) bool {
 	if dialect == SQLite || h.allowed&allowsNoTable != 0 {
 		return false
 	}
-	number := fencedBlocks.Add(1)
+	number := fencedTransactionCount.Add(1)
 	return h.session.config.Strict || number <= examinedFirst || number%examinedInterval == 0
 }
 

@@ -55,7 +55,7 @@ var scenarios = []struct {
 	{"a failed block commits no statement of a goroutine that outlasts it", lateStatements},
 	{"the timeout of GORM ends the transaction", timeoutOfGORM},
 	{"a block can transfer its lock and then commit", transferInsideTheTransaction},
-	{"an allowed block is silent, and each other lock is named", allowedBlocks},
+	{"an allowed block is silent, and each other lock is named", allowedTransactions},
 	{"a fake guard without a token passes a used fence", fakeAfterARealUse},
 	{"the sample of the guide for tests leaves the row", sampleForTests},
 	{"the sample of the guide changes the row", sampleOfTheGuide},

@@ -24,7 +24,7 @@ type adapted[Tx any] struct {
 }
 
 func (a adapted[Tx]) fenced(held plumeria.Fenceable) error {
-	return a.Fenced(ctx, held, func(_ context.Context, tx Tx) error { return block(a.handleOf(tx)) })
+	return a.Fenced(ctx, held, func(_ context.Context, tx Tx) error { return runBody(a.handleOf(tx)) })
 }
 
 func (a adapted[Tx]) rolledBack() handle {

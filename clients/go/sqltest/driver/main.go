@@ -89,7 +89,7 @@ func main() {
 				err, current = current.finish(verb == "commit"), root
 			}
 		case "plain":
-			err = current.transact(block)
+			err = current.transact(runBody)
 		case "test":
 			current = root.database("").rolledBack()
 		case "create":
@@ -131,7 +131,7 @@ func main() {
 	}
 }
 
-func block(tx handle) error {
+func runBody(tx handle) error {
 	fmt.Println("ok")
 	for input.Scan() {
 		verb, argument, _ := strings.Cut(input.Text(), " ")
@@ -182,7 +182,7 @@ func statement(db handle, verb, argument string) (string, error) {
 	case "fence":
 		return "ok", db.fence()
 	case "nest":
-		_ = db.transact(block)
+		_ = db.transact(runBody)
 		return "ok", nil
 	case "branch":
 		done := make(chan error)

@@ -118,20 +118,20 @@ final class Driver {
             case "lock" -> guard = client.acquire(argument);
             case "strict" -> guard = strict.acquire(argument);
             case "enclose" -> adapter.enclose();
-            case "begin" -> adapter.fenced(guard, LEVELS.getOrDefault(argument, -1), this::block);
+            case "begin" -> adapter.fenced(guard, LEVELS.getOrDefault(argument, -1), this::runBody);
             case "set" ->
                 client.request(argument + "/a")
                         .and(argument + "/b", Mode.SHARED)
-                        .use(set -> adapter.fenced(set, -1, this::block));
+                        .use(set -> adapter.fenced(set, -1, this::runBody));
             case "all" -> {
                 var names = argument.split(" ", -1);
                 var request = client.request(names[0]);
                 for (int i = 1; i < names.length; i++) {
                     request = request.and(names[i], Mode.EXCLUSIVE);
                 }
-                request.use(set -> adapter.fenced(set, -1, this::block));
+                request.use(set -> adapter.fenced(set, -1, this::runBody));
             }
-            case "permit" -> client.semaphore(argument, 1).use(permit -> adapter.fenced(permit, -1, this::block));
+            case "permit" -> client.semaphore(argument, 1).use(permit -> adapter.fenced(permit, -1, this::runBody));
             case "create" -> adapter.withConnection(db -> createTable(db, argument));
             case "fence" -> Fence.enter(adapter.connection(), guard, guard);
             case "test" -> {
@@ -141,7 +141,7 @@ final class Driver {
             case "commit", "rollback" -> adapter.finish(verb.equals("commit"));
             case "write" -> adapter.write(Long.parseLong(argument));
             case "sql" -> adapter.execute(argument);
-            case "plain" -> adapter.transact(this::block);
+            case "plain" -> adapter.transact(this::runBody);
             case "keep" -> kept = adapter.connection().prepareStatement(argument);
             case "kept" -> kept.execute();
             case "start" ->
@@ -169,7 +169,7 @@ final class Driver {
                 try {
                     switch (verb) {
                         case "try" -> adapter.execute(argument);
-                        case "nest" -> adapter.transact(this::block);
+                        case "nest" -> adapter.transact(this::runBody);
                         default -> guard.close();
                     }
                 } catch (SQLException | RuntimeException e) {
@@ -189,7 +189,7 @@ final class Driver {
         }
     }
 
-    private void block() {
+    private void runBody() {
         OUTPUT.println("ok");
         for (String line = INPUT.nextLine(); !line.equals("end"); line = INPUT.nextLine()) {
             try {

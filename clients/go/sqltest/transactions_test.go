@@ -113,7 +113,7 @@ func transferInsideTheTransaction(s stage) {
 	check(s.T, s.other.DoClaim(s.ctx, ticket, func(context.Context, *plumeria.Guard) error { return nil }))
 }
 
-func allowedBlocks(s stage) {
+func allowedTransactions(s stage) {
 	if s.dialect == plumeria.SQLite {
 		return
 	}
@@ -121,9 +121,9 @@ func allowedBlocks(s stage) {
 	correct := nothing
 	fenced := func(ctx context.Context, guard *plumeria.Guard) error { return database.Fenced(ctx, guard, correct) }
 	strict, allow := s.cluster.Connect(s, plumeria.Config{Strict: true}), plumeria.Allow(plumeria.NoTable)
-	blocks := []func(context.Context, *sql.Tx) error{nothing}
+	callbacks := []func(context.Context, *sql.Tx) error{nothing}
 	if s.dialect == plumeria.PostgreSQL {
-		blocks = append(blocks,
+		callbacks = append(callbacks,
 			func(_ context.Context, tx *sql.Tx) error { _, err := tx.Exec("NOTIFY orders"); return err },
 			func(_ context.Context, tx *sql.Tx) error {
 				if _, err := tx.Exec("SAVEPOINT own; INSERT INTO orders VALUES (42, 0)"); err == nil {
@@ -133,7 +133,7 @@ func allowedBlocks(s stage) {
 				return err
 			})
 	}
-	for _, correct = range blocks {
+	for _, correct = range callbacks {
 		if err := strict.Do(s.ctx, "batch", fenced); !strings.Contains(fmt.Sprint(err), "plumeria.Allow(plumeria.NoTable)") {
 			s.Fatal(err)
 		}
