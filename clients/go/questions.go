@@ -108,22 +108,22 @@ func (s *session) isUsedElsewhere(ctx context.Context, wanted []wantedLock) bool
 func (s *session) answer(questions []wire.Question) (inUse []uint64) {
 	for _, q := range questions {
 		l := s.locks[q.Name]
-		if q.Session == s.id && l != nil && l.isUsedAgainst(modeOf(q.Mode)) && l.isUsedByProgram() {
+		if q.Session == s.id && l != nil && l.isUsedAgainst(modeOf(q.Mode)) && l.isUsedByApplication() {
 			inUse = append(inUse, q.Number)
 		}
 	}
 	return inUse
 }
 
-// isUsedByProgram reports whether the application has a valid guard for the lock.
-func (l *lock) isUsedByProgram() bool {
-	if l.latestUser != nil && l.latestUser.isUsedByProgram() {
+// isUsedByApplication reports whether the application has a valid guard for the lock.
+func (l *lock) isUsedByApplication() bool {
+	if l.latestUser != nil && l.latestUser.isUsedByApplication() {
 		return true
 	}
-	return l.session.firstUser(func(h *hold) bool { return h.uses(l) && h.isUsedByProgram() }) != nil
+	return l.session.firstUser(func(h *hold) bool { return h.uses(l) && h.isUsedByApplication() }) != nil
 }
 
-// isUsedByProgram reports whether the hold is valid and in the application's hands.
-func (h *hold) isUsedByProgram() bool {
+// isUsedByApplication reports whether the hold is valid and in the application's hands.
+func (h *hold) isUsedByApplication() bool {
 	return h.err == nil && !h.isUnused && h.session.isLive && h.left() > 0
 }

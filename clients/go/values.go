@@ -31,16 +31,16 @@ func (g *Guard) Publish(ctx context.Context, value string) error {
 	if err != nil || g.session.isFake {
 		return err
 	}
-	answer, err := g.askForProgram(ctx, wire.Publish(write, value))
+	answer, err := g.askForApplication(ctx, wire.Publish(write, value))
 	if err != nil {
 		return err
 	}
 	return g.writeError(answer)
 }
 
-// askForProgram is like ask, but gives up if the guard cannot be confirmed, so that it does not keep a fenced
+// askForApplication is like ask, but gives up if the guard cannot be confirmed, so that it does not keep a fenced
 // transaction open.
-func (g *Guard) askForProgram(ctx context.Context, c wire.Call[wire.Written]) (wire.Written, error) {
+func (g *Guard) askForApplication(ctx context.Context, c wire.Call[wire.Written]) (wire.Written, error) {
 	if g.grace == 0 {
 		return ask(ctx, g.hold, c)
 	}
