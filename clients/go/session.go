@@ -147,7 +147,7 @@ func (s *session) onEntered() {
 		s.client.onChange(ChangeSuspended)
 	}
 	if s.outage != nil {
-		s.endGraces()
+		s.endGracePeriods()
 	}
 }
 

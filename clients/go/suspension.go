@@ -64,8 +64,8 @@ type outage struct {
 	ended chan struct{}
 }
 
-// endGraces invalidates the holds whose grace period has expired, and those that have none.
-func (s *session) endGraces() {
+// endGracePeriods invalidates the holds whose grace period has expired, and those that have none.
+func (s *session) endGracePeriods() {
 	o := s.outage
 	overdue := o.lease.overdue(s.now)
 	if overdue < o.shortestGrace {
