@@ -12,7 +12,7 @@ import (
 func TestC3ATokenThatIsFirstReadAfterTheReleaseIsNeverSharedWithALaterUse(t *testing.T) {
 	var log lines
 	client, name := commonCluster(t).connect(t, Config{Logf: log.logf}), t.Name()
-	twoUses := func(options ...Option) (older, newer *Guard) {
+	twoAcquisitions := func(options ...Option) (older, newer *Guard) {
 		older = must(client.Acquire(limited(t), name, options...))(t)
 		next := acquiring(t, client, name)
 		untilLocalWaiters(t, client, name, 1)
@@ -21,7 +21,7 @@ func TestC3ATokenThatIsFirstReadAfterTheReleaseIsNeverSharedWithALaterUse(t *tes
 		equal(t, newer.token, older.token)
 		return older, newer
 	}
-	older, newer := twoUses()
+	older, newer := twoAcquisitions()
 	check(t, newer.Release())
 	equal(t, older.Token(), 0)
 	log.await(t, "token 0")
@@ -29,7 +29,7 @@ func TestC3ATokenThatIsFirstReadAfterTheReleaseIsNeverSharedWithALaterUse(t *tes
 	equal(t, newer.Token(), newer.token)
 
 	// This grant stays cached until the late read.
-	older, newer = twoUses(AlwaysCache)
+	older, newer = twoAcquisitions(AlwaysCache)
 	check(t, newer.Release())
 	equal(t, older.Token(), older.token)
 	equal(t, newer.Token(), newer.token)

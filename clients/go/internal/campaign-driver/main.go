@@ -160,7 +160,7 @@ func (d *driver) execute(command, id string, arguments []string) (string, error)
 		}
 		return "released", nil
 	case "signal", "confirm", "finish":
-		return d.executeOnUse(command, id)
+		return d.executeOnAcquisition(command, id)
 	case "grace":
 		d.graceNs.Store(int64(milliseconds(arguments[0])))
 		return "set", nil
@@ -203,22 +203,22 @@ func (d *driver) execute(command, id string, arguments []string) (string, error)
 	return "", errors.New("unknown command " + command)
 }
 
-func (d *driver) executeOnUse(command, id string) (string, error) {
+func (d *driver) executeOnAcquisition(command, id string) (string, error) {
 	value, _ := d.held.Load(id)
-	use, isHeld := value.(held)
+	acquisition, isHeld := value.(held)
 	switch {
 	case !isHeld:
 		return "", errors.New("no use has the id " + id)
 	case command == "signal":
-		return fmt.Sprint("signal ", use.Context().Err() != nil), nil
+		return fmt.Sprint("signal ", acquisition.Context().Err() != nil), nil
 	case command == "confirm":
-		return "confirmed", use.Confirm(context.Background())
+		return "confirmed", acquisition.Confirm(context.Background())
 	}
 	defer d.held.Delete(id)
-	if section, isSection := use.(*openSection); isSection {
+	if section, isSection := acquisition.(*openSection); isSection {
 		return "finished", section.finish()
 	}
-	return "finished", use.Release()
+	return "finished", acquisition.Release()
 }
 
 var modes = map[string]plumeria.Mode{"exclusive": plumeria.Exclusive, "shared": plumeria.Shared}
